@@ -93,6 +93,12 @@ class Switch(msgspec.Struct, frozen=True):
         return self.wanted if is_local or self.read_whole is None else self.read_whole()
 
 
+def affects(current: expansion.Expanded, wanted: expansion.Expanded, server: names.ServerName) -> bool:
+    """Return whether a switch changes a server's roles or its release of Tiercast."""
+    is_upgrade = release_labels.current(current.document) != release_labels.current(wanted.document)
+    return is_upgrade or topology.nodes(current, server) != topology.nodes(wanted, server)
+
+
 def schedule(
     window: objects.Window,
     owed: objects.Conditions,
@@ -110,8 +116,7 @@ def schedule(
     own, pointer, current, wanted = switch.own, switch.pointer, switch.current, switch.wanted
     nodes = topology.nodes(current, own.name)
     frozen_until = restarts.frozen_until(window, owed, own.site)
-    is_upgrade = release_labels.current(current.document) != release_labels.current(wanted.document)
-    if not (nodes or frozen_until) or (nodes == topology.nodes(wanted, own.name) and not is_upgrade):
+    if not (nodes or frozen_until) or not affects(current, wanted, own.name):
         return None
     document = wanted.document if own.site in wanted.document.sites else current.document
     changing = replica_sets.changing(current, wanted, own.name)

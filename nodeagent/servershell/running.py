@@ -17,7 +17,7 @@ from collections.abc import Callable
 import msgspec
 
 from coordinator import errors, names
-from coordinator.config import expansion, model, topology
+from coordinator.config import expansion, model
 from coordinator.propagation import mirror, needs, site_reader
 from coordinator.propagation.child import intake, prepared_body
 from coordinator.propagation.protocol import effective, messages, objects, restarts
@@ -218,7 +218,7 @@ class Running:
         old, active, new = (
             site_reader.read(body, own.name, own.site) for body in (old_body, active_body, new_body)
         )
-        if topology.nodes(old, own.name) == topology.nodes(new, own.name):
+        if not deferral.affects(old, new, own.name):
             return None
         if (owed := self._conditions(target, own, active_body, wanted.version)) is None:
             return None

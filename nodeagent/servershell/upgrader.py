@@ -83,6 +83,11 @@ class Upgrader:
         shell, now = self._shell, self._clock.monotonic()
         if shell.crew.refresh.is_idle and upgrade.needs_refresh(self._state.trial, shell.nodes):
             self._feed(events.Refresh(everything=False))
+        needed = await self._tracker.current(with_fallbacks=False)
+        by_version = (
+            {} if needed is None else {release_labels.version(one): one for one in needed.releases.values()}
+        )
+        self._report_stock(by_version)
         if self._state.trial is not None:
             workers = upgrade.unready(self._state.trial, shell.nodes)
             self._workers_ready_at = now if workers else self._workers_ready_at
@@ -93,12 +98,11 @@ class Upgrader:
             if state.current == self._own:
                 self._report(f"trying Tiercast {self._own}{lacking and f': {lacking}'}")
             return True
-        if (needed := await self._tracker.current(with_fallbacks=False)) is None:
+        if needed is None:
             return False
         if self._retries != shell.retries:
             self._retries, self._obstacles = shell.retries, {}
             self._save(msgspec.structs.replace(self._state, failure=None))
-        by_version = {release_labels.version(one): one for one in needed.releases.values()}
         is_installing = await self._install(by_version)
         return await self._switch(by_version) or is_installing
 
@@ -119,7 +123,12 @@ class Upgrader:
                 except errors.RefusedError as error:
                     _LOG.error("cannot install a release", version=version, reason=error.message)
                     self._obstacles[version] = self._clock.monotonic(), error.message
-        # A release that cannot be installed must not keep its revision waiting, because the failure would stay hidden.
+        return bool(missing)
+
+    def _report_stock(self, needed: Mapping[str, Reference]) -> None:
+        """Report the releases for which no revision has to wait. That includes a release that cannot be installed,
+        because its failure would otherwise stay hidden.
+        """
         settled = frozenset(
             one.digest
             for version, one in needed.items()
@@ -127,7 +136,6 @@ class Upgrader:
         )
         if settled != self._shell.running.stock.get("releases"):
             self._feed(events.Stocked("releases", settled))
-        return bool(missing)
 
     def _obstacle(self, reference: Reference) -> str:
         version, download = release_labels.version(reference), self._artifacts.download(reference)

@@ -106,6 +106,8 @@ class Chain:
         self.off = set()
         self.unreplicated = set()
         self.job_secrets = {}
+        self.builder, self.launchers = None, {}
+        """The builder of Tiercast's own releases, and the launcher of each server that runs from a release."""
         self.notes = {}
         """What one action leaves for a later one."""
         self._agents, self._help, self._releases = {}, {}, 0
@@ -250,7 +252,7 @@ class Chain:
             "-c",
             _BOOT,
             boot_id,
-            self.program,
+            self.launchers.get(server, self.program),
             "server",
             "run",
             "--dir",

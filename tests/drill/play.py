@@ -20,6 +20,7 @@ RECOVERIES = {
     "power-cut": "power-on",
     "stop-server": "power-on",
     "restore": "back-up",
+    "upgrade": "install-release",
     "close-branch": "open-branch",
 }
 """Steps that are enabled together."""

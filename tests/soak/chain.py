@@ -9,9 +9,11 @@ import subprocess
 import sys
 
 from tests.soak import rounds
+from tests.support import release_builds
 
 
 def play(seed, base):
+    release_builds.download_wheels()
     report, program = base / "report.json", os.environ.get("TIERCAST_DRILL_PROGRAM")
     command = [sys.executable, "-m", "tests.drill", "--seed", str(seed), "--report", str(report)]
     code = subprocess.run([*command, *(("--program", program) if program else ())], check=False).returncode

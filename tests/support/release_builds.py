@@ -8,6 +8,7 @@ from coordinator import program
 from distribution import archive, wheels
 
 CHECKOUT = pathlib.Path(__file__).resolve().parents[2]
+WHEELS = CHECKOUT / "build" / "wheels"
 PLATFORM = wheels.Platform(platform.machine(), f"{sys.version_info[0]}.{sys.version_info[1]}")
 PYTHON = str(pathlib.Path(sys.executable).resolve())
 """An interpreter without the packages of the checkout."""
@@ -17,7 +18,7 @@ LEFT_OUT = ("aetcd", "grpcio", "protobuf", "pydantic")
 
 def download_wheels():
     """Fill build/wheels from the package index. A build needs no network after that."""
-    return wheels.fetch(CHECKOUT, CHECKOUT / "build" / "wheels", [PLATFORM])
+    return wheels.fetch(CHECKOUT, WHEELS, [PLATFORM])
 
 
 class Builder:

@@ -142,7 +142,7 @@ async def prepared(ctx: context.RequestContext, source: base.Source) -> Prepared
     """
     ready = await _load_source(ctx, source)
     if any(release_labels.of(ready.document)) or any(release_labels.of(ctx.state.document)):
-        ready = await anyio.to_thread.run_sync(_with_active_release, ctx, ready)
+        ready = await anyio.to_thread.run_sync(with_release_of, ctx, ready, ctx.state.document)
     compare = as_written_now if source.revision else _like_active
     if max(len(ready.body), len(ctx.state.body)) < context.LARGE_BYTES:
         ready = compare(ctx, ready)
@@ -250,9 +250,9 @@ def _with_document(ctx: context.RequestContext, ready: Prepared, document: model
     return msgspec.structs.replace(ready, document=document, body=body, digest=model.digest(body))
 
 
-def _with_active_release(ctx: context.RequestContext, ready: Prepared) -> Prepared:
-    """Give a document the active revision's release of Tiercast, so that only an upgrade changes the release."""
-    document = release_labels.with_releases(ready.document, release_labels.of(ctx.state.document))
+def with_release_of(ctx: context.RequestContext, ready: Prepared, other: model.Document) -> Prepared:
+    """Give a document the release of Tiercast that the `other` document has. Only an upgrade changes the release."""
+    document = release_labels.with_releases(ready.document, release_labels.of(other))
     return ready if document is ready.document else _with_document(ctx, ready, document)
 
 

@@ -10,7 +10,7 @@ import msgspec
 
 from coordinator import errors
 from coordinator.apitypes import base
-from coordinator.config import expansion, model, secret_references, validation
+from coordinator.config import expansion, model, release_labels, secret_references, validation
 from coordinator.config.migration import merge
 from coordinator.mic.artifacts import pinning
 from coordinator.mic.config import document_source, kept_source, plan, secret_pins
@@ -52,11 +52,17 @@ async def separated(
     later = await _from_sources(ctx, active, staged, requested)
     if not overlap:
         now = await _with_source(ctx, result.active, requested, now)
-        later = await _with_source(ctx, result.goal, requested, later)
+        later = await _with_source(ctx, _with_release_of(staged, result.goal), requested, later)
     elif now is None or later is None:
         raise merging.OverlapError(f"both this change and the rollout modify {wording.listing(overlap)}")
     now = msgspec.structs.replace(await secret_pins.pinned(ctx, now, rotations), warnings=requested.warnings)
+    later = await plan.beside(later, document_source.with_release_of, ctx, later, staged.document)
     return now, await plan.beside(later, _with_pins, ctx, later, (now, staged), rotations)
+
+
+def _with_release_of(origin: _Prepared, merged: model.Document) -> model.Document:
+    """Give all sites of a merged document one release of Tiercast, including the sites that an urgent change adds."""
+    return release_labels.with_releases(merged, release_labels.of(origin.document))
 
 
 async def _from_sources(
@@ -80,7 +86,8 @@ async def _with_source(
         raise merging.OverlapError(f"this change cannot be separated from the rollout: {error.message}")
     texts: kept_source.Texts = ()
     for candidate in filter(None, candidates):
-        if not texts and await merging.describes(candidate, document):
+        compared = await plan.beside(candidate, document_source.with_release_of, ctx, candidate, document)
+        if not texts and await merging.describes(compared, document):
             texts = candidate.texts
     return await document_source.generated(ctx, document, texts)
 
@@ -119,6 +126,9 @@ async def without_rollout(ctx: context.RequestContext, record: Record) -> _Prepa
             await secret_pins.active_document(ctx),
         )
         return await _with_source(
-            ctx, result.base, previous, await _from_sources(ctx, released, previous, active)
+            ctx,
+            _with_release_of(previous, result.base),
+            previous,
+            await _from_sources(ctx, released, previous, active),
         )
     return previous

@@ -7,7 +7,7 @@ import signal
 
 from coordinator.propagation.protocol import messages
 from coordinator.store import commands
-from tests.simulation.chain import registry
+from tests.simulation.chain import records, registry
 from tests.simulation.linux import versions
 from tests.simulation.linux.kernel import KERNEL
 
@@ -95,3 +95,11 @@ def roll_back_upgrade(world):
         world.request(
             "abort" if status["revision"] else "apply", ("upgrade", "rollback", "--yes", "--wait", "none")
         )
+
+
+@registry.action(weight=0, server=registry.any_server, build=(0, 1))
+def expect_release(world, server, build):
+    """For stories: the server runs the release with this number, where 0 is the one that it was installed with."""
+    runs = world.servers[server].machine.versions.state.current
+    if runs != (world.notes["releases of Tiercast"][build - 1] if build else versions.SOURCE):
+        raise records.BrokenPromiseError("story", f"{server} runs Tiercast {runs}")
