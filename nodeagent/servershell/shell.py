@@ -150,16 +150,12 @@ class ServerShell:
     def __init__(self, place: Place, book: ledger.Ledger) -> None:
         """Set up the agent inside the running event loop."""
         self._place = place
-        self._layout = place.layout
-        self._book = book
+        self._layout, self._book = place.layout, book
         content, bodies, floor = load(place, self._book)
         me = subscriber.Me(place.identity.cluster, messages.ChildKind.SHELL, "", place.identity.server_id)
         boot = self._book.next_boot()
         self.machine = core.Shell(me, content, bodies, boot, place.joined, floor)
-        if (began := self._book.trial()) is not None:
-            self.machine.running.resume(began, procfs.boot_id())
-        if (running_record := self._book.kept()) is not None:
-            self.machine.running.restore(running_record, self._book.body)
+        self._restore_running_revision()
         self._mode = compatibility_mode.Mode(place.layout, content)
         self._timed = timed.Timed(self.machine)
         self.driver = driver.Driver(self._timed, place.ground, self._perform, self._book)
@@ -209,6 +205,13 @@ class ServerShell:
         self._stopped = anyio.Event()
         self._listeners = listeners.Listeners(self._listen_at, self._addresses)
         self._orders: dict[names.NodeName, anyio.Lock] = {}
+
+    def _restore_running_revision(self) -> None:
+        """Tell the state machine which revision ran before the agent started, and since when it is unconfirmed."""
+        if (began := self._book.trial()) is not None:
+            self.machine.running.resume(began, procfs.boot_id())
+        if (running_record := self._book.kept()) is not None:
+            self.machine.running.restore(running_record, self._book.body)
 
     async def run(self, ready: Callable[[], None]) -> None:
         """Run the server agent until a stop request has stopped all worker processes, or until the task is
