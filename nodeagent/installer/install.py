@@ -25,6 +25,7 @@ import json
 import os
 import pathlib
 import platform
+import re
 import runpy
 import shlex
 import shutil
@@ -38,7 +39,7 @@ from typing import IO, Any
 
 INDEX = "release.json"
 PREFIX, LINK = "/opt/tiercast", "/usr/local/bin/tiercast"
-SYSTEMD = pathlib.Path("/run/systemd/system")
+SYSTEMD, UNITS = pathlib.Path("/run/systemd/system"), pathlib.Path("/etc/systemd/system")
 START_S = 120.0
 _READ_BYTES = 1024 * 1024
 _SPARE_BYTES = 128 * 1024 * 1024  # for byte code, and for the server's own data
@@ -97,17 +98,18 @@ def _python() -> pathlib.Path:
 
 def place(index: bytes, contents: Iterable[IO[bytes]], prefix: pathlib.Path) -> pathlib.Path:
     """Install a version without using it, and return its folder. `contents` yields the files in the order of the
-    index, and is not read if the version is already installed.
+    index, and is not read if the version is already installed and intact.
     """
     release = json.loads(index)
     folder = prefix / "versions" / str(release["version"])
-    if folder.exists():
+    if (folder / "release" / INDEX).exists():
         if (folder / "release" / INDEX).read_bytes() != index:
             raise InstallError(
                 f"another build of version {release['version']} is already installed in {folder}\n"
                 "hint: give the new build its own number, as in `make dist VERSION=0.4.1+2`"
             )
-        return folder
+        if all(_is_intact(folder / "release" / name, digest) for name, _, digest in release["files"]):
+            return folder
     scratch = prefix / "versions" / ".new"
     shutil.rmtree(scratch, ignore_errors=True)
     reusable = _installed_files(prefix)
@@ -122,6 +124,7 @@ def place(index: bytes, contents: Iterable[IO[bytes]], prefix: pathlib.Path) -> 
         (scratch / "release" / INDEX).chmod(0o444)
         _make_environment(scratch, folder, release)
         _sync(prefix)
+        shutil.rmtree(folder, ignore_errors=True)  # a damaged copy
         scratch.rename(folder)
         _sync(prefix)
     finally:
@@ -139,6 +142,13 @@ def _sync(folder: pathlib.Path) -> None:
         os.close(descriptor)
 
 
+def _is_intact(path: pathlib.Path, digest: str) -> bool:
+    try:
+        return hashlib.sha256(path.read_bytes()).hexdigest() == digest
+    except OSError:
+        return False
+
+
 def _installed_files(prefix: pathlib.Path) -> dict[str, pathlib.Path]:
     files = {}
     for index in prefix.glob(f"versions/[0-9]*/release/{INDEX}"):
@@ -151,8 +161,8 @@ def _write(path: pathlib.Path, source: IO[bytes], wanted: tuple[int, str], twin:
     """Write and verify one file. If another version has an intact `twin`, both versions share that file."""
     path.parent.mkdir(parents=True, exist_ok=True)
     remaining, digest = wanted[0], hashlib.sha256()
-    with contextlib.suppress(OSError):
-        if twin is not None and hashlib.sha256(twin.read_bytes()).hexdigest() == wanted[1]:
+    if twin is not None and _is_intact(twin, wanted[1]):
+        with contextlib.suppress(OSError):
             os.link(twin, path)
             return
     with path.open("wb") as output:
@@ -251,16 +261,20 @@ def start(options: argparse.Namespace) -> None:
         say(f"next       to use `tiercast upgrade`, install as the owner of {options.dir}, with --prefix")
         return
     words = ["server", "run", *directory, *_local_address(options)]
-    if agent and has_systemd and f"/{options.unit}.service" in _control_groups(agent):
-        agent = 0  # `server install --now` restarts the unit
-    if agent:
+    unit = _unit_of(agent) if agent and has_systemd else ""
+    if agent == 1 or (unit and not _is_own_unit(unit)):
+        say(
+            f"next       make {unit or 'the container'} run {command} instead of the earlier command, and restart it"
+        )
+        return
+    if agent and not unit:  # `server install --now` restarts a unit
         earlier = os.fsdecode(pathlib.Path(f"/proc/{agent}/cmdline").read_bytes()).split("\0")
         if "--local-address" in earlier:
             words, has_systemd = [*words, *earlier[earlier.index("--local-address") :][:2]], False
         os.kill(agent, signal.SIGTERM)
         _wait(lambda: not _runs(agent), "the earlier server agent did not stop")
     if has_systemd:
-        if _run(command, "server", "install", "--now", "--unit", options.unit, *directory):
+        if _run(command, "server", "install", "--now", "--unit", unit or options.unit, *directory):
             raise InstallError("the service was not started")
     else:
         _start_in_background([command, *words], options)
@@ -294,8 +308,20 @@ def _runs(pid: int) -> bool:
         return False
 
 
-def _control_groups(pid: int) -> str:
-    return pathlib.Path(f"/proc/{pid}/cgroup").read_text(encoding="utf-8")
+def _unit_of(pid: int) -> str:
+    """Return the systemd service whose main process this is, or an empty string."""
+    groups = pathlib.Path(f"/proc/{pid}/cgroup").read_text(encoding="utf-8")
+    for unit in sorted(set(re.findall(r"[^/\n]+\.service", groups))):
+        command = ["systemctl", "show", "--property=MainPID", "--value", unit]
+        if subprocess.run(command, capture_output=True, check=False).stdout.strip() == b"%d" % pid:  # noqa: S603 a name from the kernel
+            return str(unit)
+    return ""
+
+
+def _is_own_unit(unit: str) -> bool:
+    return (UNITS / unit).is_file() and (UNITS / unit).read_bytes().startswith(
+        b"# Written by `tiercast server install`"
+    )
 
 
 def _agent_in(directory: pathlib.Path) -> int:

@@ -87,8 +87,10 @@ class Service:
         while not self._depot.store.has(permit.digest):
             job = self._depot.fetch(permit.digest, permit.name, service.DEMAND_S)
             await anyio.sleep(service.WAITING_S)
-            progress = job.error.message if job.error else job.progress.problem or job.progress.text
-            await _send(connected, _frame(WAITING, progress.encode()))
+            if problem := job.error.message if job.error else job.progress.failure and job.progress.problem:
+                await _send(connected, _frame(UNAVAILABLE, problem.encode()))
+                return
+            await _send(connected, _frame(WAITING, b""))
         frames = _frames(self._depot.store.files(permit.digest), int(request[3]), 1 if self._is_relay else 6)
         while frame := await anyio.to_thread.run_sync(next, frames, b""):
             await _send(connected, frame)

@@ -20,10 +20,11 @@ def install(program, prefix, *options):
     return run(release_builds.PYTHON, "-I", program, "--prefix", prefix, "--dir", prefix / "data", *options)
 
 
-def test_an_archive_installs_itself_and_stays_the_same_artifact(tmp_path):
+def test_an_archive_installs_and_repairs_itself_and_stays_the_same_artifact(tmp_path):
     path, prefix = small_releases.packed(tmp_path, "1.0"), tmp_path / "opt"
-    for _ in range(2):
-        assert install(path, prefix).returncode == 0
+    assert install(path, prefix).returncode == 0
+    next(prefix.glob("versions/1.0/release/lib/any/coordinator/cli/start.py")).unlink()
+    assert install(path, prefix).returncode == 0
     assert run(prefix / "bin" / "tiercast", "version").stdout == "1.0\n"
     (scratch := tmp_path / "scratch").mkdir()
     uploaded, _ = release.in_archive(archives.read(path, scratch))
