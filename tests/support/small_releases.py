@@ -2,6 +2,7 @@
 
 import json
 import pathlib
+import re
 import shutil
 import sys
 
@@ -10,6 +11,7 @@ from distribution import archive
 from tests.support import release_builds
 
 PRINTS_VERSION = "print(VERSION)"
+_WAITS_FOR_DISK = re.compile(r"_sync\(prefix\)|os\.fsync\(.*")  # which all other tests keep busy
 _MAIN = """import json, os, pathlib, sys
 VERSION, STATE = {version!r}, pathlib.Path(sys.prefix).parent.parent / "state.json"
 def main():
@@ -25,9 +27,7 @@ def folder(directory, version, code=PRINTS_VERSION, platform=release_builds.PLAT
     start.write_text(_MAIN.format(version=version, code=code))
     for script in archive.SCRIPTS:
         text = (archive._INSTALLER / script).read_text()
-        (top / script).write_text(
-            text.replace("_sync(prefix)", "pass")
-        )  # it would wait for the writes of all tests
+        (top / script).write_text(_WAITS_FOR_DISK.sub("pass", text))
     index = json.loads(archive.write_index(top, version, [platform]))
     (top / "release.json").write_text(json.dumps(index | described))
     return top

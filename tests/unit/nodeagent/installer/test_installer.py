@@ -1,10 +1,12 @@
 """A release installs itself with nothing but Python, and its launcher always ends on a version that works."""
 
+import json
 import subprocess
 
 import pytest
 
 from coordinator.artifacts import archives, content, manifest, release, store
+from coordinator.support import syscalls
 from distribution import wheels
 from nodeagent.installer import launcher
 from tests.support import release_builds, small_releases
@@ -20,7 +22,8 @@ def install(program, prefix, *options):
     return run(release_builds.PYTHON, "-I", program, "--prefix", prefix, "--dir", prefix / "data", *options)
 
 
-def test_an_archive_installs_and_repairs_itself_and_stays_the_same_artifact(tmp_path):
+def test_an_archive_installs_and_repairs_itself_and_stays_the_same_artifact(tmp_path, monkeypatch):
+    monkeypatch.setattr(syscalls, "syncfs", lambda _path: None)
     path, prefix = small_releases.packed(tmp_path, "1.0"), tmp_path / "opt"
     assert install(path, prefix).returncode == 0
     next(prefix.glob("versions/1.0/release/lib/any/coordinator/cli/start.py")).unlink()
@@ -54,7 +57,8 @@ def on_trial(directory, code, **trial):
     prefix = directory / "opt"
     install(small_releases.folder(directory, "1.0") / "install.py", prefix)
     install(small_releases.folder(directory, "2.0", code) / "install.py", prefix, "--stage")
-    launcher.write(prefix, {"current": "2.0", "previous": "1.0", "trial": {"needs": 0, **trial}})
+    state = {"current": "2.0", "previous": "1.0", "trial": {"needs": 0, **trial}}
+    (prefix / launcher.STATE).write_text(json.dumps(state))
     return prefix
 
 
