@@ -1,5 +1,6 @@
 """Each alert of `tiercast example prometheus-alerts`: when it comes, when not, and which command it names."""
 
+import functools
 import pathlib
 import subprocess
 from collections.abc import Mapping
@@ -147,6 +148,7 @@ CASES: dict[str, Case] = {
 }  # fmt: skip
 
 
+@functools.cache
 def rules() -> dict[str, Any]:
     """By the name of the alert."""
     (group,) = yaml.safe_load(RULES.read_text(encoding="utf-8"))["groups"]
@@ -172,14 +174,16 @@ def asked(alert: str, case: Case) -> list[dict[str, Any]]:
 
 @pytest.mark.prometheus
 def test_every_alert_comes_when_it_should_and_only_then(tmp_path: pathlib.Path) -> None:
+    """Each rule gets a file of its own, because promtool evaluates all rules of a file for each simulated minute."""
     assert CASES.keys() == rules().keys()
-    tests = [one for alert, case in CASES.items() for one in asked(alert, case)]
-    file = tmp_path / "alerts.yaml"
-    file.write_text(yaml.safe_dump({"rule_files": [str(RULES)], "tests": tests}), encoding="utf-8")
-    ran = subprocess.run(
-        ["promtool", "test", "rules", str(file)], capture_output=True, text=True, check=False
-    )
-    assert ran.returncode == 0, ran.stdout + ran.stderr
+    for alert, case in CASES.items():
+        own = tmp_path / f"{alert}.rules"
+        own.write_text(yaml.safe_dump({"groups": [{"name": alert, "rules": [rules()[alert]]}]}), "utf-8")
+        tests = {"rule_files": [str(own)], "tests": asked(alert, case)}
+        (tmp_path / f"{alert}.yaml").write_text(yaml.safe_dump(tests), encoding="utf-8")
+    for arguments in (("check", "rules", RULES), ("test", "rules", *sorted(tmp_path.glob("*.yaml")))):
+        ran = subprocess.run(["promtool", *arguments], capture_output=True, text=True, check=False)
+        assert ran.returncode == 0, ran.stdout + ran.stderr
 
 
 @pytest.mark.prometheus
