@@ -38,8 +38,8 @@ templates:
             upstream shops { include {files}/shops.conf; }
             server { listen {address}:8080; location / { proxy_pass http://shops; } }
           }
-        shops.conf:
-          template: '{% for shop in roles(like="shop") %}server {{ shop.address }}:8000; {% endfor %}'
+        shops.conf:                      # with max_fails=0, nginx uses a shop again as soon as it has restarted
+          template: '{% for shop in roles(like="shop") %}server {{ shop.address }}:8000 max_fails=0; {% endfor %}'
       reload: SIGHUP
       ready: {tcp: 8080}
   db:                                    # one instance of the group is active, and the other is its standby
