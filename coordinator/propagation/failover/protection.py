@@ -77,6 +77,8 @@ def _standby_problem(record: records.Record, view: succession.View, instance: st
         return f"the revision that {instance.server} runs does not include {instance.role}"
     if seen.cut_off:
         return f"{instance.server} cannot reach the server of the active instance"
+    if instance not in record.synced and seen.told.is_synced and seen.has_data and not seen.electable:
+        return f"{instance} is synced, but cannot reach a majority of the voters"
     if instance not in record.synced or not seen.told.is_synced or not seen.has_data:
         return f"{instance} is not synced"
     return ""

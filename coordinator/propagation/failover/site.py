@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from coordinator import names
 from coordinator.config import standby
 from coordinator.propagation.failover import electorate, holders, records, succession, voting
+from coordinator.propagation.protocol import activity
 
 SILENT_S = 10.0
 """How long the coordinator must have been silent before the servers act in its place."""
@@ -50,6 +51,8 @@ def tick(participant: voting.Participant, site: Site, intent: succession.Intent,
         has_departed = any(server in record.settings.voters for server in participant.departed)
         if is_alone or has_departed:
             intent = replace(intent, settings=_settings(participant, site, now))
+    elif is_alone and _may_take_over(participant, site, now):
+        participant.found(record, now)
     participant.tick(now, intent)
 
 
@@ -102,6 +105,33 @@ def _found(participant: voting.Participant, now: float) -> None:
     first = holders.first_holder(record, view, is_cautious=True)
     if first.holder is not None and first.holder.server == participant.me:
         participant.found(first, now)
+
+
+def _may_take_over(participant: voting.Participant, site: Site, now: float) -> bool:
+    """Return whether this server may replace the coordinator as the only voter. The coordinator keeps that vote
+    while the lease holder runs a revision without standbys, and the site may start the new revision offline.
+
+    The holder's lease never expires, so the coordinator can replace the holder only by telling another instance. The
+    servers of all instances must therefore have the same record, and must have lost the coordinator too.
+    """
+    record, contest = participant.record, site.contests.get(participant.record.name)
+    if record.is_site_run or record.settings.lease_s != records.INDEFINITE or contest is None:
+        return False
+    holder, instances = record.holder, set(record.instances)
+    if holder is None or holder.server != participant.me or record.successor is not None:
+        return False
+    reports = [participant.heard(one.server, now) for one in instances if one.server != participant.me]
+    return (
+        bool(contest.lease_s and reports and record.started)
+        and instances <= set(contest.instances)
+        and participant.view(now).mode(holder) == activity.ACTIVE
+        and all(
+            one is not None
+            and one.vote.record.version == record.version
+            and records.COORDINATOR not in one.hears
+            for one in reports
+        )
+    )
 
 
 def _settings(participant: voting.Participant, site: Site, now: float) -> records.Settings:

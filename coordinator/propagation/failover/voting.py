@@ -196,7 +196,7 @@ class Participant:
         )
 
     def found(self, record: records.Record, now: float) -> None:
-        """Adopt the first record of a set that the coordinator has not formed, with this server as the only voter.
+        """Adopt the first record of a set that the coordinator has not fully formed, with this server as the only voter.
         The record outranks the coordinator's record for the same set, but not a forced one.
         """
         era = (record.era[0] + bool(record.era[1]), self.me)

@@ -20,3 +20,13 @@ def expect_status(world, server, sync, reason):
     row = next(row for row in rows if row["server"] == server)
     if row["sync"] != sync or reason not in row["reason"]:
         raise BrokenPromiseError("story", f"{server} is {row['sync']} ({row['reason']})")
+
+
+@registry.action(weight=0, server=registry.server, text=("",), absent=("",))
+def expect_summary(world, server, text, absent):
+    """Check the output of `server status` on a server, or of `status` if the server is the head office's."""
+    result = (
+        world.tiercast("status") if server == "hq1" else world.servers[server].tiercast("server", "status")
+    )
+    if text not in result.output or (absent and absent in result.output):
+        raise BrokenPromiseError("story", f"the status on {server} is:\n{result.output}")
