@@ -386,9 +386,11 @@ class Deferral:
         revision = self.schedule.revision
         if self._postponement.remark:
             return messages.TURN_PENDING, f"{self._postponement.remark}, which delays revision {revision}"
-        if replicas := self._replicas_down or ("another replica" if self.schedule.is_queued else ""):
+        if self._replicas_down or self.schedule.is_queued:
+            down = self._replicas_down
+            awaited = f"{down} is ready" if down else "another replica has restarted or recovered"
             return messages.REPLICAS_DOWN, (
-                f"revision {revision} cannot start until {replicas} is ready (--keep); "
+                f"revision {revision} cannot start until {awaited} (--keep); "
                 f"to override this, run `tiercast rollout skip --on {self.schedule.server}` while the site is online"
             )
         if self._ask_at is not None:

@@ -10,6 +10,7 @@ from collections.abc import Container, Iterable
 from coordinator import limits, names
 from coordinator.config import expansion, replica_sets
 from coordinator.host import durations
+from coordinator.propagation.protocol import restarts
 
 AGAIN_S = 2.0  # after a program has postponed the restart
 
@@ -79,5 +80,5 @@ class Postponement:
         if not self.remark.startswith(f"{role} "):  # every new text is an ack that crosses the site's line
             cause = reason[: limits.DETAIL_CHARACTERS // 3]
             self.remark = (
-                f"{role} postpones its restart for up to {durations.written(limit_s)} (restart_when: {cause})"
+                f"{role} {restarts.POSTPONES} for up to {durations.written(limit_s)} (restart_when: {cause})"
             )

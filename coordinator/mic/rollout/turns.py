@@ -27,6 +27,10 @@ class _Documents(dict[names.Digest, expansion.Expanded]):
     """Caches the expanded documents of the revisions that waiting servers run."""
 
 
+class _GaveWay(dict[names.ServerId, int]):
+    """The servers that have given up their turn because of `restart_when`, each with the revision that it awaited."""
+
+
 async def delays(
     ctx: context.RequestContext, state: mic_state.State, window: objects.Window
 ) -> tuple[tuple[names.ServerId, ...], tuple[objects.Freeze, ...]]:
@@ -76,16 +80,25 @@ def _is_due(
 async def _queued(
     ctx: context.RequestContext, state: mic_state.State, due: _Due, before: Collection[names.ServerId]
 ) -> tuple[names.ServerId, ...]:
-    """Let as many servers restart as `keep` allows, and return the others. Standbys go before active instances."""
+    """Let as many servers restart as `keep` allows, and return the others. Standbys go before active instances.
+
+    A server whose program postpones the restart goes to the end of the queue, once for each revision. Its turn passes
+    to another server only after it has acknowledged that, because the program may agree at any moment.
+    """
     view = ctx.master.convergence
     changing = {server: await _changing(ctx, state, server, restart) for server, restart in due.items()}
     up, total = _count(ctx, state, {name for roles in changing.values() for _, name in roles})
     instances = ctx.component(failover.Board).instances
     active = {server for (server, _), status in instances.items() if status == activity.ACTIVE}
     divided, queued = _divided_sites(view), list[names.ServerId]()
-    for server in sorted(
-        due, key=lambda one: (one in before, view.asked[one].name in active, view.asked[one].name)
-    ):
+    postponing = {one for one in due if (ack := view.facts[one].ack) and restarts.is_postponed(ack)}
+    waiting, gave_way = due.keys() & set(before), ctx.component(_GaveWay)
+
+    def position(one: names.ServerId) -> tuple[bool, bool, bool, str]:
+        name, is_last = view.asked[one].name, gave_way.get(one) == due[one].revision
+        return one in waiting and one not in postponing, name in active, is_last, name
+
+    for server in sorted(due, key=position):
         owed, ack = due[server].conditions, view.facts[server].ack
         down = None if ack is None else role_states.not_ready(ack)
         restarting = Counter(
@@ -101,8 +114,12 @@ async def _queued(
         }
         if any(up[key] < min(count, total[key]) for key, count in needed.items()):
             queued.append(server)
-        else:
-            up.subtract(restarting)
+            continue
+        up.subtract(restarting)
+        may_give_way = bool(waiting and restarting) and gave_way.get(server) != due[server].revision
+        if server in postponing and (server in waiting or may_give_way):
+            gave_way[server] = due[server].revision
+            queued.append(server)
     return tuple(sorted(queued[: limits.EARLY_SERVERS]))
 
 

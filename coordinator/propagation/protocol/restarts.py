@@ -29,6 +29,8 @@ PLANNED, IMMEDIATE, URGENT, REVERT = "", "immediate", "urgent", "revert"
 """
 DOCUMENT = "document"
 """The value of `Conditions.period` that stands for the window which the document sets for the server's site."""
+POSTPONES = "postpones its restart"
+"""The words with which an ack's detail says that a program's `restart_when` check delays the restart."""
 
 
 def combined(changes: Iterable[objects.Conditions]) -> objects.Conditions | None:
@@ -113,6 +115,11 @@ def awaited_revision(ack: messages.AckState) -> int:
     """
     numbers = re.findall(r"revision ([0-9]{1,18})", ack.detail) if ack.code in messages.DEFERRING else ()
     return int(numbers[-1]) if numbers else 0
+
+
+def is_postponed(ack: messages.AckState) -> bool:
+    """Return whether a program postpones the restart of its server, according to the server's ack."""
+    return ack.code == messages.TURN_PENDING and POSTPONES in ack.detail
 
 
 def selecting(

@@ -57,17 +57,26 @@ def open_window_on_site(world, server):
 @registry.action(weight=2, site=registry.site, seconds=(20, 200))
 def ring_up_sales(world, site, seconds):
     """The shops get a `restart_when` check, and those of one site are busy for a time."""
+    _make_busy(world, site, seconds)
+
+
+@registry.action(weight=0, server=registry.server, seconds=(200,))
+def ring_up_sale_on(world, server, seconds):
+    _make_busy(world, server, seconds)
+
+
+def _make_busy(world, place, seconds):
     pathlib.Path("bin", "idle").touch(0o755)
     pathlib.Path("bin", "idle").write_text("#!/bin/sh\n")
     launcher.PROGRAMS["idle"] = functools.partial(_idle, world)
     check = {"exec": [f"{document.BIN}/idle"], "give_up": f"{windows.GIVE_UP_S}s"}
     world.apply(lambda wanted: wanted["templates"]["shop"]["params"].update(restart_when=check))
-    world.records.sales.append((site, KERNEL.now, KERNEL.now + seconds))
+    world.records.sales.append((place, KERNEL.now, KERNEL.now + seconds))
 
 
 def _idle(world, process, _command):
-    site = world.servers[process.machine.name].site
-    is_busy = any(one == site and began <= KERNEL.now < ends for one, began, ends in world.records.sales)
+    places = {process.machine.name, world.servers[process.machine.name].site}
+    is_busy = any(one in places and began <= KERNEL.now < ends for one, began, ends in world.records.sales)
     if is_busy:
         world.records.postponed.append((process.environment["TIERCAST_ROLE"], KERNEL.now))
     KERNEL.after(0.05, KERNEL.end, process, int(is_busy), process=process)
