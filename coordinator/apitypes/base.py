@@ -414,7 +414,7 @@ class SiteView(msgspec.Struct, frozen=True):
     download: str = ""
     """The download progress of the artifacts that the site's servers are waiting for."""
     owes: str = ""
-    """The restart that the site's offline servers still owe, with its maintenance window."""
+    """The restart that the site's offline servers still owe, with its maintenance window, and any unfinished restart."""
 
 
 class StatusView(msgspec.Struct, frozen=True):
@@ -473,7 +473,9 @@ class StatusView(msgspec.Struct, frozen=True):
     last_backup_age_s: float | None = None
     """The age of the last complete backup in seconds, or null if no backup has been created."""
     newer_sites: Mapping[str, int] = {}
-    """The sites that keep a newer revision than a recovery has found, each with the number of that revision."""
+    """The sites that keep a newer revision than a recovery has found, each with the number of that revision. The
+    field is empty while a rollout adopts the newest of them.
+    """
     lost_secrets: tuple[str, ...] = ()
     """The secrets that the active revision uses and that must be set again, because the store has lost them."""
     missing_artifacts: tuple[str, ...] = ()

@@ -49,6 +49,24 @@ def reaches(document: model.Document, origin: names.SiteName | None, target: nam
     return origin == target or of_site(document, target) == ROUTED
 
 
+def shadowing(document: model.Document, server: names.ServerName) -> list[str]:
+    """Return the private sites that probably cannot reach a server, because they use its addresses themselves. The
+    document has no netmasks, so each network is assumed to be a /24.
+    """
+    entry = document.servers[server]
+    if public_addresses.of(entry):
+        return []
+    prefixes = {address.rpartition(".")[0] for address in entry.interfaces.values()} - {""}
+    return sorted(
+        {
+            site
+            for other, site in private_servers(document).items()
+            for address in document.servers[other].interfaces.values()
+            if address.rpartition(".")[0] in prefixes
+        }
+    )
+
+
 def dialling(
     document: model.Document, targets: Iterable[names.ServerName]
 ) -> frozenset[names.ServerName] | None:

@@ -4,6 +4,8 @@ docs/reference/states.md describes the states.
 
 from collections.abc import Mapping
 
+REPLACED = "its identity is revoked, and another machine has its name"
+"""The reason with which a revoked server is listed after its replacement has joined."""
 WORST_FIRST = (
     "stranded", "lost", "failed", "refused", "reverted", "degraded", "stale", "offline", "unknown", "pending", "held",
     "leaving", "applying", "progressing", "maintenance", "converged", "ready", "parked",

@@ -129,7 +129,7 @@ def remarks(view: base.StatusView, *, every: bool) -> Iterator[str]:
         order = [one.site for one in _absent(view)]  # servers that have not joined come last
         offline_sites.sort(key=lambda site: order.index(site.site) if site.site in order else len(order))
         yield f"offline: {wording.listing([_format_offline_site(view, site) for site in offline_sites])}"
-        yield from _owed_restarts(offline_sites, every=every)
+    yield from _owed_restarts(view.sites, every=every)
     if len(view.programs) > 1:
         version_counts = [
             f"{name or 'before 0.2.0'} on {wording.count(number, 'server')}"
@@ -155,14 +155,14 @@ def remarks(view: base.StatusView, *, every: bool) -> Iterator[str]:
         yield f"{wording.and_more(view.left_out, 'server')}; see `tiercast servers`"
     if view.parked:
         yield f"unassigned (parked): {wording.listing([server.server for server in view.parked])}"
-    if view.expelled_count:
+    if expelled_names := dict.fromkeys(one.server for one in view.expelled if one.reason != states.REPLACED):
         more = view.expelled_count - len(view.expelled)
-        expelled_names = dict.fromkeys(server.server for server in view.expelled)  # a name may be given again
         text = ", ".join(expelled_names) + (f" {wording.and_more(more)}" if more else "")
         yield f"expelled: {text}"
 
 
-def _owed_restarts(offline_sites: Iterable[base.SiteView], *, every: bool) -> Iterator[str]:
+def _owed_restarts(sites: Iterable[base.SiteView], *, every: bool) -> Iterator[str]:
+    offline_sites = (site for site in sites if set(site.counts) <= {*_OFFLINE_STATES, "lost"})
     lines = [f"{site.site}: offline; {site.owes}" for site in offline_sites if site.owes]
     yield from lines if every else lines[:NAMED]
     if not every and len(lines) > NAMED:

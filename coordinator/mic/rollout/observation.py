@@ -287,8 +287,8 @@ async def _servers_can_run_it(
 ) -> decide.Wait | decide.Stop | None:
     if ctx.state.prepared is None or not needs_checks(ctx, record):
         return None
-    checks = prepare_status.view(ctx, ctx.state.prepared)
-    for server in checks.servers:
+    every = sorted(prepare_status.servers(ctx, ctx.state.prepared), key=lambda server: server.server)
+    for server in every:
         if server.state == "refused":
             causes = "; ".join(trouble.message for trouble in server.troubles)
             return decide.Stop(f"{server.server} ({server.site}) cannot run the revision: {causes}")
@@ -296,16 +296,23 @@ async def _servers_can_run_it(
         affected: dict[str, names.ServerId] = {
             server.name: server.id for server in observed.servers.values() if server.is_online
         }
-        for server in prepare_status.servers(ctx, ctx.state.prepared):
+        for server in every:
             if server.state == "coming" and server.server in affected:
                 text = f"waiting for {server.server} ({server.site}): {server.reason or 'downloading the revision'}"
                 return decide.Wait("download", text, decide.SKIP, decide.Skip((affected[server.server],)))
-    checking = [server.server for server in checks.servers if server.state in {"coming", "silent"}]
-    if checking and ctx.clock.monotonic() - ctx.rollout_progress.since < CHECK_S:
-        listed = wording.listing(checking, 3, total=checks.counts["coming"] + checks.counts["silent"])
-        text = f"waiting up to {CHECK_S:.0f} s for {listed} to download and check the revision"
-        return decide.Wait("checks", text)
-    return None
+    if ctx.clock.monotonic() - ctx.rollout_progress.since >= CHECK_S:
+        return None
+    view = ctx.master.convergence
+    never_sent = {entry.name for server, entry in view.asked.items() if view.keeps_newer(server)}
+    checking = [
+        server.server
+        for server in every
+        if server.state in {"coming", "silent"} and server.server not in never_sent
+    ]
+    text = (
+        f"waiting up to {CHECK_S:.0f} s for {wording.listing(checking, 3)} to download and check the revision"
+    )
+    return decide.Wait("checks", text) if checking else None
 
 
 async def _no_server_is_reconnecting(

@@ -4,7 +4,7 @@ from collections.abc import Iterator, Sequence
 
 import msgspec
 
-from coordinator import errors, features, names
+from coordinator import features, names
 from coordinator.config import (
     artifact_references,
     core_params,
@@ -75,9 +75,8 @@ def with_steps(
     )
     is_strict = bool(policy.stages) and not policy.lenient and record.migration is None
     if obstacle and is_strict:
-        raise errors.RefusedError(
-            f"the change cannot be rolled out in stages: {obstacle}", hint="apply the change without --stages"
-        )
+        message = f"the change cannot be rolled out in stages: {obstacle}"
+        raise windows.refusal(ctx, document.document, message, "apply the change without --stages")
     lenient = msgspec.structs.replace(policy, lenient=not is_strict, stages=() if obstacle else policy.stages)
     (*canaries, rest), requested = _divide(ctx, lenient, members, version, is_upgrade=is_upgrade)
     is_gradual = not obstacle and bool(canaries or policy.window or (policy.stages and not policy.lenient))

@@ -12,6 +12,7 @@ from coordinator.config import (
     core_params,
     expansion,
     maintenance_windows,
+    model,
     replica_sets,
     rollout_settings,
     standby,
@@ -94,10 +95,28 @@ async def turns(ctx: context.RequestContext, record: Record) -> dict[names.Serve
 def check(ctx: context.RequestContext, proposal: request.Proposal) -> None:
     """Reject a change with a maintenance window if its servers could not safely restart at different times."""
     if proposal.policy.window and (obstacle := next(_obstacles(ctx, proposal), "")):
-        raise errors.RefusedError(
+        raise refusal(
+            ctx,
+            proposal.document.document,
             f"the change cannot wait for a maintenance window: {obstacle}",
-            hint="apply the change with --now at a suitable time",
+            "apply the change with --now at a suitable time",
         )
+
+
+def refusal(
+    ctx: context.RequestContext, wanted: model.Document, message: str, hint: str
+) -> errors.RefusedError:
+    """Return the error for a change that cannot be gradual. If the change gives the coordinator another address, the
+    error says so, because the file may date from before a restore at a new address.
+    """
+    server = ctx.deps.server
+    entries = (document.servers.get(server) for document in (ctx.state.document, wanted))
+    addresses = list(dict.fromkeys(expansion.control_address(entry) for entry in entries if entry))
+    if len(addresses) > 1:
+        current, written = addresses
+        message += f"; the document gives {server} the address {written}, but {server} has {current}"
+        hint = f"if {server} was restored at {current}, the address in your file is outdated, so correct it; otherwise {hint}"
+    return errors.RefusedError(message, hint=hint)
 
 
 def check_urgent(ctx: context.RequestContext, proposal: request.Proposal) -> None:

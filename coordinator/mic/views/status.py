@@ -25,7 +25,7 @@ from coordinator.mic.state import failover, holds, job_table, membership, record
 from coordinator.mic.views import histories, machines
 from coordinator.propagation import convergence, operations
 from coordinator.propagation.protocol import messages, objects
-from coordinator.support import name_lists
+from coordinator.support import name_lists, states, wording
 
 NAMED = 50  # blocking and absent servers listed in one answer
 MACHINE_S = 3.0  # a server that takes longer is shown with its last known facts
@@ -259,7 +259,7 @@ async def status(
         coordinator=coordinator(ctx),
         index=long_poll.index(ctx),
         left_out=budget.left_out + len(parked[DETAILED:]),
-        expelled=tuple(_expelled_view(admission) for admission in expelled[:EXPELLED_SHOWN]),
+        expelled=tuple(_expelled_view(ctx, admission) for admission in expelled[:EXPELLED_SHOWN]),
         expelled_count=len(expelled),
         remarked=tuple(server_view(ctx, server) for server in remarked[:NAMED]),
         remarked_count=len(remarked),
@@ -268,7 +268,7 @@ async def status(
         low_disks=tuple(low_disks[:NAMED]),
         low_disks_count=len(low_disks),
         last_backup_age_s=export.age_s(ctx),
-        newer_sites=ctx.master.newer_sites,
+        newer_sites=_undecided_sites(ctx),
         lost_secrets=ctx.component(losses.Losses).secrets,
         missing_artifacts=tuple(one.name for one in ctx.component(losses.Losses).artifacts),
         programs=_programs(ctx, wanted, sites),
@@ -284,6 +284,14 @@ async def status(
         next_revision=following,
         migration=record.id if record is not None and record.migration is not None else "",
     )
+
+
+def _undecided_sites(ctx: context.RequestContext) -> dict[str, int]:
+    """Return the sites that keep a newer revision after a recovery, unless a rollout is already adopting it."""
+    record = ctx.state.latest_rollout.in_progress
+    signed = None if record is None else ctx.state.records.get(record.version.revision)
+    is_adopting = signed is not None and ctx.master.offers.adopted_as(signed.digest) is not None
+    return {} if is_adopting else ctx.master.newer_sites
 
 
 def _require_sites(wanted: Iterable[str], sites: dict[names.SiteName, list[names.ServerId]]) -> None:
@@ -363,8 +371,22 @@ def _site(
         candidates.sort(key=lambda s: (RANK[observed.facts[s].sync], observed.asked[s].name))
         listed = budget.of(candidates)
     download = "" if worst is convergence.Sync.CONVERGED else usage.downloads(ctx, servers).get(site, "")
-    owes = outlook.of_servers(ctx, (server for server in servers if not observed.facts[server].links))
+    offline = [server for server in servers if not observed.facts[server].links]
+    owes = "; ".join(filter(None, (_interrupted(ctx, offline), outlook.of_servers(ctx, offline))))
     return base.SiteView(site, str(worst), counts, tuple(server_view(ctx, s) for s in listed), download, owes)
+
+
+def _interrupted(ctx: context.RequestContext, servers: Iterable[names.ServerId]) -> str:
+    """Name those of the servers that disconnected before they had reported the result of a revision."""
+    observed = ctx.master.convergence
+    lost = sorted(
+        observed.asked[one].name for one in servers if observed.facts[one].sync is convergence.Sync.LOST
+    )
+    return (
+        f"{wording.listing(lost)} disconnected while applying a revision, with an unknown result"
+        if lost
+        else ""
+    )
 
 
 def good(ctx: context.RequestContext, server: names.ServerId) -> bool:
@@ -379,7 +401,8 @@ def _expelled(ctx: context.RequestContext) -> tuple[objects.Admission, ...]:
     return tuple(sorted(expelled, key=lambda admission: admission.serial, reverse=True))
 
 
-def _expelled_view(admission: objects.Admission) -> base.ServerView:
+def _expelled_view(ctx: context.RequestContext, admission: objects.Admission) -> base.ServerView:
+    is_replaced = admission.name in membership.by_name(ctx.state.content)
     return base.ServerView(
         admission.name,
         "",
@@ -387,7 +410,7 @@ def _expelled_view(admission: objects.Admission) -> base.ServerView:
         "none",
         "",
         False,
-        "its identity is revoked",
+        states.REPLACED if is_replaced else "its identity is revoked",
         None,
         id=admission.server_id,
     )

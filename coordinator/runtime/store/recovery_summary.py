@@ -7,7 +7,7 @@ import collections
 from collections.abc import Iterator
 
 from coordinator import names
-from coordinator.config import expansion, model, topology
+from coordinator.config import expansion, model, networks, topology
 from coordinator.propagation.protocol import objects
 from coordinator.runtime.store import recovery
 from coordinator.support import wording
@@ -30,6 +30,11 @@ def summary(result: recovery.Found) -> Iterator[str]:
     yield f"adopt     {result.best.version} of {result.best.name}, as {result.version}"
     if result.is_moved:
         yield f"address   {result.server} moves to {result.address}; change the address in your document too"
+        if sites := networks.shadowing(expanded.document, result.server):
+            yield (
+                f"warning   {result.address} seems to be in the private network of {wording.listing(sites)}, whose "
+                f"servers then cannot reach {result.server}; choose another address with --address"
+            )
     if result.server and all(one.server != result.server for one in topology.coordinator_parents(expanded)):
         yield f"warning   this revision does not run the coordinator on {result.server}"
     yield from _restarts(result, expanded)
@@ -104,6 +109,15 @@ def _restarts(result: recovery.Found, expanded: expansion.Expanded) -> Iterator[
         yield "restart   nothing restarts: every other server has reported what it runs"
     if target is not None and target.content.unconfirmed is not None:
         yield f"warning   revision {revision} was never confirmed, and the recovery makes it permanent"
+    if target is not None and (held := target.content.window) and _is_halted(held.hold):
+        yield (
+            f"warning   a rollout was paused or had stopped, and the recovery ends that hold: servers that still owe "
+            f"revision {revision} start it in their window, unless you run `tiercast freeze` or roll back first"
+        )
+
+
+def _is_halted(hold: objects.Hold) -> bool:
+    return (hold.everyone or bool(hold.servers)) and not hold.for_replicas
 
 
 def _losses(result: recovery.Found) -> Iterator[str]:

@@ -1,5 +1,6 @@
 """The operator takes backups, loses the head office's server, and restores it on a new machine."""
 
+import json
 import pathlib
 
 from tests.simulation.chain import document, registry
@@ -49,6 +50,22 @@ def restore(world, place, listen, mishap, decision):
     world.await_coordinator()
     back_up(world)
     world.at_end(lambda: _repair_losses(world, decision))
+
+
+@registry.action(weight=0)
+def adopt(world):
+    world.request("rollback", ("recovery", "adopt", "--yes"), must=True)
+
+
+@registry.action(weight=0)
+def plan_with_former_address(world):
+    """The operator has not corrected the head office's address in the file."""
+    old = document.edited(
+        world.document, lambda one: one["servers"]["hq1"]["interfaces"].update(lan="10.0.0.11")
+    )
+    pathlib.Path("old.json").write_text(json.dumps(old))
+    result = world.tiercast("plan", "old.json", "--window", "22:00-05:00")
+    assert "the address in your file is outdated" in result.output + result.errors, result
 
 
 def _fail_to_restore(world, new, archive, mishap):

@@ -9,6 +9,7 @@ from coordinator import errors, names
 from coordinator.config import model, networks
 from coordinator.mic.state import bootstrap, keys
 from coordinator.propagation import mirror
+from coordinator.propagation.protocol import objects
 from coordinator.runtime.store import adoption, fleet_query, recovery, recovery_summary
 from coordinator.store import commands, mvcc
 from coordinator.store.backends.raft import log
@@ -135,3 +136,32 @@ def test_the_servers_of_a_private_site_are_not_queried(labels, queried):
 def test_the_summary_names_the_servers_that_were_not_queried():
     result = msgspec.structs.replace(found(mic_world.World(), ()), private=("n1", "n2"))
     assert any(line.startswith("private   n1, n2") for line in recovery_summary.summary(result))
+
+
+@pytest.mark.parametrize(
+    ("address", "is_private", "warns"),
+    [("192.168.1.200", True, True), ("192.168.2.200", True, False), ("192.168.1.200", False, False)],
+)
+def test_the_summary_warns_of_an_address_in_the_network_of_a_private_site(address, is_private, warns):
+    def edit(plain):
+        plain["sites"]["north"]["labels"] = {networks.LABEL: networks.PRIVATE} if is_private else {}
+        interfaces = plain["servers"]["n1"]["interfaces"]
+        interfaces[next(iter(interfaces))] = "192.168.1.11"
+
+    result = found(mic_world.World(), ())
+    result = msgspec.structs.replace(result, server="c1", address=address)
+    best = msgspec.structs.replace(result.best, body=model.canonical(builders.bent(edit)))
+    lines = "\n".join(recovery_summary.summary(msgspec.structs.replace(result, best=best)))
+    assert ("in the private network of north" in lines) is warns
+
+
+@pytest.mark.parametrize(
+    ("hold", "warns"),
+    [(objects.Hold(True), True), (objects.Hold(True, (), for_replicas=True), False), (objects.Hold(), False)],
+)
+def test_the_summary_warns_that_the_hold_of_a_paused_rollout_ends(hold, warns):
+    result, replace = found(mic_world.World(), ()), msgspec.structs.replace
+    content = result.best.content
+    target = replace(content.target.content, window=objects.Window("22:00-05:00", hold=hold))
+    best = replace(result.best, content=replace(content, target=replace(content.target, content=target)))
+    assert ("ends that hold" in "\n".join(recovery_summary.summary(replace(result, best=best)))) is warns
