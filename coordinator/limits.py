@@ -81,6 +81,7 @@ ROLLUP_FLUSH_S = 0.05
 ROLLUP_PROGRESS_S = 0.2  # the delay for acks that only show progress, while `ROLLUP_MANY` others are pending
 ROLLUP_MANY = 100  # each report costs the coordinator 0.1 ms, so a report should cover many servers
 FRESH_S = 10.0
+UPGRADE_SILENT_S = 90.0  # the launcher gives a new agent 60 s to start, and then starts the previous one
 STALE_S = 60.0
 READY_TIMEOUT_S = 60.0
 DRAIN_S = 30.0

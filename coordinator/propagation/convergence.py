@@ -168,7 +168,7 @@ class Convergence:
                 facts.oldest = item.oldest
                 if item.owes and item.owes == self.rollout and server not in self.excused:
                     facts.latched = True
-                    self._grace[server] = now + limits.SILENT_S
+                    self._grace[server] = now + _grace_s(facts.ack)
         self._recount(now, keep_since=True)
 
     def remember(self, server: names.ServerId, ack: messages.AckState | None, last: float) -> Seen:
@@ -369,7 +369,7 @@ class Convergence:
         elif server in self.excused:
             self._clear_obligation(server, facts)
         elif facts.latched and not facts.done and server not in self._grace and before is not Sync.LOST:
-            self._grace[server] = now + limits.SILENT_S
+            self._grace[server] = now + _grace_s(facts.ack)
         request = self.asked.get(server)
         sync = facts.sync = Sync.PARKED if request is None else self._sync(server, facts, request, now)
         if sync is Sync.FAILED:
@@ -619,6 +619,12 @@ class Convergence:
                 return (
                     f"its roles {'have not stopped' if facts.sync is Sync.LEAVING else 'are not ready'} yet"
                 )
+
+
+def _grace_s(ack: messages.AckState | None) -> float:
+    """Return how long a server that is applying a revision may be disconnected before it counts as lost."""
+    is_upgrading = ack is not None and ack.code == messages.UPGRADE_PENDING
+    return limits.UPGRADE_SILENT_S if is_upgrading else limits.SILENT_S
 
 
 def _is_warning(ack: messages.AckState) -> bool:

@@ -103,7 +103,7 @@ def create(name: str, site: str, file: pathlib.Path | None, form: str, **given: 
         return exits.Exit.OK
     for created, command in zip(made, commands, strict=True):
         if form != "name":
-            machine = f"{'as root ' if install else ''}on {created.server if site else 'the new machine'}"
+            machine = f"{'as root ' if install else ''}on {created.server if created.server and (site or install) else 'the new machine'}"
             console.message(
                 f"run this {machine} before {printing.moment(created.expires)} (the token works once and is not shown again):"
             )

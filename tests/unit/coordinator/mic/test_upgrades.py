@@ -10,7 +10,7 @@ import anyio.to_thread
 import msgspec
 import pytest
 
-from coordinator import names
+from coordinator import limits, names
 from coordinator.apitypes import artifacts, base, servers, upgrades
 from coordinator.artifacts import pack, release, store
 from coordinator.cli import install_line
@@ -20,7 +20,7 @@ from coordinator.mic.artifacts import catalogue
 from coordinator.mic.request import permissions
 from coordinator.mic.rollout import cohorts
 from coordinator.mic.state import rollout_record
-from coordinator.propagation.protocol import join_messages
+from coordinator.propagation.protocol import join_messages, messages
 from distribution import wheels
 from nodeagent.installer import from_server
 from tests.support import artifact_trees, branches, release_builds, small_releases
@@ -101,6 +101,20 @@ async def test_a_release_that_cannot_run_the_system_is_refused(system, described
     )
     await system.upload("1.0", **described)
     assert ((await system.upgrade("1.0"))[0], system.release) == ("refused", "")
+
+
+async def test_a_server_that_restarts_its_agent_for_an_upgrade_is_not_lost_immediately(system):
+    await system.upload("1.0")
+    await system.ask(Verb.UPGRADE, upgrades.Upgrade(version="1.0", stages=("server:a1", "rest")))
+    agent, honest = system.agents["a1"], system._ack
+    switching = {"level": messages.Level.APPLIED, "code": messages.UPGRADE_PENDING}
+    system._ack = lambda one: msgspec.structs.replace(honest(one), **(switching if one is agent else {}))
+    await system.run(6)
+    agent.line_is_up, facts = False, system.ctx.master.convergence.facts[agent.id]
+    await system.run(4 * limits.SILENT_S)
+    assert facts.sync == "applying"
+    await system.run(limits.UPGRADE_SILENT_S)
+    assert facts.sync == "lost"
 
 
 def test_coordinators_come_last_and_alone_and_no_stage_is_only_offline():
