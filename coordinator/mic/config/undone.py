@@ -9,6 +9,7 @@ import functools
 from collections.abc import Mapping
 
 from coordinator import names
+from coordinator.config import release_labels
 from coordinator.config.changes import transition, undone
 from coordinator.mic.config import document_source, plan
 from coordinator.mic.request import context
@@ -35,6 +36,8 @@ async def warnings(
     ctx: context.RequestContext, document: document_source.Prepared
 ) -> tuple[transition.Warned, ...]:
     """Return one warning for each recent revision whose changes the new document would partly or wholly undo."""
+    if release_labels.current(document.document) != release_labels.current(ctx.state.document):
+        return ()  # an upgrade or its rollback starts from the active document, never from an outdated copy
     inputs = (ctx.state.version, document.digest)
     return await plan.once(ctx, RULE, inputs, functools.partial(_warnings, ctx, document))
 

@@ -141,7 +141,8 @@ def _no_rollout_in_progress(_ctx: context.RequestContext, proposal: request.Prop
 def _with_way_past(
     error: errors.ConflictError, record: rollout_record.Record, change: request.ChangeRequest
 ) -> errors.ConflictError:
-    if not (record.migration or record.awaits_confirmation or change.options.urgent or change.prepare_only):
+    can_be_urgent = not (change.options.urgent or change.prepare_only or change.adopted)
+    if can_be_urgent and not (record.migration or record.awaits_confirmation):
         error.hint += "; to let a small change pass the rollout, add `--urgent`"
     return error
 

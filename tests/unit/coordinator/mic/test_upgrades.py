@@ -117,6 +117,22 @@ async def test_a_server_that_restarts_its_agent_for_an_upgrade_is_not_lost_immed
     assert facts.sync == "lost"
 
 
+async def test_the_rollback_of_an_upgrade_does_not_warn_that_it_undoes_the_upgrade(system):
+    for version in ("1.0", "2.0"):
+        await system.upload(version)
+        await system.upgrade(version)
+    code, planned = await system.upgrade(rollback=True, dry_run=True)
+    assert (code, "would be undone" in str(planned)) == ("", False)
+
+
+async def test_an_upgrade_that_meets_a_rollout_is_not_advised_to_be_urgent(system):
+    for version in ("1.0", "2.0"):
+        await system.upload(version)
+    await system.ask(Verb.UPGRADE, upgrades.Upgrade(version="1.0", stage_s=600.0))
+    code, error = await system.upgrade("2.0")
+    assert (code, "--replace" in str(error), "--urgent" in str(error)) == ("conflict", True, False)
+
+
 def test_coordinators_come_last_and_alone_and_no_stage_is_only_offline():
     members = [
         cohorts.Member(
