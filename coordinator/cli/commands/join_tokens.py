@@ -13,6 +13,7 @@ from coordinator.apitypes import servers, upgrades
 from coordinator.cli import completion, exits, install_line, options, session
 from coordinator.cli.output import printing
 from coordinator.client import api_client
+from coordinator.config import findings
 from coordinator.host import command_group, yes_option
 
 TOKENS = f"{api_client.ADMIN}/tokens"
@@ -71,6 +72,8 @@ def create(name: str, site: str, file: pathlib.Path | None, form: str, **given: 
     if file is not None and not (install and (name or site)):
         raise errors.UsageError("--file needs --install, and --server or --site")
     client = console.client()
+    if install and name:
+        _warn_if_unlisted(console, client, name)
     wanted = _without_release(client, site, install=install) if site else [name]
     if file is not None:
         from coordinator.cli.commands import install_file  # noqa: PLC0415 only this option needs the code for artifacts
@@ -115,8 +118,7 @@ def create(name: str, site: str, file: pathlib.Path | None, form: str, **given: 
 
 def _without_release(client: api_client.Client, site: str, *, install: bool) -> list[str]:
     """Return the servers of a site that have not joined, and with `install` also those that were installed with pip."""
-    view = client.call(api_client.Ask(path=f"{api_client.CFG}/upgrade")).as_(upgrades.UpgradeView)
-    listed = [server for server in view.servers if server.site == site]
+    listed = [server for server in _servers(client) if server.site == site]
     if not listed:
         raise errors.NotFoundError(
             f"the active document has no server at the site {site[:64]!r}",
@@ -129,6 +131,21 @@ def _without_release(client: api_client.Client, site: str, *, install: bool) -> 
             hint="to replace a machine, remove its server first with `tiercast server expel NAME`",
         )
     return wanted
+
+
+def _warn_if_unlisted(console: session.Session, client: api_client.Client, name: str) -> None:
+    """Warn about a misspelt name before a machine downloads the release and joins under that name."""
+    try:
+        known = [server.server for server in _servers(client)]
+    except errors.TiercastError:
+        return  # the caller may create tokens without being allowed to list servers
+    if name not in known:
+        advice = findings.near(name, known, "the server runs nothing until you add it")
+        console.message(f"warning: the active document has no server {name[:64]!r}; {advice}")
+
+
+def _servers(client: api_client.Client) -> tuple[upgrades.ServerRelease, ...]:
+    return client.call(api_client.Ask(path=f"{api_client.CFG}/upgrade")).as_(upgrades.UpgradeView).servers
 
 
 def _command(created: servers.LineMade, places: tuple[str, ...], directory: str) -> str:

@@ -1,6 +1,7 @@
 """Defines `tiercast upgrade`, which rolls out a release of Tiercast itself."""
 
 import collections
+import os
 import pathlib
 import re
 import tempfile
@@ -16,6 +17,7 @@ from coordinator.cli import artifact_transfer, exits, options, session, sources
 from coordinator.cli.commands.configuration import change, review, rollout
 from coordinator.cli.output import plan_text, printing
 from coordinator.client import api_client
+from coordinator.config import findings
 from coordinator.host import command_group, yes_option
 from coordinator.support import redaction, wording
 
@@ -138,10 +140,16 @@ def start(source: str, *, at_once: bool, **given: Any) -> int:  # noqa: ANN401 c
     console = session.current()
     if at_once and given["window"]:
         raise errors.UsageError("--window and --now cannot be combined")
+    path = pathlib.Path(source)
+    is_missing = not os.path.lexists(path)
+    is_version = is_missing and re.match(release.VERSION_PATTERN, source)
+    if is_missing and not is_version and (command := findings.nearest(source, upgrade.commands)):
+        raise errors.UsageError(
+            f"{source} is neither a file nor a version", hint=f"did you mean `tiercast upgrade {command}`?"
+        )
     review.must_be_able_to_ask(console, _choice(given))
-    client, path = console.client(), pathlib.Path(source)
+    client = console.client()
     view(client)  # an older coordinator fails here, before a long upload
-    is_version = re.match(release.VERSION_PATTERN, source) and not path.exists()
     version = source if is_version else _upload(console, client, path)[0]
     return _carry_out(console, client, {"version": version, "at_once": at_once}, given)
 
@@ -158,6 +166,8 @@ def rollback(**given: Any) -> int:  # noqa: ANN401 as above
     client = console.client()
     current = view(client)
     if not current.revision:
+        if current.previous:
+            console.message(f"rolling back from Tiercast {current.version} to {current.previous}")
         return _carry_out(console, client, {"rollback": True}, given)
     question = f"abort the upgrade to {current.version}, and return its servers to their previous version"
     if choice.dry_run or not (choice.yes or console.confirmed(f"{question}?")):
@@ -203,9 +213,10 @@ def status(form: str, *, every: bool) -> int:
     counts = ", ".join(f"{number} {state}" for state, number in states.most_common())
     subject = f"upgrade to Tiercast {current.version}" if current.revision else f"Tiercast {current.version}"
     console.say(f"{subject if current.version else 'no upgrade has been made'}: {counts}")
+    enrolled = (one for one in current.servers if every or one.state != upgrades.NOT_ENROLLED)
     listed = [
         one
-        for one in current.servers
+        for one in enrolled
         if every or not current.version or one.state != upgrades.CURRENT or one.old_workers
     ]
     if listed:

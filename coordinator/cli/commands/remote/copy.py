@@ -36,7 +36,7 @@ _INTERRUPTED = frozenset({exec_messages.OFFLINE, exec_messages.UNKNOWN, exec_mes
 @click.command(
     name="cp",
     epilog=options.examples(
-        "tiercast cp backup-b002:dump.sql .", "tiercast cp b002-shop:reports/today.csv b002.csv --timeout 2h"
+        "tiercast cp b002-backup:dump.sql .", "tiercast cp b002-shop:reports/today.csv b002.csv --timeout 2h"
     ),
 )
 @click.argument("source", metavar="ROLE:PATH")

@@ -1,0 +1,38 @@
+"""The messages of `tiercast upgrade` and `tiercast token create --install`."""
+
+import pytest
+
+from coordinator.apitypes import base, upgrades
+from tests.support import terminal
+
+
+@pytest.fixture
+def driven(tmp_path):
+    made = terminal.Terminal(tmp_path)
+    servers = (
+        upgrades.ServerRelease("b001-a", "b001", upgrades.OFFLINE, "0.4.0"),
+        upgrades.ServerRelease("b002-a", "b002", upgrades.NOT_ENROLLED),
+    )
+    made.system.answers[base.Verb.UPGRADE_STATUS] = upgrades.UpgradeView("0.4.1", "0.4.0", 0, servers)
+    return made
+
+
+def test_status_only_counts_the_servers_that_have_not_joined(driven):
+    text = driven.run("upgrade", "status").out
+    assert ("1 not enrolled" in text, "b001-a" in text, "b002-a" in text) == (True, True, False)
+    assert "b002-a" in driven.run("upgrade", "status", "--all").out
+
+
+def test_a_rollback_names_the_version_to_which_it_returns(driven):
+    assert "from Tiercast 0.4.1 to 0.4.0" in driven.run("upgrade", "rollback", "--dry-run").talk
+
+
+def test_a_misspelt_subcommand_is_not_taken_for_an_archive(driven):
+    done = driven.run("upgrade", "stauts")
+    assert (done.exit, "did you mean `tiercast upgrade status`?" in done.talk) == (64, True)
+
+
+def test_an_install_line_for_a_server_that_the_document_lacks_has_a_warning(driven):
+    done = driven.run("token", "create", "--install", "--server", "b02-a")
+    assert (done.exit, "no server 'b02-a'; did you mean 'b002-a'?" in done.talk) == (0, True)
+    assert "warning" not in driven.run("token", "create", "--install", "--server", "b002-a").talk
