@@ -94,12 +94,14 @@ def test_minimal_agents_get_every_document_over_mutual_tls(tmp_path: pathlib.Pat
     assert all(one.hops["ic-agent"].messages_up >= AGENTS for one in found)
 
 
+@pytest.mark.soak
 def test_one_run_measures_both_transports_and_each_peer_once(tmp_path):
     found, _ = read(tmp_path, "--also-tls", "--mode", "lean", "--peers", "tree-python", *ONCE)
     ran = [(one.system, one.transport) for one in found if one.revision == 1]
     assert ran == [("tiercast", "plain"), ("tiercast", "tls"), ("tree-python", "plain")]
 
 
+@pytest.mark.soak
 def test_no_program_of_a_run_imports_from_the_current_directory(tmp_path, monkeypatch):
     (tmp_path / "bench.py").write_text("raise SystemExit('a script of the user')")
     monkeypatch.chdir(tmp_path)
@@ -119,6 +121,7 @@ def test_a_peer_does_not_stand_beside_agents_that_verify_and_keep(tmp_path: path
     assert done.returncode != 0
 
 
+@pytest.mark.soak
 def test_a_herd_is_measured_until_everybody_is_back() -> None:
     tree = links.Tree(sites=1, servers=AGENTS, tls=False, directory=None, loop=program.best_loop())
     found = {one.figure: one.value for one in asyncio.run(herded(tree))}
@@ -185,6 +188,7 @@ def test_the_rounds_hold_all_revisions() -> None:
     assert sum(parameters.counted(turn) for turn in range(parameters.rounds)) == 5
 
 
+@pytest.mark.soak
 def test_the_bench_of_the_api_measures_what_it_says() -> None:
     sizes = ("--servers", "20", "--sites", "3", "--document", "10", "--viewers", "3", "--runs", "2")
     done = subprocess.run(

@@ -129,6 +129,7 @@ def test_the_demo_of_the_wheel_has_its_document_there(installed: pathlib.Path) -
 
 @pytest.mark.timeout(480)
 @pytest.mark.skipif(not shutil.which("curl"), reason="needs curl")
+@pytest.mark.soak
 def test_the_tour_works_outside_of_a_checkout(installed: pathlib.Path, short: pathlib.Path) -> None:
     blocks = TOUR.findall((tree.ROOT / "docs" / "tutorial.md").read_text(encoding="utf-8"))
     assert len(blocks) > 8

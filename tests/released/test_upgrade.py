@@ -14,7 +14,7 @@ from tests.released import check, etcd, releases, surface, surface_diff
 
 TIERCAST = pathlib.Path(sys.executable).with_name("tiercast")
 END_S = 30.0
-IN_SOAK = {"branch", "window", "bundle"}
+IN_SOAK = {"branch", "window", "bundle", "six", "handover"}
 """The soak test `releases` opens these fixtures, and replays the sessions that this file leaves out."""
 
 

@@ -155,7 +155,7 @@ def test_a_standby_reads_the_store_where_its_server_does_not_know_the_active_mic
         mics, known = mic_world.World(), mic_addresses.MicAddresses()
         await mics.open()
         for body in (model.canonical(msgspec.convert(plain, model.Document)), b"no document"):
-            known.configured(model.digest(body), body)
+            known.configured(body)
         await known.include("c2", mics.store)
         assert known.known() == (OTHER,)
         await known.include("c1", mics.store)

@@ -1,5 +1,6 @@
 """Runs the tests of a folder that are marked `soak`, which `make test` leaves out."""
 
+import functools
 import pathlib
 import subprocess
 import sys
@@ -20,8 +21,8 @@ def run(folder: str, seed: int, base: pathlib.Path) -> tuple[list[ET.Element], i
     return list(ET.parse(report).iter("testcase")), ended.returncode
 
 
-def play_simulations(seed: int, base: pathlib.Path) -> rounds.Round:
-    cases, status = run("simulation", seed, base)
+def play(folder: str, seed: int, base: pathlib.Path) -> rounds.Round:
+    cases, status = run(folder, seed, base)
     violations = [
         f"{case.attrib['classname']}.{case.attrib['name']}: {problem.get('message')}"
         for case in cases
@@ -33,4 +34,9 @@ def play_simulations(seed: int, base: pathlib.Path) -> rounds.Round:
     return rounds.Round(seed, 0.0, {"tests": len(cases)}, tuple(violations))
 
 
-SIMULATIONS = rounds.Suite("all stories, planted bugs and longer sweeps of the simulations", play_simulations)
+SIMULATIONS = rounds.Suite(
+    "all stories, planted bugs and longer sweeps of the simulations", functools.partial(play, "simulation")
+)
+SYSTEMS = rounds.Suite(
+    "the tests with real servers that are too long for `make test`", functools.partial(play, "integration")
+)

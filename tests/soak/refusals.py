@@ -171,7 +171,7 @@ CASES: tuple[Case, ...] = (
         ),
     ),
     Case(
-        "_exchanged_addresses",
+        "_addresses",
         "D3",
         _exchanged,
         (

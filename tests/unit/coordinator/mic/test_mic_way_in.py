@@ -23,7 +23,7 @@ def document(
     *, port: int = 8443, second: bool = False, override: bool = False, address: str = "10.1.0.11"
 ) -> model.Document:
     """The document of `init`, with a second ws, another port or another address."""
-    plain = builders.written(msgspec.to_builtins(mic_world.basic()))
+    plain = builders.written(mic_world.basic())
     plain["servers"]["c1"]["interfaces"]["lan"] = address
     plain["roles"]["ws1"]["params"] = {"port": port}
     if second:
@@ -140,7 +140,7 @@ async def test_a_refusal_names_only_what_no_steps_solve() -> None:
     """The port could change in steps, the name of the master domain never."""
     world = mic_world.World()
     served, _ = await world.open()
-    plain = builders.written(msgspec.to_builtins(document(port=9443)))
+    plain = builders.written(document(port=9443))
     old = plain["general"]["master_domain"]
     plain["domains"]["other"] = plain["domains"].pop(old)
     plain["general"]["master_domain"] = "other"
