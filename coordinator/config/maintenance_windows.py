@@ -153,7 +153,7 @@ def of_site(document: model.Document, site: names.SiteName) -> str:
 
 def of_document(document: model.Document) -> str:
     """Return the window in the `rollout` section of a document, or an empty string."""
-    return as_text(rollout_settings.of(document).window)
+    return rollout_settings.of(document).window
 
 
 def has_site_windows(document: model.Document) -> bool:

@@ -115,8 +115,6 @@ def portable(document: model.Document) -> model.Document:
             sites[name] = msgspec.structs.replace(site, timezone="", bandwidth="", labels=labels)
     master = next((name for name, site in sites.items() if site.type != "communication"), None)
     if rollout is not None and master is not None and _is_new(rollout):
-        if not isinstance(rollout.window, str):  # release 0.3.0 would ignore the whole section
-            rollout = msgspec.structs.replace(rollout, window=", ".join(rollout.window))
         labels = {**sites[master].labels, ROLLOUT_LABEL: msgspec.json.encode(rollout).decode()}
         sites[master], rollout = msgspec.structs.replace(sites[master], labels=labels), None
     if sites == document.sites:

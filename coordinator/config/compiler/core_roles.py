@@ -77,7 +77,7 @@ class CoreRoles:
         """Add the missing core roles of all sites."""
         sites = [site for _name, site in sorted(self._layout.sites.items())]
         is_short = (  # a web role and `order` are optional, so a complete document gets neither by default
-            self._document.general is None
+            self._document.general is msgspec.UNSET
             or any(site.type is None for site in sites)
             or not all(self._placed.get((master.name, kind)) for kind in ("mic", "dc") if master)
         )

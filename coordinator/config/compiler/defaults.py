@@ -75,20 +75,20 @@ def _with_domains(
     master: layout.Site | None,
     system: running.System,
 ) -> source.SourceDocument:
-    if document.general is not None:
+    if document.general is not msgspec.UNSET:
         master_domain = document.general.master_domain
     else:
         first = master.domains[0] if master is not None and master.domains else initial_document.DOMAIN
         master_domain = system.document.general.master_domain or first
     served = {name for site in generated.sites.values() for name in site.domains or ()}
     written = dict(document.domains) or dict.fromkeys(sorted({master_domain, *served}), source.SourceDomain())
-    if document.general is None:
+    if document.general is msgspec.UNSET:
         written.setdefault(master_domain, source.SourceDomain())
     if master is not None and master.domains is None:
         master.domains = (master_domain, *sorted(written.keys() - served - {master_domain}))
 
     def fqdn(name: str, parent: str) -> str:
-        if (text := written.get(name, source.SourceDomain()).fqdn) is not None:
+        if (text := written.get(name, source.SourceDomain()).fqdn) is not msgspec.UNSET:
             return text
         known = system.document.domains.get(name)
         return known.fqdn if known else f"{name.replace('_', '-').rstrip('-')}.{parent}"

@@ -472,7 +472,12 @@ class _Builder:
         That is the default on a site without `type` and `like`. A server of the running system keeps its name, except
         in a document that uses no short form.
         """
-        if site.type and self._document.general and settings.address is None and settings.roles is None:
+        if (
+            site.type
+            and self._document.general is not msgspec.UNSET
+            and settings.address is None
+            and settings.roles is None
+        ):
             return False
         if named(SERVER_PATTERN, site=site.name, server=key) in self._system.site_of:
             return False

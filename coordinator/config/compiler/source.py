@@ -213,20 +213,20 @@ class SourceDomain(model.Domain, frozen=True):
     """A domain in a `tiercast/2` document."""
 
     fqdn: Annotated[
-        str | None,
+        str | msgspec.UnsetType,
         described("The fully qualified domain name. The default is a subdomain of the master domain."),
-    ] = None  # type: ignore[assignment]  # compiled to the base's type
+    ] = msgspec.UNSET  # type: ignore[assignment]  # compiled to the base's type
 
 
 class SourceDocument(model.Document, frozen=True):
     """A `tiercast/2` document as its author wrote it."""
 
     general: Annotated[
-        model.General | None,
+        model.General | msgspec.UnsetType,
         described(
             "Settings that identify the system. The default is the master domain of the running system."
         ),
-    ] = None  # type: ignore[assignment]  # compiled to the base's type
+    ] = msgspec.UNSET  # type: ignore[assignment]  # compiled to the base's type
     domains: Annotated[Mapping[str, SourceDomain], described("The administrative domains, by name.")] = {}
     sites: Annotated[Mapping[names.SiteName, SourceSite], described("The sites, by name.")] = {}  # type: ignore[assignment]  # compiled to the base's type
     servers: Annotated[Mapping[names.ServerName, SourceServer], described("The servers, by name.")] = {}

@@ -30,7 +30,7 @@ def resolved(
     users = [item for item in _typed(document) if item.type in CORE_TYPES]
     required = document.requirements.every_communication_site
     words = ({item.type for item in users} | set(required)).intersection(CORE_TYPES).difference(catalogue)
-    if document.general is not None:  # the document may be older than the names, and mean a plug-in
+    if document.general is not msgspec.UNSET:  # the document may be older than the names, and mean a plug-in
         words -= {i.type for i in users if i.params.keys() - set(_PARAMS[str(i.type)].__struct_fields__)}
     if words:
         words -= set(system.type_of.values())

@@ -54,7 +54,7 @@ def fitted(value: dict[str, Any], kind: type[model.Document] = model.Document) -
     try:
         return Mended(msgspec.convert(value, kind), faults, lost)
     except msgspec.ValidationError:
-        value = empty_parts.filled(value, kind)
+        value = _with_joined_window(empty_parts.filled(value, kind))
     for _ in range(_ROUNDS):
         try:
             return Mended(msgspec.convert(value, kind), faults, lost)
@@ -68,6 +68,15 @@ def fitted(value: dict[str, Any], kind: type[model.Document] = model.Document) -
             _repair(repaired, fault, lost)
         value = repaired.value
     return Mended(None, faults, lost)
+
+
+def _with_joined_window(value: dict[str, Any]) -> dict[str, Any]:
+    """Accept the periods of `rollout.window` as a list, as for a site. Programs read that setting as one string."""
+    rollout = value.get("rollout")
+    periods = rollout.get("window") if isinstance(rollout, dict) else None
+    if isinstance(periods, list) and all(isinstance(period, str) for period in periods):
+        return {**value, "rollout": {**value["rollout"], "window": ", ".join(periods)}}
+    return value
 
 
 def _follows(fault: shape.Fault, lost: Sequence[findings.Path]) -> bool:

@@ -14,9 +14,7 @@ def settings(scope: rule_input.Scope, collector: findings.Findings) -> None:
     checks = {
         "stages": lambda: rollout_settings.check_stages(tuple(map(str, rollout.stages)), lenient=True),
         "stage_time": lambda: rollout_settings.check_stage_time(units.seconds(rollout.stage_time)),
-        "window": lambda: (
-            rollout.window and maintenance_windows.Window.parse(maintenance_windows.as_text(rollout.window))
-        ),
+        "window": lambda: rollout.window and maintenance_windows.Window.parse(rollout.window),
     }
     for key, check in checks.items():
         try:

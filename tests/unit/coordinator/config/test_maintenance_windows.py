@@ -7,6 +7,8 @@ import pytest
 
 from coordinator import errors
 from coordinator.config import maintenance_windows
+from coordinator.config.reading import repair
+from tests.support import builders
 
 BERLIN = zoneinfo.ZoneInfo("Europe/Berlin")
 
@@ -49,3 +51,9 @@ def test_an_invalid_window_is_rejected_with_an_example(window):
     with pytest.raises(errors.UsageError) as raised:
         maintenance_windows.Window.parse(window)
     assert ":00-" in raised.value.hint
+
+
+def test_the_periods_of_the_document_may_be_written_as_a_list():
+    mended = repair.fitted({**builders.PLAIN, "rollout": {"window": ["Sun 02:00-06:00", "Wed 23:00-01:00"]}})
+    assert not mended.faults
+    assert mended.document.rollout.window == "Sun 02:00-06:00, Wed 23:00-01:00"
