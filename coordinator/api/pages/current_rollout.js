@@ -6,7 +6,7 @@ import { agreed, confirmed } from "./confirm.js";
 import { h, poll } from "./dom.js";
 import { live } from "./live.js";
 import { table } from "./table.js";
-import { badge, count, listing, sum, time } from "./words.js";
+import { badge, count, listing, look, sum, time } from "./words.js";
 
 const IN_PROGRESS = new Set(["running", "paused", "stopped"]);
 const POLL_MS = { inProgress: 2000, idle: 5000 };
@@ -28,7 +28,8 @@ function preparedDetails({ counts, servers, relays = [] }) {
   const behind = [...relays, ...servers.filter((server) => server.state !== "held")];
   return [h("p", {}, `${counts.held ?? 0} of ${count(sum(Object.values(counts)), "server")} have received and checked the revision. No server runs it yet.`),
     table("Servers that are not prepared", ["Server", "State", "Site", "Reason"], behind.map(({ server, site, state, reason, troubles = [] }) =>
-      [link("server", server), badge(state), site, [reason, ...troubles.map(({ role, message }) => `${role}: ${message}`)].filter(Boolean).join("; ")]), null)];
+      [link("server", server), badge(state), site, [reason, ...troubles.map(({ role, message }) => `${role}: ${message}`)].filter(Boolean).join("; ")
+        || (look(state).label === "offline" && "Checks the revision when it reconnects")]), null)];
 }
 
 function migrationDetails({ waits, waits_for: servers, left_out: more, outdated = [] }) {

@@ -33,11 +33,12 @@ const windowState = ({ is_open: isOpen, opens }) => (isOpen ? "open now" : ["clo
 
 function tile({ name, state, converged, revisions, contact }, labels, { releases = [], window = null, owes = "" } = {}, selection) {
   const { shape, tone, label } = look(state);
+  const { "tiercast.timezone": _, ...shownLabels } = labels ?? {}; // a tile is too narrow for the time zone
   return h("li", {}, selection?.box(name), h("a", { class: `tile ${tone}`, href: `#/site/${encodeURIComponent(name)}` },
     h("strong", {}, name), h("span", { "aria-hidden": "true" }, `${shape} `), `${label} · ${converged}`, h("small", {}, revisions && `${revisions} · `, contact),
     releases.length > 0 && h("small", { class: "values" }, listing(releases, releases.length, 2)),
     window && h("small", {}, "Window ", windowState(window)), owes && h("small", { title: owes }, "Restart pending"),
-    labels && h("small", { class: "labels" }, labelChips(labels, TILE_LABELS))));
+    labels && h("small", { class: "labels" }, labelChips(shownLabels, TILE_LABELS))));
 }
 
 export function sites(main, { query, who }) {
