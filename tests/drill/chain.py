@@ -86,11 +86,14 @@ class Branch:
 
 def until(condition, seconds):
     """Return whether the condition came true within the time."""
-    end = time.monotonic() + seconds
+    end = (asked := time.monotonic()) + seconds
     while not condition():
         if time.monotonic() > end:
             return False
-        time.sleep(0.25)
+        time.sleep(
+            min(0.25 + 2 * (time.monotonic() - asked), 3.0)
+        )  # a condition that runs a command is costly
+        asked = time.monotonic()
     return True
 
 

@@ -7,6 +7,8 @@ from tests.drill import chain as chains
 from tests.drill import changes, faults, promises
 from tests.drill.steps import always, site_of, step
 
+NO_ROTATION = "no rotation is in progress"
+
 
 def _without_standby(chain):
     names = [name for name, branch in chain.branches.items() if not branch.standby_order]
@@ -114,6 +116,21 @@ def back_up(chain):
         chain.must("store", "snapshot", "-o", folder / "store", on=chains.COORDINATOR)
         shutil.copytree(chain.root / chains.COORDINATOR / "artifacts", folder / "artifacts")
     chain.notes["backup"] = folder
+
+
+@step(lambda chain: [("keys",), ("ca",)] if "east" not in chain.clients else [])
+def rotate_keys(chain, what):
+    """Replace the system's keys or its CA. If every server can be reached, the rotation must finish."""
+    if chain.run("server", f"rotate-{what}", on=chains.COORDINATOR).returncode:
+        return
+    if "backup" in chain.notes:  # the manual asks for a new backup after a rotation
+        back_up(chain)
+
+    def progress():
+        return chain.run("server", "rotation", on=chains.COORDINATOR).stdout
+
+    if all(map(chain.is_calm, chain.branches)) and not chains.until(lambda: NO_ROTATION in progress(), 180):
+        chain.record.violations.append(f"P7: the rotation does not finish: {progress()}")
 
 
 @step(lambda chain: [()] if "backup" in chain.notes else [], weight=2)
