@@ -58,8 +58,9 @@ def _launch():
 
 
 class _Program(types.ModuleType):
-    @property
-    def VERSION(self):  # noqa: N802 it replaces a constant
+    def __getattribute__(self, name):  # Python 3.14 would bypass a property of a module
+        if name != "VERSION":
+            return super().__getattribute__(name)
         process = KERNEL.current
         return getattr(process, "version", None) or getattr(process.parent, "version", SOURCE)
 

@@ -39,8 +39,21 @@ def _is_documented(records, run, writer, lost):
     failures = records.disturbed(lost[0] - SYNCED_S, site=run.site, only=FAILURES)
     if not failures or writer.role == run.role or _was_planned(records, writer, failures):
         return False
-    is_isolated = any(one.kind in {"cut", "pause", "agent"} for one in failures)
+    is_isolated = any(one.kind in {"cut", "pause", "agent"} for one in failures) or _has_lost_its_voters(
+        records, writer, lost[0]
+    )
     return lost[-1] - lost[0] <= SYNCED_S + (_longest_lease_s(requests) if is_isolated else 0)
+
+
+def _has_lost_its_voters(records, writer, since):
+    """Return whether the instance was stopped while at least two other voters were away."""
+    away = records.disturbed(writer.stopped_at, only={"power", "line", "cut", "pause"})
+    places = {
+        (one.site, one.server)
+        for one in away
+        if one.began_at <= writer.stopped_at and one.site in {writer.site, "hq"} and one.server != writer.server
+    }
+    return since <= writer.stopped_at < writer.ended_at and len(places) > 1
 
 
 def _was_planned(records, writer, failures):
