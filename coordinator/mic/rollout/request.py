@@ -175,9 +175,9 @@ def policy_of(request: ChangeRequest, document: document_source.Prepared) -> rol
     """Combine the options of the request with the `rollout` section of the document. The request takes precedence,
     and a rollback ignores the document.
     """
-    if request.prepare_only or document.has_new_source:
-        return rollout_record.Policy(respects_windows=True)
     options = request.options
+    if request.prepare_only or document.has_new_source:
+        return rollout_record.Policy(respects_windows=not options.at_once, forced=options.at_once)
     settings = model.Rollout() if request.is_rollback else rollout_settings.of(document.document)
     stages, lenient = options.stages, options.stages_default
     healthy_s, keep = options.stage_s, options.keep

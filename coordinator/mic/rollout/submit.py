@@ -199,9 +199,8 @@ def _opens_window(ctx: context.RequestContext, proposal: request.Proposal) -> bo
     waiting for their maintenance window restart immediately.
     """
     running = ctx.state.latest_rollout.in_progress
-    return (
-        proposal.is_unchanged and proposal.request.options.at_once and (running is None or running.activated)
-    )
+    is_same = proposal.plan.verdict == "unchanged"
+    return is_same and proposal.request.options.at_once and (running is None or running.activated)
 
 
 def _depends_on_returning(ctx: context.RequestContext, proposal: request.Proposal) -> bool:
