@@ -9,8 +9,9 @@ Expansion never fails: a reference that does not resolve has no value, and `conf
 result depends only on the document and contains every role once.
 """
 
+import operator
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Any
 
 import msgspec
@@ -29,6 +30,8 @@ ANY_ADDRESS, LOOPBACK = "0.0.0.0", "127.0.0.1"  # noqa: S104 the address of such
 
 Params = Mapping[str, Any]
 _Spot = tuple[names.SiteName, names.ServerName]
+_name_of = operator.attrgetter("name")
+_index_keys = operator.attrgetter("type", "enabled", "server")
 
 
 class PlacedRole(msgspec.Struct, frozen=True, gc=False):
@@ -162,17 +165,19 @@ def _expanded(
     is_placed_alike = earlier is not None and earlier.structure == document.structure
     spots = before.spots if before and is_placed_alike else _spots(document)
     similar = {} if earlier is None or before is None else _with_same_params(document, spots, earlier, before)
-    changed = document.roles.keys() - similar.keys()
+    redefined = set() if len(similar) == len(document.roles) else document.roles.keys() - similar.keys()
+    changed = set(redefined)
     if earlier and before and similar:
-        if servers := _replaced_entries(earlier.servers, document.servers):
+        if servers := model.replaced(earlier.servers, document.servers):
             changed.update([name for name, placed in similar.items() if placed.server in servers])
         if not is_placed_alike:
             changed.update([name for name in similar if spots.get(name) != before.spots.get(name)])
-    unresolved: dict[names.RoleName, Any] = dict.fromkeys(document.roles) | dict(similar)
+    unresolved: dict[names.RoleName, Any] = dict.fromkeys(document.roles)
+    unresolved.update(similar)
     for name in changed:
         params = similar[name].params if name in similar else None
         unresolved[name] = expander.role(name, document.roles[name], spots.get(name), params)
-    found = dict(_references(unresolved[name] for name in changed - similar.keys())) if referring else {}
+    found = dict(_references(unresolved[name] for name in redefined)) if referring else {}
     found |= {name: one for name, one in before.referring.items() if name in similar} if before else {}
     outdated = changed | (before.unresolved.keys() - unresolved.keys() if before and found else set())
     resolved = {
@@ -188,7 +193,9 @@ def _expanded(
     for name, placed in resolved.items():
         old = before.fields[0][name] if before and name not in changed else None
         roles[name] = old if old == placed else placed
-    return _Kept(_indexed(document, roles, spots), unresolved if resolved else roles, found, spots)
+    is_same_structure = earlier is not None and earlier.structure is document.structure
+    fields = before and is_same_structure and _reindexed(roles, before, changed | resolved.keys())
+    return _Kept(fields or _indexed(document, roles, spots), unresolved if resolved else roles, found, spots)
 
 
 def _spots(document: model.Document) -> Mapping[names.RoleName, _Spot]:
@@ -209,12 +216,12 @@ def _with_same_params(
     """
     if document.aliases != earlier.aliases:
         return {}
-    templates, definitions = _replaced_entries(earlier.templates, document.templates), document.roles
-    result = {
-        name: before.unresolved[name]
-        for name, definition in earlier.roles.items()
-        if definition is definitions.get(name) and not (templates and (definition.like or "") in templates)
-    }
+    redefined = model.replaced(earlier.roles, document.roles)
+    if templates := model.replaced(earlier.templates, document.templates):
+        redefined.update([name for name, role in earlier.roles.items() if (role.like or "") in templates])
+    result = dict(before.unresolved)
+    for name in redefined:
+        result.pop(name, None)
     old, new = (
         {name: one.paths for name, one in it.servers.items() if one.paths} for it in (earlier, document)
     )
@@ -227,8 +234,27 @@ def _with_same_params(
     }
 
 
-def _replaced_entries(old: Mapping[Any, object], new: Mapping[Any, object]) -> set[str]:
-    return {name for name, entry in new.items() if old.get(name) is not entry} | (old.keys() - new.keys())
+def _reindexed(
+    roles: Mapping[names.RoleName, PlacedRole], before: _Kept, candidates: Collection[names.RoleName]
+) -> tuple[Any, ...] | None:
+    """Return the result of `_indexed` by updating that of an earlier document with the same `structure`. Return None
+    if that is not possible. `candidates` contains the new and changed roles, and all roles with a lease.
+    """
+    old, by_server, by_type, seconds = before.fields
+    if seconds or list(old) != list(roles):
+        return None
+    changed = [roles[name] for name in model.replaced(old, roles)]
+    if any(_index_keys(one) != _index_keys(old[one.name]) for one in changed):
+        return None
+    if any(roles[name].lease and roles[name].params.get("standby_on") for name in candidates):
+        return None
+
+    def updated(index: Mapping[Any, Iterable[PlacedRole]], keys: set[Any]) -> Mapping[Any, Any]:
+        new = {key: tuple(map(roles.__getitem__, map(_name_of, index[key]))) for key in keys & index.keys()}
+        return {**index, **new}
+
+    servers, kinds = {one.server for one in changed}, {one.type for one in changed}
+    return roles, updated(by_server, servers), updated(by_type, kinds), ()
 
 
 def _indexed(
@@ -406,6 +432,9 @@ def control_interface(server: model.Server) -> str:
     """Return the interface on which the server agent listens, which is also the default for the server's roles."""
     if server.control is not None:
         return server.control
+    if len(server.interfaces) == 1:
+        (only,) = server.interfaces
+        return only
     return min(server.interfaces or ("",))
 
 

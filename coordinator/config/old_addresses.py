@@ -1,15 +1,16 @@
 """Finds hard-coded addresses in programs' parameters that become outdated after a change.
 
-The search is skipped if no role changes its address.
+The search is skipped if no role changes its address, or if no parameter looks like an address.
 """
 
+import operator
 import re
 from collections.abc import Iterator, Mapping, Sequence
 
 import msgspec
 
 from coordinator import names
-from coordinator.config import expansion, networks, references
+from coordinator.config import expansion, model, networks, references
 
 _WORD = re.compile(rb"(?<![0-9A-Za-z.:])[0-9A-Fa-f]*+[.:][0-9A-Za-z.:]++")
 _MAY_BE_ADDRESS = re.compile(
@@ -32,25 +33,21 @@ def left(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[Left]:
     If a server still has that address, the address may be correct for another purpose. In that case, a role is
     reported only if its parameters also contain the port of the moved role.
     """
+    changed = model.replaced(old.roles, new.roles) & old.roles.keys() & new.roles.keys()
+    if all(old.roles[name].address == new.roles[name].address for name in changed):
+        return
+    if not (searched := _with_addresses(new)):
+        return
     private = networks.across(old.document, new.document)
     moved = _moved(old, new, private)
-    if not moved:
-        return
     current_addresses = {
         (private.get(name), address)
         for name, server in new.document.servers.items()
         for address in server.interfaces.values()
     }
-    searched: dict[int, tuple[bytes, list[str]]] = {}
     for placed in new.roles.values():
-        if placed.server is None or not placed.enabled or not placed.params:
+        if id(placed.params) not in searched or placed.server is None or not placed.enabled:
             continue
-        if id(placed.params) not in searched:  # the roles of a template share their parameters
-            body = msgspec.json.encode(placed.params)
-            searched[id(placed.params)] = (
-                body,
-                sorted(set(_addresses(body))) if _MAY_BE_ADDRESS.search(body) else [],
-            )
         body, addresses = searched[id(placed.params)]
         for address in addresses:
             key = (private.get(placed.server), address)
@@ -58,6 +55,22 @@ def left(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[Left]:
             targets = [role for role in moved.get(key, ()) if _names_port(body, role)]
             if key in moved and (targets or key not in current_addresses):
                 yield Left(placed.name, address, (targets or moved[key])[0].name)
+
+
+def _with_addresses(expanded: expansion.Expanded) -> Mapping[int, tuple[bytes, Sequence[str]]]:
+    """Return the encoding and the addresses of each map of parameters that has any, by the map's identity. The roles of
+    a template share their parameters.
+    """
+    maps = list(map(operator.attrgetter("params"), expanded.roles.values()))
+    bodies = {
+        key: msgspec.json.encode(params)
+        for key, params in dict(zip(map(id, maps), maps, strict=True)).items()
+    }
+    return {
+        key: (body, sorted(set(_addresses(body))))
+        for key, body in bodies.items()
+        if _MAY_BE_ADDRESS.search(body)
+    }
 
 
 def _addresses(body: bytes) -> Iterator[str]:

@@ -12,20 +12,38 @@ def waits(old: model.Document, new: model.Document) -> Waits:
     """Map each server that takes over an address to the server that must first release the address. A removed
     server has already released its addresses.
     """
-    private = networks.private_servers(new)
+    private, used = networks.private_servers(new), _used(old)
+    moved = model.differing(networks.private_servers(old), private)
+    wanted = [
+        (name, address)
+        for name in (model.replaced(old.servers, new.servers) | moved) & new.servers.keys()
+        for address in new.servers[name].interfaces.values()
+        if address in used
+        and (name in moved or name not in old.servers or address not in old.servers[name].interfaces.values())
+    ]
     holders = {
         (private.get(name), address): name
-        for name, server in old.servers.items()
+        for name, server in (old.servers.items() if wanted else ())
         if name in new.servers
         for addresses in (server.interfaces.values(), *server.former.values())
         for address in addresses
     }
     return {
         name: holder
-        for name, server in new.servers.items()
-        for address in server.interfaces.values()
-        if address != model.AUTO and (holder := holders.get((private.get(name), address), name)) != name
+        for name, address in sorted(wanted)
+        if (holder := holders.get((private.get(name), address), name)) != name
     }
+
+
+@model.derived
+def _used(document: model.Document) -> frozenset[str]:
+    """Return the current and former addresses of all servers."""
+    servers = document.servers.values()
+    current = [address for server in servers for address in server.interfaces.values()]
+    former = [
+        address for server in servers if server.former for some in server.former.values() for address in some
+    ]
+    return frozenset(current + former) - {model.AUTO}
 
 
 def exchanged(waiting: Waits) -> frozenset[names.ServerName]:

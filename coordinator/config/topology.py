@@ -55,16 +55,22 @@ class Parent(msgspec.Struct, frozen=True):
 
 def nodes(expanded: expansion.Expanded, server: names.ServerName) -> tuple[Node, ...]:
     """Return the worker processes for the enabled roles of a server, sorted by name."""
+    result = (
+        Node(name, tuple(sorted(roles, key=_by_name))) for name, roles in roles_by_node(expanded, server)
+    )
+    return tuple(sorted(result, key=_by_name))
+
+
+def roles_by_node(
+    expanded: expansion.Expanded, server: names.ServerName
+) -> list[tuple[names.NodeName, list[expansion.PlacedRole]]]:
+    """Return the name and the roles of each worker process of a server, in no particular order."""
     groups: dict[tuple[str, str], list[expansion.PlacedRole]] = {}
     for role in expanded.by_server.get(server, ()):
         if role.enabled:
             groups.setdefault(_group(role), []).append(role)
     address = _control_address(expanded.document, server)
-    result = []
-    for roles in groups.values():
-        roles.sort(key=_by_name)
-        result.append(Node(node_name(map(_by_name, roles), address), tuple(roles)))
-    return tuple(sorted(result, key=_by_name))
+    return [(node_name(map(_by_name, roles), address), roles) for roles in groups.values()]
 
 
 def node_name(roles: Iterable[names.RoleName], address: str) -> names.NodeName:

@@ -6,6 +6,7 @@ but does not also report that the site has no relay. If every value was read and
 is uncertain.
 """
 
+import itertools
 from collections.abc import Iterator, Mapping, Sequence
 
 import msgspec
@@ -49,7 +50,7 @@ def of(expanded: expansion.Expanded, catalogue: role.Catalogue, lost: Sequence[f
     """
     document = expanded.document
     unresolved = {site for site, servers in document.structure.items() if _unresolved(document, servers)}
-    placed = {server for servers in document.structure.values() for server in servers}
+    placed = set(itertools.chain.from_iterable(document.structure.values()))
     misnamed = {"roles"} if unresolved else set[str]()
     misnamed |= {"servers"} if placed - document.servers.keys() else set()
     misnamed |= {"sites"} if document.structure.keys() - document.sites.keys() else set()
@@ -75,7 +76,7 @@ def _misspelt(
 def _unresolved(
     document: model.Document, servers: Mapping[names.ServerName, Sequence[names.RoleName]]
 ) -> bool:
-    return any(name not in document.roles for placed in servers.values() for name in placed)
+    return not all(map(document.roles.__contains__, itertools.chain.from_iterable(servers.values())))
 
 
 def _by_role(expanded: expansion.Expanded) -> Iterator[str]:

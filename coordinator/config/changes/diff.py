@@ -6,9 +6,10 @@ is not listed. Applying the difference to the running roles of the old document 
 
 import enum
 import functools
+import itertools
 import operator
 from collections.abc import Hashable, Iterable, Iterator, Mapping
-from typing import Any, Literal, TypeVar
+from typing import Any, Literal
 
 import msgspec
 
@@ -27,9 +28,11 @@ _PLAIN = {
     "separate": "separate",
     "node": "label",  # the path "node" is that of the node's name
 }
+_PLAIN_PATHS = tuple(_PLAIN.values())
 _plain_fields = operator.attrgetter(*_PLAIN)
+_node_of = operator.attrgetter("server", "node")
 _needs_restart = operator.attrgetter("site", "address", "type")
-_Name = TypeVar("_Name")
+_MAPS = (dict, Mapping)  # the first test is much faster
 _ITEMIZED = ("templates", "sites", "servers", "roles", "structure")
 _SECTIONS = tuple(name for name in model.Document.__struct_fields__ if name not in _ITEMIZED)
 
@@ -125,7 +128,7 @@ class Difference(msgspec.Struct, frozen=True, dict=True):
 
     def count(self, action: Action) -> int:
         """Return the number of roles with this action."""
-        return sum(change.action is action for change in self.roles)
+        return operator.countOf(map(operator.attrgetter("action"), self.roles), action)
 
 
 Running = Mapping[names.RoleName, expansion.PlacedRole]
@@ -168,17 +171,23 @@ def between(old: expansion.Expanded, new: expansion.Expanded, catalogue: role.Ca
     old_spots, new_spots = _spots(old, servers), _spots(new, servers)
     before, after, comparer = running(old), running(new), _Comparer(catalogue)
     changes = tuple(
-        _with_template(change, old.document, new.document)
-        for name in sorted({*old_spots, *new_spots, *_differing(before, after)})
+        change
+        for name in sorted({*old_spots, *new_spots, *model.differing(before, after)})
         if (
             change := comparer.role(
-                before.get(name), after.get(name), (old_spots.get(name), new_spots.get(name))
+                before.get(name),
+                after.get(name),
+                (old_spots.get(name), new_spots.get(name)),
+                (new.document.roles.get(name) or old.document.roles[name]).like or "",
             )
         )
     )
-    idle = (old.document.roles.keys() - before.keys() | new.document.roles.keys() - after.keys()).difference(
-        before, after
-    )
+    idle = {
+        name
+        for one, active in ((old, before), (new, after))
+        for name in (one.roles.keys() - active.keys() if len(active) < len(one.roles) else ())
+        if name not in before and name not in after
+    }
     return Difference(
         sites=_sites(old.document, new.document),
         servers=_servers(old.document, new.document),
@@ -194,16 +203,12 @@ def between(old: expansion.Expanded, new: expansion.Expanded, catalogue: role.Ca
     )
 
 
-def _with_template(change: RoleChange, old: model.Document, new: model.Document) -> RoleChange:
-    definition = new.roles.get(change.role) or old.roles[change.role]
-    return msgspec.structs.replace(change, template=definition.like) if definition.like else change
-
-
 def changed(old: object, new: object, path: str = "") -> Iterator[Change]:
     """Yield the values that differ, by dotted path. Maps are compared key by key, and lists as a whole."""
-    if isinstance(old, Mapping) and isinstance(new, Mapping):
+    if isinstance(old, _MAPS) and isinstance(new, _MAPS):
         for key in sorted(old.keys() | new.keys()):
-            yield from changed(old.get(key), new.get(key), f"{path}.{key}" if path else str(key))
+            if (before := old.get(key)) != (after := new.get(key)):
+                yield from changed(before, after, f"{path}.{key}" if path else str(key))
     elif old != new:
         yield Change(path, old, new)
 
@@ -211,25 +216,28 @@ def changed(old: object, new: object, path: str = "") -> Iterator[Change]:
 Spots = Mapping[names.RoleName, Spot]
 
 
-def _differing(old: Mapping[_Name, object], new: Mapping[_Name, object]) -> set[_Name]:
-    """Return the names of the entries that are added, removed or changed."""
-    changed_or_added = {
-        name for name, entry in new.items() if (before := old.get(name)) is not entry and before != entry
-    }
-    return changed_or_added | (old.keys() - new.keys())
-
-
 def _changed_servers(old: expansion.Expanded, new: expansion.Expanded) -> set[names.ServerName]:
     """Return the servers whose worker processes may differ. The other servers need no comparison."""
-    return _differing(old.by_server, new.by_server) | _differing(old.document.servers, new.document.servers)
+    result, before, after = (
+        model.differing(old.by_server, new.by_server),
+        old.document.servers,
+        new.document.servers,
+    )
+    return result | {
+        name
+        for name in model.replaced(before, after) - result
+        if name not in before
+        or name not in after
+        or expansion.control_address(before[name]) != expansion.control_address(after[name])
+    }
 
 
 def _spots(expanded: expansion.Expanded, servers: Iterable[names.ServerName]) -> Spots:
     spots, places = {}, topology.places(expanded.document)
     for server in sorted(places.keys() & servers):
-        for node in topology.nodes(expanded, server):
-            spot = Spot(places[server], server, node.name)
-            for placed in node.roles:
+        for node, roles in topology.roles_by_node(expanded, server):
+            spot = Spot(places[server], server, node)
+            for placed in roles:
                 if not placed.second:
                     spots[placed.name] = spot
     return spots
@@ -253,12 +261,15 @@ class _Comparer:
         old: expansion.PlacedRole | None,
         new: expansion.PlacedRole | None,
         spots: tuple[Spot | None, Spot | None],
+        template: str,
     ) -> RoleChange | None:
         if old is None:
             assert new is not None
-            return RoleChange(new.name, Action.START, *spots, placed=new)
+            return RoleChange(new.name, Action.START, *spots, placed=new, template=template)
         if new is None:
-            return RoleChange(old.name, Action.STOP, *spots, keeps=_data_folder(old, self._catalogue))
+            return RoleChange(
+                old.name, Action.STOP, *spots, keeps=_data_folder(old, self._catalogue), template=template
+            )
         if old == new and spots[0] == spots[1]:
             return None
         assert spots[0] is not None
@@ -267,10 +278,10 @@ class _Comparer:
         if params not in self._changes:
             is_same = old.params is new.params
             self._changes[params] = () if is_same else tuple(changed(old.params, new.params, "params"))
-        changes = tuple(_changed_fields(old, new, (spots[0], spots[1]))) + self._changes[params]
+        changes = (*_changed_fields(old, new, (spots[0], spots[1])), *self._changes[params])
         action = self._action(old, new, renamed=spots[0].node != spots[1].node)
         keeps = _data_folder(old, self._catalogue) if action is Action.MOVE else ""
-        return RoleChange(new.name, action, *spots, changes=changes, placed=new, keeps=keeps)
+        return RoleChange(new.name, action, *spots, changes, new, keeps, template)
 
     def _action(self, old: expansion.PlacedRole, new: expansion.PlacedRole, *, renamed: bool) -> Action:
         if old.server != new.server:
@@ -293,18 +304,19 @@ def _running_key(placed: expansion.PlacedRole) -> Hashable:
 
 def _changed_fields(
     old: expansion.PlacedRole, new: expansion.PlacedRole, spots: tuple[Spot, Spot]
-) -> Iterator[Change]:
+) -> list[Change]:
+    result = []
     if (old_fields := _plain_fields(old)) != (new_fields := _plain_fields(new)):
-        fields = zip(_PLAIN.values(), old_fields, new_fields, strict=True)
-        yield from (Change(path, before, after) for path, before, after in fields if before != after)
+        for index in itertools.compress(itertools.count(), map(operator.ne, old_fields, new_fields)):
+            result.append(Change(_PLAIN_PATHS[index], old_fields[index], new_fields[index]))  # noqa: PERF401 faster
     if spots[0].node != spots[1].node:
-        yield Change("node", spots[0].node, spots[1].node)
-    for reference in (
-        sorted(_differing(old.references, new.references)) if old.references != new.references else ()
-    ):
-        before, after = old.references.get(reference), new.references.get(reference)
-        if None not in {before, after} or old.params == new.params:
-            yield Change(f"{{{reference}}}", before, after)
+        result.append(Change("node", spots[0].node, spots[1].node))
+    if old.references != new.references:
+        for reference in sorted(model.differing(old.references, new.references)):
+            before, after = old.references.get(reference), new.references.get(reference)
+            if None not in {before, after} or old.params == new.params:
+                result.append(Change(f"{{{reference}}}", before, after))
+    return result
 
 
 def _reloads_in_place(old: expansion.Params, new: expansion.Params, role_type: role.RoleType | None) -> bool:
@@ -317,8 +329,7 @@ def _reloads_in_place(old: expansion.Params, new: expansion.Params, role_type: r
 
 
 def _nodes(old: Spots, new: Spots) -> Iterator[NodeChange]:
-    before = {(spot.server, spot.node) for spot in old.values()}
-    after = {(spot.server, spot.node) for spot in new.values()}
+    before, after = set(map(_node_of, old.values())), set(map(_node_of, new.values()))
     for server, node in sorted(before ^ after):
         yield NodeChange(node, server, "start" if (server, node) in after else "stop")
 
@@ -326,7 +337,7 @@ def _nodes(old: Spots, new: Spots) -> Iterator[NodeChange]:
 def _items(old: Mapping[Any, model.Struct], new: Mapping[Any, model.Struct]) -> tuple[ItemChange, ...]:
     return tuple(
         change
-        for name in sorted(_differing(old, new))
+        for name in sorted(model.differing(old, new))
         if (change := _item(name, old.get(name), new.get(name)))
     )
 
@@ -340,7 +351,7 @@ def _servers(old: model.Document, new: model.Document) -> tuple[ItemChange, ...]
     """Return the changed servers. A server that only moves to another site also counts as changed."""
     result = {item.name: item for item in _items(old.servers, new.servers)}
     before, after = topology.places(old), topology.places(new)
-    for name in _differing(before, after):
+    for name in model.differing(before, after):
         if name in old.servers and name in new.servers:
             site_change = Change("site", before.get(name), after.get(name))
             existing = result.get(name)

@@ -5,6 +5,7 @@ Every changed role belongs to exactly one group.
 """
 
 import functools
+import operator
 from collections.abc import Hashable, Iterable, Sequence
 
 import msgspec
@@ -14,6 +15,7 @@ from coordinator.config.changes import diff
 SMALLEST = 5
 """The minimum size of a group. A smaller number of identical changes is listed individually."""
 _OF_THE_PLACE = frozenset({"site", "server", "address", "node"})
+_path_of = operator.attrgetter("path")
 
 
 class Group(msgspec.Struct, frozen=True):
@@ -46,9 +48,11 @@ def of_roles(changes: Iterable[diff.RoleChange], *, single: bool = False) -> lis
     """
     alike: dict[Hashable, dict[Hashable, list[diff.RoleChange]]] = {}
     for change in changes:
-        site = spot(change).site
-        paths = tuple(general_path(item, site) for item in change.changes)
-        values = tuple(essence(item, site) for item in change.changes)
+        paths, values = tuple(map(_path_of, change.changes)), tuple[str, ...]()
+        if not _OF_THE_PLACE.issuperset(paths):
+            site = spot(change).site
+            paths = tuple([general_path(item, site) for item in change.changes])
+            values = tuple([essence(item, site) for item in change.changes])
         alike.setdefault((change.action, _kind(change), paths), {}).setdefault(values, []).append(change)
     result: list[Group] = []
     for variants in alike.values():
@@ -76,7 +80,7 @@ def of_items(items: Iterable[diff.ItemChange]) -> list[list[diff.ItemChange]]:
     """
     alike: dict[Hashable, list[diff.ItemChange]] = {}
     for item in items:
-        alike.setdefault((item.action, *(change.path for change in item.changes)), []).append(item)
+        alike.setdefault((item.action, *map(_path_of, item.changes)), []).append(item)
     result = [
         group
         for same in alike.values()

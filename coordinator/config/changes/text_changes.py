@@ -9,7 +9,7 @@ from collections.abc import Hashable, Iterator, Mapping
 
 import msgspec
 
-from coordinator.config import artifact_references, secret_references
+from coordinator.config import artifact_references, model, secret_references
 from coordinator.config.changes import diff, groups, line_diff
 from coordinator.support import wording
 
@@ -98,9 +98,13 @@ def is_text(change: diff.Change) -> bool:
     """Return whether a changed value needs a line diff. That is the case if the value is too long for one line of
     the plan, or has several lines.
     """
-    return _long(_key(change.old)) or _long(_key(change.new))
+    old, new = change.old, change.new
+    if isinstance(old, str) and isinstance(new, str) and not (_long(old) or _long(new)):
+        return False
+    return _long(_key(old)) or _long(_key(new))
 
 
+@model.derived
 def found(difference: diff.Difference) -> tuple[Shared, ...]:
     """Return all changed values that need a line diff. Those of settings, sites and servers come first, followed by
     those of roles.

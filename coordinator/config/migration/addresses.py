@@ -17,6 +17,7 @@ A_FEW, PARTS = 5, 10
 """The batch size for address changes is `A_FEW` servers, or 1/`PARTS` of all servers whose address changes,
 whichever is larger.
 """
+_Servers = Mapping[names.ServerName, model.Server]
 _Former = Mapping[str, tuple[str, ...]]
 
 
@@ -25,20 +26,7 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
     the server's `former` field as long as any server's document uses that address.
     """
     active = turn.active.document.servers
-    old = {
-        name: tuple(
-            (alias, address)
-            for alias, address in _old(active[name], goal)
-            if model.AUTO not in {address, goal.interfaces.get(alias)}  # no server connects to `auto`
-        )
-        for name, goal in draft.servers.items()
-        if name in active and active[name] != goal
-    }
-    changing = frozenset(
-        name
-        for name, old_addresses in old.items()
-        if _is_in_use(active[name], draft.servers[name], old_addresses)
-    )
+    old, changing = _old_addresses(active, draft.servers)
     postponed = changing - _next_batch(sorted(changing), sum(map(bool, old.values())), turn)
     private = networks.private_servers(draft)
     owners = {
@@ -59,9 +47,10 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
         ]
         former_addresses = _grouped(free) if changing else _grouped(_addresses_in_use(turn, name, free))
         if former_addresses:
-            servers[name] = msgspec.structs.replace(
-                draft.servers[name], former=_joined(draft.servers[name].former, former_addresses)
+            server = msgspec.structs.replace(
+                servers[name], former=_joined(servers[name].former, former_addresses)
             )
+            servers[name] = active[name] if server == active[name] else server
         if name in changing:
             notes += [_note(name, draft.servers[name], *item) for item in sorted(former_addresses.items())]
         elif old_addresses and not former_addresses:
@@ -76,15 +65,35 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
     return kinds.Proposal(draft, tuple(gates), notes=tuple(notes))
 
 
-def _is_in_use(active: model.Server, goal: model.Server, old: Iterable[tuple[str, str]]) -> bool:
-    """Return whether a server still uses one of its old addresses (`old`). `active` and `goal` are the server's
-    definitions in the active document and in the migration's goal.
+def _old_addresses(
+    active: _Servers, goal: _Servers
+) -> tuple[Mapping[names.ServerName, Sequence[tuple[str, str]]], set[names.ServerName]]:
+    """Return the old addresses of each changed server, and the servers that still use one of their old addresses."""
+    old, changing = {}, set[names.ServerName]()
+    for name, wanted in goal.items():
+        if (server := active.get(name, wanted)) != wanted:
+            old[name], is_in_use = _given_up(server, wanted)
+            if is_in_use:
+                changing.add(name)
+    return old, changing
+
+
+def _given_up(active: model.Server, goal: model.Server) -> tuple[Sequence[tuple[str, str]], bool]:
+    """Return the old addresses of a server (see `_old`), and whether the server still uses one of them. `active` and
+    `goal` are the server's definitions in the active document and in the migration's goal.
 
     If the server keeps an address in the goal, that address counts as used only while the server agent listens on
     it.
     """
-    used = {*active.interfaces.values()} - {*goal.interfaces.values()} | {expansion.control_address(active)}
-    return any(address in used for _, address in old)
+    stays, control = goal.interfaces.values(), expansion.control_address(active)
+    old, is_in_use = [], False
+    for alias, address in _old(active, goal, control):
+        if model.AUTO not in (address, goal.interfaces.get(alias)):  # no server connects to `auto`
+            old.append((alias, address))
+            is_in_use |= address == control or (
+                address not in stays and address in active.interfaces.values()
+            )
+    return old, is_in_use
 
 
 def _next_batch(
@@ -106,22 +115,21 @@ def _next_batch(
         return frozenset(changing)
     sites, seen = topology.places(turn.active.document), dict[names.SiteName | None, int]()
     ranked = []
-    for name in sorted(changing):
+    for name in changing:
         site = sites.get(name)
         seen[site] = seen.get(site, 0) + 1
         ranked.append((seen[site], name))
     return frozenset(name for _, name in sorted(ranked)[:size])
 
 
-def _old(active: model.Server, goal: model.Server) -> Iterator[tuple[str, str]]:
+def _old(active: model.Server, goal: model.Server, before: str) -> Iterator[tuple[str, str]]:
     """Yield the addresses that a server gives up in a migration, as `(interface, address)` pairs. `interface` names
     the interface that provides the replacement address. `active` and `goal` are the server's definitions before and
-    after the migration.
+    after the migration, and `before` is the address on which the server agent listens in `active`.
     """
-    stays = set(goal.interfaces.values())
-    control = expansion.control_interface(goal)
-    before = expansion.control_address(active)
-    if before in stays and before != expansion.control_address(goal):
+    stays, control = goal.interfaces.values(), expansion.control_interface(goal)
+    after = goal.interfaces.get(control, "")
+    if before in stays and before != after:
         yield control, before  # another interface takes over, and the one before it stays
     for alias, address in active.interfaces.items():
         if address not in stays and (alias in goal.interfaces or address == before):
@@ -129,9 +137,7 @@ def _old(active: model.Server, goal: model.Server) -> Iterator[tuple[str, str]]:
     for alias, addresses in active.former.items():
         for address in addresses:
             interface = alias if alias in goal.interfaces else control
-            is_still_assigned = (
-                address in active.interfaces.values() and address != expansion.control_address(goal)
-            )
+            is_still_assigned = address in active.interfaces.values() and address != after
             if (address not in stays or is_still_assigned) and address not in goal.former.get(alias, ()):
                 yield interface, address
 
@@ -177,6 +183,8 @@ def _grouped(old: Iterable[tuple[str, str]]) -> _Former:
 
 
 def _joined(first: _Former, second: _Former) -> _Former:
+    if not first and len(second) == 1 and all(len(addresses) == 1 for addresses in second.values()):
+        return second
     return {
         alias: tuple(dict.fromkeys((*first.get(alias, ()), *second.get(alias, ()))))
         for alias in sorted(first.keys() | second.keys())

@@ -62,6 +62,8 @@ class Observed(msgspec.Struct, frozen=True):
 
     def about(self, targets: Collection[names.ServerName]) -> "Observed":
         """Return the state of only those servers that may connect to the interface addresses of `targets`."""
+        if len(self.live) == 1 and not self.unready:
+            return self
 
         def relevant(document: model.Document, servers: Collection[names.ServerName]) -> Servers:
             dialling = networks.dialling(document, targets)

@@ -29,10 +29,15 @@ class _References(msgspec.Struct):
     """The roles and templates whose parameters contain a reference."""
     roles: set[str] = msgspec.field(default_factory=set)
     servers: set[str] = msgspec.field(default_factory=set)
+    plain: set[int] = msgspec.field(default_factory=set)
+    """The identities of the parameter maps that contain no reference. Equal roles share their map."""
 
     def take(self, name: names.RoleName, params: Mapping[str, Any]) -> None:
+        if not params or id(params) in self.plain:
+            return
         text = msgspec.json.encode(params)
         if not any(mark in text for mark in _REFERS):
+            self.plain.add(id(params))
             return
         self.by.add(name)
         self.roles.update(references.role_of(reference) for reference in references.of(params))
@@ -157,9 +162,8 @@ def _collect_references(documents: Sequence[model.Document]) -> _References:
     for name, role in first.roles.items():
         referenced.take(name, role.params)
     for other in others:
-        for name, role in other.roles.items():
-            if first.roles.get(name) != role:
-                referenced.take(name, role.params)
+        for name in model.differing(first.roles, other.roles) & other.roles.keys():
+            referenced.take(name, other.roles[name].params)
     return referenced
 
 

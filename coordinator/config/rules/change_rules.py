@@ -132,8 +132,7 @@ def _dialling(between: document_pair.Pair, *servers: names.ServerName) -> frozen
 def _addresses(between: document_pair.Pair) -> Iterator[Obstacle]:
     exchanged = taken_addresses.exchanged(taken_addresses.waits(between.old.document, between.new.document))
     yield from _exchanged_addresses(between, sorted(exchanged))
-    servers = between.old.document.servers
-    changed = {name for name, server in between.new.document.servers.items() if servers.get(name) != server}
+    changed = model.differing(between.old.document.servers, between.new.document.servers)
     for name in sorted((changed & between.old_places.keys() & between.new_places.keys()) - exchanged):
         old, new = between.old.document.servers[name], between.new.document.servers[name]
         if old.interfaces == new.interfaces and old.control == new.control:
@@ -215,10 +214,9 @@ def _site_names(between: document_pair.Pair) -> Iterator[Obstacle]:
 
 def _ids(between: document_pair.Pair) -> Iterator[Obstacle]:
     old_roles, new_roles = between.old.document.roles, between.new.document.roles
-    with_id = {name for name, role in old_roles.items() if role.id is not None}
-    for name in sorted(with_id & new_roles.keys()):
+    for name in sorted(model.replaced(old_roles, new_roles) & old_roles.keys() & new_roles.keys()):
         before, after = old_roles[name].id, new_roles[name].id
-        if before == after:
+        if before in {None, after}:
             continue
         yield Obstacle(
             "D6",
@@ -281,8 +279,10 @@ def _master_domain(between: document_pair.Pair) -> Iterator[Obstacle]:
 
 
 def _other_site(between: document_pair.Pair) -> Iterator[Obstacle]:
-    moved = [name for name, site in between.new_places.items() if between.old_places.get(name, site) != site]
-    for name in sorted(between.old_places.keys() & between.new_places.keys() if between.renamed else moved):
+    servers = (
+        between.old_places if between.renamed else model.differing(between.old_places, between.new_places)
+    )
+    for name in sorted(name for name in servers if name in between.old_places and name in between.new_places):
         old, new = between.old_places[name], between.new_places[name]
         if between.renamed.get(old, old) == new:
             continue

@@ -2,6 +2,7 @@
 
 import functools
 import ipaddress
+import operator
 from collections.abc import Collection, Iterator, Mapping
 
 import msgspec
@@ -13,9 +14,6 @@ from coordinator.support import wording
 
 _MIC_COUNTS = (1, 3, 5)
 _Address = ipaddress.IPv4Address | ipaddress.IPv6Address
-_parsed_address = functools.lru_cache(3 * limits.SERVERS)(
-    ipaddress.ip_address
-)  # a migration has two for each server
 
 
 def masters(document: model.Document) -> list[names.SiteName]:
@@ -189,6 +187,8 @@ def addresses(judged: rule_input.Scope, collector: findings.Findings) -> None:
     """Check that each address is valid and belongs to only one server (rule S14). Also check that loopback
     addresses are not mixed with other addresses.
     """
+    if _are_ordinary_and_unique(judged.document):
+        return  # the usual case, which takes a fraction of the time of the search below
     owner: dict[tuple[str, _Address], str] = {}
     private = networks.private_servers(judged.document)
     valid = list(_addresses(judged.document, collector))
@@ -209,6 +209,38 @@ def addresses(judged: rule_input.Scope, collector: findings.Findings) -> None:
             )
 
 
+def _are_ordinary_and_unique(document: model.Document) -> bool:
+    private, servers = networks.private_servers(document), document.servers
+    current = [
+        (private.get(name), _ordinary(text))
+        for name, server in servers.items()
+        for text in server.interfaces.values()
+        if text != model.AUTO
+    ]
+    former = [
+        text
+        for server in servers.values()
+        if server.former
+        for some in server.former.values()
+        for text in some
+    ]
+    return (
+        all(map(operator.itemgetter(1), current))
+        and len(set(current)) == len(current)
+        and all(map(_ordinary, former))
+    )
+
+
+@functools.lru_cache(3 * limits.SERVERS)  # a migration has two for each server
+def _ordinary(text: str) -> str:
+    """Return the standard notation of an address. Return an empty string for an invalid or special address."""
+    try:
+        address = ipaddress.ip_address(text)
+    except ValueError:
+        return ""
+    return "" if address.is_loopback or address.is_unspecified or address.is_multicast else str(address)
+
+
 def _addresses(
     document: model.Document, collector: findings.Findings
 ) -> Iterator[tuple[findings.Path, _Address]]:
@@ -224,7 +256,7 @@ def _addresses(
 
 def _address(text: str, path: findings.Path, collector: findings.Findings) -> _Address | None:
     try:
-        return _parsed_address(text)
+        return ipaddress.ip_address(text)
     except ValueError:
         collector.error(
             "S14",

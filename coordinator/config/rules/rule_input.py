@@ -60,8 +60,10 @@ def of_changed_servers(scope: Scope, earlier: model.Document) -> Scope:
     server count as one more server.
     """
     before = expansion.expand(earlier).roles
-    changed = {placed.server for name, placed in scope.roles.items() if before.get(name) is not placed}
-    changed |= {name for name, server in scope.servers.items() if earlier.servers.get(name) is not server}
+    changed = {
+        scope.roles[name].server for name in model.replaced(before, scope.roles) if name in scope.roles
+    }
+    changed |= model.replaced(earlier.servers, scope.servers)
     return msgspec.structs.replace(
         scope,
         roles={name: placed for name, placed in scope.roles.items() if placed.server in changed},
