@@ -19,7 +19,7 @@ from coordinator.propagation.child import intake, subscriber
 from coordinator.propagation.parent import publisher
 from coordinator.propagation.protocol import events, messages
 from coordinator.propagation.transfer import encoding
-from coordinator.trust import authority, signing
+from coordinator.trust import authority, certificates, signing
 
 RETRY_AFTER_S = 0.5  # children of a stopping role reconnect at once: by then its successor usually listens
 
@@ -125,6 +125,25 @@ def _load_accepted(
     if body is None or content.record is None:
         return msgspec.structs.replace(content, target=None, record=None), None
     return content, body
+
+
+def with_current_certificate(home: Home, trust: mirror.SignedTrust, clock: effects.Clock) -> Home:
+    """Return the state of a coordinator's server with a certificate from the server's own CA, if `trust` lists that CA
+    as newer than the certificate's issuer. Nothing is written.
+
+    A backup from the middle of a CA rotation has such a certificate, and its issuer may have been retired since.
+    """
+    try:
+        keys, old = authority.Authority.load(home.root), home.identity
+    except (errors.NotFoundError, errors.DamagedError):
+        return home
+    ranks = {root.strip(): rank for rank, root in enumerate(trust.content.roots, 1)}
+    if ranks.get(keys.ca_pem.strip(), 0) <= ranks.get(old.ca_pem.strip(), 0):
+        return home
+    certificate = authority.issue(keys, old.server_id, certificates.public_pem(old.key_pem), clock.wall())
+    identity = msgspec.structs.replace(old, cert_pem=certificate, ca_pem=keys.ca_pem)
+    own = credentials.Credentials(identity, clock, trust.content.roots)
+    return msgspec.structs.replace(home, identity=identity, own=own)
 
 
 def coordinators(home: Home, body: bytes) -> tuple[events.Parent, ...]:

@@ -42,6 +42,8 @@ def adopt(ground: handover.StoreEnv, result: recovery.Found, into: access.Access
     with lock.DirectoryLock(ground.layout.root):
         home = server_state.load(ground.layout, ground.clock)
         puts = _puts(ground, home, result)
+        if (renewed := server_state.with_current_certificate(home, result.trust, ground.clock)) is not home:
+            renewed.identity.replace(home.root)
         state = revision_jump.jumped(with_puts(result.state, puts), ground.clock.wall())
         if into is None:
             text = _into_raft(ground, home, result, state)

@@ -251,7 +251,8 @@ class _Search:
         self.sources = [*_of_state(state, home), *_of_ledgers(ground, home), *_of_seed(home)]
         if home.content.target is not None:
             self.sources.append(Source("this server", home.content, home.body))
-        self.home = _with_newest_admission(home, self.sources)
+        home = _with_newest_admission(home, self.sources)
+        self.home = server_state.with_current_certificate(home, home.content.trust, ground.clock)
         own = self.home.content.admissions.get(home.identity.server_id)
         self.server = names.ServerName("") if own is None else own.content.name
         self.running: dict[names.ServerName, Running] = {}
