@@ -1,6 +1,7 @@
 """A technician carries the configuration to a branch."""
 
 from tests.simulation.chain import registry
+from tests.simulation.linux.kernel import KERNEL
 
 
 @registry.action(weight=3, site=registry.site)
@@ -9,7 +10,7 @@ def carry_bundle(world, site):
 
 
 def carry_to(world, server):
-    name = f"{server.site}.bundle"
+    name = f"{server.site}-{KERNEL.number()}.bundle"
     if world.tiercast("bundle", "create", "--site", server.site, "-o", name).status:
         return
     if server.tiercast("server", "import", name, "--timeout", "10s").status in {0, 5, 6}:

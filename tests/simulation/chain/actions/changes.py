@@ -59,7 +59,10 @@ def prepare(world, options, seconds, then):
 @registry.action(weight=2, often=lambda _draw: 0.15)
 def rollback(world):
     words = ("rollback", "--yes", "--replace", "--wait", "none", "--allow-removals", len(world.servers))
-    check_possible(world.request("rollback", words))
+    result = world.request("rollback", words)
+    if hint := re.search(r"an endpoint that remains: (--server \S+)", result.errors):
+        result = world.request("rollback", (*words, *hint[1].split()))
+    check_possible(result)
 
 
 @registry.action(weight=3)

@@ -51,7 +51,9 @@ def _has_lost_its_voters(records, writer, since):
     places = {
         (one.site, one.server)
         for one in away
-        if one.began_at <= writer.stopped_at and one.site in {writer.site, "hq"} and one.server != writer.server
+        if one.began_at <= writer.stopped_at
+        and one.site in {writer.site, "hq"}
+        and one.server != writer.server
     }
     return since <= writer.stopped_at < writer.ended_at and len(places) > 1
 

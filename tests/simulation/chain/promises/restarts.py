@@ -4,6 +4,7 @@ from tests.simulation.chain.promises import changes
 from tests.simulation.chain.records import BrokenPromiseError
 
 CAUSE_S = 100.0  # the longest lease, and the time to stop
+READY_NOTICED_S = 1.0  # between two readiness checks
 
 
 def check_start(records, run):
@@ -12,11 +13,27 @@ def check_start(records, run):
         return
     for setting, old, new in changes.changed(run):
         question = (records, run.role, setting, old, new)
-        falls_back = changes.has_failed(records, run.previous)
+        falls_back = changes.has_failed(records, run.previous) or _awaits_later_change(records, run)
         if not (falls_back or changes.asking(*question) or changes.undoing(*question)):
             raise BrokenPromiseError(
                 "P3", f"{run.role} went from {setting} {old} to {new}, which nobody asked for"
             )
+
+
+def _awaits_later_change(records, run):
+    """Return whether the previous run was interrupted before it was ready, and a later change needs a download."""
+    before = run.previous
+    ended_at = min(before.stopped_at, before.ended_at)
+    if before.ready_at + READY_NOTICED_S <= ended_at or not records.disturbed(ended_at, server=run.server):
+        return False
+    wanted = records.accepted()[-1]
+    params = wanted.document["templates"][run.program]["params"]
+    has_downloads = "artifacts" in params or "secrets" in params
+    return has_downloads and any(
+        one.programs.get(run.role, (None,))[0] != before.settings
+        for one in records.accepted()
+        if one.number >= max(before.settings.values())
+    )
 
 
 def check_stop(records, run):
