@@ -118,6 +118,8 @@ class _Kept(msgspec.Struct, frozen=True, gc=False):
     referring: Mapping[names.RoleName, _Listed]
     """The references of each program that has any."""
     spots: Mapping[names.RoleName, _Spot]
+    maps: Collection[Params]
+    """See `parameter_maps`."""
 
 
 def expand(
@@ -154,6 +156,26 @@ def with_unresolved_references(document: model.Document) -> list[PlacedRole]:
     return [roles[name] for name in sorted(incomplete)]
 
 
+def parameter_maps(expanded: Expanded) -> Collection[Params]:
+    """Return the parameters of all roles, without the maps that are repeated because equal roles share them."""
+    kept = _kept(expanded.document)
+    return (
+        kept.maps
+        if kept is not None and kept.fields[0] is expanded.roles
+        else _distinct_params(expanded.roles)
+    )
+
+
+def has_parameter(expanded: Expanded, name: str) -> bool:
+    """Return whether any role has this parameter. That is much faster than visiting the roles."""
+    return any(name in params for params in parameter_maps(expanded))
+
+
+def _distinct_params(roles: Mapping[names.RoleName, PlacedRole]) -> Collection[Params]:
+    maps = list(map(operator.attrgetter("params"), roles.values()))
+    return tuple(dict(zip(map(id, maps), maps, strict=True)).values())
+
+
 def _kept(document: model.Document | None) -> _Kept | None:
     return None if document is None else vars(document).get("expansion")
 
@@ -187,15 +209,23 @@ def _expanded(
         for name, listed in found.items()
     }
     roles = unresolved | resolved
-    resolved |= {placed.name: placed for placed in _rivals(roles)}
-    if document.schema != model.SCHEMA:
+    maps = (
+        before.maps
+        if before and not redefined and len(roles) == len(before.unresolved)
+        else _distinct_params(roles)
+    )
+    if any("standby" in params for params in maps):
+        resolved |= {placed.name: placed for placed in _rivals(roles)}
+    if document.schema != model.SCHEMA and any("follows" in params for params in maps):
         resolved |= {placed.name: placed for placed in _following_jobs(roles | resolved, document)}
     for name, placed in resolved.items():
         old = before.fields[0][name] if before and name not in changed else None
         roles[name] = old if old == placed else placed
     is_same_structure = earlier is not None and earlier.structure is document.structure
-    fields = before and is_same_structure and _reindexed(roles, before, changed | resolved.keys())
-    return _Kept(fields or _indexed(document, roles, spots), unresolved if resolved else roles, found, spots)
+    fields = before and is_same_structure and _reindexed(roles, before, redefined, resolved)
+    return _Kept(
+        fields or _indexed(document, roles, spots), unresolved if resolved else roles, found, spots, maps
+    )
 
 
 def _spots(document: model.Document) -> Mapping[names.RoleName, _Spot]:
@@ -235,24 +265,27 @@ def _with_same_params(
 
 
 def _reindexed(
-    roles: Mapping[names.RoleName, PlacedRole], before: _Kept, candidates: Collection[names.RoleName]
+    roles: Mapping[names.RoleName, PlacedRole],
+    before: _Kept,
+    redefined: Iterable[names.RoleName],
+    resolved: Iterable[names.RoleName],
 ) -> tuple[Any, ...] | None:
     """Return the result of `_indexed` by updating that of an earlier document with the same `structure`. Return None
-    if that is not possible. `candidates` contains the new and changed roles, and all roles with a lease.
+    if that is not possible. `resolved` contains all roles that have a lease.
     """
     old, by_server, by_type, seconds = before.fields
     if seconds or list(old) != list(roles):
         return None
-    changed = [roles[name] for name in model.replaced(old, roles)]
-    if any(_index_keys(one) != _index_keys(old[one.name]) for one in changed):
+    if any(_index_keys(roles[name]) != _index_keys(old[name]) for name in redefined):
         return None
-    if any(roles[name].lease and roles[name].params.get("standby_on") for name in candidates):
+    if any(roles[name].lease and roles[name].params.get("standby_on") for name in resolved):
         return None
 
     def updated(index: Mapping[Any, Iterable[PlacedRole]], keys: set[Any]) -> Mapping[Any, Any]:
         new = {key: tuple(map(roles.__getitem__, map(_name_of, index[key]))) for key in keys & index.keys()}
         return {**index, **new}
 
+    changed = [roles[name] for name in model.replaced(old, roles)]
     servers, kinds = {one.server for one in changed}, {one.type for one in changed}
     return roles, updated(by_server, servers), updated(by_type, kinds), ()
 

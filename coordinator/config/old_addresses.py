@@ -3,7 +3,6 @@
 The search is skipped if no role changes its address, or if no parameter looks like an address.
 """
 
-import operator
 import re
 from collections.abc import Iterator, Mapping, Sequence
 
@@ -61,11 +60,7 @@ def _with_addresses(expanded: expansion.Expanded) -> Mapping[int, tuple[bytes, S
     """Return the encoding and the addresses of each map of parameters that has any, by the map's identity. The roles of
     a template share their parameters.
     """
-    maps = list(map(operator.attrgetter("params"), expanded.roles.values()))
-    bodies = {
-        key: msgspec.json.encode(params)
-        for key, params in dict(zip(map(id, maps), maps, strict=True)).items()
-    }
+    bodies = {id(params): msgspec.json.encode(params) for params in expansion.parameter_maps(expanded)}
     return {
         key: (body, sorted(set(_addresses(body))))
         for key, body in bodies.items()

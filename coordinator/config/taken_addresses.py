@@ -16,10 +16,11 @@ def waits(old: model.Document, new: model.Document) -> Waits:
     moved = model.differing(networks.private_servers(old), private)
     wanted = [
         (name, address)
-        for name in (model.replaced(old.servers, new.servers) | moved) & new.servers.keys()
-        for address in new.servers[name].interfaces.values()
-        if address in used
-        and (name in moved or name not in old.servers or address not in old.servers[name].interfaces.values())
+        for name, server in new.servers.items()
+        if (before := None if name in moved else old.servers.get(name)) is None
+        or before.interfaces != server.interfaces
+        for address in server.interfaces.values()
+        if address in used and (before is None or address not in before.interfaces.values())
     ]
     holders = {
         (private.get(name), address): name
@@ -30,7 +31,7 @@ def waits(old: model.Document, new: model.Document) -> Waits:
     }
     return {
         name: holder
-        for name, address in sorted(wanted)
+        for name, address in wanted
         if (holder := holders.get((private.get(name), address), name)) != name
     }
 

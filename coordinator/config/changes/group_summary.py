@@ -47,7 +47,7 @@ def summaries(difference: diff.Difference) -> Iterator[Summary]:
         yield Summary("setting", change.path.partition(".")[0], "changed", 1, (), (_value(change),))
     yield from _items("template", difference.unused_templates)
     yield from _items("inactive role", difference.idle)
-    yield from map(_roles, groups.of_roles(difference.roles))
+    yield from map(_roles, groups.of_roles(difference))
 
 
 def _items(kind: Kind, items: Sequence[diff.ItemChange]) -> Iterator[Summary]:

@@ -10,6 +10,7 @@ from collections.abc import Hashable, Iterable, Sequence
 
 import msgspec
 
+from coordinator.config import model
 from coordinator.config.changes import diff
 
 SMALLEST = 5
@@ -42,12 +43,13 @@ def spot(change: diff.RoleChange) -> diff.Spot:
     return result
 
 
-def of_roles(changes: Iterable[diff.RoleChange], *, single: bool = False) -> list[Group]:
+@model.derived
+def of_roles(difference: diff.Difference) -> Sequence[Group]:
     """Group identical role changes. Stopped roles come first, followed by the other groups from smallest to
-    largest. If `single` is set, each role gets its own group.
+    largest.
     """
     alike: dict[Hashable, dict[Hashable, list[diff.RoleChange]]] = {}
-    for change in changes:
+    for change in difference.roles:
         paths, values = tuple(map(_path_of, change.changes)), tuple[str, ...]()
         if not _OF_THE_PLACE.issuperset(paths):
             site = spot(change).site
@@ -70,7 +72,7 @@ def of_roles(changes: Iterable[diff.RoleChange], *, single: bool = False) -> lis
             group.changes[0].role,
         )
     )
-    return [Group([change]) for group in result for change in group.changes] if single else result
+    return result
 
 
 def of_items(items: Iterable[diff.ItemChange]) -> list[list[diff.ItemChange]]:

@@ -16,7 +16,7 @@ def warnings(
     """Yield the warnings about published keys for a change from the document `old` to the document `new`. `older`
     contains the servers that run an older version.
     """
-    if unpublished := list(dict.fromkeys(_unpublished(old, new))):
+    if expansion.has_parameter(new, "keys") and (unpublished := list(dict.fromkeys(_unpublished(old, new)))):
         yield (
             f"roles list prefixes in `keys` that `keys.publish` no longer covers: {wording.listing(unpublished)}; "
             "the servers keep no copy of unpublished keys, so reads and watches of those keys fail"

@@ -177,11 +177,13 @@ class _Page:
         self._left_out += omitted
         return [*lines, f"{wording.and_more(omitted)} {things}"] if omitted else lines
 
-    def roles(self, changes: Sequence[diff.RoleChange]) -> list[str]:
+    def roles(self, difference: diff.Difference) -> list[str]:
         """Return the plan's lines for the changed roles. Identical changes share one line, unless the full output
         was requested.
         """
-        grouped = groups.of_roles(changes, single=self._most is None)
+        grouped = groups.of_roles(difference)
+        if self._most is None:
+            grouped = [groups.Group([change]) for group in grouped for change in group.changes]
         return self.first(grouped, _roles, "roles", lambda group: len(group.changes))
 
     def items(self, items: Sequence[diff.ItemChange], noun: str) -> list[str]:
@@ -253,7 +255,7 @@ def _difference(difference: diff.Difference, page: _Page) -> Iterator[str]:
     yield from page.first(
         difference.idle, lambda item: f"{_item(item)}; it does not run", "roles that do not run"
     )
-    yield from page.roles(difference.roles)
+    yield from page.roles(difference)
     yield from page.texts(text_changes.found(difference))
 
 

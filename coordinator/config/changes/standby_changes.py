@@ -13,7 +13,7 @@ def warnings(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[str]:
     """Yield a warning for each instance that leaves its set, and for each set whose instances get another
     `directory`.
     """
-    before = standby.contests(old)
+    before = standby.contests(old) if expansion.has_parameter(old, "standby") else {}
     new_sets = _sets(new) if before else {}
     for contest in before.values():
         yield from _leaving(contest, new, new_sets)
@@ -31,7 +31,7 @@ def warnings(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[str]:
 
 def obstacles(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[change_rules.Obstacle]:
     """Yield an obstacle for each set that combines instances with independent data (rule D14)."""
-    after = standby.contests(new)
+    after = standby.contests(new) if expansion.has_parameter(new, "standby") else {}
     old_sets = _sets(old) if after else {}
     for contest in after.values():
         running = [instance for instance in contest.instances if instance in old_sets]

@@ -12,7 +12,15 @@ from typing import Literal
 import msgspec
 
 from coordinator import limits, names, role
-from coordinator.config import core_params, document_pair, expansion, model, networks, topology
+from coordinator.config import (
+    core_params,
+    document_pair,
+    expansion,
+    model,
+    networks,
+    public_addresses,
+    topology,
+)
 from coordinator.config.changes import diff, key_warnings, removal_guard, standby_changes
 from coordinator.config.rules import change_rules, versions
 from coordinator.support import endpoints, wording
@@ -362,9 +370,10 @@ def _listening_endpoints(inputs: _PlanInput) -> _Endpoints:
         if parent.role is not None
         for address in expansion.listens(servers[parent.server], expanded.roles[parent.role].interface)
     }
+    places = topology.places(expanded.document)
     public = (
         parent
-        for site in expanded.document.structure
+        for site in {places[server] for server in online if public_addresses.LABEL in servers[server].labels}
         for parent in topology.agents(expanded.document, site, None)
         if parent.server not in inputs.absent
     )

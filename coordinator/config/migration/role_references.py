@@ -5,6 +5,7 @@ uses `{address:redis1}` therefore gets the current address as a fixed value, and
 `standby_on` runs without its standby during the move.
 """
 
+import operator
 from collections.abc import Mapping
 from typing import Any
 
@@ -21,8 +22,8 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
     - If a reference does not resolve in the step's draft, the reference is replaced with a fixed value.
     - If `standby_on` names a server without a site, `standby_on` is removed.
     """
-    goal = turn.goal.roles.values()
-    if not any(placed.references or "standby_on" in placed.params for placed in goal):
+    has_references = any(map(operator.attrgetter("references"), turn.goal.roles.values()))
+    if not (has_references or expansion.has_parameter(turn.goal, "standby_on")):
         return kinds.Proposal(draft)
     draft = model.normalised(draft, turn.active.document)
     expanded, sites = expansion.expand(draft, earlier=turn.active.document), topology.places(draft)

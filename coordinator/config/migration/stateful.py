@@ -39,6 +39,8 @@ def failure(contest: str) -> str:
 
 def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
     """Propose the next step for each moving role that has a `standby` command. Such a move takes three steps."""
+    if not expansion.has_parameter(turn.goal, "standby"):
+        return kinds.Proposal(draft)
     notes: list[str] = []
     gates: list[kinds.Gate] = []
     with_standby = {name for name, placed in turn.goal.roles.items() if "standby" in placed.params}
