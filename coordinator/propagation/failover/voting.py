@@ -28,6 +28,10 @@ FRESH_S = 5.0
 """A participant counts as reachable for this long after its last report."""
 ROUND_S = 4.0
 """How long a round of Paxos may take before another round is started."""
+VOUCH_S = 2.0
+"""A participant tells the others that a standby is in sync only for this long after the standby's last successful check.
+The others count from the time at which they are told.
+"""
 SETTLE_S = 4.0
 """After a majority of the voters can reach each other again, the lease holder has this long to reconnect before it
 is replaced.
@@ -219,7 +223,7 @@ class Participant:
             for server, report in self._recent_reports(now)
             if report.vote.record.tenure == self.record.tenure and not report.cut_off
             for status in report.instances
-            if succession.is_synced(status)
+            if succession.is_synced(status) and status.synced_ago_s < VOUCH_S
         )
         return records.Report(
             self.vote, (self._run, now), self._instances, self._observed == self.record.version,
@@ -541,7 +545,9 @@ class Participant:
         self._synced_at = {one: min(at + paused_s, now) for one, at in self._synced_at.items()}
         for instance, one in seen.items():
             if succession.is_synced(one.told) and not one.cut_off:
-                self._synced_at[instance] = now
+                self._synced_at[instance] = max(
+                    self._synced_at.get(instance, 0.0), now - one.told.synced_ago_s
+                )
         return frozenset(
             one
             for one in self.record.synced
