@@ -210,7 +210,8 @@ def search(
         address = address or progress.own_address(listen)
         progress.listen(address, listen.limit_s)
         progress.query([])
-    best, sources = progress.best, progress.sources
+    sources = progress.sources
+    best = _confirmed(progress.best, sources)
     admissions = _newest(admission for source in sources for admission in source.content.admissions.values())
     revoked = {server for source in sources for server in source.content.trust.content.revoked}
     expelled = objects.AdmissionState.EXPELLED
@@ -359,6 +360,17 @@ def unreported_sites(
 def _best(sources: Sequence[Source]) -> Source | None:
     usable = [source for source in sources if source.version > names.NO_VERSION]
     return max(usable, key=lambda source: source.order, default=None)
+
+
+def _confirmed(newest: Source, sources: Sequence[Source]) -> Source:
+    """Return the newest source. If its revision awaits a confirmation that nobody can give any more, return the
+    revision to which the servers revert instead, provided that it was found.
+    """
+    assert newest.content.target is not None
+    unconfirmed = newest.content.target.content.unconfirmed
+    if unconfirmed is None or unconfirmed.previous.digest == newest.content.digest:
+        return newest
+    return _best([one for one in sources if one.content.digest == unconfirmed.previous.digest]) or newest
 
 
 def _with_newest_admission(home: server_state.Home, sources: list[Source]) -> server_state.Home:

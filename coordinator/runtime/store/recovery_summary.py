@@ -107,13 +107,24 @@ def _restarts(result: recovery.Found, expanded: expansion.Expanded) -> Iterator[
         )
     if not changed and not unknown:
         yield "restart   nothing restarts: every other server has reported what it runs"
-    if target is not None and target.content.unconfirmed is not None:
-        yield f"warning   revision {revision} was never confirmed, and the recovery makes it permanent"
+    yield from _unconfirmed(result)
     if target is not None and (held := target.content.window) and _is_halted(held.hold):
         yield (
             f"warning   a rollout was paused or had stopped, and the recovery ends that hold: servers that still owe "
             f"revision {revision} start it in their window, unless you run `tiercast freeze` or roll back first"
         )
+
+
+def _unconfirmed(result: recovery.Found) -> Iterator[str]:
+    newest = max((one for one in result.sources if one.body), key=lambda source: source.order)
+    unconfirmed = newest.content.target and newest.content.target.content.unconfirmed
+    if not unconfirmed or unconfirmed.previous.digest == newest.content.digest:
+        return
+    revision = newest.version.revision
+    if result.best.content.digest == newest.content.digest:
+        yield f"warning   revision {revision} was never confirmed, and the recovery makes it permanent"
+    else:
+        yield f"revert    revision {revision} was never confirmed; to keep it, choose it with --revision {revision}"
 
 
 def _is_halted(hold: objects.Hold) -> bool:

@@ -2,9 +2,11 @@
 
 import json
 import pathlib
+import re
 
 from tests.simulation.chain import document, registry
 from tests.simulation.chain.actions import public_addresses
+from tests.simulation.linux.kernel import KERNEL
 
 PASSPHRASE = {"given": "words for the archive\n"}
 FROM_STDIN = ("--passphrase-file", "-")
@@ -42,7 +44,9 @@ def restore(world, place, listen, mishap, decision):
     moved = document.edited(
         world.document, lambda one: one["servers"]["hq1"]["interfaces"].update(lan=address)
     )
-    world.request("restore", words, moved, run=new.tiercast, must=True, **PASSPHRASE)
+    summary = world.request("restore", words, moved, run=new.tiercast, must=True, **PASSPHRASE).output
+    for request in world.records.accepted() if "the recovery makes it permanent" in summary else ():
+        request.confirmed_at = min(request.confirmed_at, KERNEL.now)
     world.tiercast("context", "servers", f"https://{address}:8443", must=True)
     world.notes.pop("revisions", None)
     new.enable()
@@ -91,7 +95,9 @@ def _repair_losses(world, decision):
     world.wait_for(RECONNECT_S, lambda: _have_all_connected(world), pause_s=4.0)
     if world.tiercast("status", "-o", "json").json().get("newer_sites"):
         world.request("rollback", ("recovery", decision, "--yes"))
-    world.upload(int(world.document["variables"]["version"]))
+    lacking = re.findall(r"shop/(\d+)", world.tiercast("status").output)
+    for version in sorted({world.document["variables"]["version"], *lacking}):
+        world.upload(int(version))
     for name in list(world.secrets):
         if (
             name in world.tiercast("status", "-o", "json").json()["lost_secrets"]
