@@ -40,6 +40,8 @@ class Waited(msgspec.Struct, frozen=True):
     parked: bool
     link: str
     """The parent that the server is connected to, or an empty string if it is offline."""
+    held: bool = False
+    """Whether the server keeps an earlier revision, and therefore an old signing key, until it may restart."""
 
 
 class Progress(msgspec.Struct, frozen=True):
@@ -243,7 +245,14 @@ def progress(ctx: context.RequestContext) -> Progress:
 
 def _describe_waiting(ctx: context.RequestContext, admission: objects.Admission) -> Waited:
     parked = admission.state is objects.AdmissionState.PARKED
-    return Waited(admission.name, admission.server_id, parked, unplaced.place(ctx, admission.server_id))
+    view, server = ctx.master.convergence, admission.server_id
+    is_held = _has_old_signing_key(ctx) and server in view.facts and view.defers(server)
+    return Waited(admission.name, server, parked, unplaced.place(ctx, server), is_held)
+
+
+def _has_old_signing_key(ctx: context.RequestContext) -> bool:
+    body = ctx.state.content.trust.content
+    return len(body.keys) - len(body.retired) > 1
 
 
 def _has_newest_keys(ctx: context.RequestContext, admission: objects.Admission) -> bool:
@@ -254,11 +263,12 @@ def _has_newest_keys(ctx: context.RequestContext, admission: objects.Admission) 
     ack = unplaced.ack(ctx, admission.server_id)
     if ack is None:
         return False
-    placed = admission.state is objects.AdmissionState.PLACED
+    # A server that waits for its maintenance window keeps an earlier target, which needs the key that signed it.
+    needs_target = admission.state is objects.AdmissionState.PLACED and _has_old_signing_key(ctx)
     return (
         ack.holds.trust >= content.trust.content.serial
         and ack.holds.admission >= admission.serial
-        and (not placed or ack.holds.target >= content.numbers.target)
+        and (not needs_target or ack.holds.target >= content.numbers.target)
         and ack.issuer == signing.root_id(ctx.deps.authority.ca_pem)
     )
 

@@ -101,5 +101,9 @@ def _unfinished_rotation(world):
 
 @registry.action(weight=0)
 def await_rotation(world):
-    if not world.wait_for(ROTATION_S, lambda: not _unfinished_rotation(world), pause_s=8.0):
+    def has_finished_or_is_held():
+        shown = "".join(_unfinished_rotation(world))
+        return not shown or ("a waiting change" in shown and "automatically" not in shown)
+
+    if not world.wait_for(ROTATION_S, has_finished_or_is_held, pause_s=8.0):
         raise BrokenPromiseError("P7", f"the rotation does not finish: {_unfinished_rotation(world)}")
