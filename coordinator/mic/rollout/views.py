@@ -12,6 +12,8 @@ from coordinator.mic.state import membership, rollout_progress, rollout_record, 
 from coordinator.mic.state.rollout_record import Record, State
 from coordinator.mic.views import status
 from coordinator.propagation import convergence
+from coordinator.propagation.protocol import messages
+from coordinator.support import wording
 
 STAGE_NAMES = 10  # servers that a stage lists by name
 WAITED_NAMES = 50  # servers that a migration lists as blocking it
@@ -153,7 +155,26 @@ def view(ctx: context.RequestContext, record: Record, *, any_kind: bool) -> stag
 
 
 def _waiting(ctx: context.RequestContext, record: Record) -> rollout_progress.Waiting:
-    return ctx.rollout_progress.waiting if record.state is State.RUNNING else rollout_progress.Waiting()
+    if record.state is State.RUNNING:
+        return ctx.rollout_progress.waiting
+    if _outcome(ctx, record) != convergence.RolloutState.RUNNING:
+        return rollout_progress.Waiting()
+    # A rollout ends without its offline servers, which may then return and wait for their window.
+    view = ctx.master.convergence
+    sites = [
+        entry.site
+        for server, entry in view.asked.items()
+        if view.defers(server)
+        and (facts := view.facts[server]).links
+        and facts.ack is not None
+        and facts.ack.code == messages.WINDOW_CLOSED
+    ]
+    if not sites:
+        return rollout_progress.Waiting()
+    text = f"waiting for the maintenance window of {wording.listing(dict.fromkeys(sites), 3)}"
+    return rollout_progress.Waiting(
+        "window", text, "to restart the waiting servers now, apply the document again with --now"
+    )
 
 
 def _stage(ctx: context.RequestContext, record: Record, index: int, state: State) -> stages.Stage:

@@ -183,7 +183,15 @@ def _wants_turns(request):
 
 def _must_keep(records, role, setting, old, new):
     """Return whether the change has asked for turns, and no later request has asked for a restart at once."""
-    causes = changes.asking(records, role, setting, old, new)[:1]
+    asking = changes.asking(records, role, setting, old, new)
+    undos = [
+        one.number
+        for one in records.accepted()
+        if asking and one.number >= asking[0].number and changes.can_undo(one)
+    ]
+    causes = asking[:1] + [
+        one for one in asking if undos and one.number > undos[0]
+    ]  # an undone change starts anew
     if changes.undoing(records, role, setting, old, new):
         causes.append(
             changes.since(records, role, setting, old)[0]
