@@ -29,10 +29,7 @@ def find(ctx: context.RequestContext, word: str) -> state_records.Rollout:
     entry = known.get(ctx.state.rollout if word == ACTIVE else names.RolloutId(word))
     revision = _REVISION.fullmatch(word)
     if entry is None and revision is not None:
-        of_revision = (
-            candidate for candidate in known.values() if candidate.version.revision == int(revision[1])
-        )
-        entry = max(of_revision, key=lambda candidate: candidate.started, default=None)
+        entry = _of_revision(ctx, int(revision[1]))
     if entry is None:
         raise errors.NotFoundError(
             f"there is no rollout {word[:64]}, or it is no longer kept",
@@ -151,7 +148,9 @@ def outcome(ctx: context.RequestContext, revision: int) -> str:
 
 
 def _of_revision(ctx: context.RequestContext, revision: int) -> state_records.Rollout | None:
-    return next((entry for entry in ctx.state.rollouts.values() if entry.version.revision == revision), None)
+    """Return the newest history entry of a revision. A recovery issues a revision again, in a new generation."""
+    entries = (entry for entry in ctx.state.rollouts.values() if entry.version.revision == revision)
+    return max(entries, key=lambda entry: (entry.version, entry.started), default=None)
 
 
 def was_never_active(ctx: context.RequestContext, revision: int) -> bool:
