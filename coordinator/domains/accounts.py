@@ -262,10 +262,22 @@ async def authenticate(
             "the request has no valid Tiercast token",
             hint="run `tiercast login`, or select a context with --context",
         )
-    record = await find_token(store, identifier, fallback)
-    if record is None or record.id != identifier or not tokens.matches(text, record.digest):
+    if (item := await store.get(token_key(identifier))) is not None:
+        record, person = _verified(text, item.value)
+        return _person(record, wall) if record.expired(wall) else person
+    return _person(_matching(text, await find_token(store, identifier, fallback)), wall)
+
+
+@functools.lru_cache(maxsize=256)  # a client sends the same token with thousands of requests per second
+def _verified(text: str, stored: bytes) -> tuple[TokenRecord, Person]:
+    record = _matching(text, TOKEN.decode(stored))
+    return record, record.person
+
+
+def _matching(text: str, record: TokenRecord | None) -> TokenRecord:
+    if record is None or record.id != tokens.identifier(text) or not tokens.matches(text, record.digest):
         raise _unknown()
-    return _person(record, wall)
+    return record
 
 
 async def of_certificate(store: port.Store, identifier: str, wall: float) -> Person:

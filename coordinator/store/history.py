@@ -46,12 +46,8 @@ class _Block:
         self.changes.append(events)
         self.size_bytes += size_bytes
         self.newest_s = now
-        if self.full:
+        if len(self.changes) >= BLOCK or self.size_bytes >= BLOCK_BYTES:
             self.keys = tuple(sorted({event.item.key for change in self.changes for event in change}))
-
-    @property
-    def full(self) -> bool:
-        return len(self.changes) >= BLOCK or self.size_bytes >= BLOCK_BYTES
 
     def may_have(self, prefix: bytes) -> bool:
         if not self.keys:
@@ -93,7 +89,7 @@ class History:
             block.add(events, size_bytes, now)
             self._size_bytes += size_bytes
             self._revision = state.revision
-            if block.full:
+            if block.keys:
                 self._blocks.append(_Block(state.revision, state.keys))
         while len(self._blocks) > 1 and self._over(now):
             self._size_bytes -= self._blocks.pop(0).size_bytes

@@ -141,7 +141,8 @@ class _Draft:
         create, version = (self.revision, 1) if old is None else (old.create_revision, old.version + 1)
         item = port.KeyValue(key, value, create, self.revision, version, lease)
         self.keys = self.keys.put(key, item)
-        self._attach(key, 0 if old is None else old.lease, lease)
+        if lease or (old is not None and old.lease):
+            self._attach(key, 0 if old is None else old.lease, lease)
         self.size_bytes += len(value) + len(key) if old is None else len(value) - len(old.value)
         self.events.append(port.Event(item))
 
@@ -184,8 +185,7 @@ class _Draft:
 
 
 def _txn(state: State, txn: commands.Txn) -> tuple[State, Result]:
-    known = _recorded_result(state, txn.request)
-    if known is not None:
+    if txn.request is not None and (known := _recorded_result(state, txn.request)) is not None:
         return state, known
     succeeded = not _any_condition_fails(state, txn.compare)
     operations = txn.success if succeeded else txn.failure
@@ -193,18 +193,17 @@ def _txn(state: State, txn: commands.Txn) -> tuple[State, Result]:
     if refusal is not None:
         return state, refusal
     draft = _Draft(state)
-    responses = tuple([draft.perform(operation) for operation in operations])
+    responses = tuple(map(draft.perform, operations))
     after = draft.finish()
     result = port.TxnResult(succeeded, after.revision, responses)
-    return _remember(after, txn.request, result), Applied(result, tuple(draft.events))
+    after = after if txn.request is None else _remember(after, txn.request, result)
+    return after, Applied(result, tuple(draft.events))
 
 
-def _recorded_result(state: State, request: commands.RequestId | None) -> Result | None:
+def _recorded_result(state: State, request: commands.RequestId) -> Result | None:
     """Return the recorded result of a request that was already applied, or a rejection if the store no longer
     remembers the outcome. Return None for a new request.
     """
-    if request is None:
-        return None
     session = state.sessions.get(id_key(request.session))
     if session is None:
         return Rejected(
@@ -231,9 +230,7 @@ def _overtaken(session: Session, number: int) -> bool:
     return len(session.outcomes) >= limits.STORE_REQUESTS and number < session.outcomes[0].number
 
 
-def _remember(state: State, request: commands.RequestId | None, result: port.TxnResult) -> State:
-    if request is None:
-        return state
+def _remember(state: State, request: commands.RequestId, result: port.TxnResult) -> State:
     key = id_key(request.session)
     session = state.sessions.get(key)
     assert session is not None, "the session must have been checked before the command was applied"

@@ -84,6 +84,6 @@ class Buckets:
     def admits(self, key: Hashable, pace: Pace, now: float) -> bool:
         """Return whether one more request is admitted. If so, charge the bucket for the request."""
         bucket = self.look(key, pace, now)
-        admitted = bucket.wait_s <= 0.0
+        admitted = bucket.spent + 1.0 <= pace.burst
         self._charge(key, bucket, pace, float(admitted))
         return admitted

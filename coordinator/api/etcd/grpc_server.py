@@ -50,7 +50,7 @@ class Method(msgspec.Struct, frozen=True):
 
 def is_grpc(content_type: bytes) -> bool:
     """Return whether a request with this content type is a gRPC call."""
-    return _CONTENT_TYPE.match(content_type) is not None
+    return content_type == b"application/grpc" or _CONTENT_TYPE.match(content_type) is not None
 
 
 class Call(http2_server.Exchange):
@@ -135,14 +135,13 @@ class Call(http2_server.Exchange):
             request = await self._read()
             if request is None:
                 raise refusals.refused(_CODE.INTERNAL, "tiercast: the gRPC call contains no request message")
-            data = await self.build(functools.partial(self._handle, request), request, method.only_reads)
-            if method.authorize is not None:
+            data = await self.build(method.handle, _encoded, request, method.only_reads)
+            if method.authorize is not None and not self.connection.is_trusted:
                 self.connection.trust()
+            if self.respond_at_once(_RESPONSE, data, _OK):
+                return
             await self.send(_RESPONSE, data)
         self.finish(_OK if self.has_responded else _RESPONSE + _OK)
-
-    async def _handle(self, request: Any) -> bytes:
-        return _encoded(await self._method.handle(request, self))
 
     async def _read(self) -> Any:
         """Return the next request message, or None if the client has ended the stream between two messages."""
@@ -154,7 +153,8 @@ class Call(http2_server.Exchange):
                 raise _truncated()
             return None
         is_compressed, size = _PREFIX.unpack_from(received)
-        _check_size(size)
+        if size > REQUEST_BYTES:
+            raise _too_large()
         end = _PREFIX.size + size
         is_at_hand = end <= len(received) and end <= budgets.SMALL_BYTES
         if not is_at_hand and not await self.receive(end, authorize):
@@ -176,7 +176,8 @@ class Call(http2_server.Exchange):
         if len(plain := _decompressed(data, encoding, budgets.SMALL_BYTES)) > budgets.SMALL_BYTES:
             await self.hold(max(len(data), http2.WINDOW_BYTES + 1), self._method.authorize)
             plain = _decompressed(data, encoding, REQUEST_BYTES)
-            _check_size(len(plain))
+            if len(plain) > REQUEST_BYTES:
+                raise _too_large()
             await self.hold(len(plain), self._method.authorize)
         return plain
 
@@ -212,11 +213,10 @@ def _truncated() -> refusals.EtcdError:
     return refusals.refused(_CODE.INTERNAL, "tiercast: the request ends in the middle of a message")
 
 
-def _check_size(size_bytes: int) -> None:
-    if size_bytes > REQUEST_BYTES:
-        raise refusals.refused(
-            _CODE.RESOURCE_EXHAUSTED, f"tiercast: the request is too large (limit {REQUEST_BYTES} bytes)"
-        )
+def _too_large() -> refusals.EtcdError:
+    return refusals.refused(
+        _CODE.RESOURCE_EXHAUSTED, f"tiercast: the request is too large (limit {REQUEST_BYTES} bytes)"
+    )
 
 
 def _decompressed(data: bytes, encoding: bytes, limit_bytes: int) -> bytes:

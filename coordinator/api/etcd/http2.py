@@ -195,6 +195,27 @@ class Connection:
         """Send the headers of a response."""
         self._send_block(stream, block, END_HEADERS)
 
+    def respond(self, stream: Stream, headers: bytes, data: bytes, trailers: bytes) -> bool:
+        """Send a whole response and close the stream, if that is possible without waiting. Otherwise, send nothing and
+        return False. Most responses are small, and this method costs a fraction of the separate calls.
+        """
+        size, number = len(data), stream.number
+        is_small = len(self.output) < BURST_BYTES and size <= min(
+            FRAME_BYTES, self._send_window, stream.send_window
+        )
+        if not (is_small and stream.ended) or self._header_prefix:
+            return False
+        self._send_window -= size
+        self.sent_bytes += size
+        self.output += b"".join((
+            _HEAD.pack(len(headers) << 8 | HEADERS, END_HEADERS, number), headers,
+            _HEAD.pack(size << 8 | DATA, 0, number), data,
+            _HEAD.pack(len(trailers) << 8 | HEADERS, END_HEADERS | END_STREAM, number), trailers,
+        ))  # fmt: skip
+        del self._streams[number]
+        self._completed.append(number)
+        return True
+
     def send_data(self, stream: Stream, data: bytes) -> None:
         """Send response data. Data that cannot be sent immediately waits in `stream.unsent`."""
         if stream.unsent:
@@ -312,7 +333,7 @@ class Connection:
             self._grant(0, self._unacknowledged_bytes)
             self._unacknowledged_bytes = 0
         data = _without_padding(payload) if flags & PADDED else payload
-        stream = self._stream(number)
+        stream = self._streams.get(number) or self._stream(number)
         if stream is None:
             _require(number not in self._completed, Code.STREAM_CLOSED)
         elif stream.ended:
@@ -335,7 +356,8 @@ class Connection:
         self._events.progressed(stream)
 
     def _on_headers(self, flags: int, number: int, payload: bytes) -> None:
-        _require(number % 2 == 1)
+        if number % 2 == 0:
+            raise ViolationError(Code.PROTOCOL_ERROR)
         if flags & PADDED:
             payload = _without_padding(payload)
         if flags & PRIORITY:
@@ -423,19 +445,20 @@ class Connection:
         _require(len(payload) >= _GOAWAY_BYTES, Code.FRAME_SIZE_ERROR)
 
     def _on_window_update(self, _flags: int, number: int, payload: bytes) -> None:
-        _require(len(payload) == _NUMBER.size, Code.FRAME_SIZE_ERROR)
-        increment = _first_number(payload)
+        if len(payload) != _NUMBER.size:
+            raise ViolationError(Code.FRAME_SIZE_ERROR)
+        increment = int.from_bytes(payload) & _MAX_NUMBER
         if number == 0:
-            _require(increment > 0)
             self._send_window += increment
-            _require(self._send_window <= _MAX_NUMBER, Code.FLOW_CONTROL_ERROR)
-        elif (stream := self._stream(number)) is not None:
+            if increment == 0 or self._send_window > _MAX_NUMBER:
+                raise ViolationError(Code.FLOW_CONTROL_ERROR if increment else Code.PROTOCOL_ERROR)
+        elif (stream := self._streams.get(number) or self._stream(number)) is not None:
             stream.send_window += increment
             if increment == 0:
                 self.reset(number, Code.PROTOCOL_ERROR)
             elif stream.send_window > _MAX_NUMBER:
                 self.reset(number, Code.FLOW_CONTROL_ERROR)
-            else:
+            elif stream.unsent:
                 self._schedule(stream)
 
     def _on_push_promise(self, _flags: int, _number: int, _payload: bytes) -> None:

@@ -224,22 +224,20 @@ class Connection(asyncio.Protocol):
             call.reject(errors.BusyError("too many concurrent calls"))
         else:
             self._calls[stream.number] = call
-            server.calls[call] = self.loop.create_task(self._run(call, stream.number))
+            server.calls[call] = self.loop.create_task(call.run())
 
     def progressed(self, stream: http2.Stream) -> None:
-        if (call := self._calls.get(stream.number)) is not None:
+        if (call := self._calls.get(stream.number)) is not None and call.waiters:
             call.wake()
 
     def reset(self, stream: http2.Stream) -> None:
         if (call := self._calls.get(stream.number)) is not None:
             call.cancel()
 
-    async def _run(self, call: "Exchange", number: int) -> None:
-        try:
-            await call.run()
-        finally:
-            del self._calls[number], self.server.calls[call]
-            self.anonymous.discard(call)
+    def forget(self, call: "Exchange") -> None:
+        """Remove a call whose task has ended."""
+        del self._calls[call.stream.number], self.server.calls[call]
+        self.anonymous.discard(call)
 
     def _cancel_calls(self) -> None:
         for call in self._calls.values():
@@ -266,7 +264,7 @@ class Exchange(responders.Responder):
         self.has_responded = self._is_over = self._is_authorized = False
         self._request = budgets.Claim(connection.requests)
         self._task: asyncio.Task[Any] | None = None
-        self._waiters: list[asyncio.Future[None]] = []
+        self.waiters: list[asyncio.Future[None]] = []
 
     @abc.abstractmethod
     async def serve(self) -> None:
@@ -297,21 +295,22 @@ class Exchange(responders.Responder):
 
     async def run(self) -> None:
         """Serve the request unless it has already been cancelled, and then release its budgets."""
-        if self._is_over:
-            return
-        self._task = asyncio.current_task()
         try:
-            await self.serve()
+            if not self._is_over:
+                self._task = self.connection.server.calls[self]
+                await self.serve()
         finally:
             self._task = None
-            self.reset(http2.Code.INTERNAL_ERROR)  # unless the response is complete
+            self.connection.forget(self)
+            if not self._is_over:
+                self.reset(http2.Code.INTERNAL_ERROR)
             self._request.release()
             self.response_claim.release()
 
     def wake(self) -> None:
         """Wake the tasks that are waiting to read or to write."""
-        while self._waiters:
-            if not (waiter := self._waiters.pop()).done():
+        while self.waiters:
+            if not (waiter := self.waiters.pop()).done():
                 waiter.set_result(None)
 
     def cancel(self) -> None:
@@ -420,6 +419,14 @@ class Exchange(responders.Responder):
             await self.drain()
         self.response_claim.release()
 
+    def respond_at_once(self, headers: bytes, data: bytes, trailers: bytes) -> bool:
+        """Send the whole response and return True, or return False if the response needs `send` and `finish`."""
+        if self._is_over or not self.connection.http2.respond(self.stream, headers, data, trailers):
+            return False
+        self.has_responded = self._is_over = True
+        self.connection.flush_soon()
+        return True
+
     async def drain(self) -> None:
         """Wait until all response data is on its way. If the client stops reading, reset the stream and raise
         `ConnectionError`.
@@ -472,7 +479,7 @@ class Exchange(responders.Responder):
             elif patience_s is not None and loop.time() - since > patience_s():
                 return False
             waiter = loop.create_future()
-            self._waiters.append(waiter)
+            self.waiters.append(waiter)
             timer = None if patience_s is None else loop.call_later(CHECK_S, self.wake)
             try:
                 await waiter

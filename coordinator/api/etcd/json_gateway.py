@@ -178,10 +178,10 @@ class Gateway:
         body = await call.read_body(None if authorize is None else lambda _call: authorize(context))
         request = json_messages.read(body, row.takes)
 
-        async def make() -> bytes:
+        async def make(request: Any, _call: object) -> bytes:
             return await _encode(await handle(request, context))
 
-        await call.respond(http.HTTPStatus.OK, JSON, await call.build(make, request, row.only_reads))
+        await call.respond(http.HTTPStatus.OK, JSON, await call.build(make, bytes, request, row.only_reads))
 
 
 async def grpc_only(call: http_calls.Call) -> None:

@@ -31,9 +31,13 @@ class Responder(abc.ABC):
         """Return a context manager that limits how many reads of key ranges are being built at the same time."""
 
     async def build(
-        self, make: Callable[[], Awaitable[bytes]], request: Any, only_reads: Callable[[Any], bool]
+        self,
+        handle: Callable[[Any, Any], Awaitable[Any]],
+        encode: Callable[[Any], bytes],
+        request: Any,
+        only_reads: Callable[[Any], bool],
     ) -> bytes:
-        """Return the encoded response that `make` builds for a request, and count it towards the budget.
+        """Call `handle` with a request and this call. Return the encoded response, and count it towards the budget.
 
         If the response to a read does not fit, it is discarded and built again when there is room. Raises
         `TiercastError` if no room becomes free, or if the response to a write exceeds the budget by far.
@@ -42,9 +46,9 @@ class Responder(abc.ABC):
         while True:
             if is_scan:
                 async with self.scanning():
-                    data = await make()
+                    data = encode(await handle(request, self))
             else:
-                data = await make()
+                data = encode(await handle(request, self))
             size_bytes = len(data)
             if size_bytes <= budgets.SMALL_BYTES or self.response_claim.resize(size_bytes):
                 return data

@@ -99,7 +99,8 @@ class Rights:
             raise errors.NotAllowedError(
                 f"writing keys requires the operator role; your role is {self._person.rank.word}"
             )
-        self._check_domain_and_scopes(key, writes=True)
+        if self._person.scopes or not self._of_master:
+            self._check_domain_and_scopes(key, writes=True)
 
     def prefixes(self, *, writes: bool) -> tuple[bytes, ...]:
         """Return the prefixes under `/kv/` that the account may read, or may write if `writes` is set. The returned

@@ -4,6 +4,8 @@ transactions.
 Stored and pending data together never exceed the quota. The configuration does not count towards the quota.
 """
 
+import operator
+
 import anyio
 import anyio.lowlevel
 
@@ -27,6 +29,7 @@ class Usage:
         self._held_bytes = 0
         self.published = site_quota.SiteQuota({}, {})
         self._counted = anyio.Event()
+        self._is_counted = False
         self.size_bytes = 0
         self.revision = 0
 
@@ -70,8 +73,10 @@ class Usage:
             for reservation in self._held
             if not reservation.revision or reservation.revision > batch.revision
         }
-        self._held_bytes = sum(reservation.size_bytes for reservation in self._held)
-        self._counted.set()
+        self._held_bytes = sum(map(operator.attrgetter("size_bytes"), self._held))
+        if not self._is_counted:
+            self._is_counted = True
+            self._counted.set()
 
     async def counted(self) -> None:
         """Wait until the initial count of all keys is complete. Raises `NoCoordinatorError` if the count takes
@@ -91,7 +96,7 @@ class Usage:
         Raises `NoSpaceError` if the write would exceed a quota, and `NoCoordinatorError` if the existing keys are
         still being counted.
         """
-        if not self._counted.is_set():
+        if not self._is_counted:
             await self.counted()
         try:
             return self._reserve(puts)
@@ -137,6 +142,8 @@ class Held:
     """The space reserved for one transaction. `revision` is the store's revision after the transaction, or 0 if
     nothing was written.
     """
+
+    __slots__ = ("growth", "revision", "size_bytes")
 
     def __init__(self, growth: site_quota.Growth, size_bytes: int) -> None:
         self.growth = growth

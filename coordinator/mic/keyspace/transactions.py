@@ -105,8 +105,15 @@ class Keyspace:
 
         Any other error of the store means that nothing was written.
         """
-        async with self._lock, self._slots:
-            return await self._commit_with_quota(arguments, request)
+        async with self._lock:
+            try:
+                self._slots.acquire_nowait()
+            except anyio.WouldBlock:
+                await self._slots.acquire()
+            try:
+                return await self._commit_with_quota(arguments, request)
+            finally:
+                self._slots.release()
 
     @contextlib.asynccontextmanager
     async def alone(self) -> AsyncIterator[Callable[[Branches], Awaitable[port.TxnResult]]]:
@@ -130,8 +137,12 @@ class Keyspace:
         }
         reservation = await self.usage.reserve(puts)
         try:
-            marker = await self._marker(arguments, request) if request else None
-            result = await self._run_branches(arguments, marker)
+            if request or arguments.compare:
+                result = await self._run_branches(
+                    arguments, await self._marker(arguments, request) if request else None
+                )
+            elif not (result := await self._commit_once((), arguments.success, ())).succeeded:
+                raise leadership.replaced()  # the only condition was that the term has not ended
             reservation.revision = result.revision if puts else 0
         finally:
             self.usage.release(reservation)
@@ -172,8 +183,6 @@ class Keyspace:
         If the transaction's conditions do not hold, run its failure branch, provided that the compared keys have
         not changed in the meantime.
         """
-        if marker is None and not request.compare:
-            return await self._commit_unconditionally(request.success)
         for _ in range(TRIES):
             result, results = await self._try_success_branch(request, marker)
             if result is not None:
@@ -231,15 +240,6 @@ class Keyspace:
             "the success branch would have run if all conditions held"
         )
         return None, results
-
-    async def _commit_unconditionally(self, operations: tuple[commands.Operation, ...]) -> port.TxnResult:
-        """Commit operations on the sole condition that this coordinator's leadership term has not ended. Raises
-        `DeposedError` if it has.
-        """
-        result = await self._commit_once((), operations, ())
-        if not result.succeeded:
-            raise leadership.replaced()
-        return result
 
     async def _commit_once(
         self,

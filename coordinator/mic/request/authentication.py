@@ -62,8 +62,8 @@ class Reception:
             person = await accounts.authenticate(ctx.store, token, wall, ctx.fallback)
         if ctx.office is not None:
             ctx.office.check_term()
-        master, domains = ctx.master_domain, ctx.state.document.domains
-        if person.domain != master and person.domain not in domains:
+        master = ctx.master_domain
+        if person.domain != master and person.domain not in ctx.state.document.domains:
             raise errors.UnauthenticatedError(
                 f"your account's domain {person.domain} is no longer in the document",
                 hint=f"ask an administrator of {master}",

@@ -194,7 +194,7 @@ class RequestContext:
         """Return whether this coordinator may commit changes now, in which case `may_change` succeeds."""
         return not (self.recovery or self.office is None or self.step_down_reason or self.moving)
 
-    @property
+    @functools.cached_property
     def clock(self) -> effects.Clock:
         return self.deps.clock
 
@@ -203,7 +203,7 @@ class RequestContext:
         """The domain whose administrators configure the system. Without an active document, it is the domain from
         `server init`.
         """
-        domain = self.state.document.general.master_domain
+        domain = self.state.expanded.document.general.master_domain
         return domain or ("" if self.fallback is None else self.fallback.domain)
 
     @functools.cached_property

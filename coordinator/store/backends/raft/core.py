@@ -408,14 +408,13 @@ class Core:
         if self.lead is None:
             return [messages.Declined(ticket) for ticket, _data in event.items]
         first = self.log.last.index + 1
+        numbered = list(enumerate(event.items, first))
         entries = tuple(
-            log.Entry(first + position, self.term, log.COMMAND, data)
-            for position, (_ticket, data) in enumerate(event.items)
+            [log.Entry(index, self.term, log.COMMAND, data) for index, (_ticket, data) in numbered]
         )
         self.log.append(entries)
         accepted = [
-            messages.Accepted(ticket, entry.position)
-            for (ticket, _data), entry in zip(event.items, entries, strict=True)
+            messages.Accepted(ticket, log.Position(index, self.term)) for index, (ticket, _data) in numbered
         ]
         persist = messages.Persist(self.term, self._vote, entries=entries)
         return [persist, *accepted, *self.lead.replicate(self.commit)]

@@ -34,7 +34,7 @@ class Machine:
         """
         self._clock = clock
         self._leases: leases.LeaseClock | None = None
-        self._moved = asyncio.Event()
+        self._moved: asyncio.Event | None = None
 
     def commit(self, entries: Iterable[log.Entry]) -> None:
         """Apply committed entries. Raises `AboveLevelError` if an entry needs a newer version of Tiercast."""
@@ -85,7 +85,7 @@ class Machine:
         """Return the commands that remove the expired leases."""
         if self._leases is None:
             return ()
-        return tuple(commands.encode(command) for command in self._leases.due(self._clock.monotonic()))
+        return tuple(map(commands.encode, self._leases.due(self._clock.monotonic())))
 
     def rise(self) -> commands.RaiseLevel | None:
         """Return the command that raises the group's feature level, if that is due."""
@@ -95,8 +95,10 @@ class Machine:
 
     async def moved(self) -> None:
         """Wait until the member's state next changes."""
+        self._moved = self._moved or asyncio.Event()
         await self._moved.wait()
 
     def tell_moved(self) -> None:
-        self._moved.set()
-        self._moved = asyncio.Event()
+        if self._moved is not None:
+            self._moved.set()
+            self._moved = None

@@ -99,6 +99,7 @@ class Member:
         self._proposals = proposal_queue.Intake()
         self._wake = asyncio.Event()
         self._timer: asyncio.TimerHandle | None = None
+        self._timer_due = 0.0
         self._logged_bytes = 0
         self._snapshot: asyncio.Task[None] | None = None
         self._snapshot_at = self.applied
@@ -267,7 +268,7 @@ class Member:
         """Run one step of the member's main loop: wait until a batch is durable, and carry out the batch's outputs.
         Return the next batch if its disk write has already started, and None otherwise.
         """
-        if batch is None:
+        if batch is None and not self._is_idle():
             batch = await self._begin()
         if batch is None:
             self._notes.plan(self.core.commit, self.state.revision, self._clock.monotonic())
@@ -279,14 +280,25 @@ class Member:
             await self._wait_until_durable(batch.durable)
             if batch.last is not None:
                 batch.late += self.core.handle(messages.Persisted(batch.last), self._clock.monotonic())
-            if not self._closing and not any(isinstance(output, messages.KeepPiece) for output in batch.late):
+            if not (self._closing or self._is_idle() or messages.KeepPiece in map(type, batch.late)):
                 next_batch = await self._begin()
         self._perform(batch.late)
-        await self._move_pieces()
+        if self._to_send or self._to_keep:
+            await self._move_pieces()
         self.machine.tell_moved()
         self._consider_snapshot()
         self._consider_level()
         return next_batch
+
+    def _is_idle(self) -> bool:
+        """Return whether `_begin` would find nothing to do. If so, only a new input or a timer wakes the loop."""
+        if self._inputs or self._proposals or self.room.full != self.core.full:
+            return False
+        now = self._clock.monotonic()
+        if now >= min(self.core.deadline, self.machine.deadline, self._notes.at) or self.room.asks(0, now):
+            return False
+        self._wake.clear()
+        return True
 
     async def _begin(self) -> "_Batch | None":
         """Pass the queued inputs to the Raft state machine, and start writing the resulting changes to disk. Return
@@ -303,11 +315,11 @@ class Member:
         persists = [output for output in late if isinstance(output, messages.Persist)]
         if not persists:
             return _Batch(late)
+        entries = [entry for persist in persists for entry in persist.entries]
         self._logged_bytes += sum(
-            len(e.data) + proposal_queue.ENTRY_BYTES for p in persists for e in p.entries
+            [len(entry.data) for entry in entries], len(entries) * proposal_queue.ENTRY_BYTES
         )
-        last = next((p.entries[-1].position for p in reversed(persists) if p.entries), None)
-        return _Batch(late, last, self._write(persists))
+        return _Batch(late, entries[-1].position if entries else None, self._write(persists))
 
     async def _wait_until_durable(self, durable: "asyncio.Future[None]") -> None:
         """Wait until the batch is durable. A leader keeps sending heartbeats during the wait."""
@@ -342,7 +354,9 @@ class Member:
             inputs.append(messages.Tick())
         for expire in self.machine.due():
             self._queue(expire)
-        size = sum(proposal_queue.entries_bytes(one) for one in inputs)
+        if not inputs and self._proposals:
+            return []  # `_propose_batch` makes room
+        size = sum(map(proposal_queue.entries_bytes, inputs))
         return await self._make_room(size) + self.room.fitting(inputs, size, self.core.term)
 
     def _queue(self, data: bytes) -> pending.Proposal:
@@ -357,10 +371,10 @@ class Member:
         space_inputs = await self._make_room(size)
         now = self._clock.monotonic()
         outputs = [output for one in space_inputs for output in self.core.handle(one, now)]
-        batch = self.room.admitted(batch, self.core, now)
+        batch = self.room.admitted(batch, size, self.core, now)
         if not batch:
             return outputs
-        items = tuple((self.machine.pending.propose(proposal), proposal.data) for proposal in batch)
+        items = tuple([(self.machine.pending.propose(proposal), proposal.data) for proposal in batch])
         return [*outputs, *self.core.handle(messages.Propose(items), now)]
 
     async def _make_room(self, size_bytes: int) -> list[messages.Input]:
@@ -389,11 +403,13 @@ class Member:
         return self._disk.begin(act)
 
     def _set_timer(self) -> None:
+        due = min(self.core.deadline, self.machine.deadline, self._notes.at, self.room.at)
         if self._timer is not None:
+            if due == self._timer_due:
+                return
             self._timer.cancel()
             self._timer = None
-        due = (self.core.deadline, self.machine.deadline, self._notes.at, self.room.at)
-        delay = min(due) - self._clock.monotonic()
+        self._timer_due, delay = due, due - self._clock.monotonic()
         if delay < float("inf"):
             self._timer = asyncio.get_running_loop().call_later(max(delay, 0.0), self._on_timer)
 
@@ -500,7 +516,7 @@ class Member:
             )
         if self._closing:
             raise errors.NoQuorumError("the store was closed")
-        if self.core.outvoted:
+        if self.core.apart and self.core.outvoted:
             raise lost_commits.refusal()
 
     def _fail(self, error: BaseException) -> None:

@@ -110,11 +110,13 @@ class Room:
         return result
 
     def admitted(
-        self, batch: Sequence[pending.Proposal], held: core.Core, now: float
+        self, batch: Sequence[pending.Proposal], size_bytes: int, held: core.Core, now: float
     ) -> list[pending.Proposal]:
         """Return the commands in `batch` for which there is enough disk space. Each of the other commands fails
-        with an error that gives the reason.
+        with an error that gives the reason. `size_bytes` is the space that the whole batch needs.
         """
+        if self._writer.room(size_bytes) and not held.without_room(now):
+            return list(batch)
         size, accepted = 0, []
         for proposal in batch:
             size += len(proposal.data) + proposal_queue.ENTRY_BYTES

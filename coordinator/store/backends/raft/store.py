@@ -43,6 +43,7 @@ class RaftStore:
         links: tuple[transport.Transport, forwarding.Forwarding] | None = None,
     ) -> None:
         self._member = running
+        self._replica = running.machine.replica
         self._directory = directory
         self._clock = clock
         self._calls = through
@@ -64,7 +65,7 @@ class RaftStore:
 
     def local(self, key: bytes) -> port.KeyValue | None:
         """Read a key from this member's own state, without checking with the leader. The value may be stale."""
-        return self._state.keys.get(key)
+        return self._replica.state.keys.get(key)
 
     def has_failed(self, server: names.ServerId) -> bool:
         seats = (membership.seat(name) for name in self.group)
@@ -90,11 +91,11 @@ class RaftStore:
 
     @property
     def _state(self) -> mvcc.State:
-        return self._member.machine.replica.state
+        return self._replica.state
 
     async def get(self, key: bytes) -> port.KeyValue | None:
         await self._calls.barrier()
-        return self._state.keys.get(key)
+        return self._replica.state.keys.get(key)
 
     async def scan(
         self,
@@ -107,16 +108,18 @@ class RaftStore:
     ) -> port.Scan:
         if not 0 < revision <= self._state.revision:  # the state is unchanged
             await self._calls.barrier()
-        return self._member.machine.replica.scan(watch.Wanted(prefix, limit, after, between), revision)
+        return self._replica.scan(watch.Wanted(prefix, limit, after, between), revision)
 
     async def commit(self, txn: commands.Txn) -> port.TxnResult:
         commands.check(txn)
-        answer = await self._execute(txn)
-        assert isinstance(answer, port.TxnResult)
-        return answer
+        result = await self._calls.carry(txn)  # every feature level has transactions
+        if isinstance(result, mvcc.Rejected):
+            raise replica.refusal(result)
+        assert isinstance(result.answer, port.TxnResult)
+        return result.answer
 
     def watch(self, prefix: bytes, from_revision: int = 0) -> port.Watch:
-        return self._member.machine.replica.open_watch(prefix, from_revision)
+        return self._replica.open_watch(prefix, from_revision)
 
     async def open_session(self) -> int:
         return await self._number(commands.SessionOpen())

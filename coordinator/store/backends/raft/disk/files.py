@@ -111,47 +111,39 @@ class DiskAppender:
 
     def __init__(self, path: Path, offset: int) -> None:
         self._fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-        self._offset = offset
-        self._reserved = os.fstat(self._fd).st_size
-
-    @property
-    def offset(self) -> int:
-        return self._offset
-
-    @property
-    def reserved(self) -> int:
-        return self._reserved
+        self.offset = offset
+        self.reserved = os.fstat(self._fd).st_size
 
     def write(self, parts: Sequence[bytes]) -> None:
         waiting = _coalesce(parts)
         while waiting:
-            written = os.pwritev(self._fd, waiting[:IOV_MAX], self._offset)
-            self._offset += written
+            written = os.pwritev(self._fd, waiting[:IOV_MAX], self.offset)
+            self.offset += written
             waiting = _remaining(waiting, written)
-        self._reserved = max(self._reserved, self._offset)
+        self.reserved = max(self.reserved, self.offset)
 
     def sync(self) -> None:
         os.fdatasync(self._fd)
 
     def reserve(self, size_bytes: int) -> None:
-        if size_bytes <= self._reserved:
+        if size_bytes <= self.reserved:
             return
         try:
-            os.posix_fallocate(self._fd, self._reserved, size_bytes - self._reserved)
+            os.posix_fallocate(self._fd, self.reserved, size_bytes - self.reserved)
         except OSError:
-            os.ftruncate(self._fd, self._reserved)  # releases the part that may have been reserved
+            os.ftruncate(self._fd, self.reserved)  # releases the part that may have been reserved
             raise
-        self._reserved = size_bytes
+        self.reserved = size_bytes
 
     def cut(self, offset: int) -> None:
         os.ftruncate(self._fd, offset)
-        self._offset = self._reserved = offset
+        self.offset = self.reserved = offset
 
     def clear(self, offset: int) -> None:
         zeros, at = bytes(CLEAR_BYTES), offset
-        while at < self._reserved:
-            at += os.pwrite(self._fd, zeros[: self._reserved - at], at)
-        self._offset = offset
+        while at < self.reserved:
+            at += os.pwrite(self._fd, zeros[: self.reserved - at], at)
+        self.offset = offset
 
     def close(self) -> None:
         os.close(self._fd)

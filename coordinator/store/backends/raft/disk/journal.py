@@ -126,7 +126,8 @@ class Journal:
         """Return whether another `size_bytes` bytes fit into the journal's reserved disk space. The safety margin,
         which is kept for terms and votes, does not count as available.
         """
-        return self._appender.offset + size_bytes + MARGIN_BYTES <= self._appender.reserved
+        file = self._file or self._appender
+        return file.offset + size_bytes + MARGIN_BYTES <= file.reserved
 
     def spare(self, size_bytes: int) -> bool:
         """Return whether another `size_bytes` bytes fit into the journal's reserved disk space. Unlike `room`, this
