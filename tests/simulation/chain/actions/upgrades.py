@@ -12,6 +12,7 @@ from tests.simulation.linux import versions
 from tests.simulation.linux.kernel import KERNEL
 
 OPTIONS = ("", "--by site", "--stages 1,50%,rest", "--now", "--window 22:00-05:00", "--replace")
+ROLLOUT_S = 150.0
 
 
 def _upload(world, version):
@@ -54,6 +55,7 @@ def _roll_back_if_broken(world):
         roll_back_upgrade(world)
         world.wait(10.0)
     upgrade(world, "working", "--replace --now")
+    world.wait_for(ROLLOUT_S, lambda: (status := _status(world)) and not status["revision"], pause_s=8.0)
 
 
 def _behind(world):
