@@ -55,7 +55,7 @@ def _roll_back_if_broken(world):
         roll_back_upgrade(world)
         world.wait(10.0)
     upgrade(world, "working", "--replace --now")
-    world.wait_for(ROLLOUT_S, lambda: (status := _status(world)) and not status["revision"], pause_s=8.0)
+    world.wait_for(ROLLOUT_S, lambda: world.tiercast("rollout").output.startswith("done"), pause_s=8.0)
 
 
 def _behind(world):
