@@ -330,8 +330,12 @@ def _reloads_in_place(old: expansion.Params, new: expansion.Params, role_type: r
 
 def _nodes(old: Spots, new: Spots) -> Iterator[NodeChange]:
     before, after = set(map(_node_of, old.values())), set(map(_node_of, new.values()))
-    for server, node in sorted(before ^ after):
-        yield NodeChange(node, server, "start" if (server, node) in after else "stop")
+    by_server: dict[names.ServerName, list[names.NodeName]] = {}
+    for server, node in before ^ after:
+        by_server.setdefault(server, []).append(node)
+    for server in sorted(by_server):  # one large sort would not let other threads run
+        for node in sorted(by_server[server]):
+            yield NodeChange(node, server, "start" if (server, node) in after else "stop")
 
 
 def _items(old: Mapping[Any, model.Struct], new: Mapping[Any, model.Struct]) -> tuple[ItemChange, ...]:

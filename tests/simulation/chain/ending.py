@@ -1,6 +1,6 @@
 """The last phase of every scenario, which checks P7: after the faults, everything converges or says what it waits for."""
 
-from tests.simulation.chain.actions import changes, looking, standbys
+from tests.simulation.chain.actions import changes, looking, standbys, upgrades
 from tests.simulation.chain.promises import deadlines, service
 from tests.simulation.chain.records import BrokenPromiseError
 from tests.simulation.linux.kernel import KERNEL
@@ -36,6 +36,7 @@ def finish(world):
             raise BrokenPromiseError("P7", f"the operator's document cannot be applied: {result.errors}")
         world.wait(PAUSE_S)
     last = world.records.requests[-1]
+    upgrades.replace_if_broken(world)
     world.wait_for(SETTLE_S, lambda: not service.missing(world.records, last, KERNEL.now))
     if missing := service.missing(world.records, last, KERNEL.now):
         raise BrokenPromiseError(

@@ -12,7 +12,6 @@ from tests.simulation.linux import versions
 from tests.simulation.linux.kernel import KERNEL
 
 OPTIONS = ("", "--by site", "--stages 1,50%,rest", "--now", "--window 22:00-05:00", "--replace")
-ROLLOUT_S = 150.0
 
 
 def _upload(world, version):
@@ -54,8 +53,13 @@ def _roll_back_if_broken(world):
             return
         roll_back_upgrade(world)
         world.wait(10.0)
-    upgrade(world, "working", "--replace --now")
-    world.wait_for(ROLLOUT_S, lambda: world.tiercast("rollout").output.startswith("done"), pause_s=8.0)
+
+
+def replace_if_broken(world):
+    """If the release before a broken one is broken too, the operator builds a new one."""
+    status = _status(world) if "releases of Tiercast" in world.notes else None
+    if status is not None and status["version"].endswith(versions.BROKEN):
+        upgrade(world, "working", "--replace --now")
 
 
 def _behind(world):
