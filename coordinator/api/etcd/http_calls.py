@@ -53,9 +53,13 @@ class Call(Protocol):
         """Yield the request body of a stream as it arrives. The caller must already be authorized."""
 
     async def build(
-        self, make: Callable[[], Awaitable[bytes]], request: Any, only_reads: Callable[[Any], bool], /
+        self,
+        handle: Callable[[Any, Any], Awaitable[Any]],
+        encode: Callable[[Any], bytes],
+        request: Any,
+        only_reads: Callable[[Any], bool],
     ) -> bytes:
-        """Return the response body that `make` builds. See `responders.Responder.build`."""
+        """Return the encoded response of `handle`. See `responders.Responder.build`."""
 
     async def room(self, size_bytes: int) -> None:
         """Wait until the next message of a stream may be built."""

@@ -63,7 +63,8 @@ def of_changed_servers(scope: Scope, earlier: model.Document) -> Scope:
     changed = {
         scope.roles[name].server for name in model.replaced(before, scope.roles) if name in scope.roles
     }
-    changed |= model.replaced(earlier.servers, scope.servers)
+    servers = model.replaced(earlier.servers, scope.servers)
+    changed |= servers
     return msgspec.structs.replace(
         scope,
         roles={name: placed for name, placed in scope.roles.items() if placed.server in changed},

@@ -34,6 +34,8 @@ def finish(world):
     while (result := world.apply(lambda _document: None, "--replace --now {} {}".format(*everything))).status:
         if KERNEL.now > until:
             raise BrokenPromiseError("P7", f"the operator's document cannot be applied: {result.errors}")
+        if (version := int(world.document["variables"]["version"])) not in world.releases:
+            world.upload(version)  # the first upload failed
         world.wait(PAUSE_S)
     last = world.records.requests[-1]
     upgrades.replace_if_broken(world)
