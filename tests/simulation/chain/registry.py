@@ -45,7 +45,11 @@ class Draw(msgspec.Struct):
     """The kinds of step that the seed has chosen at random."""
 
 
-def action(weight=2, needs=lambda _draw: True, often=lambda _draw: 0.0, **arguments):
+def any_chain(_draw):
+    return True
+
+
+def action(weight=2, needs=any_chain, often=lambda _draw: 0.0, **arguments):
     """Register a function as something that the operator does. It gets the world and one value for each argument.
 
     An argument is a tuple of values with the simplest first, or a function of the `Draw`, such as `site`. `needs` says
@@ -57,7 +61,7 @@ def action(weight=2, needs=lambda _draw: True, often=lambda _draw: 0.0, **argume
     return _register(False, weight, needs, often, arguments)
 
 
-def fault(weight=2, needs=lambda _draw: True, often=lambda _draw: 0.0, **arguments):
+def fault(weight=2, needs=any_chain, often=lambda _draw: 0.0, **arguments):
     """Like `action`, for something that goes wrong. The function calls `world.disturb` and does not wait."""
     return _register(True, weight, needs, often, arguments)
 

@@ -8,7 +8,23 @@ import msgspec
 from tests.simulation.chain import registry, shapes
 
 SEEDS_PER_CHAIN = 8  # setting up a chain takes about as long as one scenario
-PAUSES_S = (0, 0, 0, 1, 1, 3, 3, 8, 8, 15, 35)
+
+
+class Pace(msgspec.Struct, frozen=True):
+    """How many kinds of action and of fault a seed chooses, and how closely its steps follow each other."""
+
+    actions: tuple[int, int]
+    faults: tuple[int, int]
+    pauses_s: tuple[int, ...]
+    companions: float
+    """The factor for the chance that `often` gives."""
+    features: int
+    """The factor for the weight of the steps that only some chains allow."""
+
+
+HECTIC = Pace((2, 4), (1, 3), (0, 0, 0, 1, 1, 3, 3, 8, 8, 15, 35), companions=1, features=1)
+CALM = Pace((1, 2), (1, 1), (3, 8, 15, 15, 35), companions=2.5, features=3)
+"""Several promises hold only if nothing else failed recently, and some bugs need a rollout that has ended."""
 
 
 class Step(msgspec.Struct, frozen=True):
@@ -49,24 +65,27 @@ def generate(seed, always=()):
     """
     rng = random.Random(f"chain {seed // SEEDS_PER_CHAIN}")
     chain, branches = shapes.draw_chain(rng), shapes.draw_branches(rng)
-    rng = random.Random(seed)
+    rng, pace = random.Random(seed), CALM if seed % 3 == 1 else HECTIC
     draw = registry.Draw(rng, chain, list(branches), ["", *rng.sample(registry.OPTIONS, rng.randint(1, 3))])
     possible = {
         name: kind for name, kind in sorted(registry.STEPS.items()) if kind.weight and kind.needs(draw)
     }
     enabled = [name for name in always if name in possible]
-    for is_fault, count in ((False, rng.randint(2, 4)), (True, rng.randint(1, 3))):
-        names = [name for name, kind in possible.items() if kind.is_fault == is_fault]
-        enabled += rng.choices(names, [possible[name].weight for name in names], k=count)
+    for is_fault, count in ((False, rng.randint(*pace.actions)), (True, rng.randint(*pace.faults))):
+        kinds = {name: kind for name, kind in possible.items() if kind.is_fault == is_fault}
+        weights = [
+            one.weight * (1 if one.needs is registry.any_chain else pace.features) for one in kinds.values()
+        ]
+        enabled += rng.choices(list(kinds), weights, k=count)
     draw.enabled = list(enabled)
-    enabled += [name for name, kind in possible.items() if rng.random() < kind.often(draw)]
+    enabled += [name for name, kind in possible.items() if rng.random() < pace.companions * kind.often(draw)]
     steps = []
     for name in rng.choices(enabled, k=rng.randint(6, 14)):
         choices = possible[name].arguments
         steps.append(
             Step(name, {key: one(draw) if callable(one) else rng.choice(one) for key, one in choices.items()})
         )
-        if pause_s := rng.choice(PAUSES_S):
+        if pause_s := rng.choice(pace.pauses_s):
             steps.append(Step("wait", {"seconds": pause_s}))
     return Scenario(seed, chain, branches, tuple(steps))
 
