@@ -28,15 +28,7 @@ def finish(world):
     for name in world.secrets:  # an abort may have brought an earlier value back
         if (shown := world.tiercast("secret", "get", name)).status == 0:
             world.secrets[name] = int(shown.output.split()[-1])
-    world.tell("the operator applies the document for the last time")
-    everything = ("--allow-removals", len(world.servers))
-    until = KERNEL.now + SETTLE_S
-    while (result := world.apply(lambda _document: None, "--replace --now {} {}".format(*everything))).status:
-        if KERNEL.now > until:
-            raise BrokenPromiseError("P7", f"the operator's document cannot be applied: {result.errors}")
-        if (version := int(world.document["variables"]["version"])) not in world.releases:
-            world.upload(version)  # the first upload failed
-        world.wait(PAUSE_S)
+    _apply_for_the_last_time(world)
     last = world.records.requests[-1]
     upgrades.replace_if_broken(world)
     world.wait_for(SETTLE_S, lambda: not service.missing(world.records, last, KERNEL.now))
@@ -51,6 +43,18 @@ def finish(world):
     )
     for check in world.final_checks:
         _await(world, "after the faults", check)
+
+
+def _apply_for_the_last_time(world):
+    world.tell("the operator applies the document for the last time")
+    everything = ("--allow-removals", len(world.servers))
+    until = KERNEL.now + SETTLE_S
+    while (result := world.apply(lambda _document: None, "--replace --now {} {}".format(*everything))).status:
+        if KERNEL.now > until:
+            raise BrokenPromiseError("P7", f"the operator's document cannot be applied: {result.errors}")
+        if (version := int(world.document["variables"]["version"])) not in world.releases:
+            world.upload(version)  # the first upload failed
+        world.wait(PAUSE_S)
 
 
 def _explained(world):

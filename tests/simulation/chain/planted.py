@@ -3,19 +3,24 @@
 Each bug comes with the steps of a scenario that shows it.
 """
 
+import pathlib
+
 import msgspec
 
 from coordinator import role
-from coordinator.config import standby
+from coordinator.config import standby, topology
 from coordinator.mic.backup import memberships
 from coordinator.mic.restarts import pending
-from coordinator.mic.rollout import conditions, decide
-from coordinator.propagation import expected, needs
+from coordinator.mic.rollout import conditions, decide, request, submit
+from coordinator.propagation import expected, needs, role_states
 from coordinator.propagation.child import freshness, intake
 from coordinator.propagation.failover import copies, electorate, placements, protection
 from coordinator.propagation.parent import restart_permits
 from coordinator.propagation.protocol import objects, restarts
+from coordinator.runtime import server_state
+from coordinator.runtime.store import recovery
 from coordinator.support import group_states
+from nodeagent.basedrole import follower, role_state
 from nodeagent.roles import process_params
 from nodeagent.roles.jobs import job_role
 from nodeagent.servershell import deferral, running, secret_needs, trial
@@ -30,6 +35,11 @@ def bug(story):
         return plant
 
     return register
+
+
+def stored(name):
+    """Return the steps of a file in `stories`."""
+    return (pathlib.Path(__file__).with_name("stories") / f"{name}.txt").read_text()
 
 
 def replace(owner, name, replacement):
@@ -75,6 +85,11 @@ def workers_run_the_active_revision():
 @bug("branch name=b1 servers=2 shops=2; release options='--stages 1'; wait seconds=8")
 def canaries_are_expected_on_the_active_revision():
     replace(expected.Expected, "of", returning(None))
+
+
+@bug(stored("revert_to_a_broken_release"))
+def program_falls_back_to_an_unconfirmed_release():
+    replace(follower.Follower, "_is_unconfirmed", returning(False))
 
 
 # --- standby groups -------------------------------------------------------------------------------------------------
@@ -190,6 +205,50 @@ def relay_permits_every_restart():
     replace(restart_permits.Permits, "decide", returning(""))
 
 
+@bug(stored("offline_site_with_two_relays"))
+def relay_overlooks_the_replicas_of_another_relay():
+    decide_permit = restart_permits.Permits.decide
+    replace(
+        restart_permits.Permits,
+        "decide",
+        lambda self, server, asked, *rest: decide_permit(
+            self, server, msgspec.structs.replace(asked, reported={}), *rest
+        ),
+    )
+
+
+@bug(stored("fix_after_a_fallback"))
+def replica_that_fell_back_counts_as_down():
+    not_ready = role_states.not_ready
+
+    def ignore_fallbacks(ack, **named):
+        roles = tuple(msgspec.structs.replace(one, serves=False) for one in ack.roles)
+        return not_ready(msgspec.structs.replace(ack, roles=roles), **named)
+
+    replace(role_states, "not_ready", ignore_fallbacks)
+
+
+@bug(stored("upgrade_waits_for_the_window"))
+def upgrade_ignores_the_window():
+    replace(
+        deferral,
+        "affects",
+        lambda old, new, server: topology.nodes(old, server) != topology.nodes(new, server),
+    )
+
+
+@bug(stored("now_with_a_reformatted_file"))
+def now_has_no_effect_with_a_new_source_text():
+    alter(submit, "_opens_window", lambda opens, _ctx, proposal: opens and proposal.is_unchanged)
+    alter(
+        request,
+        "policy_of",
+        lambda policy, _request, document: (
+            type(policy)(respects_windows=True) if document.has_new_source else policy
+        ),
+    )
+
+
 # --- secrets --------------------------------------------------------------------------------------------------------
 
 
@@ -240,6 +299,12 @@ def revert_lacks_its_artifact():
     alter(needs, "revisions", omit_previous)
 
 
+@bug(stored("power_cut_between_two_releases"))
+def power_cut_starts_an_older_release():
+    begin = role_state.Slot.__init__
+    replace(role_state.Slot, "__init__", lambda self, name, good, _latest: begin(self, name, good, None))
+
+
 @bug("branch name=b1 servers=3 relays=2; cut_relay_line site=b1 relay=a; expect_site_online site=b1")
 def servers_stay_with_a_relay_without_a_line():
     replace(freshness.Freshness, "lead_of", returning(0))
@@ -259,3 +324,13 @@ def restore_forgets_a_replaced_server():
         return False
 
     replace(memberships, "_merge", ignore)
+
+
+@bug(stored("restore_during_an_unconfirmed_change"))
+def restore_keeps_an_unconfirmed_change():
+    replace(recovery, "_confirmed", lambda newest, _sources: newest)
+
+
+@bug(stored("backup_in_the_middle_of_a_rotation"))
+def backup_from_a_rotation_cannot_be_restored():
+    replace(server_state, "with_current_certificate", lambda home, *_given: home)

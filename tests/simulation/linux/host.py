@@ -14,6 +14,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519
 
 from coordinator.artifacts import worker
 from coordinator.hop import link
+from coordinator.hop.artifacts import depot
 from coordinator.host import event_loop, lock, logs, machine_addresses, process_tree, procfs
 from coordinator.mic.config import compiling
 from coordinator.store.backends.raft.disk import disk_thread
@@ -35,6 +36,7 @@ def install():
     event_loop.factory, event_loop.tune = (lambda: loop.Loop), (lambda: None)
     disk_thread.Worker = _DiskWorker
     worker.run = _run_artifact_task
+    depot.Depot.__init__.__defaults__ = (_run_artifact_task,)
     compiling.checked = _compile_without_process
     link.Link.__hash__ = lambda self: hash(self.id)
     logs.configure = lambda *_given, **_named: None
