@@ -56,11 +56,7 @@ def main():
     if code:
         print(f"the logs are in {root}")
     else:
-        for server in [
-            chains.COORDINATOR,
-            *(server for branch in chain.branches.values() for server in branch.servers),
-        ]:
-            chain.power_off(server)
+        chain.power_off_all()
         shutil.rmtree(root)
     return code
 

@@ -287,6 +287,11 @@ class Chain:
         until(lambda: not self.send_signal(server, signal.SIGKILL), 30)
         self._agents.pop(server).wait()
 
+    def power_off_all(self):
+        """This includes the servers of a branch that has been closed."""
+        for server in list(self._agents):
+            self.power_off(server)
+
     def is_calm(self, site):
         """Whether a branch has its line, its machines and its replication."""
         return site not in {*self.lines, *self.unreplicated} and not self.off & set(
