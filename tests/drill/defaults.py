@@ -15,7 +15,8 @@ def _shortened(document):
             server: [key for key in keys if key in site["roles"]]
             for server, keys in site["structure"].items()
         }
-    return {section: document[section] for section in ("schema", "keys", "templates")} | {"sites": sites}
+    kept = ("schema", "keys", "templates", "exec")
+    return {section: document[section] for section in kept if section in document} | {"sites": sites}
 
 
 @step(lambda chain: [()] if chain.offers("compile", "--context") else [])
