@@ -17,6 +17,8 @@ def finish(world):
         KERNEL.now, only={"line", "cut"}
     ):  # an offline server must keep the deadline too
         world.wait_for(FAILOVER_S, lambda: not any(deadlines.unconfirmed(world.records, KERNEL.now)))
+    for look in world.last_looks.values():
+        look()
     world.end_faults()
     if not world.wait_for(FAILOVER_S, lambda: not service.without_active(world.records, KERNEL.now)):
         standbys.force_where_data_was_destroyed(world)

@@ -4,6 +4,7 @@ import json
 import math
 import pathlib
 import random
+import re
 import shlex
 
 import msgspec
@@ -49,6 +50,8 @@ class World:
         self.desk = kernel.Machine("desk", "10.0.0.99")
         self.desk.site = "hq"
         self._repairs = {}
+        self.last_looks = {}
+        """Checks that run just before the faults end, by name."""
         self.final_checks = []
         """Functions that return what is still wrong. After the faults, each must soon return nothing."""
         self._chores = []
@@ -109,6 +112,10 @@ class World:
         request.is_refused, request.is_certain = result.status in REFUSED, result.status == 0
         if not request.is_refused:
             self.document, self.secrets = wanted, secrets
+        if moved := re.search(
+            r"contexts with (\S+) .*: tiercast context servers (\S+)", result.output + result.errors
+        ):
+            self.tiercast("context", "servers", *moved.groups())
         return result
 
     def apply(self, edit, options="", kind="apply", **how):

@@ -37,26 +37,37 @@ def cut_relay_line(world, site, relay, seconds):
     )
     NETWORK.faults.append(fault)
     world.disturb("line", site, seconds, lambda: NETWORK.repair(fault))
-    world.notes.setdefault("relay lines", []).append(world.records.disturbances[-1])
+    world.notes.setdefault("relay lines", {})[world.records.disturbances[-1]] = name
+    world.last_looks[site] = lambda: expect_site_online(world, site)
 
 
 @registry.action(
     weight=1, often=registry.beside("cut_relay_line"), needs=_has_two_relays, site=_site_with_two_relays
 )
 def expect_site_online(world, site):
-    """If the only fault so far is the line of one relay, every server of the site must be connected."""
-    faults, relays = (
-        world.records.disturbances,
-        [name for name in world.document["roles"] if name.startswith(f"ic-{site}")],
-    )
-    if len(faults) != 1 or faults[0] not in world.notes.get("relay lines", ()) or len(relays) < 2:
+    """If the only recent fault is the line of one relay, every server of the site must be connected."""
+    if not _lacks_one_relay_only(world, site):
         return
-    world.wait(max(0.0, faults[0].began_at + MOVE_S - KERNEL.now))
+    world.wait(max(0.0, world.records.disturbances[-1].began_at + MOVE_S - KERNEL.now))
+    if not _lacks_one_relay_only(world, site):
+        return
     rows = world.tiercast("servers", "--site", site, "-o", "json", must=True).json()
     if offline := [row["server"] for row in rows if not row["linked"]]:
         raise BrokenPromiseError("P4", f"{offline} count as offline, although a relay of {site} has a line")
     if world.chain.keys:
         _expect_delivery(world, site)
+
+
+def _lacks_one_relay_only(world, site):
+    relays = [name for name in world.document["roles"] if name.startswith(f"ic-{site}")]
+    faults = [
+        one
+        for one in world.records.disturbed(KERNEL.now - MOVE_S)
+        if one.site not in world.branches.keys() - {site}
+    ]
+    without_line = {world.notes.get("relay lines", {}).get(one) for one in faults}
+    needs_operator = world.records.disturbed(0, only={"wipe", "image", "upgrade"})
+    return len(relays) > 1 and len(without_line) == 1 and None not in without_line and not needs_operator
 
 
 def _expect_delivery(world, site):
