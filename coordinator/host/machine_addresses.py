@@ -1,6 +1,7 @@
 """Lists the addresses of this machine."""
 
 import array
+import errno
 import fcntl
 import ipaddress
 import pathlib
@@ -44,3 +45,15 @@ def ipv6() -> tuple[str, ...]:
         if not int(scope, 16) and not int(flags, 16) & _UNSTABLE
     )
     return tuple(dict.fromkeys(str(ipaddress.IPv6Address(int(text, 16))) for text in stable))
+
+
+def can_listen_on(address: str) -> bool:
+    """Return whether a process on this machine can listen on an IP address."""
+    try:
+        with socket.socket(
+            socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_STREAM
+        ) as probe:
+            probe.bind((address, 0))
+    except OSError as problem:
+        return problem.errno not in {errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT}
+    return True

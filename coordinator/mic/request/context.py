@@ -74,6 +74,8 @@ class Dependencies(msgspec.Struct, frozen=True):
     """Serves copies of the store to its future members."""
     previous_leader_until: float = 0.0
     """The wall-clock time until which the previous coordinator is known to have been the leader."""
+    can_listen_on: Callable[[str], bool] = lambda _address: True
+    """Returns whether this machine has an IP address."""
 
 
 class Caller(msgspec.Struct, frozen=True):

@@ -9,7 +9,7 @@ from collections.abc import Callable
 import msgspec
 
 from coordinator import errors
-from coordinator.config import published_keys
+from coordinator.config import expansion, published_keys
 from coordinator.config.changes import removal_guard, transition
 from coordinator.config.migration import rendering
 from coordinator.host import compatibility
@@ -210,6 +210,22 @@ def _can_be_reverted(_ctx: context.RequestContext, proposal: request.Proposal) -
         )
 
 
+def _own_address_exists(ctx: context.RequestContext, proposal: request.Proposal) -> None:
+    """Reject a new address that the coordinator's machine lacks. The coordinator would stop responding, so that nobody
+    could abort the change. A change with `--confirm` is reverted without the coordinator.
+    """
+    server = ctx.deps.server
+    old, new = ctx.state.document.servers.get(server), proposal.document.document.servers.get(server)
+    if old is None or new is None or proposal.policy.confirm_s or proposal.request.prepare_only:
+        return
+    current, wanted = expansion.control_address(old), expansion.control_address(new)
+    if wanted != current and not ctx.deps.can_listen_on(wanted):
+        raise errors.RefusedError(
+            f"the change gives the coordinator's server {server} the address {wanted}, which its machine does not have",
+            hint=f"add {wanted} to the machine first, or apply a document in which {server} keeps {current}",
+        )
+
+
 def _versions_suffice(ctx: context.RequestContext, proposal: request.Proposal) -> None:
     known_versions.check_rollout(ctx, proposal.policy, proposal.plan.difference)
 
@@ -240,6 +256,7 @@ GUARDS: tuple[Guard, ...] = (
     Guard(_can_be_reverted),
     Guard(windows.check),
     Guard(windows.check_urgent),
+    Guard(_own_address_exists, in_plan="address"),
     Guard(_versions_suffice),
     Guard(_published_keys_fit),
 )

@@ -166,7 +166,8 @@ async def plan(ctx: context.RequestContext, caller: context.Caller, arguments: b
     exposures = await planning.beside(
         planning.larger(ctx, document), secret_pins.root_warnings, state.expanded, proposal.document.document
     )
-    warnings = (*change_plan.warnings, *guards.warnings(ctx, proposal), *exposures)
+    rejections = guards.warnings(ctx, proposal)
+    warnings = (*change_plan.warnings, *rejections, *exposures)
     change_plan = msgspec.structs.replace(change_plan, warnings=warnings, refusals=proposal.refusals)
     is_possible = proposal.migration_steps or (change_plan.verdict == "direct" and proposal.merged is None)
     lines = (
@@ -191,6 +192,9 @@ async def plan(ctx: context.RequestContext, caller: context.Caller, arguments: b
     )
     if migration is not None and proposal.migration_steps:
         planned = await plan_pages.with_steps(ctx, planned, migration, full=arguments.full)
+        lines = "\n".join(
+            filter(None, (lines, *(f"warning {one.rule}: {one.message}" for one in rejections)))
+        )
     return msgspec.structs.replace(planned, text=_joined(planned.text, lines))
 
 

@@ -22,7 +22,7 @@ from coordinator.apitypes import base
 from coordinator.config import core_params
 from coordinator.hop import driver, enrollment, former_addresses, serve, streams
 from coordinator.hop.artifacts import installs
-from coordinator.host import compatibility, disk, logs, role_types, settings
+from coordinator.host import compatibility, disk, logs, machine_addresses, role_types, settings
 from coordinator.mic import passing_on, service, standby, startup
 from coordinator.mic.artifacts import catalogue
 from coordinator.mic.backup import export
@@ -391,6 +391,7 @@ class MicRole:
             lineage=store if isinstance(store, port.Lineage) else None,
             copies=self._move.copies,
             previous_leader_until=self._office.until,
+            can_listen_on=machine_addresses.can_listen_on,
         )
         served = await startup.open_mic(deps, store, _load_local_state(home, context))
         assert self._artifacts is not None

@@ -70,6 +70,10 @@ def plan_with_former_address(world):
     pathlib.Path("old.json").write_text(json.dumps(old))
     result = world.tiercast("plan", "old.json", "--window", "22:00-05:00")
     assert "the address in your file is outdated" in result.output + result.errors, result
+    result = world.tiercast("plan", "old.json")
+    assert "which its machine does not have" in result.output + result.errors, result
+    result = world.tiercast("apply", "old.json", "--yes", "--replace", "--now")
+    assert (result.status, "which its machine does not have" in result.errors) == (4, True), result
 
 
 def _fail_to_restore(world, new, archive, mishap):
