@@ -98,7 +98,10 @@ def _repair_losses(world, decision):
     """Do what "After the restore" in the manual says."""
     world.wait_for(RECONNECT_S, lambda: _have_all_connected(world), pause_s=4.0)
     if world.tiercast("status", "-o", "json").json().get("newer_sites"):
-        world.request("rollback", ("recovery", decision, "--yes"))
+        words = ("recovery", decision, "--yes")
+        if "`tiercast rollout abort`" in world.request("rollback", words).errors:
+            world.request("abort", ("rollout", "abort"))
+            world.request("rollback", words)
     lacking = re.findall(r"shop/(\d+)", world.tiercast("status").output)
     for version in sorted({world.document["variables"]["version"], *lacking}):
         world.upload(int(version))

@@ -36,7 +36,7 @@ def check_groups(records, groups, now):
     if records.disturbed(now - STALE_S, only={"pause"}):
         return
     for group in groups:
-        site, state = group["site"], group["state"]
+        site, state = group["group"].removeprefix("db-"), group["state"]  # a closed site is no longer named
         active = [run for run in records.runs if run.site == site and run.is_active]
         if state in {"protected", "unprotected"} and all(run.ended_at < now - STALE_S for run in active):
             raise BrokenPromiseError("P4", f"{group['group']} counts as {state}, but no instance is active")
