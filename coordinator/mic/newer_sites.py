@@ -60,7 +60,14 @@ async def adopt(
         digest=idempotency.digest(caller, arguments),
         adopted=document,
     )
-    return await submit.submit(ctx, caller, change)
+    try:
+        return await submit.submit(ctx, caller, change)
+    except errors.ConflictError as error:
+        if "--replace" in error.hint:  # an adoption has no such option
+            error.hint = (
+                "wait for the rollout to end, or undo it with `tiercast rollout abort`, and try again"
+            )
+        raise
 
 
 async def overwrite(

@@ -78,7 +78,8 @@ def with_steps(
         message = f"the change cannot be rolled out in stages: {obstacle}"
         raise windows.refusal(ctx, document.document, message, "apply the change without --stages")
     lenient = msgspec.structs.replace(policy, lenient=not is_strict, stages=() if obstacle else policy.stages)
-    (*canaries, rest), requested = _divide(ctx, lenient, members, version, is_upgrade=is_upgrade)
+    staged = _without_adopted(ctx, document, members)
+    (*canaries, rest), requested = _divide(ctx, lenient, staged, version, is_upgrade=is_upgrade)
     is_gradual = not obstacle and bool(canaries or policy.window or (policy.stages and not policy.lenient))
     preconditions = _preconditions(policy, is_gradual, needs_download) if members else ()
     on_failure = OnFailure.REVERT if policy.auto_revert else OnFailure.STOP
@@ -96,7 +97,7 @@ def with_steps(
     left_over = windows.left_over(ctx) if policy.window else {}
     if is_final and not (policy.auto_revert or left_over or Precondition.WINDOW in preconditions):
         last = msgspec.structs.replace(last, on_failure=OnFailure.REPORT)
-    unlisted = sorted(left_over.keys() - {member.id for member in members})
+    unlisted = sorted({*left_over, *(one.id for one in members)} - {one.id for one in staged})
     return msgspec.structs.replace(
         record,
         steps=(*steps, msgspec.structs.replace(last, servers=(*last.servers, *unlisted))),
@@ -136,6 +137,17 @@ def _divide(
     facts = ctx.master.convergence.facts
     managed = [one for one in members if (ack := facts[one.id].ack) is None or ack.platform]
     return cohorts.divide_upgrade(policy, managed, version, ctx.deps.server)
+
+
+def _without_adopted(
+    ctx: context.RequestContext, document: document_source.Prepared, members: list[cohorts.Member]
+) -> list[cohorts.Member]:
+    """Leave out the servers that keep a newer revision if the change adopts that revision. Only the activation reaches
+    these servers, so an earlier stage would wait for them for ever.
+    """
+    if ctx.master.offers.adopted_as(document.digest) is None:
+        return members
+    return [one for one in members if not ctx.master.convergence.keeps_newer(one.id)]
 
 
 def _without_frozen(
