@@ -112,11 +112,9 @@ class RaftStore:
 
     async def commit(self, txn: commands.Txn) -> port.TxnResult:
         commands.check(txn)
-        result = await self._calls.carry(txn)  # every feature level has transactions
-        if isinstance(result, mvcc.Rejected):
-            raise replica.refusal(result)
-        assert isinstance(result.answer, port.TxnResult)
-        return result.answer
+        answer = await self._execute(txn)
+        assert isinstance(answer, port.TxnResult)
+        return answer
 
     def watch(self, prefix: bytes, from_revision: int = 0) -> port.Watch:
         return self._replica.open_watch(prefix, from_revision)
