@@ -14,6 +14,7 @@ from coordinator import limits
 from coordinator.api.etcd import grpc_server
 from coordinator.domains import accounts
 from coordinator.hop import handshake_queue
+from coordinator.store.backends import memory
 from coordinator.support import tcp
 from tests.security import test_etcd_strangers as strangers
 
@@ -85,14 +86,15 @@ async def test_a_cancelled_watch_frees_its_place_for_another_call(tmp_path, monk
 
 async def test_a_request_reads_its_token_once(tmp_path, monkeypatch):
     """A get relies on that read for being linearizable, so the token must not be cached either."""
-    read, reads = accounts.find_token, []
+    read, reads = memory.MemoryStore.get, []
 
-    async def counted(*arguments):
-        reads.append(arguments)
-        return await read(*arguments)
+    async def counted(store, key):
+        if key.startswith(accounts.TOKENS):
+            reads.append(key)
+        return await read(store, key)
 
     async with connected(tmp_path) as (channel, token):
-        monkeypatch.setattr(accounts, "find_token", counted)
+        monkeypatch.setattr(memory.MemoryStore, "get", counted)
         for _ in range(3):
             await rpc_pb2_grpc.KVStub(channel).Range(rpc_pb2.RangeRequest(key=b"a"), metadata=token)
     assert len(reads) == 3

@@ -81,7 +81,7 @@ def through_single_sign_on(house: House) -> list[str]:
             provider.http.get(redirect).raise_for_status()
             assert login.wait(60) == 0, login.stderr.read()
     assert "sso:bea@example.com, operator of acme" in house.world.run("whoami").out
-    return [secret, identity_provider.parameters(redirect)["code"], house.token()]
+    return [secret, identity_provider.parameters(redirect)["code"], house.token().rpartition("_")[2]]
 
 
 @pytest.mark.filterwarnings(identity_provider.WARNINGS)
@@ -131,7 +131,8 @@ def test_the_first_login_tokens_a_lost_password_and_no_secret_anywhere(house: Ho
     assert house.world.run("logout").code == 0
     assert house.world.run("status").code == 9
     with_mic_away(house)
-    secrets = [one.rpartition("_")[2].encode() for one in (secret, narrow, mine, *of_single_sign_on)]
+    secrets = [one.rpartition("_")[2].encode() for one in (secret, narrow, mine)]
+    secrets += [one.encode() for one in of_single_sign_on]
     leaks = [
         str(path)
         for path, data in house.written()

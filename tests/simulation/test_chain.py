@@ -43,7 +43,7 @@ def expect_found(outcomes, bugs):
 
 
 def test_the_promises_hold_and_a_seed_always_gives_the_same_story():
-    first, second, again = outcomes = simulate(16, 17, 16)
+    first, second, again = outcomes = simulate(17, 18, 17)
     expect_kept(outcomes)
     assert first["digest"] == again["digest"] != second["digest"]
 
