@@ -87,7 +87,9 @@ def hostile(value):
     }
 
 
-@pytest.mark.parametrize(("scheme", "width"), [("light", 1440), ("dark", 360)])
+@pytest.mark.parametrize(
+    ("scheme", "width"), [("light", 1440), pytest.param("dark", 360, marks=pytest.mark.soak)]
+)
 async def test_every_page_opens_without_an_error_and_breaks_no_rule_of_accessibility(scheme, width, chromium):
     size = {"width": width, "height": 800}
     async with chromium.opened(browser.Mic(), color_scheme=scheme, viewport=size) as person:

@@ -25,6 +25,7 @@ def play(number: int) -> None:
         world_seeds.fail(number, problem, one.stage.engine.story, again)
 
 
+@pytest.mark.soak
 def test_outages_break_no_invariant_and_every_server_converges_afterwards(seed: int) -> None:
     for number in range(WORLDS):
         play(world_seeds.world(seed, number))
