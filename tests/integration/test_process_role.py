@@ -102,6 +102,7 @@ async def test_files_alone_are_taken_hot_and_anything_else_restarts(tmp_path: pa
         assert first == second
         node.take(service(port, "two", environment={"ROLE": "{role}"}))
         await node.reaches("ready")
+        await processes.eventually(lambda: len(shown(node)) == 3)
         assert shown(node)[2][0] != first
 
 
