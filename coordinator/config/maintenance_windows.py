@@ -7,7 +7,7 @@ site's window in a label, because older servers accept any label but reject unkn
 import datetime as dt
 import functools
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 
 import msgspec
 
@@ -77,21 +77,23 @@ class Window(msgspec.Struct, frozen=True):
         """Return the first local time, from the Unix time `wall` onwards, at which the window is open."""
         if self.is_open(wall, zone):
             return dt.datetime.fromtimestamp(wall, zone)
-        return dt.datetime.fromtimestamp(
-            min(time for time in self._openings(wall, zone) if time > wall), zone
-        )
-
-    def _openings(self, wall: float, zone: dt.tzinfo) -> Iterator[float]:
-        today = dt.datetime.fromtimestamp(wall, zone).date()
-        for date in (today + dt.timedelta(days) for days in range(15)):  # summer time can skip one opening
-            for period in (period for period in self.periods if date.weekday() in period.days):
-                local = dt.datetime.combine(date, period.opens, zone)
-                first, second = sorted(local.replace(fold=fold).timestamp() for fold in (0, 1))
-                minutes = range(round(first), round(second) + 1, 60)  # several if the clock changes then
-                yield from (time for time in minutes if self.is_open(time, zone))
+        openings = _openings(self, dt.datetime.fromtimestamp(wall, zone).date(), zone)
+        return dt.datetime.fromtimestamp(min(time for time in openings if time > wall), zone)
 
     def __str__(self) -> str:
         return " or ".join(map(str, self.periods))
+
+
+@functools.lru_cache(maxsize=1024)  # an agent whose change waits for the window asks after every event
+def _openings(window: Window, today: dt.date, zone: dt.tzinfo) -> tuple[float, ...]:
+    openings: list[float] = []
+    for date in (today + dt.timedelta(days) for days in range(15)):  # summer time can skip one opening
+        for period in (period for period in window.periods if date.weekday() in period.days):
+            local = dt.datetime.combine(date, period.opens, zone)
+            first, second = sorted(local.replace(fold=fold).timestamp() for fold in (0, 1))
+            minutes = range(round(first), round(second) + 1, 60)  # several if the clock changes then
+            openings += (time for time in minutes if window.is_open(time, zone))
+    return tuple(openings)
 
 
 @functools.lru_cache(maxsize=1024)

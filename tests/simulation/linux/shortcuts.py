@@ -4,6 +4,8 @@ import functools
 import importlib.metadata
 import pathlib
 
+from coordinator.api import openapi
+from coordinator.api.http import pages
 from coordinator.host import unix_socket
 from coordinator.runtime import credentials
 from coordinator.trust import passphrases, passwords, signing
@@ -28,6 +30,8 @@ def install():
 def _remember_results():
     """All processes share the results of functions that depend only on their arguments."""
     importlib.metadata.entry_points = functools.cache(importlib.metadata.entry_points)
+    openapi.document, pages._read = functools.cache(openapi.document), functools.cache(pages._read)
+    openapi.document()
     for name in ("with_name", "with_suffix", "__truediv__"):
         setattr(pathlib.Path, name, functools.cache(getattr(pathlib.Path, name)))
     check, valid = signing._check, set()
