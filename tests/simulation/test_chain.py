@@ -13,6 +13,7 @@ ROOT = pathlib.Path(__file__).parents[2]
 STORIES = ROOT / "tests/simulation/chain/stories"
 QUICK_STORIES = (
     "offline_boot",
+    "adoption_with_default_stages",
     "new_standby_wipes_the_database",
     "restores_fail_and_a_late_site_is_overwritten",
 )

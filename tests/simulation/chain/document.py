@@ -36,6 +36,8 @@ def first(chain, branches):
         document["keys"] = {"publish": ["flags/"]}
     if chain.window:
         document["rollout"] = {"window": chain.window}
+    if chain.stages:
+        document.setdefault("rollout", {}).update(stages=chain.stages.split(","), stage_time="3s")
     for branch in branches:
         add_branch(document, branch)
     return document

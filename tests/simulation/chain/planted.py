@@ -11,7 +11,7 @@ from coordinator import role
 from coordinator.config import standby, topology
 from coordinator.mic.backup import memberships
 from coordinator.mic.restarts import pending
-from coordinator.mic.rollout import conditions, decide, request, submit
+from coordinator.mic.rollout import conditions, decide, request, strategy, submit
 from coordinator.propagation import expected, needs, role_states
 from coordinator.propagation.child import freshness, intake
 from coordinator.propagation.failover import copies, electorate, placements, protection
@@ -324,6 +324,11 @@ def restore_forgets_a_replaced_server():
         return False
 
     replace(memberships, "_merge", ignore)
+
+
+@bug(stored("adoption_with_default_stages"))
+def adoption_waits_for_the_adopted_site():
+    replace(strategy, "_without_adopted", lambda _ctx, _document, members: members)
 
 
 @bug(stored("restore_during_an_unconfirmed_change"))

@@ -33,6 +33,8 @@ class Chain(msgspec.Struct, frozen=True):
     public: int = 0
     """Whether the head office is behind NAT and has a public name."""
     coordinators: int = 1
+    stages: str = ""
+    """The document's default stages."""
 
 
 def draw_chain(rng):
@@ -40,7 +42,8 @@ def draw_chain(rng):
     secrets, artifacts, share = rng.randrange(2), rng.randrange(2), rng.random()
     is_public = 0.2 < share < 0.5
     coordinators = 3 if share < 0.02 or share > 0.96 else 1  # their store makes a run five times as costly
-    return Chain(secrets, artifacts, int(share < 0.3), window, int(is_public), coordinators)
+    stages = "1,rest" if 0.65 < share < 0.8 else ""
+    return Chain(secrets, artifacts, int(share < 0.3), window, int(is_public), coordinators, stages)
 
 
 def draw_branches(rng):

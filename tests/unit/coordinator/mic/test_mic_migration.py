@@ -120,6 +120,20 @@ async def test_a_change_of_an_address_is_refused_in_one_step_and_made_in_two(tow
 
 
 @town_of
+async def test_the_coordinator_does_not_move_to_an_address_that_its_machine_lacks(town: Town) -> None:
+    ctx, configured = town.served.ctx, {"10.1.0.11"}
+    ctx.deps = msgspec.structs.replace(ctx.deps, can_listen_on=configured.__contains__)
+    moved = builders.bent(lambda plain: plain["servers"]["c1"]["interfaces"].update(lan="10.1.0.99"))
+    before = ctx.state.version
+    code, answer = await town.world.apply(town.served, moved, steps=-1)
+    assert (code, ctx.state.version) == ("refused", before)
+    assert "c1 the address 10.1.0.99, which its machine does not have" in answer["detail"]
+    configured.add("10.1.0.99")
+    code, answer = await town.world.apply(town.served, moved, steps=-1)
+    assert code == "", answer
+
+
+@town_of
 async def test_the_next_mic_goes_on_after_every_step(town: Town) -> None:
     await town.world.apply(town.served, GOAL, steps=-1)
     for _ in range(9):
