@@ -91,6 +91,22 @@ def test_a_chain_of_endorsements_carries_trust_over_missed_rotations(steps: int)
         retired.verify(line[0].sign("target", b"x"), "target", CLUSTER)
 
 
+def test_a_bundle_may_still_list_a_key_that_this_keyring_has_retired() -> None:
+    """A coordinator that was restored from the middle of a rotation sends such a bundle."""
+    line = [signer(number) for number in range(1, 5)]
+    entries = (line[0].unendorsed(), *(old.endorse(new.public) for old, new in itertools.pairwise(line)))
+    ring = signing.Keyring(
+        CLUSTER, signing.TrustBody(1, 4, entries[:3], (), retired=(line[0].key_id, line[1].key_id))
+    )
+    body = msgspec.msgpack.encode(signing.TrustBody(1, 4, entries, (), retired=(line[0].key_id,)))
+    renewed = ring.renewed(line[2].sign(signing.TRUST, body))
+    assert renewed.verify(line[3].sign("target", b"x"), "target", CLUSTER) == b"x"
+    with pytest.raises(errors.SignatureError):
+        ring.renewed(line[1].sign(signing.TRUST, body))
+    with pytest.raises(errors.SignatureError):
+        ring.renewed(trust(signer(9), 5, (*entries[:2], line[1].endorse(signer(9).public))))
+
+
 def test_a_key_nobody_endorsed_does_not_become_trusted() -> None:
     old, thief = signer(1), signer(9)
     ring = keyring(old.unendorsed())
