@@ -4,7 +4,7 @@ instance's own role does not change. The module is pure.
 
 from collections.abc import Iterator
 
-from coordinator.config import expansion, references, standby
+from coordinator.config import expansion, model, references, standby
 from coordinator.config.rules import change_rules
 from coordinator.support import wording
 
@@ -47,6 +47,22 @@ def obstacles(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[chan
                     "then apply this document; the role that kept running becomes the active instance",
                 ),
             )
+
+
+def incomplete_groups(old: model.Document, new: model.Document, goal: model.Document) -> list[str]:
+    """Return the groups of `goal` for which `new` starts an instance before the group is formed. Such an instance would
+    become active, without data, beside the running one.
+    """
+    final = expansion.expand(goal)
+    if not expansion.has_parameter(final, "standby"):
+        return []
+    old_sets, new_sets = _sets(expansion.expand(old)), _sets(expansion.expand(new))
+    return [
+        standby.title(contest.name)
+        for contest in standby.contests(final).values()
+        if len({new_sets[one] for one in contest.instances if one in new_sets}) > 1
+        and any(one in new_sets and one not in old_sets for one in contest.instances)
+    ]
 
 
 def _directory(expanded: expansion.Expanded, instance: standby.Instance) -> object:

@@ -11,7 +11,7 @@ import msgspec
 from coordinator import errors
 from coordinator.apitypes import base
 from coordinator.config import equivalence, model, validation
-from coordinator.config.changes import text_merge
+from coordinator.config.changes import standby_changes, text_merge
 from coordinator.config.migration import merge
 from coordinator.mic.config import document_source, kept_source, plan, revision_traces
 from coordinator.mic.request import context
@@ -52,6 +52,7 @@ async def merged(
     findings = await plan.beside(requested, validation.validate, result.active, ctx.catalogue)
     if error := next((finding for finding in findings if finding.severity == "error"), None):
         raise OverlapError(f"this change would make the migration's current step invalid: {error.message}")
+    await check_groups(ctx, result.active, result.goal)
     origin_texts, destination_texts, warning = await _sources(ctx, requested, (origin, destination), result)
     if warning:
         requested = document_source.with_warning(
@@ -62,6 +63,16 @@ async def merged(
         return after, requested
     document = await document_source.generated(ctx, result.active, after.texts_of(result.active))
     return after, msgspec.structs.replace(document, warnings=requested.warnings)
+
+
+async def check_groups(ctx: context.RequestContext, active: model.Document, goal: model.Document) -> None:
+    """Raise `OverlapError` if a merged change adds an instance to a standby group that only the rollout forms."""
+    if groups := await plan.beside(
+        ctx.state, standby_changes.incomplete_groups, ctx.state.document, active, goal
+    ):
+        raise OverlapError(
+            f"this change adds an instance to the group {wording.listing(groups)}, which the rollout has not formed yet"
+        )
 
 
 async def _sources(

@@ -55,6 +55,7 @@ async def separated(
         later = await _with_source(ctx, _with_release_of(staged, result.goal), requested, later)
     elif now is None or later is None:
         raise merging.OverlapError(f"both this change and the rollout modify {wording.listing(overlap)}")
+    await merging.check_groups(ctx, now.document, later.document)
     now = msgspec.structs.replace(await secret_pins.pinned(ctx, now, rotations), warnings=requested.warnings)
     later = await plan.beside(later, document_source.with_release_of, ctx, later, staged.document)
     return now, await plan.beside(later, _with_pins, ctx, later, (now, staged), rotations)
