@@ -13,6 +13,8 @@ ROOT = pathlib.Path(__file__).parents[2]
 STORIES = ROOT / "tests/simulation/chain/stories"
 QUICK_STORIES = (
     "offline_boot",
+    "urgent_standby_for_a_staged_group",
+    "lease_grows_shrinks_and_grows",
     "adoption_with_default_stages",
     "new_standby_wipes_the_database",
     "restores_fail_and_a_late_site_is_overwritten",

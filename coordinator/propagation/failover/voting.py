@@ -101,6 +101,8 @@ class Participant:
         self._present_at: dict[names.ServerName, float] = {}
         """When each server was last heard by this participant or by another one."""
         self._until_s = 0.0
+        self._held_lease_s = records.INDEFINITE
+        """The length of the lease that ends at `_until_s`. A longer lease counts only once the voters have granted it."""
         """When the lease expires, if the holder runs on this server."""
         self._passed_on_s = 0.0
         self._heard: dict[names.ServerName, _Heard] = {}
@@ -248,7 +250,7 @@ class Participant:
                 continue
             mode = activity.STOPPED if self._holder_lacks_data() else mode
             if mode == activity.STOPPED or (self._until_s > now and self._may_start(told, now)):
-                copy, lease_s = record.copy_of(instance), record.settings.lease_s
+                copy, lease_s = record.copy_of(instance), self._held_lease_s
                 order = Order(
                     instance.role, mode, "", self._until_s, record.fence, handover, self._has_spare(now),
                     None if copy is None else copy.marker, 0.0 if lease_s == records.INDEFINITE else lease_s,
@@ -406,6 +408,7 @@ class Participant:
         if (new.holder, new.fence) != (old.holder, old.fence):
             self._until_s = 0.0
         self._until_s = min(self._until_s, now + new.settings.lease_s)
+        self._held_lease_s = min(self._held_lease_s, new.settings.lease_s)
         self._bound_s = self._longest_end(now)
         # Other voters may have granted leases. After an override, only those that are reachable can be considered.
         if new.era != old.era:
@@ -454,6 +457,7 @@ class Participant:
         needed = len(record.settings.voters) // 2 + 1
         if len(start_times) >= needed:
             self._until_s = max(self._until_s, sorted(start_times)[-needed] + record.settings.lease_s)
+            self._held_lease_s = record.settings.lease_s
 
     def _longest_end(self, now: float) -> float:
         return lease_end(now, max(self.record.settings.lease_s, self.record.former_lease_s))
