@@ -50,6 +50,8 @@ class Receiver(msgspec.Struct, frozen=True):
     adopt_keys: Callable[[bytes, float], Awaitable[bool]]
     job_report: Callable[[names.ServerId], Awaitable[job_messages.Report | None]]
     """Returns the job report of one of the servers in `rows`, or None if the server does not provide one."""
+    owns_file: bool = False
+    """Whether the receiver deletes the bundle once it has a newer configuration."""
 
 
 class Courier:
@@ -78,7 +80,9 @@ class Courier:
         """
         try:
             bundle = await self._read(INCOMING)
-            await anyio.to_thread.run_sync((self._root / INCOMING).replace, self._root / CURRENT)
+            (self._root / INCOMING).replace(
+                self._root / CURRENT
+            )  # not in a thread, because `_step` may delete it
         except errors.TiercastError as error:
             return error.code, error.message.encode()
         except OSError as error:
@@ -127,6 +131,7 @@ class Courier:
         try:
             status = (self._root / CURRENT).stat()
         except FileNotFoundError:
+            self.bundle = None
             return
         is_new = self._file != (status.st_ino, status.st_mtime_ns)
         if is_new:
@@ -135,6 +140,10 @@ class Courier:
             self._keys = self.bundle.keys
         receiver = self._receiver.current_intake()
         if self.bundle is None or receiver.content.numbers.target > self.bundle.serial:
+            if self.bundle is not None and self._receiver.owns_file and not is_new:
+                (
+                    self._root / CURRENT
+                ).unlink()  # or else a server that loses its ledger would go back to the bundle
             self.bundle = None
             return
         if is_new or not bundles.is_taken(self.bundle, receiver):

@@ -37,6 +37,7 @@ class Imported:
             self._rows,
             adopt_keys,
             self._job_report,
+            owns_file=True,
         )
         self.courier = courier.Courier(directory, receiver)
 
