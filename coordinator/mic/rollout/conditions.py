@@ -54,11 +54,15 @@ def opens_all_windows(policy: Policy) -> bool:
 
 def for_undo(ctx: context.RequestContext, document: model.Document, since: int) -> Policy:
     """Return how many replicas stay up while `document` replaces the revisions after `since`. The numbers come from the
-    rollouts of those revisions, or else from the `rollout` section of either document.
+    rollouts of those revisions, or else from the changes that servers still owe, or else from the `rollout` section of
+    either document.
     """
     undone = [entry for entry in ctx.state.rollouts.values() if entry.version.revision > since and entry.keep]
     if strictest := max(undone, key=lambda entry: entry.keep, default=None):
         return Policy(keep=strictest.keep, keep_per=strictest.keep_per)
+    owed = (one.change.conditions for one in pending.outstanding(ctx, pending.of(ctx, ctx.state)))
+    if (waiting := max(owed, key=lambda one: one.keep, default=None)) and waiting.keep:
+        return Policy(keep=waiting.keep, keep_per=waiting.keep_per)
     for candidate in (ctx.state.document, document):
         if (settings := rollout_settings.of(candidate)) != model.Rollout() or candidate.rollout is not None:
             return Policy(
