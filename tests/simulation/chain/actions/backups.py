@@ -5,7 +5,7 @@ import pathlib
 import re
 
 from tests.simulation.chain import document, registry
-from tests.simulation.chain.actions import public_addresses
+from tests.simulation.chain.actions import keys, public_addresses
 from tests.simulation.linux.kernel import KERNEL
 
 PASSPHRASE = {"given": "words for the archive\n"}
@@ -49,6 +49,7 @@ def restore(world, place, listen, mishap, decision):
         request.confirmed_at = min(request.confirmed_at, KERNEL.now)
     world.tiercast("context", "servers", f"https://{address}:8443", must=True)
     world.notes.pop("revisions", None)
+    world.notes[keys.KEY] = None  # the key-value store returns to its state in the backup
     new.enable()
     has_returned()
     world.await_coordinator()

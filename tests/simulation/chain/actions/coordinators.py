@@ -3,7 +3,7 @@
 import functools
 
 from tests.simulation.chain import document, registry
-from tests.simulation.chain.actions import backups, lines, machines
+from tests.simulation.chain.actions import backups, lines, looking, machines
 from tests.simulation.chain.records import BrokenPromiseError
 from tests.simulation.linux.kernel import KERNEL
 
@@ -64,12 +64,15 @@ def lose_active_coordinator(world, way, seconds):
     if active is None:
         return
     is_only_fault = not world.records.disturbed(KERNEL.now - TAKEOVER_S, site="hq")
+    has_three = (
+        '"mic3"' in world.tiercast("show", "active", "--document", quiet=True).output
+    )  # a rollback can remove two
+    must_take_over = is_only_fault and has_three and not looking.is_migrating(world)
     {
         "power": machines.cut_power,
         "pause": functools.partial(machines.pause, which="all"),
         "cut": functools.partial(lines.unplug, way="both"),
     }[way](world, active.name, seconds)
-    must_take_over = is_only_fault and world.chain.coordinators > 1
     if must_take_over and not world.wait_for(TAKEOVER_S, lambda: world.tiercast("history").status == 0, 3.0):
         raise BrokenPromiseError("P7", f"no coordinator has taken over from {active.name}")
 

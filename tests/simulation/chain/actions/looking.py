@@ -58,12 +58,12 @@ def _programs(world, revision):
         if shown.status:
             return {}
         is_own = '"variables"' in shown.output  # a step of a migration is not a document of the operator
-        if is_own and _is_migrating(world):
+        if is_own and is_migrating(world):
             return {}  # the active revision is shown with the migration's final document
         known[revision] = document.programs(json.loads(shown.output), {}) if is_own else {}
     return known[revision]
 
 
-def _is_migrating(world):
+def is_migrating(world):
     rollout = world.tiercast("rollout", "-o", "json")
     return not rollout.status and rollout.json()["migration"] and rollout.json()["state"] != "done"

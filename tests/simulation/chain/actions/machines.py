@@ -61,6 +61,8 @@ def wipe(world, server, folder):
     wiped = world.servers[server]
     _cut_power(world, wiped, 5)
     world.disturb("wipe", wiped, 5)
+    if folder == "ledger":
+        world.disturb("ledger", wiped, 5)
     wiped.delete(folder)
     wiped.disk = KERNEL.number()
     if (

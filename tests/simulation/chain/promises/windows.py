@@ -58,6 +58,8 @@ def _is_in_time(stopped, records, role, setting, old, new):
     )
     if not asking or not _window(asking[0], stopped.site):
         return True
+    if records.disturbed(asking[0].at, server=stopped.server, only={"ledger"}):
+        return True  # the server no longer has the revision that it was running
     if any(
         server == stopped.server and asking[0].at <= at <= stopped.stopped_at
         for server, at in records.overrides
@@ -126,7 +128,12 @@ def _is_open(records, request, window, stopped):
         and max(request.at, stopped.stopped_at - TURNS_S) <= run.stopped_at <= stopped.stopped_at
     ]
     walls = [run.stopped_wall - before_s for run in turns for before_s in (0, BEGUN_S)]
-    has_turns = len(request.document["structure"].get(stopped.site, ())) > 1
+    scope = (
+        request.option("keep-per")
+        or request.option("by")
+        or ("system" if request.option("stages") else "site")
+    )
+    has_turns = scope == "system" or len(request.document["structure"].get(stopped.site, ())) > 1
     earliest = max(request.at, stopped.stopped_at - (TURNS_S if has_turns else BEGUN_S))
     if stopped.ended_at <= stopped.stopped_at:  # a fault may have interrupted a restart at any earlier time
         earliest = request.at
@@ -199,7 +206,17 @@ def _must_keep(records, role, setting, old, new):
     if not causes or not all(map(_wants_turns, causes)):
         return False
     later = [one for one in records.accepted() if one.number > min(cause.number for cause in causes)]
-    return not any("skip" in one.words or ("--now" in one.words and one.kind != "release") for one in later)
+    return not any(
+        "skip" in one.words
+        or ("--now" in one.words and one.kind != "release")
+        or _ends_rollout(one, new, old)
+        for one in later
+    )
+
+
+def _ends_rollout(request, new, old):
+    """The servers of a rollout that a restore has ended go back together."""
+    return request.kind == "restore" and new < old
 
 
 def _check_keep(records, stopped):
