@@ -44,11 +44,21 @@ def replace_machine(world, server, way):
         if way == "enroll":
             world.enroll(new)
         elif not _join(world, new):
-            world.at_end(lambda: _join(world, new, must=True))
+            world.at_end(lambda: _join_at_last(world, new))
         if new.is_enabled:
             has_returned()
 
     install()
+
+
+def _join_at_last(world, server):
+    if any(one.kind == "restore" for one in world.records.accepted()):
+        if _join(world, server):
+            return
+        world.tiercast(
+            "server", "expel", server.name, "--yes"
+        )  # a late site has reported an earlier replacement
+    _join(world, server, must=True)
 
 
 def _join(world, server, **how):
