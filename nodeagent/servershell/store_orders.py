@@ -75,7 +75,11 @@ class StoreOrders:
     def _has_mic(self) -> bool:
         own, expanded = self._shell.admission, self._shell.expanded
         placed = () if own is None or expanded is None else expanded.by_server.get(own.name, ())
-        running = (one.planned for one in self._shell.nodes.values() if one.planned is not None)
+        plans = (
+            one.planned if one.process.state is machine.State.STOPPED else one.planned or one.last_planned
+            for one in self._shell.nodes.values()
+        )
+        running = filter(None, plans)  # a worker process that is still stopping may write to the store
         return any(one.type == core_params.MIC for one in (*placed, *(r for p in running for r in p.roles)))
 
     def _process(self) -> effects.ProcessId | None:

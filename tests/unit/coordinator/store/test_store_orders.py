@@ -2,15 +2,17 @@
 
 import errno
 import pathlib
+from types import SimpleNamespace
 from typing import Any
 
 import anyio
 import pytest
 
-from coordinator import effects, names
+from coordinator import effects, errors, names
 from coordinator.host import settings
 from coordinator.propagation.protocol import orders
 from nodeagent.servershell import store_orders
+from nodeagent.supervision import machine
 
 COPY = effects.ProcessId(7, 1, "boot")
 
@@ -76,3 +78,24 @@ async def test_a_copy_goes_on_after_its_machine_has_died_though_no_mic_can_order
     with anyio.move_on_after(0.02):
         await copies.keep()
     assert launcher.running == [], "mic runs here"
+
+
+@pytest.mark.anyio
+async def test_the_store_is_not_deleted_while_the_coordinator_is_still_stopping(
+    tmp_path: pathlib.Path,
+) -> None:
+    plan = SimpleNamespace(roles=[SimpleNamespace(type="mic")])
+    worker = SimpleNamespace(
+        planned=None, last_planned=plan, process=SimpleNamespace(state=machine.State.STOPPING)
+    )
+    shell: Any = SimpleNamespace(admission=None, expanded=None, nodes={"mic2": worker})
+    launcher: Any = Launcher()
+    copies = store_orders.StoreOrders(settings.Layout(tmp_path), shell, launcher)
+    delete = orders.StoreOrder(names.ServerId("s1"), 1, (1, 1), "", ())
+    (tmp_path / "store").mkdir()
+    with pytest.raises(errors.InUseError):
+        await copies.carry_out(delete)
+    assert (tmp_path / "store").exists()
+    worker.process.state = machine.State.STOPPED
+    await copies.carry_out(delete)
+    assert not (tmp_path / "store").exists()
