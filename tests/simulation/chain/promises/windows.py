@@ -93,7 +93,7 @@ def _releases(records, request, stopped):
     """Return whether a request also starts the earlier changes for which the stopped program waits."""
     if "--urgent" in request.words:
         return request.kind == "rollback" or _affects(records, request, stopped.server)
-    if "--now" in request.words:
+    if "--now" in request.words or (request.kind == "apply" and request.words[:2] == ["upgrade", "rollback"]):
         return True
     if request.kind == "apply" and any(site.get("window") for site in request.document["sites"].values()):
         return False
