@@ -8,7 +8,7 @@ from collections.abc import Iterable
 import msgspec
 
 from coordinator import errors, limits, names
-from coordinator.config import model
+from coordinator.config import addresses, expansion, model
 from coordinator.config.changes import diff, transition
 from coordinator.config.migration import rendering, steps
 from coordinator.mic.config import document_source, plan
@@ -320,6 +320,7 @@ async def revert(txn: transaction.Transaction, record: Record, reason: str, outc
         _withdraw(txn, record)
     elif unconfirmed is not None or record.migration is None:
         document = await urgent.without_rollout(ctx, record)
+        document = await _with_usable_address(ctx, document) if unconfirmed is None else document
         change_plan = await plan.plan(ctx, document, restored=record.previous.revision)
         if ctx.state.latest_rollout.in_progress is None:  # undoing a completed rollout is a rollback
             freezes.check(ctx, change_plan, document.document)
@@ -341,6 +342,22 @@ async def revert(txn: transaction.Transaction, record: Record, reason: str, outc
         issued = len(return_steps)
     txn.summarise(record)  # the stages or the confirmation of this step have ended
     return _going_back(txn, record, return_steps, issued)
+
+
+async def _with_usable_address(
+    ctx: context.RequestContext, wanted: document_source.Prepared
+) -> document_source.Prepared:
+    """Keep the coordinator's address if its machine lacks the one in `wanted`, as it does after a restore elsewhere."""
+    server = ctx.deps.server
+    old, new = ctx.state.document.servers.get(server), wanted.document.servers.get(server)
+    if old is None or new is None:
+        return wanted
+    current, earlier = expansion.control_address(old), expansion.control_address(new)
+    if current == earlier or ctx.deps.can_listen_on(earlier):
+        return wanted
+    return await document_source.generated(
+        ctx, addresses.with_control_address(wanted.document, server, current), ()
+    )
 
 
 def _going_back(
