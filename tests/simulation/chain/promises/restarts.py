@@ -65,7 +65,8 @@ def _may_have_changed(records, run):
     if any(one.programs.get(run.role) != later[0].programs[run.role] for one in later):
         return True
     differs = any(one.programs.get(run.role) != later[0].programs[run.role] for one in requests)
-    return differs and any(map(changes.can_undo, later))
+    is_staged = any(later[0].option(name) for name in ("stages", "by"))
+    return differs and any(changes.can_undo(one) or (is_staged and one.kind == "restore") for one in later)
 
 
 def _is_in_group(records, run):

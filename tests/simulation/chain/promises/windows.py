@@ -93,12 +93,18 @@ def _releases(records, request, stopped):
     """Return whether a request also starts the earlier changes for which the stopped program waits."""
     if "--urgent" in request.words:
         return request.kind == "rollback" or _affects(records, request, stopped.server)
-    if "--now" in request.words or (request.kind == "apply" and request.words[:2] == ["upgrade", "rollback"]):
+    if _is_at_once(request):
         return True
     if request.kind == "apply" and any(site.get("window") for site in request.document["sites"].values()):
         return False
     return request.kind not in {"abort", "prepare", "restore", "rotate"} and not _window(
         request, stopped.site
+    )
+
+
+def _is_at_once(request):
+    return "--now" in request.words or (
+        request.kind == "apply" and request.words[:2] == ["upgrade", "rollback"]
     )
 
 
@@ -207,9 +213,7 @@ def _must_keep(records, role, setting, old, new):
         return False
     later = [one for one in records.accepted() if one.number > min(cause.number for cause in causes)]
     return not any(
-        "skip" in one.words
-        or ("--now" in one.words and one.kind != "release")
-        or _ends_rollout(one, new, old)
+        "skip" in one.words or (_is_at_once(one) and one.kind != "release") or _ends_rollout(one, new, old)
         for one in later
     )
 
