@@ -35,14 +35,14 @@ dist: $(INSTALLED)
 check: lint
 	@$(BIN)/pytest --quiet --numprocesses 3 --dist loadscope tests/unit tests/scenarios tests/tidy
 
-# The static checks use the processor time in which the tests wait, and only a failure prints their output. The first
-# run of pytest compiles the test modules once for all workers.
+# The tests run even if a static check fails, so that one run shows every problem. While the checks run, the test modules
+# are compiled once for all workers.
 test: packages $(INSTALLED)
-	@mkdir -p build; nice $(MAKE) --no-print-directory lint >build/lint.log 2>&1 & checks=$$!; \
-	$(BIN)/python -m tests.support.etcd_releases & releases=$$!; \
-	$(BIN)/pytest --collect-only --quiet >/dev/null 2>&1 || true; wait $$releases || true; \
-	failed=0; $(BIN)/pytest --continue-on-collection-errors $(WORKERS) || failed=1; \
-	wait $$checks || { failed=1; echo "a static check failed:" >&2; cat build/lint.log >&2; }; exit $$failed
+	@$(BIN)/python -m tests.support.etcd_releases & \
+	$(BIN)/pytest --collect-only --quiet >/dev/null 2>&1 & \
+	checks=0; $(MAKE) --no-print-directory lint || checks=1; wait; \
+	$(BIN)/pytest --continue-on-collection-errors $(WORKERS) || exit 1; \
+	[ $$checks = 0 ] || { echo "the tests passed, but a static check above failed" >&2; exit 1; }
 
 # An interrupted run resumes where it stopped. The results are appended to build/soak/results.md.
 soak: $(INSTALLED)

@@ -5,7 +5,6 @@ derives its examples from the test itself). Warnings are errors everywhere (pypr
 """
 
 import collections
-import gc
 import os
 import pathlib
 import shutil
@@ -172,11 +171,6 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
             if item.get_closest_marker(marker) is not None and not all(map(shutil.which, programs)):
                 item.add_marker(pytest.mark.skip(f"needs {' and '.join(programs)}; see packages.txt"))
     items.sort(key=lambda item: order.index(suite_of(item.nodeid)))
-
-
-def pytest_collection_finish() -> None:
-    gc.collect()
-    gc.freeze()  # otherwise every full collection looks at all modules and test items again
 
 
 def file_of(item: pytest.Item) -> str:
