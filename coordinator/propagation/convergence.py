@@ -27,7 +27,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from coordinator import limits, names, role
 from coordinator.propagation import expected, server_facts, sync_words
 from coordinator.propagation.parent import children
-from coordinator.propagation.protocol import messages, objects, split_acks
+from coordinator.propagation.protocol import messages, objects, restarts, split_acks
 
 TWOFOLD_S = 3 * limits.SILENT_S
 """How long a server may have two connections before the coordinator concludes that two machines share its
@@ -81,6 +81,7 @@ class Convergence:
         self.expected = expected.Expected()
         self._has_window = False
         self._recovered: tuple[names.Serial, ...] = ()
+        self._newer_sites: frozenset[str] = frozenset()
         self._newer: set[names.ServerId] = set()
         """The servers that have been `stale` because they kept a newer revision than a recovery has found."""
         self._failed: set[names.ServerId] = set()
@@ -131,6 +132,12 @@ class Convergence:
         for server in servers & self.facts.keys():
             self._clear_obligation(server, self.facts[server])
         self._recount(now)
+
+    def spare(self, sites: frozenset[str], now: float) -> None:
+        """Set the sites that have offered a newer revision than a recovery has found."""
+        if sites != self._newer_sites:
+            self._newer_sites = sites
+            self._recount(now)
 
     def _clear_obligation(self, server: names.ServerId, facts: Facts) -> None:
         if not facts.links:
@@ -405,7 +412,7 @@ class Convergence:
         return Sync.MAINTENANCE if server in self.excused and sync is not Sync.CONVERGED else sync
 
     def _actual_sync(self, server: names.ServerId, facts: Facts, request: Asked, now: float) -> Sync:
-        reached = self._reached(facts.ack, leaving=request.leaving)
+        reached = self._reached(server, facts.ack, leaving=request.leaving)
         if self.expected:
             reached = self._staged_state(server, facts.ack, request, reached)
         if self.defers(server) and reached in {Sync.APPLYING, Sync.LEAVING}:
@@ -451,22 +458,27 @@ class Convergence:
             ack, messages.Level.RELEASED if released else messages.Level.READY, Sync.APPLYING
         )
 
-    def _reached(self, ack: messages.AckState | None, *, leaving: bool) -> Sync:
+    def _reached(self, server: names.ServerId, ack: messages.AckState | None, *, leaving: bool) -> Sync:
         """Return the rollout state that a connected server's ack implies. `leaving` means that the document no
         longer lists the server.
         """
         moving = Sync.LEAVING if leaving else Sync.APPLYING
         if ack is None or ack.version != self.version or ack.digest != self.digest:
-            is_stale = ack is not None and (ack.code == messages.STALE or self._is_unrecovered(ack))
+            is_stale = ack is not None and (ack.code == messages.STALE or self.keeps_newer(server))
             return Sync.STALE if is_stale else moving
         return self._progress(ack, messages.Level.RELEASED if leaving else messages.Level.READY, moving)
 
     def keeps_newer(self, server: names.ServerId) -> bool:
-        """Return whether a server keeps a newer revision than a recovery has found. No rollout can reach it."""
-        ack = self.facts[server].ack if self._recovered else None
-        return ack is not None and self._is_unrecovered(ack)
+        """Return whether a server keeps a newer revision than a recovery has found. No rollout can reach it.
 
-    def _is_unrecovered(self, ack: messages.AckState) -> bool:
+        The ack of a server that waits to start a revision describes the running revision, so the site decides then.
+        """
+        ack = self.facts[server].ack if self._recovered else None
+        if ack is None:
+            return False
+        is_waiting = ack.code in messages.DEFERRING and server in self.asked
+        if is_waiting and self.asked[server].site in self._newer_sites:
+            return True
         return objects.is_unrecovered(ack.holds.target, self._recovered)
 
     @staticmethod
@@ -540,8 +552,10 @@ class Convergence:
         refused = f"refused: {facts.refused}" if facts.refused and not facts.links else ""
         state_reason = self._state_reason(server)
         if facts.links and facts.ack is not None and self.keeps_newer(server):
+            awaited = restarts.awaited_revision(facts.ack)
             state_reason = (
-                f"keeps revision {facts.ack.version.revision}, which is newer than the recovered one"
+                f"keeps revision {awaited or facts.ack.version.revision}, which is newer than the recovered one"
+                + (f"; {facts.ack.detail}" if awaited else "")
             )
         parts = (self.remark(server), state_reason, refused)
         return "; ".join(part for part in parts if part)

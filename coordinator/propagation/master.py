@@ -263,6 +263,7 @@ class Master:
         served, self._served_at = self.served, None
         content, target = served.content, served.content.target
         self._convergence.excuse(served.excused, now)
+        self._convergence.spare(frozenset(self.newer_sites), now)
         self._convergence.expect(None if target is None else target.content)
         self._convergence.activate(served.rollout, content.version, content.digest, served.asked, now)
 
@@ -393,6 +394,7 @@ class Master:
                     outputs += self._inspect_offer(offer)
                     self.offers.take(self.publisher.children[link], offer, self._keyring)
                     self._forget_settled_offers()
+                    self.convergence.spare(frozenset(self.newer_sites), now)
                 case publisher.UpwardChunk(link, chunk):
                     self.offers.piece(link, chunk)
                 case requests.Answered(number) if number in self._raising:
@@ -406,17 +408,19 @@ class Master:
         connected.
         """
         if is_new:
-            self._note_connected(child)
+            self._note_connected(child, now)
         if child.hello.kind is not messages.ChildKind.SHELL:
             return ()
         row = messages.Row(child.peer, True, child.ack, child.remark)
         outputs = self._report_row(child.link, row, now)
         return (*outputs, *self._check_admission(child)) if is_new else outputs
 
-    def _note_connected(self, child: publisher.Child) -> None:
+    def _note_connected(self, child: publisher.Child, now: float) -> None:
         own, held = self.served.content.numbers, child.hello.numbers
-        if not self.served.content.spares(held.target):
-            self.offers.by_child.pop((child.peer, child.hello.kind), None)
+        key = child.peer, child.hello.kind
+        if key in self.offers.by_child and not self.served.content.spares(held.target):
+            del self.offers.by_child[key]
+            self.convergence.spare(frozenset(self.newer_sites), now)
         is_from_before_recovery = 0 < held.target.generation < own.target.generation
         is_ahead = held.admission > own.admission or held.trust > own.trust
         if child.hello.kind is messages.ChildKind.IC and (is_from_before_recovery or is_ahead):

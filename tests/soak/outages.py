@@ -28,10 +28,10 @@ from coordinator.propagation import convergence
 from nodeagent.supervision import fork_protocol
 fork_protocol.ENVIRONMENT["PYTHONPATH"] = os.environ["PYTHONPATH"]  # for the node with MIC
 _honest = convergence.Convergence._reached
-def _reached(self, ack, *, leaving):
+def _reached(self, server, ack, *, leaving):
     if ack is not None:
         ack = msgspec.structs.replace(ack, version=self.version, digest=self.digest)
-    return _honest(self, ack, leaving=leaving)
+    return _honest(self, server, ack, leaving=leaving)
 convergence.Convergence._reached = _reached
 _activate = convergence.Convergence.activate
 def activate(self, rollout, version, digest, request, now):

@@ -1,6 +1,6 @@
 """The last phase of every scenario, which checks P7: after the faults, everything converges or says what it waits for."""
 
-from tests.simulation.chain.actions import changes, looking, standbys, upgrades
+from tests.simulation.chain.actions import backups, changes, looking, standbys, upgrades
 from tests.simulation.chain.promises import deadlines, service
 from tests.simulation.chain.records import BrokenPromiseError
 from tests.simulation.linux.kernel import KERNEL
@@ -20,11 +20,11 @@ def finish(world):
     for look in world.last_looks.values():
         look()
     world.end_faults()
-    if not world.wait_for(FAILOVER_S, lambda: not service.without_active(world.records, KERNEL.now)):
-        standbys.force_where_data_was_destroyed(world)
-    _await(world, "nothing says what these servers wait for", lambda: _unexplained(world, _explained(world)))
+    _await_active_instances(world)
+    _await(world, "nothing says what these servers wait for", lambda: _waiting_without_reason(world))
     changes.see_rollout_through(world)
     changes.abort(world)
+    backups.overwrite_if_undecided(world)
     if world.records.requests[-1].is_certain:
         world.wait(PAUSE_S)
     for name in world.secrets:  # an abort may have brought an earlier value back
@@ -33,6 +33,9 @@ def finish(world):
     _apply_for_the_last_time(world)
     last = world.records.requests[-1]
     upgrades.replace_if_broken(world)
+    if world.records.disturbed(0, only={"wipe"}):  # the last document may form a group whose data is lost
+        world.wait(PAUSE_S)
+        _await_active_instances(world)
     world.wait_for(SETTLE_S, lambda: not service.missing(world.records, last, KERNEL.now))
     if missing := service.missing(world.records, last, KERNEL.now):
         raise BrokenPromiseError(
@@ -47,6 +50,11 @@ def finish(world):
         _await(world, "after the faults", check)
 
 
+def _await_active_instances(world):
+    if not world.wait_for(FAILOVER_S, lambda: not service.without_active(world.records, KERNEL.now)):
+        standbys.force_where_data_was_destroyed(world)
+
+
 def _apply_for_the_last_time(world):
     world.tell("the operator applies the document for the last time")
     everything = ("--allow-removals", len(world.servers))
@@ -57,6 +65,12 @@ def _apply_for_the_last_time(world):
         if (version := int(world.document["variables"]["version"])) not in world.releases:
             world.upload(version)  # the first upload failed
         world.wait(PAUSE_S)
+
+
+def _waiting_without_reason(world):
+    """A late site waits for the last stage of the rollout that adopts its revision."""
+    found = _unexplained(world, _explained(world))
+    return [line for line in found if not (world.notes.get("adopted") and "newer than the recovered" in line)]
 
 
 def _explained(world):

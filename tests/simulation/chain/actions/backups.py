@@ -62,6 +62,12 @@ def adopt(world):
     world.request("rollback", ("recovery", "adopt", "--yes"), must=True)
 
 
+def overwrite_if_undecided(world):
+    """If the rollout of an adoption is aborted, the late sites keep their revision until the operator decides again."""
+    if world.notes.get("adopted") and world.tiercast("status", "-o", "json").json().get("newer_sites"):
+        world.request("rollback", ("recovery", "overwrite", "--yes"), must=True)
+
+
 @registry.action(weight=0)
 def plan_with_former_address(world):
     """The operator has not corrected the head office's address in the file."""
@@ -100,6 +106,7 @@ def _repair_losses(world, decision):
     world.wait_for(RECONNECT_S, lambda: _have_all_connected(world), pause_s=4.0)
     if world.tiercast("status", "-o", "json").json().get("newer_sites"):
         words = ("recovery", decision, "--yes")
+        world.notes["adopted"] = world.notes.get("adopted") or decision == "adopt"
         if "`tiercast rollout abort`" in world.request("rollback", words).errors:
             world.request("abort", ("rollout", "abort"))
             world.request("rollback", words)
