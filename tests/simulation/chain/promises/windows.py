@@ -10,6 +10,7 @@ from tests.simulation.chain.records import BrokenPromiseError
 
 BEGUN_S = 20.0  # from a server's decision to the stop of its program
 TURNS_S = 900.0  # the turns of a site that has begun, and ten minutes for a replica that is late
+NOTICED_S = 2.0  # until the readiness check of a starting program passes
 RELAY_SILENT_S = 75.0
 GIVE_UP_S = 300
 CHECK_S = 2.0
@@ -231,7 +232,7 @@ def _check_keep(records, stopped):
         for run in records.runs
         if (run.site, run.program) == (stopped.site, "shop") and run.role != stopped.role
     ]
-    if stopped.ready_at > now or any(run.serves(now) for run in others):
+    if stopped.ready_at > now - NOTICED_S or any(run.serves(now) for run in others):
         return
     if records.disturbed(now - RELAY_SILENT_S, site=stopped.site, ignoring={"line"}):
         return  # a replica that is offline is not counted, and nothing is checked without a relay
