@@ -2,10 +2,13 @@
 
 Such a site is not sent the target, so it keeps its revision (see `Target.recovered`). The protection ends when an
 operator overwrites the site's revision, or when the site's document has become the active one. An adoption is
-therefore an ordinary change, which follows the document's rollout settings.
+therefore an ordinary change, which follows the document's rollout settings and the conditions that the site knows.
 """
 
+from typing import cast
+
 import anyio.to_thread
+import msgspec
 
 from coordinator import errors
 from coordinator.apitypes import backups, base, stages
@@ -15,7 +18,7 @@ from coordinator.mic.config import document_source
 from coordinator.mic.request import context, idempotency
 from coordinator.mic.rollout import request, submit, transaction
 from coordinator.propagation.parent import offered_revisions
-from coordinator.propagation.protocol import objects
+from coordinator.propagation.protocol import objects, restarts
 
 CHECK_S = 1.0
 
@@ -50,9 +53,17 @@ async def adopt(
     message = f"adopted {newest.content.version} from {newest.server}: {record.content.message}"
     observed = ctx.master.convergence
     kept = tuple(entry.name for server, entry in observed.asked.items() if observed.keeps_newer(server))
+    owed = _conditions(newest)
+    options = stages.Options(
+        strand=kept,  # a migration cannot reach these servers before its last step
+        window="" if owed.period == restarts.DOCUMENT else owed.period,
+        keep=owed.keep or stages.Options().keep,
+        keep_per=cast(stages.KeepPer, owed.keep_per),
+    )
     change = request.ChangeRequest(
         source=base.Source(),
-        options=stages.Options(strand=kept),  # a migration cannot reach these servers before its last step
+        options=options,
+        has_keep=bool(owed.keep),
         message=message.removesuffix(": "),
         dry_run=arguments.dry_run,
         allow_removals=removal_guard.UNGUARDED,
@@ -62,6 +73,11 @@ async def adopt(
     )
     try:
         return await submit.submit(ctx, caller, change)
+    except errors.RefusedError as error:
+        if "--now" not in error.hint:
+            raise
+        at_once = stages.Options(strand=kept, at_once=True)  # the change was first applied in this way, too
+        return await submit.submit(ctx, caller, msgspec.structs.replace(change, options=at_once))
     except errors.ConflictError as error:
         if "--replace" in error.hint:  # an adoption has no such option
             error.hint = (
@@ -87,6 +103,15 @@ async def overwrite(
             txn.detail = f"overwrote {newest.content.version} of {newest.server} with {ctx.state.version}"
             await txn.commit()
     return backups.Overwritten(ctx.state.version, sites)
+
+
+def _conditions(offered: offered_revisions.Offered) -> objects.Conditions:
+    """Return the window and the turns with which the servers were still to start a site's revision."""
+    target, revision = offered.content.target, offered.content.version.revision
+    window = None if target is None else target.content.window
+    listed = () if window is None else window.pending or ()
+    changes = (one.conditions for one in listed if restarts.applying(one, 0, revision))
+    return restarts.combined(changes) or objects.Conditions()
 
 
 def _newest(ctx: context.RequestContext, arguments: backups.Decide) -> offered_revisions.Offered:

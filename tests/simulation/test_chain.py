@@ -16,6 +16,7 @@ QUICK_STORIES = (
     "urgent_standby_for_a_staged_group",
     "lease_grows_shrinks_and_grows",
     "adoption_with_default_stages",
+    "adoption_keeps_the_window_of_the_command_line",
     "new_standby_wipes_the_database",
     "restores_fail_and_a_late_site_is_overwritten",
 )

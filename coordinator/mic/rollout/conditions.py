@@ -217,7 +217,7 @@ def _restarting_in_turn(
         return frozenset(servers)
     if not (policy.in_turn and is_active):
         return ()
-    offline = {view.asked[server].site for server in servers if not view.facts[server].links}
+    offline = {view.asked[one].site for one in servers if not view.facts[one].links or view.keeps_newer(one)}
     offline |= {names.SiteName(site) for site in freezes.frozen_sites(ctx)}
     return frozenset(server for server in servers if view.asked[server].site in offline)
 

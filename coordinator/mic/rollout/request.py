@@ -41,7 +41,7 @@ class ChangeRequest(msgspec.Struct, frozen=True, kw_only=True):
     """
     is_rollback: bool = False
     has_keep: bool = False
-    """Whether a rollback sets `keep` itself, instead of taking it from the changes that it undoes."""
+    """Whether the request sets `keep` itself. Otherwise a rollback takes it from the changes that it undoes."""
     prepare_only: bool = False
     digest: str = ""
     """The digest of the API request, which is used to recognise a retry."""

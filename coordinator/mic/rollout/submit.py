@@ -282,6 +282,8 @@ def _policy(
     ):
         # A rotation shows no plan, so it waits as long as the servers do unless it is asked not to.
         return msgspec.structs.replace(policy, window=windows.awaited(ctx))
+    if change.adopted is not None and change.has_keep and not policy.in_turn:
+        return msgspec.structs.replace(policy, kind=conditions.kind_of(policy))  # a kind puts `keep` in force
     if not change.is_rollback or policy.stages or policy.window:
         return policy
     if not change.has_keep:

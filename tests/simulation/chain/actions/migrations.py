@@ -22,7 +22,11 @@ def _add_relay(_world, wanted, server):
     document.place(wanted, f"ic-{server}", server, {"type": "ic", "order": 2})
 
 
-CHANGES = {"address": _change_address, "relay": _add_relay, "move": _move_relay}
+def _restart_coordinator(_world, wanted, _server):
+    wanted["roles"]["mic1"]["params"] = {"etcd_certificates": False}
+
+
+CHANGES = {"address": _change_address, "relay": _add_relay, "move": _move_relay, "mic": _restart_coordinator}
 
 
 @registry.action(weight=0, server=registry.server, change=tuple(CHANGES), options=registry.options)
