@@ -24,7 +24,7 @@ def finish(world):
     _await(world, "nothing says what these servers wait for", lambda: _waiting_without_reason(world))
     changes.see_rollout_through(world)
     changes.abort(world)
-    backups.overwrite_if_undecided(world)
+    backups.repair_again(world)
     if world.records.requests[-1].is_certain:
         world.wait(PAUSE_S)
     for name in world.secrets:  # an abort may have brought an earlier value back

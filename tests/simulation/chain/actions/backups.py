@@ -62,10 +62,12 @@ def adopt(world):
     world.request("rollback", ("recovery", "adopt", "--yes"), must=True)
 
 
-def overwrite_if_undecided(world):
-    """If the rollout of an adoption is aborted, the late sites keep their revision until the operator decides again."""
+def repair_again(world):
+    """The last abort may have undone an adoption or the replacement of a lost secret, which `status` then asks for again."""
     if world.notes.get("adopted") and world.tiercast("status", "-o", "json").json().get("newer_sites"):
         world.request("rollback", ("recovery", "overwrite", "--yes"), must=True)
+    if any(one.kind == "restore" for one in world.records.requests):
+        _replace_lost_secrets(world)
 
 
 @registry.action(weight=0)
@@ -113,6 +115,10 @@ def _repair_losses(world, decision):
     lacking = re.findall(r"shop/(\d+)", world.tiercast("status").output)
     for version in sorted({world.document["variables"]["version"], *lacking}):
         world.upload(int(version))
+    _replace_lost_secrets(world)
+
+
+def _replace_lost_secrets(world):
     for name in list(world.secrets):
         if (
             name in world.tiercast("status", "-o", "json").json()["lost_secrets"]
