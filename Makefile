@@ -64,7 +64,7 @@ $(INSTALLED): requirements.lock pyproject.toml
 	@echo "installing the packages of requirements.lock into .venv (this takes about half a minute, once)"
 	@$(PYTHON) -m venv --clear .venv
 	@$(BIN)/python $(PIP) install --no-deps --only-binary :all: "$$(grep '^setuptools==' requirements.lock)"
-	@$(BIN)/python $(PIP) install --no-deps --no-build-isolation -r requirements.lock
+	@$(BIN)/python $(PIP) install --no-deps --no-build-isolation --no-compile -r requirements.lock
 	@$(BIN)/python $(PIP) install --no-deps --no-build-isolation --editable .
 	@$(BIN)/python -m pip --disable-pip-version-check check
 	@touch $@

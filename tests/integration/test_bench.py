@@ -53,6 +53,7 @@ def read(tmp_path: pathlib.Path, *more: str) -> tuple[list[results.Result], list
     return list(found.revisions), list(found.missing)
 
 
+@pytest.mark.soak
 def test_every_agent_of_a_short_run_gets_every_document_and_is_counted_by_its_ack(
     tmp_path: pathlib.Path,
 ) -> None:
@@ -79,6 +80,7 @@ def kept(tmp_path_factory: pytest.TempPathFactory) -> list[results.Result]:
     return read(tmp_path_factory.mktemp("kept"), "--mode", "full", "--tls", "--change", "both", *ONCE)[0]
 
 
+@pytest.mark.soak
 def test_a_small_change_crosses_the_last_hop_as_a_delta(kept: list[results.Result]) -> None:
     moved = {
         change: min(one.hops["ic-agent"].bytes_down for one in kept if one.change == change)
@@ -87,6 +89,7 @@ def test_a_small_change_crosses_the_last_hop_as_a_delta(kept: list[results.Resul
     assert moved["small"] < moved["full"] / 2
 
 
+@pytest.mark.soak
 def test_minimal_agents_get_every_document_over_mutual_tls(tmp_path: pathlib.Path) -> None:
     found, _ = read(tmp_path, "--tls", "--mode", "lean", "--change", "both", *ONCE)
     assert {(one.mode, one.transport, one.acks) for one in found} == {("lean", "tls", AGENTS)}
@@ -109,6 +112,7 @@ def test_no_program_of_a_run_imports_from_the_current_directory(tmp_path, monkey
     assert ({one.system for one in found}, missing) == ({"tiercast", "tree-python"}, [])
 
 
+@pytest.mark.soak
 def test_agents_that_verify_and_keep_ack_every_document(kept: list[results.Result]) -> None:
     assert {(one.system, one.mode, one.acks) for one in kept} == {("tiercast", "full", AGENTS)}
     assert {one.transport for one in kept} == {"tls"}

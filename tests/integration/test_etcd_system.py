@@ -15,7 +15,13 @@ from coordinator.runtime.store import control_socket
 from tests.integration import town as towns
 from tests.support import conditions, etcd_cluster, etcd_releases, files_in_use, loaded_commands, time_limits
 
-pytestmark = [pytest.mark.story, pytest.mark.integration, pytest.mark.etcd, pytest.mark.timeout(480)]
+pytestmark = [
+    pytest.mark.story,
+    pytest.mark.integration,
+    pytest.mark.etcd,
+    pytest.mark.soak,
+    pytest.mark.timeout(480),
+]
 
 PLACES = {
     name: addresses.Place(name, "central", f"127.0.64.{number}")

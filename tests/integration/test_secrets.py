@@ -10,7 +10,7 @@ import subprocess
 import msgspec
 import pytest
 
-from bench.demo import addresses, cleanup, cluster, observe
+from bench.demo import addresses, cleanup, observe
 from coordinator import errors, limits
 from coordinator.apitypes import routes
 from coordinator.client import api_client, https
@@ -18,7 +18,7 @@ from coordinator.host import contexts
 from coordinator.support import zstd
 from nodeagent.supervision import memory_directory
 from tests.integration import town
-from tests.support import conditions
+from tests.support import conditions, loaded_commands
 
 BINARIES = max(pathlib.Path("/usr/lib/postgresql").glob("*/bin"), default=pathlib.Path())
 pytestmark = [
@@ -89,7 +89,7 @@ structure:
 
 @pytest.fixture(scope="module")
 def world():
-    with cluster.World(PLACES) as running:
+    with loaded_commands.World(PLACES) as running:
         running.root.chmod(0o711)
         try:
             yield running

@@ -18,7 +18,7 @@ from bench.demo import cleanup
 from tests.integration import test_cli_process as process
 from tests.tidy import tree
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, pytest.mark.soak]  # in CI, .ci/fresh runs the demo from a wheel
 EXAMPLES = sorted(path for path in (tree.ROOT / "examples").iterdir() if path.is_file())
 TOUR = re.compile(r"^```sh\n(.*?)^```", re.MULTILINE | re.DOTALL)
 TOUR_S = 400.0
@@ -129,7 +129,6 @@ def test_the_demo_of_the_wheel_has_its_document_there(installed: pathlib.Path) -
 
 @pytest.mark.timeout(480)
 @pytest.mark.skipif(not shutil.which("curl"), reason="needs curl")
-@pytest.mark.soak
 def test_the_tour_works_outside_of_a_checkout(installed: pathlib.Path, short: pathlib.Path) -> None:
     blocks = TOUR.findall((tree.ROOT / "docs" / "tutorial.md").read_text(encoding="utf-8"))
     assert len(blocks) > 8
