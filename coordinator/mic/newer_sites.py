@@ -16,7 +16,7 @@ from coordinator.config import addresses, expansion, model
 from coordinator.config.changes import removal_guard
 from coordinator.mic.config import document_source
 from coordinator.mic.request import context, idempotency
-from coordinator.mic.rollout import request, submit, transaction
+from coordinator.mic.rollout import request, submit, transaction, windows
 from coordinator.propagation.parent import offered_revisions
 from coordinator.propagation.protocol import objects, restarts
 
@@ -72,18 +72,26 @@ async def adopt(
         adopted=document,
     )
     try:
-        return await submit.submit(ctx, caller, change)
-    except errors.RefusedError as error:
-        if "--now" not in error.hint:
-            raise
-        at_once = stages.Options(strand=kept, at_once=True)  # the change was first applied in this way, too
-        return await submit.submit(ctx, caller, msgspec.structs.replace(change, options=at_once))
+        return await submit_adoption(ctx, caller, change)
     except errors.ConflictError as error:
         if "--replace" in error.hint:  # an adoption has no such option
             error.hint = (
                 "wait for the rollout to end, or undo it with `tiercast rollout abort`, and try again"
             )
         raise
+
+
+async def submit_adoption(
+    ctx: context.RequestContext, caller: context.Caller, change: request.ChangeRequest
+) -> base.Applied:
+    """Submit an adoption. A change that can never wait for a window starts immediately, because there is no `--now`."""
+    try:
+        return await submit.submit(ctx, caller, change)
+    except errors.RefusedError as error:
+        if not error.message.startswith(windows.CANNOT_WAIT):
+            raise
+    at_once = stages.Options(strand=change.options.strand, at_once=True)
+    return await submit.submit(ctx, caller, msgspec.structs.replace(change, options=at_once))
 
 
 async def overwrite(

@@ -27,6 +27,8 @@ from coordinator.mic.state.rollout_record import Record
 from coordinator.propagation.protocol import activity, messages
 from coordinator.support import wording
 
+CANNOT_WAIT = "the change cannot wait for a maintenance window"
+
 
 def promoted(ctx: context.RequestContext) -> tuple[names.ServerName, ...]:
     """Return the servers on which a standby has taken over as the active instance of its program."""
@@ -98,7 +100,7 @@ def check(ctx: context.RequestContext, proposal: request.Proposal) -> None:
         raise refusal(
             ctx,
             proposal.document.document,
-            f"the change cannot wait for a maintenance window: {obstacle}",
+            f"{CANNOT_WAIT}: {obstacle}",
             "apply the change with --now at a suitable time",
         )
 

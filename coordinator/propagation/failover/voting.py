@@ -101,9 +101,9 @@ class Participant:
         self._present_at: dict[names.ServerName, float] = {}
         """When each server was last heard by this participant or by another one."""
         self._until_s = 0.0
+        """When the lease expires, if the holder runs on this server."""
         self._held_lease_s = records.INDEFINITE
         """The length of the lease that ends at `_until_s`. A longer lease counts only once the voters have granted it."""
-        """When the lease expires, if the holder runs on this server."""
         self._passed_on_s = 0.0
         self._heard: dict[names.ServerName, _Heard] = {}
         self._instances: tuple[activity.Told, ...] = ()
