@@ -20,7 +20,7 @@ from coordinator.support import wording
 RESTART_S = (
     600.0  # a server that disconnects while it restarts counts as down for this long, and then as offline
 )
-UNUSED_S = 30.0  # a server that is still waiting this long after its permit has not used the permit
+UNUSED_S = 30.0  # a server that is idle this long after its permit no longer needs the permit
 CONNECT_S = (
     2 * limits.SILENT_S
 )  # after a relay has started, the servers of its site need this long to connect
@@ -102,10 +102,18 @@ class Permits:
             revision, ran, granted_at = self._granted[server]
             runs = row.ack.version.revision
             has_started = row.linked and (runs == revision or runs > max(revision, ran))
-            is_waiting = row.linked and row.ack.code in messages.DEFERRING
-            if not has_started and now - granted_at < (UNUSED_S if is_waiting else RESTART_S):
+            is_idle = row.linked and _is_idle(row.ack)
+            if not has_started and now - granted_at < (UNUSED_S if is_idle else RESTART_S):
                 return False
         if not row.linked:
             return None
         down = role_states.not_ready(row.ack)
         return down is not None and role not in down
+
+
+def _is_idle(ack: messages.AckState) -> bool:
+    """Return whether a server is not working on a restart. Either its revision still waits, or the server has
+    finished, possibly by returning to an earlier revision.
+    """
+    is_preparing = ack.code in (messages.ARTIFACT_PENDING, messages.UPGRADE_PENDING)
+    return ack.code in messages.DEFERRING or (ack.level is messages.Level.READY and not is_preparing)

@@ -44,8 +44,12 @@ def test_a_replica_may_restart_unless_that_takes_the_last_one_down(other, own, e
 
 @pytest.mark.parametrize(
     ("first", "blocks_s"),
-    [(row(), restart_permits.UNUSED_S), (row(linked=False), restart_permits.RESTART_S)],
-    ids=["unused", "disconnected"],
+    [
+        (row(), restart_permits.UNUSED_S),
+        (row(3), restart_permits.UNUSED_S),
+        (row(linked=False), restart_permits.RESTART_S),
+    ],
+    ids=["unused", "reverted", "disconnected"],
 )
 def test_a_permit_keeps_the_other_replica_from_restarting_for_a_limited_time(first, blocks_s):
     permits = restart_permits.Permits()
