@@ -92,7 +92,8 @@ class Observer:
         for server in filter(view.asked.__contains__, record.servers):
             entry, facts = view.asked[server], view.facts[server]
             is_excused = server in skipped or entry.site in frozen
-            health = _Health.MAINTENANCE if is_excused else _health(view, server, ignored)
+            actual = _health(view, server, ignored)  # an excused server can still prove its stage
+            health = _Health.MAINTENANCE if is_excused else actual
             released = is_released(ctx, record, server)
             is_exposed = released and server in on_trial and not view.defers(server)
             if is_exposed and health is _Health.OFFLINE and _never_ready(facts, record):
@@ -106,7 +107,7 @@ class Observer:
                 "" if health is _Health.HEALTHY else view.reason(server),
                 self._updating_since(server, facts, ctx.clock.monotonic()),
                 released,
-                self._time_healthy(server, health, facts, ctx.clock.monotonic()) if released else None,
+                self._time_healthy(server, actual, facts, ctx.clock.monotonic()) if released else None,
                 tuple(
                     key
                     for name in restarting.elements()

@@ -117,6 +117,6 @@ def see_rollout_through(world):
             world.tiercast("rollout", "resume")
         elif rollout["state"] != "running" or world.records.broken_versions:
             return  # the operator aborts it
-        elif rollout["waiting_for"] == "window":
+        elif rollout["waiting_for"] in {"window", "pilot"}:  # a skipped first stage still has its window
             world.skip(SHORTEST_WINDOW_S)
         world.wait(5.0)
