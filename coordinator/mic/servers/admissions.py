@@ -4,11 +4,19 @@ server's membership.
 
 import msgspec
 
+from coordinator import errors, names
 from coordinator.mic.request import context
 from coordinator.mic.state import keys
 from coordinator.propagation import mirror
 from coordinator.propagation.protocol import objects
 from coordinator.store import commands
+
+
+def name_is_taken(name: names.ServerName) -> errors.ConflictError:
+    return errors.ConflictError(
+        f"a server named {name} already exists",
+        hint=f"choose another name, or remove the existing server first with `tiercast server expel {name}`",
+    )
 
 
 def signed(

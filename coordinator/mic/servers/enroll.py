@@ -36,7 +36,7 @@ async def enroll(ctx: context.RequestContext, caller: context.Caller, request: b
         ctx.may_change()
         member = membership.by_name(ctx.state.content).get(name)
         if member is not None and member.key_digest != key_digest:
-            raise errors.ConflictError(f"a server named {name} already exists", hint="choose another name")
+            raise admissions.name_is_taken(name)
         if member is None:
             new = admission(ctx, name, key_digest)
             change = admissions.change(ctx, (new,), caller, f"server {name} enrolled")

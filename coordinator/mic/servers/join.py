@@ -87,10 +87,7 @@ def _line(ctx: context.RequestContext, line_id: str) -> join_lines.Line:
 def _check_name_is_free(ctx: context.RequestContext, name: names.ServerName) -> None:
     """Raise `ConflictError` if a current server has this name."""
     if name and name in membership.by_name(ctx.state.content):
-        raise errors.ConflictError(
-            f"a server named {name} already exists",
-            hint=f"choose another name, or remove the existing server first with `tiercast server expel {name}`",
-        )
+        raise admissions.name_is_taken(name)
 
 
 async def lines(

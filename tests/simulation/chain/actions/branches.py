@@ -38,8 +38,8 @@ def replace_machine(world, server, way):
     def install():
         if world.servers[server] is not new:
             return
-        if world.tiercast("server", "expel", server, "--yes", "-m", "disk failure").status == 8:
-            world.at_end(install)
+        if world.tiercast("server", "expel", server, "--yes", "-m", "disk failure").status in {6, 8}:
+            world.at_end(install)  # the head office is down, or the outcome is unknown
             return
         if way == "enroll":
             world.enroll(new)
