@@ -10,6 +10,7 @@ import msgspec
 from coordinator import role
 from coordinator.config import standby, topology
 from coordinator.mic.backup import memberships
+from coordinator.mic.request import rollout
 from coordinator.mic.restarts import pending
 from coordinator.mic.rollout import conditions, decide, request, strategy, submit
 from coordinator.propagation import expected, needs, role_states
@@ -329,6 +330,17 @@ def restore_forgets_a_replaced_server():
 @bug(stored("adoption_with_default_stages"))
 def adoption_waits_for_the_adopted_site():
     replace(strategy, "_without_adopted", lambda _ctx, _document, members: members)
+
+
+@bug(
+    "branch name=b1; release; wait seconds=3; cut_line site=b1 seconds=12; wait seconds=15; restore decision=overwrite;"
+    "wait seconds=11; cut_line site=b1; wait seconds=8; restore place=elsewhere; be_patient"
+)
+def recovered_rollout_shows_an_earlier_generation():
+    def oldest(ctx, revision):
+        return next((one for one in ctx.state.rollouts.values() if one.version.revision == revision), None)
+
+    replace(rollout, "_of_revision", oldest)
 
 
 @bug(stored("restore_during_an_unconfirmed_change"))
