@@ -12,6 +12,7 @@ VERSION :=
 BIN := .venv/bin
 WORKERS := --numprocesses 4 --dist loadscope  # system tests spend more time waiting than computing
 INSTALLED := .venv/.installed
+COMPILED := .venv/.compiled
 unexport PYTHONDONTWRITEBYTECODE  # the tests load the same modules thousands of times
 PIP := -m pip --disable-pip-version-check --no-input --quiet --quiet
 
@@ -35,11 +36,10 @@ dist: $(INSTALLED)
 check: lint
 	@$(BIN)/pytest --quiet --numprocesses 3 --dist loadscope tests/unit tests/scenarios tests/tidy
 
-# The tests run even if a static check fails, so that one run shows every problem. While the checks run, the test modules
-# are compiled once for all workers.
+# The tests run even if a static check fails, so that one run shows every problem.
 test: packages $(INSTALLED)
 	@$(BIN)/python -m tests.support.etcd_releases & \
-	$(BIN)/pytest --collect-only --quiet >/dev/null 2>&1 & \
+	$(MAKE) --silent $(COMPILED) & \
 	checks=0; $(MAKE) --no-print-directory lint || checks=1; wait; \
 	$(BIN)/pytest --continue-on-collection-errors $(WORKERS) || exit 1; \
 	[ $$checks = 0 ] || { echo "the tests passed, but a static check above failed" >&2; exit 1; }
@@ -63,10 +63,15 @@ $(INSTALLED): requirements.lock pyproject.toml
 	  echo "this Python cannot create virtual environments; on Debian, run: apt-get install python3-venv" >&2; exit 1; }
 	@echo "installing the packages of requirements.lock into .venv (this takes about half a minute, once)"
 	@$(PYTHON) -m venv --clear .venv
-	@$(BIN)/python $(PIP) install --no-deps --only-binary :all: "$$(grep '^setuptools==' requirements.lock)"
+	@$(BIN)/python $(PIP) install --no-deps --no-compile --only-binary :all: $$(grep -E '^(pip|setuptools)==' requirements.lock)
 	@$(BIN)/python $(PIP) install --no-deps --no-build-isolation --no-compile -r requirements.lock
 	@$(BIN)/python $(PIP) install --no-deps --no-build-isolation --editable .
 	@$(BIN)/python -m pip --disable-pip-version-check check
+	@touch $@
+
+# The test modules are compiled once for all workers. The tests themselves report a module that cannot be imported.
+$(COMPILED): $(INSTALLED)
+	@$(BIN)/pytest --collect-only --quiet >/dev/null 2>&1 || true
 	@touch $@
 
 packages:
@@ -96,7 +101,7 @@ lock:
 	@{ echo "# Every Python package, pinned. Made by \`make lock\` from pyproject.toml; not edited by hand."; \
 	  echo "--only-binary :all:"; \
 	  echo "--no-binary etcd3,pysyncobj"; \
-	  build/lock/bin/python -m pip freeze --all --exclude pip --exclude tiercast \
+	  build/lock/bin/python -m pip freeze --all --exclude tiercast \
 	    | sed "s/^backports.zstd==.*/&; python_version < '3.14'/"; } > build/lock/requirements
 	@mv build/lock/requirements requirements.lock && rm -rf build/lock
 	@grep -c == requirements.lock | sed 's/$$/ packages pinned in requirements.lock/'

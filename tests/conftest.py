@@ -5,6 +5,7 @@ derives its examples from the test itself). Warnings are errors everywhere (pypr
 """
 
 import collections
+import gc
 import os
 import pathlib
 import shutil
@@ -150,6 +151,17 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: object) -> object:
     made = scheduler.LoadScopeScheduling(config, log)
     made._split_scope = place_of
     return made
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Keep the garbage collector away from the modules and the tests, which live as long as the process."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.enable()
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
