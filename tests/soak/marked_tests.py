@@ -7,6 +7,7 @@ import sys
 from xml.etree import ElementTree as ET
 
 from tests.soak import rounds
+from tests.support import etcd_releases
 
 TESTS = pathlib.Path(__file__).parents[1]
 
@@ -31,12 +32,16 @@ def play(folder: str, seed: int, base: pathlib.Path) -> rounds.Round:
     ]
     if status and not violations:
         violations.append(f"pytest exited with code {status}")
-    return rounds.Round(seed, 0.0, {"tests": len(cases)}, tuple(violations))
+    skipped = sum(case.find("skipped") is not None for case in cases)
+    return rounds.Round(seed, 0.0, {"tests": len(cases) - skipped, "skipped": skipped}, tuple(violations))
+
+
+def play_systems(seed: int, base: pathlib.Path) -> rounds.Round:
+    etcd_releases.main()
+    return play("integration", seed, base)
 
 
 SIMULATIONS = rounds.Suite(
     "all stories, planted bugs and longer sweeps of the simulations", functools.partial(play, "simulation")
 )
-SYSTEMS = rounds.Suite(
-    "the tests with real servers that are too long for `make test`", functools.partial(play, "integration")
-)
+SYSTEMS = rounds.Suite("the tests with real servers that are too long for `make test`", play_systems)
