@@ -147,7 +147,7 @@ def stopped_servers_stay_voters():
 
 @bug(
     "chain secrets=1; branch name=b1; branch name=b2 zone=Asia/Tokyo; cut_line site=b1; wait seconds=8;"
-    "release options='--window 22:00-05:00'; wait_until site=b2 hour=23 seconds=45; rotate site=b2; wait seconds=3"
+    "release options='--window 22:00-05:00'; wait_until site=b2 hour=23 seconds=80; rotate site=b2; wait seconds=8"
 )
 def offline_branch_loses_its_window():
     def forget_offline(changes, ctx, _listed):
