@@ -88,11 +88,23 @@ def _restarts(record, name, server):
             yield f"P3: the shop on {server} restarted at {record.clock(moment)} without a change or a failure"
     for column, noun, history in ((1, "release", site.releases), (2, "password", site.passwords)):
         remaining = [value for _, value in history]
-        for start in starts:
+        for start in _without_fallbacks(starts):
             if start[column] not in remaining:
                 yield f"P3: {server} went back to the {noun} {start[column]} at {record.clock(start[0])}, unasked"
                 break
             remaining = remaining[remaining.index(start[column]) :]
+
+
+def _without_fallbacks(starts):
+    """Leave out the starts with which a shop returned from a broken release to the settings that it ran before."""
+    good, has_failed = None, False
+    for start in starts:
+        _, *settings = start
+        if has_failed and settings == good:
+            continue
+        has_failed = settings[0].endswith("-broken")
+        good = good if has_failed else settings
+        yield start
 
 
 def _deadlines(chain, name, server):

@@ -68,6 +68,15 @@ def test_a_program_must_not_restart_or_go_back_unasked(chain):
     assert broken(chain) == ["P3", "P3"]
 
 
+@pytest.mark.parametrize(("fallback", "expected"), [("2", []), ("1", ["P3"])])
+def test_a_broken_release_may_fall_back_to_the_release_that_ran_before_it(chain, fallback, expected):
+    for release in ("2", "3-broken"):
+        chain.record.sites["north"].releases.append((time.monotonic(), release))
+        start(chain, release)
+    start(chain, fallback)
+    assert broken(chain) == expected
+
+
 def test_a_server_without_a_line_must_not_stay_converged(chain):
     listed = f'[{{"server": "{SERVER}", "sync": "converged"}}]'
     chain.run = lambda *_: types.SimpleNamespace(returncode=0, stdout=listed)
