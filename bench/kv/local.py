@@ -14,7 +14,7 @@ from bench import measures
 from bench.kv import load
 from coordinator import names
 from coordinator.host import event_loop
-from nodeagent.servershell import local_view, view_socket
+from nodeagent.servershell.local import local_view, view_socket
 
 TOLD_S = 60.0
 _ROLES = 10

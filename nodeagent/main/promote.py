@@ -32,7 +32,7 @@ def promote(role: str, directory: str | None, *, yes: bool) -> None:
     """
     from coordinator.propagation import operations  # noqa: PLC0415 not needed for --help
     from nodeagent.main import commands  # noqa: PLC0415 its group finds this command by entry point
-    from nodeagent.servershell import promotion  # noqa: PLC0415 as above
+    from nodeagent.servershell.standbys import promotion  # noqa: PLC0415 as above
 
     def ask(fence: int | None) -> promotion.Response:
         data = commands.ask_server(

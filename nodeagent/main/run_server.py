@@ -21,7 +21,8 @@ from coordinator.support import redaction, syscalls, wording
 from coordinator.trust import authority, certificates, signing
 from nodeagent.installer import launcher as installed
 from nodeagent.main import disk_space, join_client, leave_system, mend_identity, service_manager
-from nodeagent.servershell import installation, shell
+from nodeagent.servershell import shell
+from nodeagent.servershell.upgrades import installation
 from nodeagent.supervision import child_setup, fork_client, launcher
 
 ROOM_S = 5.0  # between two checks whether a full disk has space again

@@ -12,7 +12,7 @@ import msgspec
 from coordinator import errors
 from coordinator.host import closed_pipe, settings, unix_socket
 from coordinator.support import redaction
-from nodeagent.servershell import view_socket
+from nodeagent.servershell.local import view_socket
 
 AGAIN_S = 0.5
 _ASKS = {False: b'{"watch": "view"}\n', True: b'{"watch": "document"}\n'}

@@ -23,7 +23,8 @@ from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import join_messages
 from coordinator.support import backoff, redaction
 from coordinator.trust import authority, certificate_renewal, certificates, signing
-from nodeagent.servershell import core, status
+from nodeagent.servershell import core
+from nodeagent.servershell.monitoring import status
 
 LOOK_S = 1.0
 SKEW_S = 300.0  # as at a join; reported in steps, so that a drift does not cause an ack every second

@@ -27,17 +27,11 @@ from coordinator.propagation.protocol import events as hop
 from coordinator.propagation.protocol import messages, objects, orders, server_status
 from coordinator.propagation.transfer import encoding
 from coordinator.support import group_states
-from nodeagent.servershell import (
-    acks,
-    events,
-    node,
-    node_set,
-    placement,
-    running,
-    status,
-    upgrade,
-    worker_excerpts,
-)
+from nodeagent.servershell import acks, events, placement
+from nodeagent.servershell.monitoring import status
+from nodeagent.servershell.restarts import running
+from nodeagent.servershell.upgrades import upgrade
+from nodeagent.servershell.workers import node, node_set, worker_excerpts
 
 Input = hop.Input | events.NodeInput
 Output = (

@@ -8,7 +8,7 @@ import msgspec
 from coordinator import effects, names
 from coordinator.propagation.parent import restart_permits
 from coordinator.propagation.protocol import activity, effective
-from nodeagent.servershell import deferral
+from nodeagent.servershell.restarts import deferral
 
 
 class NodeAdopted(msgspec.Struct, frozen=True):

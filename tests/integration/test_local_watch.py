@@ -16,7 +16,7 @@ import msgspec
 import pytest
 
 from coordinator import limits, names
-from nodeagent.servershell import local_view, view_socket
+from nodeagent.servershell.local import local_view, view_socket
 from tests.integration import processes
 from tests.support import conditions
 

@@ -20,7 +20,8 @@ from coordinator.host import clock, disk, lock, procfs, settings, unix_socket
 from coordinator.runtime.server_commands import bootstrap
 from coordinator.trust import authority
 from nodeagent.main import control_client, run_server
-from nodeagent.servershell import shell, view_socket
+from nodeagent.servershell import shell
+from nodeagent.servershell.local import view_socket
 from nodeagent.supervision import orphans
 from tests.support import conditions, files_in_use
 

@@ -12,7 +12,7 @@ from coordinator.propagation.parent import publisher
 from coordinator.propagation.protocol import events, messages, objects
 from coordinator.propagation.transfer import encoding
 from coordinator.trust import signing
-from nodeagent.servershell import reconcile
+from nodeagent.servershell.workers import reconcile
 from nodeagent.supervision import machine
 
 CLUSTER = names.ClusterId("c1")

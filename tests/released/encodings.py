@@ -41,7 +41,8 @@ from coordinator.trust import (
 )
 from nodeagent.basedrole import role_runner
 from nodeagent.main import join_server, leave_system
-from nodeagent.servershell import shell, view_socket
+from nodeagent.servershell import shell
+from nodeagent.servershell.local import view_socket
 from nodeagent.supervision import orphans, spec
 
 CLUSTER, SERVER = names.ClusterId("cluster"), names.ServerId("server")

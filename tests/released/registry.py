@@ -90,16 +90,11 @@ from coordinator.trust import (
 from nodeagent.basedrole import events as node_events
 from nodeagent.main import clean, leave_system
 from nodeagent.roles.jobs import job_role
-from nodeagent.servershell import (
-    failover,
-    local_view,
-    node_folder,
-    peer_replicas,
-    promotion,
-    upgrade,
-    view_socket,
-    votes,
-)
+from nodeagent.servershell.local import local_view, view_socket
+from nodeagent.servershell.restarts import peer_replicas
+from nodeagent.servershell.standbys import failover, promotion, votes
+from nodeagent.servershell.upgrades import upgrade
+from nodeagent.servershell.workers import node_folder
 from nodeagent.supervision import active_state, instance_data, job_folder, ready_marks, spec
 
 

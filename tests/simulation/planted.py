@@ -17,7 +17,8 @@ from coordinator.propagation.child import intake, next_target, subscriber
 from coordinator.propagation.parent import ack_table, publisher
 from coordinator.propagation.protocol import messages
 from nodeagent.servershell import acks as server_acks
-from nodeagent.servershell import placement, reconcile
+from nodeagent.servershell import placement
+from nodeagent.servershell.workers import reconcile
 
 Plant = Callable[[pytest.MonkeyPatch], None]
 

@@ -30,9 +30,9 @@ PATIENCE_S = 600
 CRASHES = ("nodeagent/main/run_server.py", "\nROOM_S =", "\nraise RuntimeError\nROOM_S =")
 CANNOT_CONNECT = (
     ("nodeagent/servershell/core.py", "parents = placement.parents(", "parents = () and placement.parents("),
-    ("nodeagent/servershell/upgrade.py", "TRIAL_S = 180.0", "TRIAL_S = 30.0"),
+    ("nodeagent/servershell/upgrades/upgrade.py", "TRIAL_S = 180.0", "TRIAL_S = 30.0"),
 )
-SLOW_TRIAL = ("nodeagent/servershell/upgrade.py", "PROOF_S = 3.0", "PROOF_S = 15.0")
+SLOW_TRIAL = ("nodeagent/servershell/upgrades/upgrade.py", "PROOF_S = 3.0", "PROOF_S = 15.0")
 
 
 class Client(threading.Thread):

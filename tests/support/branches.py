@@ -16,7 +16,7 @@ from coordinator.mic.rollout import controller
 from coordinator.propagation import operations
 from coordinator.propagation.parent import restart_permits
 from coordinator.propagation.protocol import effective, messages, objects, restarts
-from nodeagent.servershell import deferral, trial
+from nodeagent.servershell.restarts import deferral, trial
 from tests.support import builders, mic_world
 
 ZONES = {"a": "Europe/Berlin", "b": "Europe/Berlin", "d": "Asia/Tokyo"}

@@ -3,7 +3,7 @@
 A program starts after the roles in its `start_after` are ready. If one revision restarts both the program and
 those roles, the program stops first. Worker processes learn about each other through
 `nodeagent.supervision.ready_marks`. When whole worker processes stop, the server agent orders the stops instead
-(`nodeagent.servershell.node_set`).
+(`nodeagent.servershell.workers.node_set`).
 """
 
 import pathlib

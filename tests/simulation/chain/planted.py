@@ -24,7 +24,8 @@ from coordinator.support import group_states
 from nodeagent.basedrole import follower, role_state
 from nodeagent.roles import process_params
 from nodeagent.roles.jobs import job_role
-from nodeagent.servershell import deferral, running, secret_needs, trial
+from nodeagent.servershell.downloads import secret_needs
+from nodeagent.servershell.restarts import deferral, running, trial
 
 BUGS = {}
 STORIES = {}

@@ -11,7 +11,8 @@ from coordinator.runtime import credentials
 from coordinator.trust import passphrases, passwords, signing
 from nodeagent.main import node
 from nodeagent.roles import process
-from nodeagent.servershell import certificate_renewal, store_orders
+from nodeagent.servershell import certificate_renewal
+from nodeagent.servershell.requests import store_orders
 from nodeagent.supervision import reaping
 
 NEVER_S, RARELY_S = 1e6, 30.0

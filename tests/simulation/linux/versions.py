@@ -8,7 +8,7 @@ import msgspec
 from coordinator import program
 from coordinator.artifacts import release
 from nodeagent.installer import launcher
-from nodeagent.servershell import installation, upgrade
+from nodeagent.servershell.upgrades import installation, upgrade
 from tests.simulation.linux.kernel import KERNEL
 
 SOURCE = program.VERSION

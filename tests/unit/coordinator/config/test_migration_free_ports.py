@@ -10,7 +10,7 @@ from coordinator.config.migration import free_ports, steps
 from coordinator.host import role_types
 from coordinator.propagation.protocol import port_messages
 from coordinator.support import endpoints
-from nodeagent.servershell import port_check
+from nodeagent.servershell.checks import port_check
 from tests.unit.coordinator.config import test_config_dynamic_rules as world
 from tests.unit.coordinator.config import test_migration_steps as common
 

@@ -12,7 +12,7 @@ from coordinator.config.rules import versions
 from coordinator.host import role_types
 from coordinator.propagation.protocol import messages
 from nodeagent.basedrole import follower
-from nodeagent.servershell import node
+from nodeagent.servershell.workers import node
 from tests.support import builders
 
 VALUES = {"address:redis1": "10.2.0.11", "port:redis1": "6379"}

@@ -9,7 +9,8 @@ import pytest
 from coordinator import errors, limits
 from coordinator.host import settings, staging
 from coordinator.runtime.store import control_socket
-from nodeagent.servershell import shell, view_socket
+from nodeagent.servershell import shell
+from nodeagent.servershell.local import view_socket
 
 WRITTEN = {
     "store/journal": b"log",

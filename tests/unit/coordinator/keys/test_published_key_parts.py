@@ -25,7 +25,7 @@ from coordinator.propagation.keys import (
     sender,
     snapshot,
 )
-from nodeagent.servershell import local_keys
+from nodeagent.servershell.local import local_keys
 from tests.simulation.published_keys import KEYRING, SIGNER, content
 
 SITES = {"north": (b"/kv/flags/", b"/kv/north/"), "south": (b"/kv/flags/", b"/kv/south/")}

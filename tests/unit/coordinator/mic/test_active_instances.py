@@ -12,7 +12,7 @@ from coordinator.propagation.protocol import activity as protocol
 from coordinator.propagation.protocol import orders
 from nodeagent.roles import process_params
 from nodeagent.roles.programs import duty
-from nodeagent.servershell import active_roles
+from nodeagent.servershell.standbys import active_roles
 from nodeagent.supervision import active_state
 from nodeagent.supervision.active_state import Grant, Mode, State
 

@@ -13,7 +13,7 @@ from coordinator.mic.state import server_counts
 from coordinator.propagation import convergence, operations, sync_words
 from coordinator.propagation.protocol import messages, server_status
 from coordinator.support import measurements, program_messages
-from nodeagent.servershell import own_metrics
+from nodeagent.servershell.monitoring import own_metrics
 from tests.support import builders, mic_world
 
 Verb = base.Verb

@@ -12,7 +12,7 @@ from coordinator.mic.state import machine_table
 from coordinator.mic.views import machines
 from coordinator.propagation import operations
 from coordinator.support import machine_facts
-from nodeagent.servershell import machine_probe
+from nodeagent.servershell.monitoring import machine_probe
 from nodeagent.supervision import active_state, orphans
 from tests.unit.coordinator.mic import test_mic_jobs
 

@@ -11,7 +11,7 @@ import pytest
 from coordinator import effects, errors, names
 from coordinator.host import settings
 from coordinator.propagation.protocol import orders
-from nodeagent.servershell import store_orders
+from nodeagent.servershell.requests import store_orders
 from nodeagent.supervision import machine
 
 COPY = effects.ProcessId(7, 1, "boot")

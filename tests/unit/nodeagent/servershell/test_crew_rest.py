@@ -3,7 +3,8 @@
 from coordinator import effects, names
 from coordinator.config import expansion, topology
 from coordinator.propagation.protocol import messages
-from nodeagent.servershell import acks, events, node_set
+from nodeagent.servershell import acks, events
+from nodeagent.servershell.workers import node_set
 from nodeagent.supervision import machine
 from tests.support import builders
 

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from coordinator.config import standby
 from coordinator.host import settings
 from coordinator.propagation.failover import copies, records
-from nodeagent.servershell import active_roles
+from nodeagent.servershell.standbys import active_roles
 from nodeagent.supervision import active_state, instance_data
 from nodeagent.supervision.active_state import Mode
 

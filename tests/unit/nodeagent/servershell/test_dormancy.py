@@ -6,7 +6,8 @@ import pytest
 from coordinator import effects, names
 from coordinator.config import expansion, topology
 from coordinator.propagation.protocol import messages
-from nodeagent.servershell import acks, events, node_set
+from nodeagent.servershell import acks, events
+from nodeagent.servershell.workers import node_set
 
 NAME = names.NodeName("backup@10.0.0.1")
 PROCESS = effects.ProcessId(7, 7, "boot")

@@ -12,7 +12,7 @@ from coordinator.host import clock, settings
 from coordinator.propagation import operations
 from coordinator.propagation.protocol import exec_orders, orders
 from coordinator.support import exec_messages
-from nodeagent.servershell import exec_requests
+from nodeagent.servershell.requests import exec_requests
 from nodeagent.supervision import launcher
 
 pytestmark = pytest.mark.anyio

@@ -13,7 +13,7 @@ from coordinator import errors
 from coordinator.host import settings
 from nodeagent.main import clean
 from nodeagent.roles.programs import program_files
-from nodeagent.servershell import node_folder
+from nodeagent.servershell.workers import node_folder
 
 NODE = "redis@10.0.0.1"
 

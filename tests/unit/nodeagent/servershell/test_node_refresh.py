@@ -4,7 +4,8 @@ import msgspec
 
 from coordinator import effects, names, program
 from coordinator.propagation.protocol import messages
-from nodeagent.servershell import events, node_set
+from nodeagent.servershell import events
+from nodeagent.servershell.workers import node_set
 from tests.unit.nodeagent.servershell import test_crew_rest
 
 NOW = effects.ProcessId(8, 2, "boot")

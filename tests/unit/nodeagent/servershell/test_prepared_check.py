@@ -13,7 +13,7 @@ import pytest
 from coordinator import names
 from coordinator.config import expansion, model
 from nodeagent.roles import greeter_type, process_type
-from nodeagent.servershell import prepare_check
+from nodeagent.servershell.checks import prepare_check
 
 SERVER = names.ServerName("n1")
 CATALOGUE = {kind.name: kind for kind in (process_type.TYPE, greeter_type.TYPE)}

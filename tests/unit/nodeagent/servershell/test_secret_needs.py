@@ -1,7 +1,7 @@
 """Which secrets a server fetches and deletes."""
 
 from coordinator.config import secret_references
-from nodeagent.servershell import secret_needs
+from nodeagent.servershell.downloads import secret_needs
 
 FIRST, SECOND = (secret_references.Reference(name, f"1-{name * 32}") for name in "ab")
 BOTH = frozenset({FIRST, SECOND})

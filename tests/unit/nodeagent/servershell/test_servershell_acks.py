@@ -4,7 +4,8 @@ import pytest
 
 from coordinator import effects, names, role
 from coordinator.propagation.protocol import messages
-from nodeagent.servershell import acks, events, node_set
+from nodeagent.servershell import acks, events
+from nodeagent.servershell.workers import node_set
 from nodeagent.supervision import machine
 from tests.unit.nodeagent.servershell import test_crew_rest
 

@@ -9,7 +9,8 @@ from coordinator import names
 from coordinator.host import clock
 from coordinator.propagation.child import prepared_body
 from coordinator.propagation.protocol import objects
-from nodeagent.servershell import prepare_check, rehearsal, shell
+from nodeagent.servershell import shell
+from nodeagent.servershell.checks import prepare_check, rehearsal
 
 pytestmark = pytest.mark.anyio
 FIRST = objects.Pointer(1, names.Digest("1" * 64), 5)

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from coordinator.config import expansion, replica_sets
 from coordinator.propagation.parent import restart_permits
 from coordinator.propagation.protocol import objects
-from nodeagent.servershell import deferral
+from nodeagent.servershell.restarts import deferral
 from tests.support import branches
 
 NIGHTLY = deferral.Schedule(5, "22:00-05:00", "Europe/Berlin")

@@ -12,7 +12,8 @@ from coordinator import names
 from coordinator.host import settings
 from coordinator.propagation import operations
 from coordinator.support import program_messages
-from nodeagent.servershell import node, programs
+from nodeagent.servershell.requests import programs
+from nodeagent.servershell.workers import node
 from nodeagent.supervision import exits, log_writer
 
 pytestmark = pytest.mark.anyio

@@ -6,7 +6,7 @@ from coordinator import names
 from coordinator.hop import ledger
 from coordinator.propagation import mirror
 from coordinator.propagation.protocol import effective, objects
-from nodeagent.servershell import trial
+from nodeagent.servershell.restarts import trial
 from tests.simulation import disk
 
 PREVIOUS = objects.Pointer(4, names.Digest("a" * 64), 10)

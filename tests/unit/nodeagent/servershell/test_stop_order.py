@@ -5,7 +5,8 @@ import pytest
 from coordinator import effects, limits, names
 from coordinator.config import expansion, topology
 from coordinator.host import procfs
-from nodeagent.servershell import events, node_set
+from nodeagent.servershell import events
+from nodeagent.servershell.workers import node_set
 from nodeagent.supervision import orphans, ready_marks, stop_order
 from tests.support import builders
 

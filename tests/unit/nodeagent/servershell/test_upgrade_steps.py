@@ -5,8 +5,9 @@ import pytest
 from coordinator import names
 from coordinator.propagation import role_states
 from coordinator.propagation.protocol import messages
-from nodeagent.servershell import acks, upgrade
-from nodeagent.servershell.upgrade import Failure, Reach, State, Trial
+from nodeagent.servershell import acks
+from nodeagent.servershell.upgrades import upgrade
+from nodeagent.servershell.upgrades.upgrade import Failure, Reach, State, Trial
 
 Level, Outcome = messages.Level, messages.Outcome
 

@@ -11,7 +11,7 @@ from coordinator.config import standby
 from coordinator.host import settings
 from coordinator.propagation.failover import records
 from coordinator.propagation.protocol import activity, orders
-from nodeagent.servershell import active_roles, promotion, votes
+from nodeagent.servershell.standbys import active_roles, promotion, votes
 from nodeagent.supervision import active_state
 
 pytestmark = pytest.mark.anyio

@@ -1,0 +1,1 @@
+"""Checks whether a prepared revision can work on this machine."""

@@ -1,0 +1,54 @@
+"""Reports which ports of this machine are in use, and by which program. The coordinator asks for this report before
+it lets a role start on the server.
+
+The check runs in a thread, because it reads /proc and briefly binds ports. Unless the server agent runs as root, it
+cannot name the programs of other users.
+"""
+
+import contextlib
+from collections.abc import Iterator
+
+import anyio.to_thread
+
+from coordinator.host import procfs
+from coordinator.propagation.protocol import port_messages
+from nodeagent.servershell.checks import prepare_check
+
+_LISTENS = "0A"  # the state of a listening socket in /proc/net/tcp
+
+
+async def check(query: port_messages.Asked) -> port_messages.Held:
+    """Return those of the requested ports that are in use."""
+    return port_messages.Held(await anyio.to_thread.run_sync(lambda: tuple(_ports_in_use(query))))
+
+
+def _ports_in_use(query: port_messages.Asked) -> Iterator[port_messages.Place]:
+    for address, port in query.places[: port_messages.PLACES]:
+        reason = prepare_check.unbindable(address, port)
+        if reason is not None:
+            holder = _holder(port)
+            yield port_messages.Place(address, port, f"{holder} listens there" if holder else reason)
+
+
+def _holder(port: int) -> str:
+    """Describe the program that listens on a port, as in `nginx (pid 812)`. Return an empty string if it is not
+    visible.
+    """
+    sockets = {f"socket:[{inode}]" for inode in _inodes(port)}
+    for process in procfs.processes() if sockets else ():
+        with contextlib.suppress(OSError):
+            for descriptor in (procfs.PROC / str(process.pid) / "fd").iterdir():
+                if str(descriptor.readlink()) in sockets:
+                    name = (procfs.PROC / str(process.pid) / "comm").read_text(errors="replace").strip()
+                    return f"{name} (pid {process.pid})"
+    return ""
+
+
+def _inodes(port: int) -> Iterator[str]:
+    """Yield the inodes of the sockets that listen on this port (proc(5): /proc/net/tcp, fields 2, 4 and 10)."""
+    for table in ("tcp", "tcp6"):
+        with contextlib.suppress(OSError):
+            for line in (procfs.PROC / "self/net" / table).read_text(encoding="ascii").splitlines()[1:]:
+                fields = line.split()
+                if fields[3] == _LISTENS and int(fields[1].rpartition(":")[2], 16) == port:
+                    yield fields[9]

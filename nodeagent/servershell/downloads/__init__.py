@@ -1,0 +1,1 @@
+"""Fetches the artifacts, secrets and bundles that a server's revisions need."""

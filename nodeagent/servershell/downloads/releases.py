@@ -1,0 +1,239 @@
+"""Downloads the artifacts that this server's roles use, reports the progress, and removes unused versions.
+
+An artifact is marked as verified only while a revision that the server may have to run uses it (see `needs`). The role host starts a
+role with new parameters only after all of the role's artifacts are marked as verified. An older version that was
+kept on disk is therefore verified again before a rollback uses it.
+"""
+
+import contextlib
+import functools
+import pathlib
+from collections.abc import Callable, Iterable, Mapping
+
+import anyio
+import anyio.to_thread
+import msgspec
+
+from coordinator import errors, names
+from coordinator import role as role_contract
+from coordinator.artifacts import messages, retention, store
+from coordinator.config import artifact_references
+from coordinator.config.artifact_references import ByRole, Reference
+from coordinator.hop import driver
+from coordinator.hop.artifacts import depot, download
+from coordinator.host import disk, logs, settings
+from coordinator.propagation import needs
+from coordinator.propagation.child import prepared_body
+from coordinator.propagation.protocol import messages as frames
+from coordinator.support import redaction
+from nodeagent.servershell import core, events
+from nodeagent.servershell.downloads import server_needs
+
+BUSY_S, IDLE_S = 2.0, 15.0  # every change of the progress is an ack that crosses the site's line
+VERIFY_S = 24 * 3600.0
+NOTHING_YET = "0%"
+HISTORY = "history.json"
+
+_LOG = logs.Log("artifacts")
+
+
+class Releases:
+    """Downloads, verifies and removes the artifacts of one server."""
+
+    _depot: depot.Depot
+
+    def __init__(
+        self,
+        layout: settings.Layout,
+        shell: core.Shell,
+        tracker: server_needs.Tracker,
+        ground: driver.DriverEnv,
+        feed: Callable[[events.Downloads | events.Stocked], None],
+    ) -> None:
+        self._layout, self._shell, self._ground, self._feed = layout, shell, ground, feed
+        self._store = store.Store(layout.releases, read_only=True)
+        self._wake = anyio.Event()
+        self._jobs: dict[str, depot.Job] = {}
+        self._errors: dict[str, errors.TiercastError] = {}
+        self._verified_at: dict[str, float] = {}
+        self._tracker = tracker
+        self._releases: dict[str, Reference] | None = None
+        """The releases of Tiercast to fetch, or None if this server installs none."""
+        self._lacks_document = False
+        self._reported: Mapping[names.RoleName, events.Download] = {}
+
+    def notify(self) -> None:
+        """Wake the download task, because the configuration has changed and may need other artifacts."""
+        self._wake.set()
+
+    def fetch_too(self, releases: Iterable[Reference]) -> None:
+        """Set the releases of Tiercast that this server must download."""
+        if (wanted := {release.digest: release for release in releases}) != self._releases:
+            self._releases = wanted
+            self.notify()
+
+    def files(self, reference: Reference) -> pathlib.Path | None:
+        """Return the folder of an artifact, or None if the artifact has not been downloaded and verified."""
+        return self._store.files(reference.digest) if self._store.has(reference.digest) else None
+
+    async def run(self) -> None:
+        """Fetch the needed artifacts and remove the unused ones until the task is cancelled."""
+        assert self._ground.own is not None
+        uplink = download.Uplink(
+            self._ground.own, self._ground.local_address, self._route, self._ground.clock
+        )
+        async with anyio.create_task_group() as tasks:
+            self._depot = depot.Depot(self._store, uplink, tasks.start_soon)
+            while True:
+                self._wake = anyio.Event()
+                try:
+                    await self._reconcile()
+                except OSError as error:
+                    _LOG.warning("cannot manage the artifacts of this server", reason=redaction.reason(error))
+                with anyio.move_on_after(
+                    BUSY_S if self._jobs or self._lacks_document or self._is_switching() else IDLE_S
+                ):
+                    await self._wake.wait()
+
+    async def of_prepared(self, status: prepared_body.Told) -> prepared_body.Told | None:
+        """Check whether the server has all artifacts of the prepared revision. If it does, return None. Otherwise,
+        return a copy of `status` that includes the download progress.
+        """
+        needed = await self._tracker.current(with_fallbacks=False)
+        items = None if needed is None else needed.revisions.get(names.Digest(status.digest))
+        pending = {} if items is None else self._pending(items.artifacts)
+        if not pending:
+            return None
+        troubles = tuple(
+            prepared_body.Trouble(role, download.failure, download.detail)
+            for role, download in pending.items()
+            if download.failure
+        )
+        progress = next(iter(pending.values())).detail
+        return msgspec.structs.replace(
+            status, stage=prepared_body.Stage.COMING.value, troubles=troubles, progress=progress
+        )
+
+    # --- fetching -----------------------------------------------------------------------------------------------------
+
+    async def _reconcile(self) -> None:
+        needed = await self._tracker.current(with_fallbacks=False)
+        if needed is None:  # the document is being fetched again, and nothing is known about what is needed
+            return
+        wanted, self._lacks_document = {**needed.artifacts, **(self._releases or {})}, needed.lacks_document
+        self._fetch(wanted)
+        if self._releases is None and frozenset(needed.releases) != self._shell.running.stock.get(
+            "releases", frozenset()
+        ):
+            self._feed(events.Stocked("releases", frozenset(needed.releases)))  # no revision waits for them
+        if (stored := frozenset(filter(self._store.has, wanted))) != self._shell.running.stock.get(
+            "artifacts"
+        ):
+            self._feed(events.Stocked("artifacts", stored))
+        pending = self._pending(self._planned())
+        if pending != self._reported:
+            self._reported = pending
+            self._feed(events.Downloads(pending))
+        if not self._wake.is_set():
+            await self._tidy(wanted)
+
+    def _planned(self) -> ByRole:
+        roles = (role for node in self._shell.nodes.values() if node.planned for role in node.planned.roles)
+        return {role.name: used for role in roles if (used := artifact_references.of(role.type, role.params))}
+
+    def _fetch(self, wanted: Mapping[str, Reference]) -> None:
+        for digest in self._jobs.keys() - wanted.keys():
+            self._jobs[digest].scope.cancel()
+        now = self._ground.clock.monotonic()
+        self._verified_at = {digest: time for digest, time in self._verified_at.items() if digest in wanted}
+        for digest, reference in wanted.items():
+            is_due = digest not in self._verified_at or now - self._verified_at[digest] > VERIFY_S
+            if digest not in self._jobs and (is_due or not self._store.has(digest)):
+                job = self._jobs[digest] = self._depot.fetch(digest, reference.name)
+                self._depot.spawn(functools.partial(self._follow, digest, job))
+
+    async def _follow(self, digest: str, job: depot.Job) -> None:
+        await job.wait()
+        self._errors.pop(digest, None)
+        if job.error is not None:
+            self._errors[digest] = job.error
+            await anyio.sleep(BUSY_S)
+        elif not job.scope.cancel_called:
+            self._verified_at[digest] = self._ground.clock.monotonic()
+        del self._jobs[digest]
+        self.notify()
+
+    def _route(self) -> download.Route:
+        own = self._shell.content.admissions.get(self._shell.me.server_id)
+        return download.Route(b"" if own is None else own.raw, *self._shell.subscriber.stream_parents())
+
+    def _pending(self, roles: ByRole) -> dict[names.RoleName, events.Download]:
+        """Return the download progress of each role that lacks an artifact. Only one download is reported per role,
+        and a failed download takes priority.
+        """
+        result = {}
+        for role, references in sorted(roles.items()):
+            missing = [
+                self.download(one) for one in references if one.digest and not self._store.has(one.digest)
+            ]
+            if missing:
+                result[role] = max(missing, key=lambda one: bool(one.failure))
+        return result
+
+    def download(self, reference: Reference) -> events.Download:
+        job, error = self._jobs.get(reference.digest), self._errors.get(reference.digest)
+        progress = messages.Progress() if job is None else job.progress
+        if error is not None and (job is None or job.download is None):
+            progress = messages.Progress(problem=error.message, failure="cannot_write")
+        is_stored = self._store.folder(reference.digest).exists()
+        is_verifying = is_stored and (job is None or job.download is None) and error is None
+        if progress.failure:
+            detail = f"cannot download {reference.name}: {progress.problem}"
+        else:
+            detail = f"{'verifying' if is_verifying else f'downloading {progress.text or NOTHING_YET}'} ({reference.name})"
+        return events.Download(detail, progress.failure, is_repair=is_stored and not is_verifying)
+
+    # --- removing -----------------------------------------------------------------------------------------------------
+
+    def _is_switching(self) -> bool:
+        planned = self._planned()
+        return bool(
+            planned.keys() - {ack.role for ack in self._shell.role_acks if ack.level is frames.Level.READY}
+        )
+
+    async def _tidy(self, wanted: Mapping[str, Reference]) -> None:
+        if not self._store.root.is_dir():
+            return
+        for artifact in self._store.held():
+            if artifact.digest not in wanted:
+                self._store.mark(artifact.digest, verified=False)
+        if any(node.ack is None for node in self._shell.nodes.values()):
+            return  # a worker process that has not reported may be running any version
+        needed = await self._tracker.current(with_fallbacks=True)
+        if needed is None:
+            return
+        ready: dict[str, tuple[str, ...]] = {
+            ack.role: needs.running_artifacts(ack)
+            for ack in self._shell.role_acks
+            if ack.artifacts and ack.level is frames.Level.READY and ack.code != role_contract.EARLIER_RUN
+        }
+        retained = await anyio.to_thread.run_sync(self._recent_digests, ready, set[str](self._planned()))
+        retained |= needed.kept | needed.artifacts.keys() | needed.releases.keys()
+        await self._depot.tidy(
+            lambda stored: (
+                [] if self._wake.is_set() else [one.digest for one in stored if one.digest not in retained]
+            )
+        )
+
+    def _recent_digests(self, ready: Mapping[str, tuple[str, ...]], roles: set[str]) -> set[str]:
+        """Update the stored history of each role's artifacts, and return the digests in it. These artifacts are kept so
+        that a rollback needs no download.
+        """
+        folder, history = disk.DirectoryDisk(self._store.root), dict[str, retention.Ran]()
+        with contextlib.suppress(msgspec.DecodeError):
+            history = msgspec.json.decode(folder.read(HISTORY) or b"{}", type=dict[str, retention.Ran])
+        updated = retention.remember(history, ready, roles, self._ground.clock.wall())
+        if updated != history:
+            with contextlib.suppress(OSError):  # on a full disk, removing unused versions matters most
+                folder.write(HISTORY, msgspec.json.encode(updated))
+        return {digest for ran in updated.values() for digest in (*ran.current, *ran.previous)}

@@ -1,0 +1,1 @@
+"""Serves the configuration and the published keys to the programs on a server."""

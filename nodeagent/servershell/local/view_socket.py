@@ -1,0 +1,246 @@
+"""Serves the socket `run/view.sock`, through which local programs read their server's configuration and the
+published keys.
+
+A request is one line of JSON, such as `{"watch": "view"}`. The response is one line with the current state. For a
+watch, another line follows after each change. The socket works even if the server has no network connection.
+
+Invariants:
+
+- Updates are never queued. A slow reader skips to the newest state.
+- Only root and the server agent's user may read the configuration.
+- Other users connect to `keys.sock`, and may read only the key prefixes that their roles list.
+"""
+
+import contextlib
+import functools
+import os
+import socket
+import struct
+from collections.abc import Awaitable, Callable
+from typing import Literal
+
+import anyio
+import anyio.abc
+import msgspec
+
+from coordinator import errors, limits
+from coordinator.config import published_keys
+from coordinator.host import logs, unix_socket
+from coordinator.support import redaction
+from nodeagent.servershell.local import local_keys, local_view
+
+_LOG = logs.Log("window")
+SOCKET = "view"
+ASK_S = 5.0
+STUCK_S = 60.0  # for a client that does not read although there is new data
+ASK_BYTES = 8 * limits.STORE_KEY_BYTES  # a key, escaped as JSON
+
+_GONE = (anyio.EndOfStream, anyio.BrokenResourceError, anyio.ClosedResourceError, OSError)
+"""The exceptions that mean that the client has disconnected or did not read in time. `OSError` includes
+`TimeoutError`.
+"""
+
+What = Literal["view", "document"]
+Look = Callable[[], tuple[local_view.Outlook, bytes]]
+"""A function that returns this server's view of the configuration, and the whole document as canonical JSON (empty
+if the server has none).
+"""
+
+
+class Asked(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """A local program's request on the socket. Exactly one of `get` and `watch` is set."""
+
+    get: Literal[What, "keys"] | None = None
+    watch: Literal[What, "keys"] | None = None
+    key: str = ""
+    prefix: bool = False
+
+
+class Refused(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The error response to a local program's invalid request. The server agent then closes the connection."""
+
+    error: str
+    code: str = ""
+    hint: str = ""
+
+
+class Window:
+    """Serves this server's configuration and the published keys to local programs over a Unix socket."""
+
+    def __init__(self, look: Look, keys: local_keys.Keys | None = None) -> None:
+        self._keys = keys
+        self._look = look
+        self._seen: local_view.Outlook | None = None
+        self._lines: dict[What, bytes] = {}
+        self._news = anyio.Event()
+        self._open = 0
+
+    def notify(self) -> None:
+        """Send the server's configuration to all watching clients if it has changed. The call is cheap if nothing
+        has changed or no client is connected.
+        """
+        if self._open and self._refresh():
+            self._news.set()
+            self._news = anyio.Event()
+
+    def _refresh(self) -> bool:
+        outlook, _document = self._look()
+        if outlook == self._seen:
+            return False
+        self._seen, self._lines = outlook, {}
+        return True
+
+    def _line(self, subject: What) -> bytes:
+        if subject not in self._lines:
+            outlook, document = self._look()
+            self._lines[subject] = local_view.line(outlook, document if subject == "document" else None)
+        return self._lines[subject]
+
+    async def serve(
+        self, path: str, *, task_status: anyio.abc.TaskStatus[None] = anyio.TASK_STATUS_IGNORED
+    ) -> None:
+        """Accept local clients on the Unix socket at `path` until cancelled. Raises `OSError` if the path cannot be
+        used.
+        """
+        await unix_socket.serve(path, self._attend, task_status=task_status)
+
+    async def serve_other_users(self, path: str) -> None:
+        """Serve the published keys on a socket that every user can open. The socket is created only once a role on
+        this server has a `keys` parameter. If the socket cannot be created, the error is logged and not raised.
+        """
+        assert self._keys is not None
+        await self._keys.listed.wait()
+        try:
+            await unix_socket.serve(path, self._attend, mode=0o666)
+        except OSError as error:
+            _LOG.warning(
+                "cannot open the socket for published keys", path=path, reason=redaction.reason(error)
+            )
+
+    async def _attend(self, stream: anyio.abc.SocketStream) -> None:
+        self._open += 1
+        try:
+            async with stream:
+                try:
+                    await self._answer(stream)
+                except errors.TiercastError as error:
+                    await _refuse(stream, error)
+        except _GONE as disconnect:
+            _LOG.debug("a local client disconnected", reason=type(disconnect).__name__)
+        finally:
+            self._open -= 1
+
+    async def _answer(self, stream: anyio.abc.SocketStream) -> None:
+        raw = stream.extra(anyio.abc.SocketAttribute.raw_socket)  # noqa: S610 anyio's, no query
+        uid = _uid_of(raw)
+        is_owner = uid in {0, os.geteuid()}
+        if not is_owner and (self._keys is None or not self._keys.granted(uid)):
+            raise errors.NotAllowedError(
+                f"access is denied for uid {uid}: none of this user's roles has a `keys` parameter",
+                hint="run as root, or list prefixes in the `keys` parameter of the program's role",
+            )
+        if self._open > limits.LOCAL_WATCHERS:
+            raise errors.TooLargeError(
+                f"too many programs are connected to the server agent's local socket (limit {limits.LOCAL_WATCHERS})"
+            )
+        request = await _read_request(stream)
+        subject = request.get or request.watch
+        assert subject is not None, "the request must have exactly one of `get` and `watch`"
+        if subject == "keys":
+            await self._answer_keys(stream, request, None if is_owner else uid)
+            return
+        if not is_owner:
+            raise errors.NotAllowedError("only root and the server agent's user may read the configuration")
+        self.notify()  # for all clients: those already connected must receive the change too
+        if request.watch is None:
+            await stream.send(self._line(subject))
+        else:
+            await _while_connected(stream, functools.partial(self._follow, stream, subject))
+
+    async def _answer_keys(self, stream: anyio.abc.SocketStream, request: Asked, uid: int | None) -> None:
+        keys = self._keys
+        if keys is None:
+            raise errors.UsageError("this socket does not serve published keys")
+        selection = local_keys.Selection(
+            published_keys.absolute(request.key),
+            request.prefix,
+            lambda: (b"",) if uid is None else keys.granted(uid),
+        )
+
+        async def follow() -> None:
+            async with contextlib.aclosing(keys.reader.watch(selection)) as watch:
+                async for changes in watch:
+                    await _send(stream, changes)
+
+        if request.watch is None:
+            await _send(stream, await keys.reader.read(selection))
+        else:
+            await _while_connected(stream, follow)
+
+    async def _follow(self, stream: anyio.abc.SocketStream, subject: What) -> None:
+        sent: bytes = b""
+        while True:
+            changed, line = self._news, self._line(subject)
+            if line is not sent and line != sent:
+                with anyio.fail_after(STUCK_S):
+                    await stream.send(line)
+                sent = line
+            elif changed is self._news:
+                await changed.wait()
+
+
+def _uid_of(connection: socket.socket) -> int:
+    credentials = struct.Struct("3i")  # pid, uid, gid
+    return int(
+        credentials.unpack(connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, credentials.size))[1]
+    )
+
+
+async def _send(stream: anyio.abc.SocketStream, response: msgspec.Struct) -> None:
+    with anyio.fail_after(STUCK_S):
+        await stream.send(msgspec.json.encode(response) + b"\n")
+
+
+async def _refuse(stream: anyio.abc.SocketStream, error: errors.TiercastError) -> None:
+    await _send(stream, Refused(error.message, error.code, error.hint))
+
+
+async def _while_connected(stream: anyio.abc.SocketStream, follow: Callable[[], Awaitable[None]]) -> None:
+    """Run `follow`, which streams changes to a client, until it fails or the client disconnects."""
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(_until_gone, stream, tasks.cancel_scope)
+        with contextlib.suppress(*_GONE):
+            try:
+                await follow()
+            except errors.TiercastError as error:
+                await _refuse(stream, error)
+        tasks.cancel_scope.cancel()
+
+
+async def _read_request(stream: anyio.abc.SocketStream) -> Asked:
+    """Read and validate the client's request. Raises `UsageError` if the request is malformed."""
+    data = b""
+    try:
+        with anyio.fail_after(ASK_S):
+            while b"\n" not in data and len(data) <= ASK_BYTES:
+                data += await stream.receive(ASK_BYTES)
+        request = msgspec.json.decode(data.partition(b"\n")[0], type=Asked)
+    except (*_GONE, msgspec.DecodeError, UnicodeDecodeError) as error:
+        reason = "no request arrived in time" if isinstance(error, _GONE) else redaction.reason(error)
+        raise errors.UsageError(
+            f'the request must be one line of JSON, such as {{"watch": "view"}} ({reason})'
+        ) from error
+    if (request.get is None) == (request.watch is None):
+        raise errors.UsageError(
+            'the request must be one line of JSON, such as {"watch": "view"} or {"get": "document"}'
+        )
+    return request
+
+
+async def _until_gone(stream: anyio.abc.SocketStream, scope: anyio.CancelScope) -> None:
+    """Wait until the client disconnects; further input is ignored."""
+    try:
+        while True:
+            await stream.receive(ASK_BYTES)
+    except _GONE:
+        scope.cancel()

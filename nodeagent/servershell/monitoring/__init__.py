@@ -1,0 +1,1 @@
+"""Measures a server, and builds its status and its metrics."""

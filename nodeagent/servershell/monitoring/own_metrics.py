@@ -1,0 +1,130 @@
+"""The metrics of one server: its agent, its worker processes, its roles, and the restarts of their programs."""
+
+import pathlib
+import resource
+import shutil
+from collections.abc import Iterator, Mapping
+
+import msgspec
+
+from coordinator import role
+from coordinator.host import procfs, settings
+from coordinator.propagation.protocol import messages, server_status
+from coordinator.support import measurements, program_messages
+from nodeagent.servershell.monitoring import status
+
+_PAGE_BYTES = resource.getpagesize()
+_CERTIFICATE = "server_certificate_end_timestamp_seconds"
+
+
+class Machine(msgspec.Struct, frozen=True):
+    """The CPU time, memory use and free disk space that the server agent has measured. `free_bytes` is None if it
+    cannot be read.
+    """
+
+    cpu_s: float
+    free_bytes: int | None
+    memory_bytes: Mapping[int, int]
+    """The resident memory of each process, by process id."""
+
+
+def look(layout: settings.Layout, nodes: tuple[server_status.NodeStatus, ...]) -> Machine:
+    """Measure the server agent's CPU time, the memory of the agent and its worker processes, and the free space for
+    the server's directory.
+    """
+    usage = resource.getrusage(resource.RUSAGE_SELF)
+    pids = [procfs.OWN, *(node.pid for node in nodes if node.pid)]
+    memory = {pid: size for pid in pids if (size := procfs.memory_bytes(pid, _PAGE_BYTES)) is not None}
+    return Machine(usage.ru_utime + usage.ru_stime, _free_bytes(layout.root), memory)
+
+
+def _free_bytes(root: pathlib.Path) -> int | None:
+    try:
+        return shutil.disk_usage(root).free
+    except OSError:
+        return None
+
+
+def counts(
+    now: server_status.Status, histories: Mapping[str, program_messages.History]
+) -> measurements.Counts:
+    """Return the values that the coordinator aggregates over all servers: the restart counts of this server's
+    programs, and the expiry of its certificate.
+    """
+    restarts = {name: history.restarts for name, history in histories.items() if history.restarts}
+    return measurements.Counts(restarts, now.certificate_until)
+
+
+def families(
+    now: server_status.Status, histories: Mapping[str, program_messages.History], machine: Machine
+) -> Iterator[measurements.Family]:
+    """Yield all metrics of the server."""
+    value, values = measurements.value, measurements.values
+    facts = {"server": now.server, "site": now.site, "state": now.state, "program": now.program}
+    yield measurements.labelled("server_info", "This server", [(facts, 1)])
+    ready = now.level in {messages.Level.READY.word, messages.Level.RELEASED.word}
+    ready = ready and now.outcome == messages.Outcome.OK
+    yield value("server_ready", "Whether everything is running as the accepted revision specifies", ready)
+    revision = now.accepted.rpartition("r")[2]
+    yield value("server_revision", "The accepted revision", int(revision) if revision.isdigit() else 0)
+    yield value("server_linked", "Whether the server is connected to a parent", bool(now.parent))
+    yield value(
+        "server_stale_seconds",
+        "Time since the coordinator's last heartbeat if that heartbeat is overdue, otherwise 0",
+        now.stale_since_s or 0.0,
+    )
+    if now.certificate_until:
+        yield value(_CERTIFICATE, "When the certificate of this server expires", now.certificate_until)
+    yield value("server_cpu_seconds_total", "Processor time of the server agent", machine.cpu_s)
+    if procfs.OWN in machine.memory_bytes:
+        yield value(
+            "server_memory_bytes", "Resident memory of the server agent", machine.memory_bytes[procfs.OWN]
+        )
+    if machine.free_bytes is not None:
+        yield value("server_disk_free_bytes", "Free space for the server's directory", machine.free_bytes)
+    yield values(
+        "node_up",
+        "Whether a worker process is running, or is idle between the runs of its jobs",
+        "node",
+        {worker.node: worker.state in {"running", status.IDLE} for worker in now.nodes},
+    )
+    unexpected: dict[str, float] = {worker.node: worker.restarts for worker in now.nodes}
+    yield values("node_restarts_total", "Unexpected exits of a worker process", "node", unexpected)
+    memory: dict[str, float] = {
+        worker.node: machine.memory_bytes[worker.pid]
+        for worker in now.nodes
+        if worker.pid and worker.pid in machine.memory_bytes
+    }
+    yield values(
+        "node_memory_bytes", "Resident memory of a worker process, excluding its programs", "node", memory
+    )
+    yield from _of_roles(now, histories)
+
+
+def _of_roles(
+    now: server_status.Status, histories: Mapping[str, program_messages.History]
+) -> Iterator[measurements.Family]:
+    roles = [role_status for node in now.nodes for role_status in node.roles]
+    yield measurements.labelled(
+        "role_healthy",
+        "Whether a role is healthy",
+        [
+            ({"role": role_status.role, "type": role_status.type}, role_status.health == role.Health.HEALTHY)
+            for role_status in roles
+        ],
+    )
+    yield measurements.labelled(
+        "role_restarts_total",
+        "Restarts of a role's program, by the reason for its exit",
+        [
+            ({"role": name, "reason": reason}, number)
+            for name, history in sorted(histories.items())
+            for reason, number in sorted(
+                {**dict.fromkeys(measurements.RESTARTS, 0), **history.restarts}.items()
+            )
+        ],
+    )
+    began: dict[str, float] = {
+        name: history.began for name, history in sorted(histories.items()) if history.began
+    }
+    yield measurements.values("role_start_timestamp_seconds", "When a program was started", "role", began)

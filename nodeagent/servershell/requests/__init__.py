@@ -1,0 +1,1 @@
+"""Handles the requests and orders that a server receives."""

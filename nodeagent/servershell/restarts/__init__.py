@@ -1,0 +1,1 @@
+"""Decides which revision a server runs, and when its programs restart."""

@@ -1,0 +1,286 @@
+"""Chooses which revision this server and its worker processes run. The module is pure.
+
+The coordinator's signed *target* names the active revision, and may name another revision for some servers.
+`effective.running` selects this server's revision, which takes effect as soon as the server has stored its
+document.
+
+If the target sets conditions for the restart, `deferral` decides when that revision starts. Until then, the worker
+processes keep their current configuration. A server and its worker processes always run the same revision.
+
+An unconfirmed revision starts only when the server holds the artifacts and secrets of the revision to which it would
+revert. The unconfirmed revision may cut the server off, so the server cannot fetch them later.
+"""
+
+import functools
+from collections.abc import Callable
+
+import msgspec
+
+from coordinator import errors, names
+from coordinator.config import expansion, model
+from coordinator.propagation import mirror, needs, site_reader
+from coordinator.propagation.child import intake, prepared_body
+from coordinator.propagation.protocol import effective, messages, objects, restarts
+from nodeagent.servershell.restarts import deferral, trial
+
+
+class Running:
+    """Tracks which revision this server runs. That revision can differ from the active one during a staged rollout,
+    after an auto-revert, or before a maintenance window.
+    """
+
+    def __init__(self, server: names.ServerId, accepted: intake.Intake, floor: names.Version) -> None:
+        """Create the tracker of the running revision. `floor` is the version that the server had accepted before
+        the server agent started.
+        """
+        self._floor = floor
+        self._server = server
+        self._intake = accepted
+        self.trial = trial.Trial(accepted.content.target)
+        self.deferral = deferral.Deferral()
+        self.is_cut_off = False
+        """Whether the coordinator's heartbeats had stopped when the wall clock was last read for `deferral`."""
+        self.stock: dict[str, frozenset[str]] = {}
+        """The stored artifacts (by digest) and secrets (by pin), under the name of the task that reported them."""
+        self.lacks_to_revert = ""
+        """An artifact or a secret that must arrive before the unconfirmed revision may start."""
+        self.opened: tuple[int, int] | None = None
+        """The generation and the revision for which a local user has overridden the maintenance window."""
+        self._kept: effective.Kept | None = None
+        self._whole: tuple[bytes, expansion.Expanded] | None = None
+        """The whole document of a revision that waits for replicas at other sites, encoded and expanded."""
+        self.content: mirror.Content = accepted.content
+        """The signed objects that the server has accepted. Their `version` and `digest` identify the revision that
+        the server runs.
+        """
+        self.refused: tuple[names.Version, names.Digest, intake.Refusal] | None = None
+        """The version, digest and reason for the rejection if the server cannot run a revision that it was told to
+        run ahead of its activation.
+        """
+
+    @property
+    def lost(self) -> str:
+        """Return a message if the document that this server was running is lost, and otherwise an empty string.
+
+        The worker processes keep running until the document has been fetched again.
+        """
+        content = self._intake.content
+        own = content.admissions.get(self._server)
+        may_run = own is None or own.content.state is objects.AdmissionState.PLACED
+        is_lost = may_run and content.target is None and self._floor != names.NO_VERSION
+        return (
+            "the local copy of the document is damaged and is being fetched again; running roles are not affected"
+            if is_lost
+            else ""
+        )
+
+    def resume(self, began: effective.Began, machine: str) -> None:
+        """Resume the auto-revert timer of an unconfirmed revision after a restart of the server agent. `began` is
+        the stored start time, and `machine` is the id of the current boot.
+        """
+        target = self._intake.content.target
+        self.trial.resume(None if target is None else target.content, began, machine)
+
+    def restore(self, kept: effective.Kept, stored_body: Callable[[names.Digest], bytes | None]) -> None:
+        """Restore the running revision after a restart of the server agent, so that a newer revision still waits
+        for its maintenance window.
+
+        `kept` is the record that `to_keep` returned before the restart. If the record is outdated or cannot be
+        read, the server runs the revision that the coordinator specifies.
+        """
+        accepted = self._intake.content
+        if accepted.target is None or not _may_wait(accepted.target.content):
+            return
+        try:
+            signed = tuple(mirror.verify(raw, self._intake.keyring) for raw in kept.signed)
+        except errors.SignatureError:
+            return
+        content = accepted.take_all(signed).running(kept.runs)
+        body = stored_body(content.digest)
+        if body is not None and kept.under >= accepted.target.content.serial:
+            self._intake.shelf.add(content.digest, body)
+            self.content, self._kept, self._intake.in_use = content, kept, content.digest
+
+    def to_keep(self) -> effective.Kept | None:
+        """Return a record of the running revision for the caller to store, or None if nothing needs to be stored.
+        After a restart, the server agent uses the record to keep running that revision until the maintenance window
+        opens.
+
+        Call this method at two points:
+
+        - before a new signed target from the coordinator is stored,
+        - before the server switches to the revision that `choose` has selected.
+        """
+        accepted, content = self._intake.content.target, self.content
+        newest = self._intake.storing_target or (None if accepted is None else accepted.content)
+        if newest is None or not _may_wait(newest) or content.target is None or content.record is None:
+            return None
+        before, self._kept = (
+            self._kept,
+            effective.Kept(newest.serial, (content.record.raw, content.target.raw), content.runs),
+        )
+        return None if self._kept == before else self._kept
+
+    def choose(self, own: objects.Admission | None, now: float) -> bool:
+        """Decide which revision this server runs. Call this method when the configuration has changed or time has
+        passed.
+
+        Return True if this call has started the auto-revert timer of an unconfirmed revision.
+        """
+        accepted, self.refused = self._intake.content, None
+        timer_starts = accepted.target is not None and self.trial.follow(accepted.target.content, now)
+        wanted, current = self._wanted(own), self.content
+        self.lacks_to_revert = self._missing_for_revert(own, wanted)
+        self.deferral.follow(None if self.lacks_to_revert else self._schedule(own, wanted), now)
+        may_start = self.deferral.schedule is None or self.deferral.is_due
+        if (
+            self.lacks_to_revert and current.target is None
+        ):  # a new server needs a document to find its relays
+            assert accepted.target is not None
+            self.content = accepted.running(
+                effective.running(accepted.target.content, self._server, names.SiteName(""), expired=True)
+            )
+        elif may_start and not self.lacks_to_revert and not self._awaits_document(own):
+            self.deferral.follow(None, now)
+            self.content = wanted
+        else:
+            self.content = msgspec.structs.replace(
+                accepted, target=current.target, record=current.record, runs=current.runs
+            )
+        self._intake.in_use = self.content.digest
+        if self.deferral.schedule is None:
+            self._whole = None
+        return timer_starts
+
+    def _wanted(self, own: objects.Admission | None) -> mirror.Content:
+        """Return the configuration that this server should run, ignoring any maintenance window. During a staged
+        rollout or after an auto-revert, this may not be the configuration of the active revision.
+        """
+        content = self._intake.content
+        target = None if content.target is None else content.target.content
+        if target is None or (target.early is None and target.unconfirmed is None):
+            return content
+        site = names.SiteName("") if own is None else own.site
+        pointer = effective.running(target, self._server, site, expired=self.trial.expired)
+        is_stored = pointer is not target.active and pointer.digest in self._intake.shelf
+        if pointer is target.prepared and not is_stored:
+            self.refused = self._refusal(target, pointer)
+        return content.running(pointer if is_stored else None)
+
+    def _missing_for_revert(self, own: objects.Admission | None, wanted: mirror.Content) -> str:
+        """If `wanted` is an unconfirmed revision that has not started yet, describe the first artifact or secret that
+        a revert would lack. Otherwise, return an empty string.
+        """
+        unconfirmed = None if wanted.target is None else wanted.target.content.unconfirmed
+        if own is None or unconfirmed is None or own.state is not objects.AdmissionState.PLACED:
+            return ""
+        digest = unconfirmed.previous.digest
+        body = self._intake.shelf.get(digest)
+        if wanted.digest in {digest, self.content.digest} or body is None:
+            return ""
+        return next(needs.items(site_reader.read(body, own.name), own.name).lacking(self._stock), "")
+
+    @property
+    def _stock(self) -> frozenset[str]:
+        return frozenset[str]().union(*self.stock.values())
+
+    @property
+    def remark(self) -> tuple[str, str]:
+        """The ack code and the message that explain why a newer revision has not started, or two empty strings."""
+        if not self.lacks_to_revert:
+            return self.deferral.remark
+        return messages.ARTIFACT_PENDING, (
+            f"waiting for {self.lacks_to_revert}, which the server needs to revert the unconfirmed revision"
+        )
+
+    def _awaits_document(self, own: objects.Admission | None) -> bool:
+        """Return whether this server is a canary whose rollout has got a new revision that has not arrived yet. The
+        server must not return to the active revision in the meantime.
+        """
+        target = self._intake.content.target
+        if own is None or target is None or self.content.runs is None or self.refused or self.trial.expired:
+            return False
+        prepared = target.content.prepared
+        is_early = effective.is_early(target.content, self._server, own.site)
+        return is_early and prepared is not None and prepared.digest not in self._intake.shelf
+
+    def _schedule(self, own: objects.Admission | None, wanted: mirror.Content) -> deferral.Schedule | None:
+        """Return when the `wanted` revision may start, or None if the revision may start now."""
+        if wanted.target is None or own is None or own.state is not objects.AdmissionState.PLACED:
+            return None
+        target = wanted.target.content
+        if wanted.digest == self.content.digest or (target.window is None and not self.trial.expired):
+            return None
+        digests = (self.content.digest, target.active.digest, wanted.digest)
+        old_body, active_body, new_body = map(self._intake.shelf.get, digests)
+        if old_body is None or active_body is None or new_body is None or self._awaits_document(own):
+            return None
+        old, active, new = (
+            site_reader.read(body, own.name, own.site) for body in (old_body, active_body, new_body)
+        )
+        if not deferral.affects(old, new, own.name):
+            return None
+        if (owed := self._conditions(target, own, active_body, wanted.version)) is None:
+            return None
+        period = restarts.period(owed, own.site, new.document, active.document)
+        if self.opened == (target.generation, wanted.version.revision):
+            owed, period = msgspec.structs.replace(owed, forced=True), ""
+        pointer = objects.Pointer(wanted.version.revision, wanted.digest)
+        return deferral.schedule(
+            target.window or objects.Window(""),
+            msgspec.structs.replace(owed, period=period),
+            deferral.Switch(own, pointer, old, new, functools.partial(self._read_whole, new_body)),
+            is_cut_off=self.is_cut_off,
+            stock=self._stock,
+        )
+
+    def _read_whole(self, body: bytes) -> expansion.Expanded:
+        if self._whole is None or self._whole[0] is not body:
+            self._whole = body, expansion.expand(model.decode(body), referring=False)
+        return self._whole[1]
+
+    def _conditions(
+        self,
+        target: objects.Target,
+        own: objects.Admission,
+        active_body: bytes,
+        wanted: names.Version,
+    ) -> objects.Conditions | None:
+        runs, unconfirmed = self.content.version, target.unconfirmed
+        if unconfirmed is not None and self.trial.expired and wanted < runs:
+            return None if self.trial.restarted else restarts.overdue(unconfirmed)
+        if target.window is None:
+            return None
+        since = runs.revision if runs.generation == wanted.generation else 0
+        servers = site_reader.server_names(active_body)
+        return restarts.conditions(target.window, servers, own.name, since, wanted.revision)
+
+    def _refusal(
+        self, target: objects.Target, pointer: objects.Pointer
+    ) -> tuple[names.Version, names.Digest, intake.Refusal] | None:
+        prepared = self._intake.holding
+        if prepared.stage is not prepared_body.Stage.REFUSED or prepared.refusal is None:
+            return None
+        return effective.version(target, pointer), pointer.digest, prepared.refusal
+
+    @property
+    def reverted(self) -> str:
+        """A message that explains why the server has reverted an unconfirmed revision, or an empty string if the
+        server has not reverted one.
+        """
+        target = self.content.target
+        unconfirmed = None if target is None else target.content.unconfirmed
+        if (
+            target is None
+            or unconfirmed is None
+            or self.content.runs != unconfirmed.previous
+            or not self.trial.expired
+        ):
+            return ""
+        when = "before a restart" if self.trial.restarted else f"within {unconfirmed.seconds:g} s"
+        return f"{target.content.version} was not confirmed {when}"
+
+
+def _may_wait(target: objects.Target) -> bool:
+    """Return whether a server may keep its revision for a time after it has accepted this target."""
+    return target.window is not None or target.unconfirmed is not None

@@ -1,0 +1,191 @@
+"""Tells the program instances on this server whether to be active, a standby or stopped, and reads the states that
+the instances report.
+
+Each instruction is a file called a *grant*. Every function in this module blocks on file access. A grant is always
+written to disk before the states are read, so an instance that is reported as stopped cannot start because of an
+older grant.
+"""
+
+import contextlib
+import math
+import os
+import pathlib
+import secrets
+from collections.abc import Callable, Iterable, Sequence
+
+import msgspec
+from msgspec.structs import replace
+
+from coordinator import names
+from coordinator.config import standby
+from coordinator.host import logs, procfs, settings
+from coordinator.propagation.failover import voting
+from coordinator.propagation.protocol import activity
+from coordinator.support import redaction
+from nodeagent.servershell.workers import node
+from nodeagent.supervision import active_state, exits, instance_data, machine
+from nodeagent.supervision.active_state import Mode
+
+_LOG = logs.Log("servershell.active")
+_WORDS = {
+    Mode.ACTIVE: activity.ACTIVE,
+    Mode.CHANGING: activity.UNKNOWN,
+    Mode.STANDBY: activity.STANDBY,
+    Mode.STOPPED: activity.STOPPED,
+}
+
+
+class Home(msgspec.Struct, frozen=True):
+    """A summary of one worker process: its name, its roles and whether it is stopped."""
+
+    name: names.NodeName
+    roles: tuple[names.RoleName, ...]
+    """The roles of the worker process in the accepted document. The tuple is empty if the process is no longer
+    wanted.
+    """
+    stopped: bool
+
+
+def homes(nodes: Iterable[node.Node]) -> tuple[Home, ...]:
+    """Return the name and roles of each worker process, and whether the process is stopped."""
+    return tuple(
+        Home(worker.name, worker.roles, worker.process.state is machine.State.STOPPED) for worker in nodes
+    )
+
+
+def carry_out(
+    layout: settings.Layout, present: Sequence[Home], decisions: activity.Decisions
+) -> activity.Answer:
+    """Apply the decisions of a release 0.2.0 coordinator, which chooses the active instances itself instead of
+    holding a vote. Return the states of the affected instances.
+    """
+    at_s, instances = active_state.now_s(), []
+    for decision in decisions.roles:
+        until_s = decisions.heard_s + decision.lease_s if decision.lease_s else 0.0
+        order = voting.Order(decision.role, decision.mode, decision.active, until_s)
+        applies = decision.mode and (decisions.heard_s or not decision.lease_s)
+        if applies and not write(layout, present, order):
+            instances.append(
+                activity.Told(
+                    decision.role,
+                    activity.UNKNOWN,
+                    detail="the server cannot write the file that sets the instance's mode",
+                )
+            )
+        else:
+            instances.append(state(layout, present, decision.role))
+    return activity.Answer(at_s, tuple(instances))
+
+
+def follow(layout: settings.Layout, active: Iterable[activity.Active], *, complete: bool) -> bool:
+    """Record the active instances in `active.json`, so that this server's roles can refer to them. If `complete` is
+    set, all other entries are removed. Return False if the file cannot be written.
+    """
+    entries = {one.set: active_state.Followed(one.server, one.role, one.fence) for one in active}
+    try:
+        active_state.note_followed(layout.root, entries, complete=complete)
+    except OSError as error:
+        _LOG.warning("cannot store the active instances", reason=redaction.reason(error))
+        return False
+    return True
+
+
+def write(layout: settings.Layout, present: Sequence[Home], order: voting.Order) -> bool:
+    """Write the file (grant) that tells an instance to switch to the mode in `order`. Return False if the write
+    fails, in which case the instance may still follow an older grant.
+    """
+    until_s = 0.0 if math.isinf(order.until_s) else order.until_s
+    grant = active_state.Grant(
+        Mode(order.mode), order.follows, until_s, procfs.boot_id(), order.fence, order.handover, order.spare,
+        order.marker, order.lease_s, order.excuse,
+    )  # fmt: skip
+    try:
+        for folder in _folders(layout, present, order.role):
+            folder.mkdir(mode=0o700, exist_ok=True)
+            old = active_state.read_grant(folder, order.role)
+            if old != grant:
+                # A renewal need not survive a power cut, which ends every finite lease.
+                renews = old is not None and old.until_s > 0 and until_s > 0 and old.fence == grant.fence
+                active_state.write_grant(folder, order.role, grant, durable=not renews)
+    except OSError as error:
+        _LOG.warning("cannot write a grant", role=order.role, reason=redaction.reason(error))
+        return False
+    return True
+
+
+def withdraw(layout: settings.Layout, present: Sequence[Home], role: names.RoleName) -> None:
+    """Delete the file (grant) that sets a role's failover mode, so that the role runs as an ordinary program. Call
+    this function when the role no longer has standbys.
+    """
+    for folder in _folders(layout, present, role):
+        with contextlib.suppress(OSError):
+            (folder / active_state.FOLDER / f"{role}.grant").unlink()
+
+
+def has_grant(layout: settings.Layout, present: Sequence[Home], role: names.RoleName) -> bool:
+    """Return whether a role has been told a failover mode that has not been withdrawn."""
+    return any(
+        (one / active_state.FOLDER / f"{role}.grant").exists() for one in _folders(layout, present, role)
+    )
+
+
+def state(
+    layout: settings.Layout,
+    present: Sequence[Home],
+    role: names.RoleName,
+    directory: str | None = None,
+    due: Callable[[activity.Told], standby.Marker | None] | None = None,
+) -> activity.Told:
+    """Return the failover state of a role's instance on this server. If several worker processes report a state for
+    the role, prefer active, then changing, then standby, then stopped.
+
+    `directory` is the role's parameter of that name, or None if that is unknown. If `due` is given, the
+    state includes the data's marker, and the marker that `due` returns is written first.
+    """
+    states, folder = {one.mode: one for one in active_state.states(layout.nodes, role)}, layout.state / role
+    reported = next((states[mode] for mode in _WORDS if mode in states), None)
+    if reported is not None:
+        ago_s = active_state.now_s() - reported.synced_s if reported.synced_s else -1.0
+        told = activity.Told(
+            role, _WORDS[reported.mode], ago_s, reported.detail, reported.crashed, reported.stop_problem,
+            reported.position, follows=reported.follows, planned=reported.planned, starting=reported.starting,
+            failing=reported.failing,
+        )  # fmt: skip
+        directory = directory if reported.directory is None else reported.directory
+    else:
+        may_run = any(not home.stopped and (role in home.roles or not home.roles) for home in present)
+        told = activity.Told(role, activity.UNKNOWN if may_run else activity.STOPPED)
+        if (stop := instance_data.read_stop(folder)) is not None:
+            told = replace(told, stop_problem=stop.problem, position=stop.position, planned=True)
+        elif os.path.lexists(folder / active_state.RUNNING):
+            told = replace(told, stop_problem=active_state.INTERRUPTED)
+    told = replace(told, was_active=os.path.lexists(folder / active_state.FENCE))
+    if due is None:
+        return told
+    data = instance_data.Data(folder, directory)
+    has_run = told.was_active or data.has_content() or exits.place(str(layout.logs / f"{role}.log")).exists()
+    return _marked(data, replace(told, marker=data.marker(), has_run=has_run), due)
+
+
+def _marked(
+    data: instance_data.Data, told: activity.Told, due: Callable[[activity.Told], standby.Marker | None]
+) -> activity.Told:
+    """Write the marker that is due, and return the instance's state with that marker. A standby whose data cannot
+    be marked does not count as synced.
+    """
+    assert told.marker is not None
+    marker = due(told)
+    if marker is not None and not marker.id:
+        marker = standby.Marker(secrets.token_hex(8), 1)
+    try:
+        if marker is not None or told.marker.id:  # the file also notes when the first data appears
+            data.mark(marker or told.marker)
+    except OSError as error:
+        if not told.marker.id:
+            return replace(told, synced_ago_s=-1.0, detail=f"cannot mark the data: {redaction.reason(error)}")
+        return told
+    return told if marker is None else replace(told, marker=marker)
+
+
+def _folders(layout: settings.Layout, present: Sequence[Home], role: names.RoleName) -> list[pathlib.Path]:
+    return [layout.nodes / home.name for home in present if role in home.roles]

@@ -1,0 +1,280 @@
+"""Exchanges failover reports with other servers, so that the servers can vote on which instance of a program is
+active.
+
+A *failover set* consists of the active instance of a program and its standbys.
+
+- A server that runs an instance connects to every server that the set lists as a contact, in order to reach the
+  other voters.
+- If a server's programs refer to a set on the same site, the server polls the servers of that set. The server
+  therefore learns of a failover even while the coordinator is unreachable.
+- While the coordinator is unreachable, the servers of a set that the running revision defines find each other in the
+  same way.
+"""
+
+from collections.abc import Container, Iterable
+
+import anyio
+import anyio.abc
+import anyio.to_thread
+import msgspec
+
+from coordinator import errors, names
+from coordinator.config import active_references, expansion, standby
+from coordinator.hop import driver, streams, voter_links
+from coordinator.host import logs, settings
+from coordinator.propagation.failover import protection, records, site
+from coordinator.propagation.protocol import activity
+from coordinator.support import redaction
+from nodeagent.servershell import core
+from nodeagent.servershell.standbys import active_roles, votes
+from nodeagent.supervision import active_state
+
+EVERY_S = 1.0
+CHANGING_S = 0.25
+FOLLOW_RETRY_S = 20.0
+"""The delay between attempts to poll a server that has never responded. Such a server may run an older release
+that does not support failover votes.
+"""
+LEAVE_S = 14.0
+"""How long a stopping server waits for its active instances to hand over, and for its vote to be withdrawn. This is
+a little longer than the checks of a switchover may take.
+"""
+_LOG = logs.Log("servershell.failover")
+
+
+class Request(msgspec.Struct, frozen=True, array_like=True):
+    """A message with which one server sends its failover reports to another, and asks for the recipient's reports.
+    `sets` names the failover sets (programs with standbys) that the reports are about.
+    """
+
+    sets: tuple[str, ...]
+    reports: bytes
+
+
+class Failover:
+    """Exchanges failover reports with other servers and with the coordinator. The reports carry the votes on which
+    instance of a program is active.
+    """
+
+    def __init__(self, layout: settings.Layout, machine: core.Shell, env: driver.DriverEnv, run: int) -> None:
+        self.votes = votes.Votes(layout, machine.me.server_id, run, self._homes)
+        self._layout, self._machine, self._env = layout, machine, env
+        self._shared: dict[records.Contact, list[str]] = {}
+        """The servers that this server connects to. The value for each server lists the failover sets about which
+        the two servers exchange reports.
+        """
+        self._followed: dict[records.Contact, list[str]] = {}
+        self._followed_for: expansion.Expanded | None = None
+        self._known: dict[str, activity.Active] = {}
+        self._connected: set[records.Contact] = set()
+        self._wake, self._advanced = anyio.Event(), anyio.Event()
+        self._following = anyio.Lock()
+
+    def notify(self) -> None:
+        """Wake the failover task immediately, because the document or a vote has changed or a promotion was
+        requested.
+        """
+        self._wake.set()
+
+    async def run(self) -> None:
+        """Exchange failover reports until cancelled. On a server without standbys, the task stays idle."""
+        async with anyio.create_task_group() as tasks:
+            while True:
+                self._wake = anyio.Event()
+                await self._advance()
+                self._withdraw_grants()
+                self._connect(tasks)
+                self._advanced, advanced = anyio.Event(), self._advanced
+                advanced.set()
+                live = [
+                    participant
+                    for participant in self.votes.participants.values()
+                    if participant.record.settings.members
+                ]
+                is_urgent = self.votes.is_leaving or any(participant.is_changing for participant in live)
+                pause_s = CHANGING_S if is_urgent else EVERY_S
+                with anyio.move_on_after(pause_s if live or self._followed else None):
+                    await self._wake.wait()
+
+    async def leave(self) -> None:
+        """Keep voting after the worker processes have stopped, until the failover sets can do without this server."""
+        self.votes.is_leaving = True
+        self.notify()
+        with anyio.move_on_after(LEAVE_S):
+            while not all(
+                site.may_exit(one, active_state.now_s()) for one in self.votes.participants.values()
+            ):
+                await self._advanced.wait()
+
+    async def _advance(self) -> None:
+        machine, revision = self._machine, self.votes.revision
+        own, expanded = machine.admission, machine.expanded
+        if own is None or expanded is None:
+            self.votes.revision = None
+        else:
+            is_known = revision is not None and revision.expanded is expanded and revision.server == own.name
+            known = revision.own_site if revision is not None and is_known else _site(expanded, own.name)
+            own_site = msgspec.structs.replace(known, revoked=machine.intake.keyring.revoked)
+            number = machine.running.content.version.revision
+            self.votes.revision = votes.Revision(
+                own.name, number, expanded, own_site if machine.placed else site.Site()
+            )
+        self.votes.is_leaving = self.votes.is_leaving or machine.crew.is_stopping
+        await self.votes.advance()
+        machine.groups = tuple(
+            protection.describe(one.record, one.view(active_state.now_s()), self.votes.own_site.name)
+            for _name, one in sorted(self.votes.participants.items())
+            if one.local_instances()
+        )
+
+    async def respond_to_coordinator(self, decisions: activity.Decisions) -> activity.Answer:
+        """Handle the coordinator's message about which instances are active, and return this server's response. The
+        caller must already have verified the message's signature.
+        """
+        own = self._machine.admission
+        if decisions.reports is None or own is None:
+            answer = await self.votes.from_older_coordinator(decisions)
+        else:
+            reports = records.decode(decisions.reports)
+            before = [participant.vote for participant in self.votes.participants.values()]
+            self.votes.from_coordinator(own.name, reports)
+            await self._advance()
+            if before != [participant.vote for participant in self.votes.participants.values()]:
+                self.notify()
+            data = await self.votes.reports(
+                (*(report.vote.record.name for report in reports), *self.votes.held)
+            )
+            answer = activity.Answer(active_state.now_s(), (), reports=data)
+        if decisions.followed is None:
+            return answer
+        self._known.clear()
+        return msgspec.structs.replace(answer, follows=await self._follow(decisions.followed, complete=True))
+
+    async def respond_to_server(self, sender: names.ServerId, data: bytes) -> bytes:
+        """Process the failover reports that an authenticated server has sent, and return this server's reports.
+        Raises `ProtocolError` if the request cannot be read, and `IdentityError` if the sender has been revoked.
+        """
+        self._check(sender)
+        try:
+            request = msgspec.msgpack.decode(data, type=Request)
+        except (msgspec.DecodeError, UnicodeDecodeError) as error:
+            raise errors.ProtocolError("cannot read the failover request that another server sent") from error
+        is_invited = self.votes.invited(request.sets)
+        if self.votes.from_server(sender, records.decode(request.reports)) or is_invited:
+            self.notify()
+        return await self.votes.reports(request.sets)
+
+    def _check(self, server: names.ServerId) -> None:
+        if server in self._machine.intake.keyring.revoked:
+            raise errors.IdentityError(
+                "cannot exchange failover reports with a server whose identity has been revoked"
+            )
+
+    def _homes(self) -> tuple[active_roles.Home, ...]:
+        return active_roles.homes(self._machine.nodes.values())
+
+    def _own_roles(self) -> tuple[expansion.PlacedRole, ...]:
+        own, expanded = self._machine.admission, self._machine.expanded
+        return () if own is None or expanded is None else expanded.by_server.get(own.name, ())
+
+    def _withdraw_grants(self) -> None:
+        for placed in self._own_roles() if self.votes.released else ():
+            if placed.name in self.votes.released and not placed.lease:
+                self.votes.released.discard(placed.name)
+                active_roles.withdraw(self._layout, self._homes(), placed.name)
+
+    # --- connections to other servers -------------------------------------------------------------------------------
+
+    def _connect(self, tasks: anyio.abc.TaskGroup) -> None:
+        self._find_followed()
+        self._shared = {contact: list(sets) for contact, sets in self._followed.items()}
+        for name, participant in self.votes.participants.items():
+            for contact in participant.record.settings.contacts if participant.local_instances() else ():
+                if contact.server != participant.me and contact.address:
+                    self._shared.setdefault(contact, []).append(name)
+            for contact in site.strangers(participant, self.votes.own_site, active_state.now_s()):
+                self._shared.setdefault(contact, []).append(name)
+        for contact in self._shared.keys() - self._connected:
+            self._connected.add(contact)
+            tasks.start_soon(self._keep_connected, contact)
+
+    def _find_followed(self) -> None:
+        """Find the servers to poll for failovers. A role on this server may refer to a program with standbys, and
+        this server then polls the servers that run the program's instances.
+
+        The document contains the addresses of those servers but not their ids, so a response is accepted from any
+        server of this system.
+        """
+        expanded = self._machine.expanded
+        if expanded is None or expanded is self._followed_for:
+            return
+        self._followed_for, self._followed = expanded, {}
+        referring = [placed for placed in self._own_roles() if placed.references]
+        sets = {name for placed in referring for name in active_references.followed(expanded, placed)}
+        for name, contest in standby.contests(expanded).items() if sets else ():
+            if name in sets and contest.lease_s and contest.site == referring[0].site:
+                for server in dict.fromkeys(instance.server for instance in contest.instances):
+                    entry = expanded.document.servers[server]
+                    address = entry.interfaces[expansion.control_interface(entry)]
+                    self._followed.setdefault(
+                        records.Contact(server, names.ServerId(""), address), []
+                    ).append(name)
+
+    async def _keep_connected(self, contact: records.Contact) -> None:
+        assert self._env.own is not None
+        has_responded, is_reported = bool(contact.server_id) or contact not in self._followed, False
+        while contact in self._shared:
+            try:
+                connection = await voter_links.connect(contact, self._env.own, self._env.local_address)
+                has_responded, is_reported = True, False
+                try:
+                    await self._talk(contact, connection)
+                finally:
+                    connection.abort()
+            except voter_links.PROBLEMS as problem:
+                if not is_reported:
+                    _LOG.info(
+                        "another voter is unreachable", peer=contact.server, reason=redaction.reason(problem)
+                    )
+                is_reported = True
+                await anyio.sleep(EVERY_S if has_responded else FOLLOW_RETRY_S)
+        self._connected.discard(contact)
+
+    async def _talk(self, contact: records.Contact, connection: streams.Stream) -> None:
+        while (sets := self._shared.get(contact)) is not None:
+            advanced = self._advanced
+            request = Request(tuple(sets), await self.votes.reports(sets if contact.server_id else ()))
+            reports = records.decode(await voter_links.exchange(connection, msgspec.msgpack.encode(request)))
+            self._check(connection.peer.server_id)
+            if not contact.server_id:
+                await self._note_holders(reports, self._followed.get(contact, ()))
+                identified = msgspec.structs.replace(contact, server_id=connection.peer.server_id)
+                if self.votes.from_address(identified, reports):
+                    self.notify()
+            elif self.votes.from_server(contact.server_id, reports):
+                self.notify()
+            await advanced.wait()
+
+    async def _note_holders(self, reports: Iterable[records.Report], sets: Container[str]) -> None:
+        for record in (report.vote.record for report in reports):
+            if record.name in sets and record.holder is not None and record.started:
+                active = activity.Active(record.name, record.holder.server, record.holder.role, record.fence)
+                if self._known.get(record.name) != active and await self._follow((active,), complete=False):
+                    self._known[record.name] = active
+
+    async def _follow(self, active: tuple[activity.Active, ...], *, complete: bool) -> bool:
+        async with self._following:
+            return await anyio.to_thread.run_sync(
+                lambda: active_roles.follow(self._layout, active, complete=complete)
+            )
+
+
+def _site(expanded: expansion.Expanded, server: names.ServerName) -> site.Site:
+    """Describe a server's own site. Only the roles of that site are inspected, unless it has a failover set."""
+    document = expanded.document
+    for name, servers in document.structure.items():
+        if server in servers and any(one.lease for other in servers for one in expanded.by_server[other]):
+            addresses = {other: expansion.control_address(document.servers[other]) for other in servers}
+            contests = {title: one for title, one in standby.contests(expanded).items() if one.site == name}
+            return site.Site(name, addresses, contests)
+    return site.Site()

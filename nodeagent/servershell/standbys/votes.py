@@ -1,0 +1,335 @@
+"""Lets this server vote on which instance of each program with standbys is active. The module stores the server's
+votes, and tells the local instances the result.
+
+A *failover set* is an active instance and its standbys. The server has one `Participant` for each set in which it
+takes part. A *grant* is the file that tells an instance which mode to run in.
+
+Invariants:
+
+- A report is sent and a grant is written only after the votes on which they are based are stored durably.
+- A server that cannot write its votes or grants sends no reports, so the other voters treat the server as offline.
+"""
+
+from collections.abc import Callable, Iterable, Sequence
+
+import anyio
+import anyio.to_thread
+import msgspec
+from msgspec.structs import replace
+
+from coordinator import names
+from coordinator.config import expansion, standby
+from coordinator.host import logs, settings
+from coordinator.propagation.failover import copies, placements, records, site, succession, voting
+from coordinator.propagation.protocol import activity
+from coordinator.support import redaction
+from nodeagent.servershell.standbys import active_roles
+from nodeagent.supervision import active_state
+
+FILE = "votes"
+_LOG = logs.Log("servershell.failover")
+
+
+class Stored(msgspec.Struct, frozen=True):
+    """The content of the file in which the server stores its votes."""
+
+    server: str = ""
+    votes: tuple[records.Vote, ...] = ()
+    suspended: frozenset[str] = frozenset()
+    """The failover sets for which a coordinator of release 0.2.0, rather than a vote, decides which instance is
+    active.
+    """
+    server_id: str = ""
+    run: int = 0
+    """The last run of the server agent that has kept these votes up to date."""
+    outdated: frozenset[str] = frozenset()
+    """The failover sets whose votes have missed a run of the agent, because the server was downgraded to a release
+    that does not vote. That release obeyed the coordinator, so the votes no longer overrule a coordinator of 0.2.0.
+    """
+
+
+class Revision(msgspec.Struct, frozen=True):
+    """The revision that this server runs."""
+
+    server: names.ServerName
+    number: int
+    expanded: expansion.Expanded
+    own_site: site.Site
+
+
+class Votes:
+    """Casts and stores this server's votes on which instance is active, for each failover set (a program with
+    standbys) in which the server takes part.
+    """
+
+    def __init__(
+        self,
+        layout: settings.Layout,
+        server_id: names.ServerId,
+        run: int,
+        homes: Callable[[], Sequence[active_roles.Home]],
+    ) -> None:
+        self.intents: dict[str, succession.Intent] = {}
+        self.released: set[names.RoleName] = set()
+        """The roles of this server that no longer belong to a failover set, but whose last grant is still on
+        disk.
+        """
+        self.revision: Revision | None = None
+        """The running revision, or None while the server has no document."""
+        self.is_leaving = False
+        """Whether the server is stopping."""
+        self._layout, self._run, self._homes = layout, run, homes
+        self._stored = _load(layout)
+        if self._stored.server_id != server_id:  # the machine has joined again, possibly another system
+            self._stored = Stored(server_id=server_id)
+        self._server, self._suspended = self._stored.server, set(self._stored.suspended)
+        me, now = names.ServerName(self._server), active_state.now_s()
+        self.participants = {
+            vote.record.name: voting.Participant(me, run, vote, now) for vote in self._stored.votes
+        }
+        was_downgraded = 0 < self._stored.run < run - 1
+        self._outdated = set(self.participants if was_downgraded else self._stored.outdated)
+        self._roles: set[names.RoleName] = set()
+        self._unwritable: set[str] = set()
+        self._markings: dict[tuple[str, names.RoleName], copies.Marking] = {}
+        self._lock = anyio.Lock()
+
+    @property
+    def own_site(self) -> site.Site:
+        return site.Site() if self.revision is None else self.revision.own_site
+
+    def from_coordinator(self, me: names.ServerName, reports: Iterable[records.Report]) -> None:
+        """Process the coordinator's failover reports. If a report names a new failover set (a program with
+        standbys) that includes this server, the server starts to vote in that set.
+        """
+        now = active_state.now_s()
+        if me != self._server:
+            self._server, self.participants = me, {}
+        for report in reports:
+            record = report.vote.record
+            servers = [
+                *(one.server for one in record.instances),
+                *(one.server for one in record.settings.contacts),
+            ]
+            if record.name not in self.participants and record.settings.members and me in servers:
+                self._take_part(record, now)
+            if (participant := self.participants.get(record.name)) is not None:
+                self._suspended.discard(record.name)
+                self._outdated.discard(record.name)
+                if self.intents.get(record.name, succession.NO_INTENT).settings is not None:
+                    del self.intents[record.name]
+                participant.receive(records.COORDINATOR, report, now)
+
+    def invited(self, sets: Iterable[str]) -> bool:
+        """Start to take part in those of `sets` that the running revision defines on this site, and that the
+        coordinator has not announced. Return whether there was such a set.
+        """
+        revision, is_new = self.revision, False
+        for name in sets if revision is not None else ():
+            contest, known = self.own_site.contests.get(name), self.participants.get(name)
+            if revision is None or contest is None or (known is not None and known.record.instances):
+                continue
+            roles = [one.role for one in contest.instances if one.server == revision.server]
+            if any(active_roles.has_grant(self._layout, self._homes(), role) for role in roles):
+                continue  # another set, or a coordinator of release 0.2.0, still controls the instance
+            if revision.server != self._server:
+                self._server, self.participants, known = revision.server, {}, None
+            self._take_part(
+                site.provisional(contest, None if known is None else known.record), active_state.now_s()
+            )
+            is_new = True
+        return is_new
+
+    def _take_part(self, record: records.Record, now: float) -> None:
+        me = names.ServerName(self._server)
+        self.participants[record.name] = voting.Participant(me, self._run, records.Vote(record), now)
+
+    def from_address(self, contact: records.Contact, reports: Iterable[records.Report]) -> bool:
+        """Process the reports of a server that has responded at the address that the document gives for
+        `contact.server`. Return whether this server has changed a vote as a result.
+        """
+        changed, now = False, active_state.now_s()
+        for report in reports:
+            participant = self.participants.get(report.vote.record.name)
+            if participant is None or contact.server_id == self._stored.server_id:
+                continue
+            if any(one.server == contact.server for one in site.strangers(participant, self.own_site, now)):
+                before = participant.vote
+                participant.identities = {**participant.identities, contact.server: contact.server_id}
+                participant.receive(contact.server, report, now)
+                changed = changed or participant.vote is not before
+        return changed
+
+    def from_server(self, sender: names.ServerId, reports: Iterable[records.Report]) -> bool:
+        """Process the failover reports from the server `sender`. Return whether this server has changed a vote as a
+        result.
+
+        Each report is about one program with standbys. The report is ignored unless the sender is among that
+        program's contacts.
+        """
+        changed = False
+        for report in reports:
+            participant = self.participants.get(report.vote.record.name)
+            for contact in () if participant is None else participant.record.settings.contacts:
+                if participant is not None and contact.server_id == sender:
+                    before = participant.vote
+                    participant.receive(contact.server, report, active_state.now_s())
+                    changed = changed or participant.vote is not before
+        return changed
+
+    async def from_older_coordinator(self, decisions: activity.Decisions) -> activity.Answer:
+        """Apply the failover decisions of a coordinator that runs release 0.2.0. Such a coordinator chooses the
+        active instances itself instead of holding a vote.
+
+        The servers of a site may already have elected a program's active instance. In that case, this server
+        ignores the coordinator's decisions for the program until the coordinator chooses the same instance.
+        """
+        async with self._lock:
+            obeyed = tuple(self._filter_decision(decision) for decision in decisions.roles)
+            if not await self._store():
+                obeyed = tuple(replace(decision, mode="") for decision in obeyed)
+            return await anyio.to_thread.run_sync(
+                active_roles.carry_out, self._layout, self._homes(), replace(decisions, roles=obeyed)
+            )
+
+    def _filter_decision(self, decision: activity.Decision) -> activity.Decision:
+        for name, participant in self.participants.items():
+            record = participant.record
+            own = next((one for one in participant.local_instances() if one.role == decision.role), None)
+            if own is not None and record.is_site_run and name not in self._outdated:
+                if decision.mode == activity.ACTIVE and own == record.holder:
+                    self.intents[name] = succession.Intent(
+                        replace(record.settings, voters=(records.COORDINATOR,))
+                    )
+                return replace(decision, mode="")
+            if own is not None:
+                self._suspended.add(name)
+        return decision
+
+    async def advance(self) -> None:
+        """For each program with standbys, take the next step in electing the active instance. Then tell the local
+        instances which mode to run in, and read the states that they report.
+        """
+        async with self._lock:
+            self._follow_revision()
+            now, work = active_state.now_s(), {}
+            for name, participant in self.participants.items():
+                own_id = names.ServerId(self._stored.server_id)
+                participant.identities = {**participant.identities, participant.me: own_id}
+                participant.is_leaving = self.is_leaving
+                if name not in self._suspended:
+                    site.tick(participant, self.own_site, self.intents.get(name, succession.NO_INTENT), now)
+                    work[name] = (participant, participant.orders(now), participant.record)
+            local = {
+                local_instance.role
+                for voter in self.participants.values()
+                for local_instance in voter.local_instances()
+            }
+            self.released, self._roles = (self.released | self._roles) - local, local
+            if not await self._store():
+                return
+            homes = self._homes()
+
+            def write() -> dict[str, tuple[activity.Told, ...]]:
+                return {
+                    name: tuple(
+                        self._state(homes, record, one)
+                        for one in record.instances
+                        if one.server == participant.me
+                    )
+                    for name, (participant, orders, record) in work.items()
+                    if all(active_roles.write(self._layout, homes, order) for order in orders.items)
+                }
+
+            states = await anyio.to_thread.run_sync(write) if local else dict.fromkeys(work, ())
+            self._unwritable = work.keys() - states.keys()
+            for name, instances in states.items():
+                work[name][0].observe(work[name][1], instances)
+
+    def _follow_revision(self) -> None:
+        """Join the sets in which the running revision gives this server an instance, and forget the sets that were
+        never formed and that the revision no longer defines.
+        """
+        if self.revision is None:
+            return
+        me, contests = self.revision.server, self.own_site.contests
+        self.invited(
+            name for name, one in contests.items() if any(me == each.server for each in one.instances)
+        )
+        for name, participant in list(self.participants.items()):
+            record, heard = participant.record, participant.heard(records.COORDINATOR, active_state.now_s())
+            is_unformed = record.holder is None and record.instances and not record.settings.contacts
+            if is_unformed and name not in contests and heard is None:
+                del self.participants[name]
+
+    def _state(
+        self, homes: Sequence[active_roles.Home], record: records.Record, instance: standby.Instance
+    ) -> activity.Told:
+        """Read the state of a local instance, and mark its data if that is due. This method blocks."""
+        revision = self.revision
+        placed = None if revision is None else standby.role_of(revision.expanded, instance)
+        marking = self._markings.setdefault((record.name, instance.role), copies.Marking())
+
+        def described(told: activity.Told) -> activity.Told:
+            return (
+                told if revision is None else placements.described(told, record.name, placed, revision.number)
+            )
+
+        def due(told: activity.Told) -> standby.Marker | None:
+            return marking.due(record, instance, described(told), active_state.now_s())
+
+        directory = None if placed is None else str(placed.params.get("directory", ""))
+        return described(active_roles.state(self._layout, homes, instance.role, directory, due))
+
+    @property
+    def held(self) -> list[str]:
+        """Return the sets whose lease holder runs on this server."""
+        holders = ((name, one.record.holder, one.me) for name, one in self.participants.items())
+        return [name for name, holder, me in holders if holder is not None and holder.server == me]
+
+    async def reports(self, sets: Iterable[str]) -> bytes:
+        """Return this server's encoded reports for the failover sets in `sets`. Sets in which this server does
+        not take part are omitted.
+        """
+        now, known = active_state.now_s(), self.participants.keys() - self._unwritable
+        reports = tuple(self.participants[name].report(now) for name in dict.fromkeys(sets) if name in known)
+        if self._content() != self._stored:
+            async with self._lock:
+                if not await self._store():
+                    reports = ()
+        return records.encode(reports)
+
+    def _content(self) -> Stored:
+        votes = tuple(participant.vote for participant in self.participants.values())
+        suspended, outdated = frozenset(self._suspended), frozenset(self._outdated)
+        return Stored(
+            self._server, votes, suspended, self._stored.server_id, self._run if votes else 0, outdated
+        )
+
+    async def _store(self) -> bool:
+        content = self._content()
+        if content == self._stored:
+            return True
+        data = msgspec.msgpack.encode(content)
+        try:
+            await anyio.to_thread.run_sync(
+                lambda: active_state.replace_file(self._layout.root, FILE, data, durable=True)
+            )
+        except OSError as error:
+            _LOG.warning("cannot store the votes about standbys", reason=redaction.reason(error))
+            return False
+        self._stored = content
+        return True
+
+
+def _load(layout: settings.Layout) -> Stored:
+    try:
+        return msgspec.msgpack.decode((layout.root / FILE).read_bytes(), type=Stored)
+    except FileNotFoundError:
+        return Stored()
+    except (OSError, msgspec.DecodeError, UnicodeDecodeError) as error:
+        _LOG.error(
+            "cannot read the votes about standbys; waiting for the coordinator",
+            reason=redaction.reason(error),
+        )
+        return Stored()

@@ -1,0 +1,1 @@
+"""Starts, tracks and stops the worker processes of a server."""

@@ -1,0 +1,203 @@
+"""Tracks one worker process for the server agent: the process's state, its last acknowledgement, and whether it has
+fallen back to its last good parameters.
+
+The wanted state and the running state are stored separately. An acknowledgement is discarded when the process that
+sent it exits.
+"""
+
+from coordinator import features, limits, names
+from coordinator.config import references, topology
+from coordinator.propagation.protocol import effective, messages
+from nodeagent.servershell.workers import dormancy
+from nodeagent.supervision import machine
+
+UNKNOWN = ("params", "unknown_type")
+"""The error codes with which a worker process rejects a role type or parameters that it does not support."""
+_POLICY = machine.Policy(stop_timeout_s=limits.NODE_STOP_TIMEOUT_S)
+
+
+class Node:
+    """The state of one worker process."""
+
+    def __init__(self, name: names.NodeName) -> None:
+        self.name = name
+        self.process = machine.Machine(_POLICY)
+        self.planned: topology.Node | None = None
+        """The worker process as the accepted document describes it, or None if the process is no longer wanted."""
+        self.last_planned: topology.Node | None = None
+        """The last value of `planned` that was not None. It determines the stop order once the worker process is no
+        longer wanted.
+        """
+        self._ack: messages.AckState | None = None
+        self.dormancy = dormancy.Dormancy()
+        self.link: names.LinkId | None = None
+        """The newest connection of the running process. Messages on older connections are ignored."""
+        self.given_up = ""
+        """The reason why the worker process must start with its last good parameters. Empty for a normal start."""
+        self.renewed = False
+        """Whether a new configuration has arrived that the state machine supervising this process has not been told
+        about yet.
+        """
+        self.trouble = ""
+        """How the process last exited. Set only while the process is unexpectedly down."""
+        self.silent = ""
+        """Why the process was killed as unresponsive. Cleared when it responds again."""
+        self.restarts = 0
+        self.adopted = False
+        """Whether the worker process was started before the server agent restarted. Such a process may run an older
+        release.
+        """
+        self.outdated = False
+        """Whether the worker process runs an older release that does not support its roles, and must be restarted."""
+        self.speaks = messages.PROTOCOL
+        """The newest protocol version of the running process."""
+        self.unreadable: tuple[str, ...] = ()
+        """The keys of the server's document that the running process does not know. Such a process would crash on
+        the document, so it keeps its earlier revision until it is restarted.
+        """
+        self._unheard_since: float | None = None
+
+    @property
+    def ack(self) -> messages.AckState | None:
+        """The last acknowledgement of the running process, or the one that stands in for a dormant process."""
+        return self.dormancy.stand_in or self._ack
+
+    @ack.setter
+    def ack(self, ack: messages.AckState | None) -> None:
+        self._ack = ack
+        self.dormancy.reported(ack)
+
+    @property
+    def runs_only_jobs(self) -> bool:
+        return self.planned is not None and all(role.type in references.JOBS for role in self.planned.roles)
+
+    @property
+    def deadline(self) -> float | None:
+        """The next time at which `look` must be called, or None if no timer is running. The call is due when the
+        worker process has not responded in time, or when a supervision timer expires.
+        """
+        if self._unheard_since is None:
+            return self.process.deadline
+        response_deadline = self._unheard_since + limits.READY_TIMEOUT_S
+        return (
+            response_deadline
+            if self.process.deadline is None
+            else min(self.process.deadline, response_deadline)
+        )
+
+    def look(self, now: float, stood_still_s: float) -> tuple[machine.Input, ...]:
+        """Check whether the worker process is responsive, and return the resulting inputs for the state machine
+        that supervises the process.
+
+        `stood_still_s` is how long the server agent itself was suspended. That time does not count against the
+        worker process.
+        """
+        if self.process.state is not machine.State.RUNNING or self.link is not None:
+            self._unheard_since = None
+        elif self._unheard_since is None:
+            self._unheard_since = now
+        else:
+            self._unheard_since += stood_still_s
+            if now - self._unheard_since >= limits.READY_TIMEOUT_S:
+                self._unheard_since = now  # and once more, if it does not end
+                self.silent = f"sent no heartbeat for {limits.READY_TIMEOUT_S:g} s and was killed"
+                return (machine.Frozen(), machine.Tick())
+        return (machine.Tick(),)
+
+    def greeted(self, speaks: int, unreadable: tuple[str, ...]) -> None:
+        """Record the protocol version of the running process, and the keys that it does not know in the document that
+        it is about to be offered.
+        """
+        self.speaks = speaks
+        self.unreadable = unreadable
+
+    def linked(self, link: names.LinkId, ack: messages.AckState | None) -> None:
+        """Record that the worker process has connected to the server agent, and store the acknowledgement that it
+        sent.
+        """
+        self.link, self.silent, self._unheard_since = link, "", None
+        self.update_ack(ack)
+
+    def unlinked(self) -> None:
+        """Record that the worker process's connection has closed."""
+        self.dormancy.disconnected(self._ack)
+        self.link, self.ack = None, None
+
+    def update_ack(self, ack: messages.AckState | None) -> None:
+        """Store the worker process's latest acknowledgement.
+
+        If the process runs an older release that does not support its roles' parameters or references, discard the
+        acknowledgement and mark the process for replacement.
+        """
+        is_unsupported = ack is not None and any(
+            role.outcome is messages.Outcome.REFUSED and role.code in UNKNOWN for role in ack.roles
+        )
+        self.outdated = self.adopted and (is_unsupported or self._cannot_resolve_references(ack))
+        self.ack = None if self.outdated else ack
+
+    def plan(self, planned: topology.Node | None) -> None:
+        """Record how the accepted document describes this worker process."""
+        if planned != self.planned:
+            self.configured()
+        self.planned, self.last_planned = planned, planned or self.last_planned
+        if self.adopted and self._cannot_resolve_references(self.ack):
+            self.outdated = True
+
+    def _cannot_resolve_references(self, ack: messages.AckState | None) -> bool:
+        """Return whether the worker process is too old for its roles. That is the case if a role refers to another
+        role, and `ack` shows that the process's release cannot resolve references.
+        """
+        if ack is None or ack.speaks >= features.REFERENCES.since or self.planned is None:
+            return False
+        return any(role.references for role in self.planned.roles)
+
+    @property
+    def older(self) -> bool:
+        """Whether the worker process runs an older release that supports only the active revision. Such a process
+        cannot run another revision, for example that of a staged rollout.
+        """
+        return self.ack is not None and self.ack.speaks < effective.SINCE
+
+    @property
+    def roles(self) -> tuple[names.RoleName, ...]:
+        return () if self.planned is None else tuple(role.name for role in self.planned.roles)
+
+    def heard(self, outputs: tuple[machine.Output, ...]) -> tuple[machine.Output, ...]:
+        """Handle the outputs of the state machine that supervises the worker process. Status reports are recorded
+        here. The `Spawn` and `Signal` outputs are returned for the caller to carry out.
+        """
+        for output in outputs:
+            match output:
+                case machine.ReportUp():
+                    self.trouble = ""
+                case machine.ReportDown(wanted, detail):
+                    self.adopted = False
+                    self.ack, self.link = None, None
+                    self.greeted(messages.PROTOCOL, ())
+                    self.trouble = "" if wanted else detail
+                    self.restarts += not wanted
+                    if not wanted:
+                        self.dormancy.end()
+                case machine.CrashLooping(crashes, detail):
+                    self.given_up = (
+                        f"crashed {crashes} times within {limits.CRASH_WINDOW_S:.0f} s (last time: {detail})"
+                    )
+                case _:
+                    pass
+        return tuple(o for o in outputs if isinstance(o, machine.Spawn | machine.Signal))
+
+    def configured(self) -> None:
+        """Record that a new configuration has arrived. Earlier crashes do not count against the new
+        configuration.
+        """
+        self.given_up = ""
+        self.renewed = True
+        self.dormancy.end()
+
+    def reached(self, version: names.Version) -> messages.Level:
+        """Return the worker process's progress with `version`, such as `applied` or `ready`. The result is
+        `accepted` if the process has not reported on that version.
+        """
+        if self.ack is None or self.ack.version != version:
+            return messages.Level.ACCEPTED
+        return self.ack.level

@@ -1,0 +1,273 @@
+"""Starts and stops worker processes, one step at a time, until they match the configuration document. The module is
+pure.
+
+`core` passes in the wanted processes and the process events. A worker process is stopped only if it is known to be
+unwanted or if the server is stopping. No process starts while an unwanted process is still running.
+"""
+
+from collections.abc import Iterable
+
+import msgspec
+
+from coordinator import effects, limits, names
+from coordinator.config import topology
+from coordinator.propagation.protocol import messages
+from nodeagent.servershell import events
+from nodeagent.servershell.workers import dormancy, node, node_refresh, reconcile
+from nodeagent.supervision import machine, stop_order
+
+DORMANCY_SINCE = 5  # the protocol version of the first worker process that handles SIGUSR1
+Output = events.SpawnNode | events.SignalNode | events.NodeGone | events.AllStopped
+
+
+class Steered(msgspec.Struct, frozen=True):
+    """The result of one step in starting and stopping worker processes. `settled` means that no unwanted process is
+    running any more, so the wanted processes may receive their configuration.
+    """
+
+    outputs: tuple[Output, ...]
+    settled: bool
+
+
+class Crew:
+    """Tracks and controls all worker processes of a server."""
+
+    def __init__(self) -> None:
+        self.nodes: dict[names.NodeName, node.Node] = {}
+        self.began = False
+        self.trust = b""
+        """The signed list of trusted keys that each new worker process receives."""
+        self.refresh = node_refresh.Refresh()
+        self.chooses = False
+        """Whether the server runs a revision other than the active one, for example in a staged rollout. Worker
+        processes of an older release do not support that, and are restarted.
+        """
+        self.waits = False
+        """Whether the server agent does not yet know which worker processes are wanted. Until it knows, the
+        existing processes keep running.
+        """
+        self._version, self._timezone = names.NO_VERSION, ""
+        self._awaited: set[str] = set()
+        """The roles that other roles list in `start_after`. Only a running process can mark such a role as ready."""
+        self._stopping = False
+        self._resting = False
+        self._looked = 0.0
+        self._stops_began: float | None = None
+        self._stop_order_deadline: float | None = None
+        """The time at which all delayed stops proceed regardless of `start_after`, or None if no stop is being
+        delayed.
+        """
+
+    @property
+    def deadlines(self) -> list[float]:
+        """The times at which the worker processes must next be checked."""
+        times = (self._stop_order_deadline, *(item.deadline for item in self.nodes.values()))
+        return [due for due in times if due is not None]
+
+    @property
+    def is_stopping(self) -> bool:
+        """Whether the server has been asked to stop."""
+        return self._stopping
+
+    @property
+    def is_running(self) -> bool:
+        """Whether the wanted worker processes are being kept running."""
+        return self.began and not (self._stopping or self._resting)
+
+    def plan(self, planned: Iterable[topology.Node]) -> None:
+        """Set the worker processes that the accepted document wants on this server."""
+        by_name = {entry.name: entry for entry in planned}
+        roles = (role for entry in by_name.values() for role in entry.roles)
+        self._awaited = {name for role in roles for name in stop_order.start_after(role.type, role.params)}
+        for name, worker in self.nodes.items():
+            worker.plan(by_name.get(name))
+        for name, item in by_name.items():
+            if name not in self.nodes:
+                self.nodes[name] = node.Node(name)
+                self.nodes[name].planned = self.nodes[name].last_planned = item
+
+    def heard(
+        self,
+        event: events.NodeAdopted
+        | events.NodeStarted
+        | events.NodeNotStarted
+        | events.NodeExited
+        | events.Idle
+        | events.Due,
+        now: float,
+    ) -> list[Output]:
+        """Handle the report that a worker process was adopted, has started, could not be started, has exited, is
+        idle or is needed again.
+        """
+        match event:
+            case events.NodeAdopted(name, process):
+                item = self.nodes.setdefault(name, node.Node(name))
+                item.adopted = True
+                return self._supervise(name, item.process.handle(machine.Adopted(process), now))
+            case events.NodeStarted(name, process):
+                return self._handle_process_event(name, machine.Started(process), now)
+            case events.NodeNotStarted(name, detail):
+                return self._handle_process_event(name, machine.SpawnFailed(detail), now)
+            case events.NodeExited(name, ended):
+                return self._exited(name, ended, now)
+            case events.Idle() | events.Due():
+                return self._change_dormancy(event)
+
+    def _exited(self, name: names.NodeName, ended: effects.Exit, now: float) -> list[Output]:
+        item = self.nodes.get(name)
+        if item is not None and item.dormancy.is_leaving and item.process.process == ended.process:
+            item.unlinked()
+            item.dormancy.exited()
+            item.process.handle(machine.Want(machine.Wanted.STOPPED), now)  # no signal is needed any more
+        return self._handle_process_event(name, machine.Exited(ended), now)
+
+    def _change_dormancy(self, event: events.Idle | events.Due) -> list[Output]:
+        item = self.nodes.get(event.name)
+        if item is not None and isinstance(event, events.Due):
+            item.dormancy.resume()
+        elif item is not None and item.process.process is not None and self.may_become_dormant(item):
+            item.dormancy.ask_to_leave()
+            return [events.SignalNode(item.name, item.process.process, machine.SIGUSR1, group=False)]
+        return []
+
+    def may_become_dormant(self, item: node.Node) -> bool:
+        """Return whether a worker process could exit without any effect on the server's state or its other roles."""
+        return (
+            item.runs_only_jobs
+            and item.process.state is machine.State.RUNNING
+            and item.speaks >= DORMANCY_SINCE
+            and not (item.dormancy.is_leaving or item.dormancy.stand_in)
+            and dormancy.is_untroubled(item.ack)
+            and item.reached(self._version) is messages.Level.READY
+            and self._awaited.isdisjoint(item.roles)
+        )
+
+    def follow(self, version: names.Version, digest: names.Digest, timezone: str) -> None:
+        """Pass the revision that the server runs to the dormant worker processes. Call this method after `plan`."""
+        for item in self.nodes.values():
+            if timezone != self._timezone or not self._awaited.isdisjoint(item.roles):
+                item.dormancy.end()
+            item.dormancy.follow(version, digest)
+        self._version, self._timezone = version, timezone
+
+    def stop(self) -> None:
+        """Stop every worker process, and then the server agent."""
+        self._stopping = True
+
+    def rest(self, *, on: bool) -> None:
+        """If `on` is true, stop every worker process and keep them stopped while the server agent keeps running. If
+        `on` is false, let the processes start again.
+        """
+        self._resting = on
+
+    def look(self, now: float) -> list[Output]:
+        """Check whether every worker process is responsive. If the server agent itself was suspended, that time
+        does not count towards a worker process's timeout.
+        """
+        elapsed_s, self._looked = now - self._looked, now
+        outputs: list[Output] = []
+        for name, item in list(self.nodes.items()):
+            for event in item.look(now, elapsed_s if elapsed_s > limits.SILENT_S else 0.0):
+                outputs += self._supervise(name, item.process.handle(event, now))
+        return outputs
+
+    def _handle_process_event(self, name: names.NodeName, event: machine.Input, now: float) -> list[Output]:
+        item = self.nodes.get(name)
+        return [] if item is None else self._supervise(name, item.process.handle(event, now))
+
+    def _supervise(self, name: names.NodeName, machine_outputs: tuple[machine.Output, ...]) -> list[Output]:
+        item = self.nodes[name]
+        outputs: list[Output] = []
+        for output in item.heard(machine_outputs):
+            match output:
+                case machine.Spawn():
+                    outputs.append(
+                        events.SpawnNode(name, item.given_up, self.trust, item.dormancy.stand_in is not None)
+                    )
+                case machine.Signal(process, signal, group):
+                    outputs.append(events.SignalNode(name, process, signal, group))
+                case _:
+                    pass
+        return outputs
+
+    def steer(self, now: float) -> Steered:
+        """Take the next step in starting the wanted worker processes and stopping the unwanted ones."""
+        idle = self._stopping or self._resting
+        self._stop_order_deadline = None
+        if not self.began or (self.waits and not idle):
+            return Steered((), settled=False)
+        restarting = None if idle else self.refresh.held(self.nodes)
+        wanted = frozenset(
+            n for n, item in self.nodes.items() if item.planned is not None and not idle and n != restarting
+        )
+        actions = reconcile.reconcile(wanted, {n: item.process.state for n, item in self.nodes.items()})
+        outputs: list[Output] = []
+        for name in self._in_stop_order(actions.stop, now):
+            stop = machine.Want(machine.Wanted.STOPPED)
+            outputs += self._supervise(name, self.nodes[name].process.handle(stop, now))
+        for name in self.nodes.keys() - wanted:
+            self.nodes[name].dormancy.end()
+        for name in (name for name in actions.start if not self.nodes[name].dormancy.is_dormant):
+            run = machine.Want(machine.Wanted.RUNNING)
+            outputs += self._supervise(name, self.nodes[name].process.handle(run, now))
+        for name in sorted(self.nodes):
+            if self.nodes[name].renewed:
+                self.nodes[name].renewed = False
+                outputs += self._supervise(name, self.nodes[name].process.handle(machine.Renewed(), now))
+            if name in wanted and (self.nodes[name].outdated or (self.chooses and self.nodes[name].older)):
+                outputs += self._replace(name, now)
+        if not actions.settled:
+            return Steered(tuple(outputs), settled=False)
+        return self._finish_step(outputs, wanted)
+
+    def _in_stop_order(self, unwanted: tuple[names.NodeName, ...], now: float) -> list[names.NodeName]:
+        """Return the unwanted worker processes that may stop now. A process may stop if no other unwanted process
+        depends on it through `start_after`.
+        """
+        if not unwanted:
+            self._stops_began = None
+            return []
+        if self._stops_began is None:
+            self._stops_began = now
+        deadline = self._stops_began + limits.NODE_STOP_TIMEOUT_S
+        roles = {name: plan.roles if (plan := self.nodes[name].last_planned) else () for name in unwanted}
+        hosts: dict[str, str] = {role.name: name for name, hosted in roles.items() for role in hosted}
+        free = stop_order.first(
+            {
+                name: [
+                    hosts.get(other, "")
+                    for role in hosted
+                    for other in stop_order.start_after(role.type, role.params)
+                ]
+                for name, hosted in roles.items()
+            }
+        )
+        if now >= deadline or len(free) == len(unwanted):
+            return list(unwanted)
+        self._stop_order_deadline = deadline
+        return sorted(free)
+
+    def _replace(self, name: names.NodeName, now: float) -> list[Output]:
+        """Restart a worker process that runs an older release, so that it runs the same release as the server
+        agent.
+        """
+        self.nodes[name].adopted = self.nodes[name].outdated = False
+        self.nodes[name].ack = None
+        outputs: list[Output] = []
+        for wanted in (machine.Wanted.STOPPED, machine.Wanted.RUNNING):
+            outputs += self._supervise(name, self.nodes[name].process.handle(machine.Want(wanted), now))
+        return outputs
+
+    def _finish_step(self, outputs: list[Output], wanted: frozenset[names.NodeName]) -> Steered:
+        """Clean up once all unwanted worker processes have stopped. If the server is shutting down, report that the
+        server agent may exit. Otherwise, stop tracking the unwanted processes and request the deletion of their
+        directories.
+        """
+        if self._stopping:
+            self._stopping = False
+            self.began = False
+            return Steered((*outputs, events.AllStopped()), settled=False)
+        unwanted = [name for name in self.nodes if name not in wanted and not self._resting]
+        for name in unwanted:
+            del self.nodes[name]
+        return Steered((*outputs, *(events.NodeGone(name) for name in unwanted)), settled=True)
