@@ -15,7 +15,7 @@ import click
 import msgspec
 
 from coordinator import errors
-from coordinator.cli import exits, session, streams
+from coordinator.cli import exits, session, short_help, streams
 from coordinator.client import api_client
 from coordinator.host import compatibility, own_packages
 from coordinator.support import redaction
@@ -159,6 +159,12 @@ FIRST_RELEASE = frozenset({
     "sites", "status", "store", "token", "upload", "validate", "version", "watch", "whoami",
 })  # fmt: skip
 """The commands that have always been built in. Another package can replace any other command."""
+COMMON = frozenset({
+    "status", "describe", "logs", "events", "plan", "apply", "rollback", "artifact", "restart", "jobs", "run", "exec",
+    "web", "sites", "servers", "history", "example", "rollout", "switchover", "server", "backup", "upgrade", "login",
+    "secret", "kv", "demo",
+})  # fmt: skip
+"""The commands that `tiercast --help` lists, besides those of other packages. `--help-all` lists every command."""
 ALIASES = {"unfreeze": "thaw", "user": "admin", "join-token": "token"}
 SECTIONS = {
     "daily": "Daily commands",
@@ -222,9 +228,11 @@ class Commands(click.Group):
             streams.close_output()
             raise click.exceptions.Exit(exits.Exit.NOBODY_READS) from None
 
-    def format_commands(self, context: click.Context, formatter: click.HelpFormatter) -> None:  # noqa: ARG002 click's own signature
+    def format_commands(self, context: click.Context, formatter: click.HelpFormatter) -> None:
         names = _names()
         entries = {name: _help_entry(name, is_own=own_packages.PREFIX + name in names) for name in names}
+        if not short_help.shows_all(context):
+            entries = {name: entry for name, entry in entries.items() if name in COMMON or entry[0] == "more"}
         for section, heading in SECTIONS.items():
             rows = [(name, summary) for name, (listed_in, summary) in entries.items() if listed_in == section]
             if rows:
@@ -289,7 +297,13 @@ def _print_version(context: click.Context, _parameter: click.Parameter, wanted: 
         context.exit(command.main([], prog_name="tiercast version", standalone_mode=False, obj=context.obj))
 
 
-@click.group(cls=Commands, name="tiercast", context_settings={"help_option_names": ["-h", "--help"]})
+@click.group(
+    cls=Commands,
+    name="tiercast",
+    context_settings={"help_option_names": ["-h", "--help"]},
+    params=[short_help.option("commands")],
+    epilog="Run `tiercast --help-all` for all commands.",
+)
 @click.option(
     "--version",
     is_flag=True,

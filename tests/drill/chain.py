@@ -146,7 +146,8 @@ class Chain:
     def offers(self, command, option):
         """Whether the release under test has this option."""
         if command not in self._help:
-            self._help[command] = self.run(*command.split(), "--help").stdout
+            pages = (self.run(*command.split(), flag).stdout for flag in ("--help-all", "--help"))
+            self._help[command] = next(filter(None, pages), "")
         return option in self._help[command]
 
     @functools.cached_property

@@ -332,7 +332,7 @@ def test_list_after_a_list_command_is_not_taken_for_a_name(driven, noun):
 
 
 def test_an_alias_runs_its_command_and_appears_in_the_help(driven):
-    listing = driven.run("--help").out
+    listing = driven.run("--help-all").out
     for alias, name, words in (
         ("unfreeze", "thaw", ()),
         ("user", "admin", ("list",)),
