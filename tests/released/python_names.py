@@ -2,7 +2,8 @@
 
 `modules.txt` in the folder of a release lists its modules. `names.json` lists the public classes and functions of each module.
 `documented.txt` lists what the release's documentation offered, with parameters; a colon marks a keyword-only one.
-`--freeze COMMIT` writes the first two. `--retire REASON` records internal names that were deleted and have no successor.
+`--freeze COMMIT` writes the first two.
+`retired.json` lists the internal names that 0.3.0 and 0.4.0 deleted. That list never grows.
 """
 
 import argparse
@@ -21,20 +22,10 @@ from typing import Any
 from tests.released import formats, releases
 from tests.support import released_program
 
-RETIRED = releases.HERE / "retired"
-DOCUMENTED = (
-    "coordinator.role",
-    "coordinator.effects",
-    "coordinator.names",
-    "nodeagent.testing",
-    "tiercast",
-    "tiercast.aio",
-)
-"""The names in these modules cannot be retired, nor can those in the `documented.txt` of a release."""
+RETIRED = releases.HERE / "retired.json"
 HOW_TO_KEEP = (
     "Keep a renamed or moved class or function importable: add a line to ATTRIBUTES in coordinator/renamed.py. "
-    "If internal code was deleted and has no successor, record that: "
-    ".venv/bin/python -m tests.released.python_names --retire 'REASON'"
+    "If the code was replaced, name its successor there."
 )
 
 
@@ -49,10 +40,8 @@ def promised() -> list[str]:
 
 
 def retired() -> set[str]:
-    """Return the names that were recorded as deleted, except for those that must stay."""
-    recorded = {name for file in RETIRED.glob("*.json") for name in json.loads(file.read_bytes())["names"]}
-    protected = {line.partition("(")[0] for line in documented()}
-    return {name for name in recorded - protected if name.partition(":")[0] not in DOCUMENTED}
+    """Return the names that a released version has already deleted."""
+    return set(json.loads(RETIRED.read_bytes()))
 
 
 def find(place: str) -> object | None:
@@ -130,15 +119,8 @@ def _freeze(commit: str) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    action = parser.add_mutually_exclusive_group(required=True)
-    action.add_argument("--freeze", metavar="COMMIT")
-    action.add_argument("--retire", metavar="REASON")
-    arguments = parser.parse_args()
-    if arguments.freeze:
-        _freeze(arguments.freeze)
-    elif names := missing():
-        formats.record(RETIRED, arguments.retire, {"reason": arguments.retire, "names": names})
-        print("\n".join(names))
+    parser.add_argument("--freeze", metavar="COMMIT", required=True)
+    _freeze(parser.parse_args().freeze)
 
 
 if __name__ == "__main__":

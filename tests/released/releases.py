@@ -26,4 +26,5 @@ class Release(NamedTuple):
 V0_1 = Release("0.1.0", "648c739")
 V0_2 = Release("0.2.0", "60150e8")
 V0_3 = Release("0.3.0", "f9959760")
-ALL = (V0_1, V0_2, V0_3)
+V0_4 = Release("0.4.0", "d010e697")
+ALL = (V0_1, V0_2, V0_3, V0_4)

@@ -21,6 +21,7 @@ FORMATS_SHA256 = {
     releases.V0_1: "d793c3ec3018ff6fe641eb96f5f8753d0f6ce8df412895a6e6db098868f9e89e",
     releases.V0_2: "365f5d755658f8d4baa80c7c6f46c2a0fd2e0a86d01e7cbecc22ec1405538b78",
     releases.V0_3: "6488130e86b3ba428e66a5ec4f640d5343990e1f7d25b3b21656a29082a1f8ed",
+    releases.V0_4: "ebd4f157138bede8cbc369e5d031955066052e126132d2d75b1cb4eaa838d4d8",
 }
 """A released format changes only together with a migration and a test of that migration."""
 RELEASED = {release: formats.released(release) for release in releases.ALL}
