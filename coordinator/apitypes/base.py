@@ -164,10 +164,14 @@ class Apply(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tru
     `site:NAME`, `server:NAME`, `label:KEY=VALUE` or `rest`. Without `rest`, the rollout pauses after the last
     stage, before it reaches the remaining servers.
     """
-    stage_s: float = 30.0
-    """How long the servers of a stage must stay healthy before the next stage starts."""
-    keep: int = 1
-    """How many replicas of each template stay up during a staged rollout."""
+    stage_s: float | None = None
+    """How long the servers of a stage must stay healthy before the next stage starts. The default is the
+    document's `stage_time`, or else 30 seconds.
+    """
+    keep: int | None = None
+    """How many replicas of each template stay up. The default is the document's `keep`, or else 1 for a change with
+    stages, a window or `urgent`.
+    """
     stages_default: bool = False
     """Whether `stages` is a default rather than the user's explicit choice. If so, stages that add no server are
     dropped, and a change that cannot be staged is applied without stages.
@@ -222,7 +226,7 @@ class Rollback(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
     """The stages of the rollback. This field and the following fields work as in `Apply`, except that a rollback
     ignores the stages and the maintenance window of the document.
     """
-    stage_s: float = 30.0
+    stage_s: float | None = None
     keep: int | None = None
     """How many healthy replicas of each template stay up. By default, a rollback takes the number from the changes that
     it undoes, or from the `rollout` section of the document.

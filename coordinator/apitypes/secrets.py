@@ -12,8 +12,8 @@ class _Change(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
     message: str = ""
     dry_run: bool = False
     stages: tuple[str, ...] = ()
-    stage_s: float = 30.0
-    keep: int = 1
+    stage_s: float | None = None
+    keep: int | None = None
     stages_default: bool = False
     at_once: bool = False
     confirm_s: float = 0.0

@@ -14,12 +14,14 @@ KeepPer = Literal["", "system", "site"]
 
 
 class Options(msgspec.Struct, frozen=True, kw_only=True):
-    """The options that control how a change is rolled out. `base.Apply` describes each field."""
+    """The options that control how a change is rolled out. `base.Apply` describes each field. An option that was not
+    given is None, empty or false, so it never looks like a value that the caller has chosen.
+    """
 
     strand: tuple[str, ...] = ()
     stages: tuple[str, ...] = ()
-    stage_s: float = 30.0
-    keep: int = 1
+    stage_s: float | None = None
+    keep: int | None = None
     stages_default: bool = False
     at_once: bool = False
     confirm_s: float = 0.0

@@ -23,7 +23,7 @@ class Upgrade(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
     rollback: bool = False
     """Return to the release from before the last upgrade, without stages and windows unless the request sets them."""
     stages: tuple[str, ...] = ()
-    stage_s: float = 30.0
+    stage_s: float | None = None
     by: stage_types.By = ""
     window: str = ""
     at_once: bool = False

@@ -153,6 +153,13 @@ def of_site(document: model.Document, site: names.SiteName) -> str:
     return (entry is not None and entry.labels.get(LABEL)) or of_document(document)
 
 
+def of_change(old: model.Document, new: model.Document, site: names.SiteName) -> str:
+    """Return a site's window for the change from `old` to `new`. A site that the change removes keeps its own window."""
+    before = old.sites.get(site)
+    own = before is not None and site not in new.sites and before.labels.get(LABEL)
+    return own or of_site(new, site)
+
+
 def of_document(document: model.Document) -> str:
     """Return the window in the `rollout` section of a document, or an empty string."""
     return rollout_settings.of(document).window

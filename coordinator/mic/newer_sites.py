@@ -16,7 +16,7 @@ from coordinator.config import addresses, expansion, model
 from coordinator.config.changes import removal_guard
 from coordinator.mic.config import document_source
 from coordinator.mic.request import context, idempotency
-from coordinator.mic.rollout import request, submit, transaction, windows
+from coordinator.mic.rollout import policy, request, submit, transaction, windows
 from coordinator.propagation.parent import offered_revisions
 from coordinator.propagation.protocol import objects, restarts
 
@@ -57,13 +57,13 @@ async def adopt(
     options = stages.Options(
         strand=kept,  # a migration cannot reach these servers before its last step
         window="" if owed.period == restarts.DOCUMENT else owed.period,
-        keep=owed.keep or stages.Options().keep,
-        keep_per=cast(stages.KeepPer, owed.keep_per),
+        keep=owed.keep or None,
+        keep_per=cast(stages.KeepPer, owed.keep_per if owed.keep else ""),
     )
     change = request.ChangeRequest(
         source=base.Source(),
+        kind=policy.Kind.ADOPTION,
         options=options,
-        has_keep=bool(owed.keep),
         message=message.removesuffix(": "),
         dry_run=arguments.dry_run,
         allow_removals=removal_guard.UNGUARDED,
@@ -90,7 +90,7 @@ async def submit_adoption(
     except errors.RefusedError as error:
         if not error.message.startswith(windows.CANNOT_WAIT):
             raise
-    at_once = stages.Options(strand=change.options.strand, at_once=True)
+    at_once = msgspec.structs.replace(change.options, window="", at_once=True)
     return await submit.submit(ctx, caller, msgspec.structs.replace(change, options=at_once))
 
 

@@ -16,7 +16,7 @@ from coordinator.apitypes import base, secrets, stages
 from coordinator.config import findings, secret_references
 from coordinator.domains import sso
 from coordinator.mic.request import context, idempotency
-from coordinator.mic.rollout import request, submit
+from coordinator.mic.rollout import policy, request, submit
 from coordinator.mic.secrets import access, records, revisions, versions
 from coordinator.mic.state import secret_index
 from coordinator.support import wording
@@ -35,7 +35,7 @@ async def rotate(
     """
     options = msgspec.convert(arguments, stages.Options, from_attributes=True)
     access.check_overrides(caller, options)
-    request.check_options(request.ChangeRequest(source=base.Source(), options=options))
+    policy.check_options(policy.Kind.ROTATION, options)
     async with ctx.component(records.Lock).writing:
         async with ctx.write_lock:
             ctx.may_change()
@@ -55,6 +55,7 @@ async def rotate(
                 return secrets.Rotated(rows)
         change = request.ChangeRequest(
             source=base.Source(),
+            kind=policy.Kind.ROTATION,
             options=options,
             message=f"{message} ({arguments.message})" if arguments.message else message,
             dry_run=arguments.dry_run,

@@ -13,7 +13,7 @@ from coordinator.config import secret_references
 from coordinator.domains import sso
 from coordinator.mic.backup import losses
 from coordinator.mic.request import context, idempotency
-from coordinator.mic.rollout import request, submit
+from coordinator.mic.rollout import policy, request, submit
 from coordinator.mic.secrets import access, records, revisions, versions
 from coordinator.mic.state import secret_index
 from coordinator.support import wording
@@ -28,7 +28,7 @@ async def put(ctx: context.RequestContext, caller: context.Caller, arguments: se
     name, options = arguments.name, msgspec.convert(arguments, stages.Options, from_attributes=True)
     _check(caller, arguments)
     access.check_overrides(caller, options)
-    request.check_options(request.ChangeRequest(source=base.Source(), options=options))
+    policy.check_options(policy.Kind.ROTATION, options)
     async with ctx.component(records.Lock).writing:
         async with ctx.write_lock:
             ctx.may_change()
@@ -45,6 +45,7 @@ async def put(ctx: context.RequestContext, caller: context.Caller, arguments: se
         without_value = msgspec.structs.replace(arguments, value=rotation.version.pin.encode())
         change = request.ChangeRequest(
             source=base.Source(),
+            kind=policy.Kind.ROTATION,
             options=options,
             message=message,
             dry_run=arguments.dry_run,

@@ -10,13 +10,13 @@ import msgspec
 from coordinator import errors, features, names
 from coordinator.apitypes import base, stages, upgrades
 from coordinator.artifacts import release
-from coordinator.config import model, release_labels, rollout_settings
+from coordinator.config import model, release_labels
 from coordinator.config.artifact_references import Reference
 from coordinator.mic import downgrade
 from coordinator.mic.artifacts import catalogue, releases
 from coordinator.mic.config import document_source, known_versions, secret_pins
 from coordinator.mic.request import context, idempotency
-from coordinator.mic.rollout import request, submit
+from coordinator.mic.rollout import policy, request, submit
 from coordinator.mic.state import membership
 from coordinator.propagation.protocol import messages
 from coordinator.support import wording
@@ -33,7 +33,8 @@ async def upgrade(
     if bool(arguments.version) == arguments.rollback:
         raise errors.UsageError("the request must set exactly one of the fields version and rollback")
     digest = idempotency.digest(caller, arguments)
-    change = request.ChangeRequest(source=base.Source(), digest=digest, dry_run=arguments.dry_run)
+    kind = policy.Kind.UPGRADE_ROLLBACK if arguments.rollback else policy.Kind.UPGRADE
+    change = request.ChangeRequest(source=base.Source(), kind=kind, digest=digest, dry_run=arguments.dry_run)
     if earlier := submit.earlier_response(ctx, caller, change):
         return idempotency.kept_response(ctx, caller) or earlier
     own = await releases.own(ctx, caller)  # the base of the deltas, and the way back from the first upgrade
@@ -84,17 +85,12 @@ def _wanted(
 
 async def _options(ctx: context.RequestContext, arguments: upgrades.Upgrade) -> stages.Options:
     options = msgspec.convert(arguments, stages.Options, from_attributes=True)
-    if arguments.rollback:
-        record = ctx.state.latest_rollout.in_progress
-        before = await ctx.document(record.base.revision) if record is not None and record.activated else None
-        is_upgrading = before is not None and release_labels.of(before) != release_labels.of(
-            ctx.state.document
-        )
-        at_once = not (options.window or options.by)
-        return msgspec.structs.replace(options, at_once=at_once, replace=options.replace or is_upgrading)
-    if options.stages or options.at_once or rollout_settings.of(ctx.state.document).stages:
+    record = ctx.state.latest_rollout.in_progress
+    if not arguments.rollback or record is None or not record.activated:
         return options
-    return msgspec.structs.replace(options, stages=("1", rollout_settings.REST), stages_default=True)
+    before = await ctx.document(record.base.revision)
+    is_upgrading = before is not None and release_labels.of(before) != release_labels.of(ctx.state.document)
+    return msgspec.structs.replace(options, replace=options.replace or is_upgrading)
 
 
 async def _check(ctx: context.RequestContext, reference: Reference) -> None:

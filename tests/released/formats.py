@@ -52,6 +52,7 @@ def differences(known: registry.Format, before: list[str], added: dict[str, str]
             and not line.endswith(type_lines.STRICT)
             and not any(_wider(one, line) for one in now)
             and not _is_member_of_union(line, now)
+            and not _is_now_optional(line, now)
         ):
             yield f"released line is missing or changed: {line}"
     for line in now:
@@ -71,6 +72,15 @@ def _is_member_of_union(line: str, now: list[str]) -> bool:
     path, _, text = line.partition(": ")
     kind, comma, default = text.partition(", ")
     return f"{path}: union{comma}{default}" in now and f"{path}<{kind}>: {kind}" in now
+
+
+def _is_now_optional(line: str, now: list[str]) -> bool:
+    """Whether a rollout option of a request now defaults to null. The coordinator then applies the released default,
+    unless the document has a value.
+    """
+    field, _, default = line.partition(", default ")
+    is_option = (field.rpartition(".")[2], default) in {("stage_s: float", "30.0"), ("keep: int", "1")}
+    return is_option and f"{field} or null, default null" in now
 
 
 def _widened(line: str) -> str:

@@ -14,7 +14,7 @@ import msgspec
 
 from coordinator import errors, limits, names
 from coordinator.config import findings, rollout_settings
-from coordinator.mic.state import records, rollout_record
+from coordinator.mic.state import records
 from coordinator.propagation.protocol import effective, objects
 
 REST = rollout_settings.REST
@@ -38,24 +38,31 @@ class Member(msgspec.Struct, frozen=True):
     """
 
 
+class Layout(msgspec.Struct, frozen=True):
+    """The stages into which the servers of one revision are divided."""
+
+    stages: tuple[str, ...] = ()
+    lenient: bool = False
+    """Whether a stage that adds no reachable server is omitted instead of causing an error."""
+    by_site: bool = False
+
+
 _Unit = tuple[Member, ...]
 """The servers that enter a stage together: one server, or with `--by site` all servers of one site."""
 
 
-def divide(
-    policy: rollout_record.Policy, members: Collection[Member], version: names.Version
-) -> tuple[records.Cohort, ...]:
+def divide(layout: Layout, members: Collection[Member], version: names.Version) -> tuple[records.Cohort, ...]:
     """Assign the affected servers to stages, and return the servers that each stage adds. The last stage is `rest`.
 
     Raises `UsageError` if a stage such as `site:NAME` matches no server, and `ConflictError` if all servers of the
-    stage are offline. If `policy.lenient` is set, such stages are dropped instead.
+    stage are offline. If `layout.lenient` is set, such stages are dropped instead.
 
     A stage can also be given as a number of servers. If earlier stages already include that many servers, the stage
     is always dropped.
     """
-    units = _units(members, version, by_site=policy.by_site)
+    units = _units(members, version, by_site=layout.by_site)
     remaining, cohorts = units, list[records.Cohort]()
-    for stage in policy.stages:
+    for stage in layout.stages:
         if stage == REST:
             break
         chosen = _matching(stage, units, remaining)
@@ -64,23 +71,23 @@ def divide(
             cohorts.append(records.Cohort(stage, servers))
             assigned_ids = frozenset(servers)
             remaining = [unit for unit in remaining if unit[0].id not in assigned_ids]
-        elif not policy.lenient and (":" in stage or not cohorts):
+        elif not layout.lenient and (":" in stage or not cohorts):
             raise _unusable(stage, units, is_offline=bool(chosen) or ":" not in stage)
     rest = _standbys_first(remaining, len(remaining))
     return (*cohorts, records.Cohort(REST, tuple(member.id for unit in rest for member in unit)))
 
 
 def divide_upgrade(
-    policy: rollout_record.Policy, members: Collection[Member], version: names.Version, leader: str
+    layout: Layout, members: Collection[Member], version: names.Version, leader: str
 ) -> tuple[tuple[records.Cohort, ...], int]:
     """Assign servers to the stages of an upgrade, in which each coordinator has a stage of its own after all other
-    servers, and the `leader` comes last. Also return how many stages come from the policy, before `rest`.
+    servers, and the `leader` comes last. Also return how many stages come from the layout, before `rest`.
 
     Servers that are offline cannot prove a stage, so those that would be alone in one follow in the last stage.
     """
     others = [member for member in members if not member.last]
-    is_lenient = policy.lenient or not any(member.online for member in others)
-    *canaries, rest = divide(msgspec.structs.replace(policy, lenient=is_lenient), others, version)
+    is_lenient = layout.lenient or not any(member.online for member in others)
+    *canaries, rest = divide(msgspec.structs.replace(layout, lenient=is_lenient), others, version)
     coordinators = sorted(
         (one for one in members if one.last), key=lambda one: (one.name == leader, one.name)
     )

@@ -12,8 +12,6 @@ from coordinator.config import (
     model,
     references,
     replica_sets,
-    rollout_settings,
-    topology,
 )
 from coordinator.config.changes import diff
 from coordinator.mic.config import known_versions
@@ -38,6 +36,8 @@ class Change(msgspec.Struct, frozen=True):
     """Whether the change waits for a window and cannot be staged."""
     is_opened: bool = False
     """Whether an operator has overridden the window of the rollout."""
+    is_gradual: bool = False
+    """Whether the coordinator releases the revision to the servers in batches."""
 
 
 def kind_of(policy: Policy) -> str:
@@ -50,25 +50,6 @@ def kind_of(policy: Policy) -> str:
 def opens_all_windows(policy: Policy) -> bool:
     """Return whether a change also starts the waiting changes of the servers that it does not affect."""
     return not (policy.window or policy.respects_windows)
-
-
-def for_undo(ctx: context.RequestContext, document: model.Document, since: int) -> Policy:
-    """Return how many replicas stay up while `document` replaces the revisions after `since`. The numbers come from the
-    rollouts of those revisions, or else from the changes that servers still owe, or else from the `rollout` section of
-    either document.
-    """
-    undone = [entry for entry in ctx.state.rollouts.values() if entry.version.revision > since and entry.keep]
-    if strictest := max(undone, key=lambda entry: entry.keep, default=None):
-        return Policy(keep=strictest.keep, keep_per=strictest.keep_per)
-    owed = (one.change.conditions for one in pending.outstanding(ctx, pending.of(ctx, ctx.state)))
-    if (waiting := max(owed, key=lambda one: one.keep, default=None)) and waiting.keep:
-        return Policy(keep=waiting.keep, keep_per=waiting.keep_per)
-    for candidate in (ctx.state.document, document):
-        if (settings := rollout_settings.of(candidate)) != model.Rollout() or candidate.rollout is not None:
-            return Policy(
-                keep=settings.keep, keep_per=settings.keep_per or ("site" if settings.by == "site" else "")
-            )
-    return Policy()
 
 
 def prepared(ctx: context.RequestContext, state: mic_state.State, change: Change) -> objects.Window | None:
@@ -133,12 +114,12 @@ def _entries(
     """Return the entries for the servers that a change affects. A server is left out if it has no conditions."""
     policy, kind = change.policy, kind_of(change.policy)
     postponing = () if policy.forced else postponing_servers(ctx, change.difference)
-    if not (policy.window or policy.in_turn or policy.skip_frozen or postponing or earlier):
+    if not (policy.window or policy.keep or policy.skip_frozen or postponing or earlier):
         return ()
     servers = _affected(ctx, change)
     in_turn = _restarting_in_turn(ctx, change, servers, is_active=is_active)
     simultaneous = changed_servers(freezes.indivisible(ctx, change.difference))
-    bound = simultaneous | _depending_on_moves(ctx, change.difference) if change.together else simultaneous
+    bound = simultaneous if policy.kind else simultaneous | _depending_on_moves(ctx, change.difference)
     frozen = freezes.frozen_sites(ctx) if policy.skip_frozen else ()
     overriding = frozenset[names.ServerName]().union(*(owed.servers for owed in earlier))
     result, overdue = {}, kind == restarts.REVERT and policy.forced
@@ -146,7 +127,7 @@ def _entries(
     periods = {site: _period(ctx, change, site, is_active=is_active) for site in sites}
     for server in servers:
         entry = ctx.master.convergence.asked[server]
-        together = entry.name in bound or (policy.forced and not policy.in_turn)
+        together = entry.name in bound or (policy.forced and not policy.keep)
         keep = policy.keep if server in in_turn and not together else 0
         period = periods[entry.site]
         if (
@@ -166,6 +147,8 @@ def _entries(
 def _depending_on_moves(ctx: context.RequestContext, difference: diff.Difference) -> set[names.ServerName]:
     """Return the servers that must follow a moved role immediately: those of its sites, and those that refer to it."""
     moves = [change for change in difference.roles if change.action is diff.Action.MOVE]
+    if not moves:
+        return set()
     moved = {change.role for change in moves}
     sites = {spot.site for change in moves for spot in (change.old, change.new) if spot}
     referring = {
@@ -215,8 +198,10 @@ def _restarting_in_turn(
     policy, view = change.policy, ctx.master.convergence
     if policy.window or policy.kind:
         return frozenset(servers)
-    if not (policy.in_turn and is_active):
+    if not (policy.keep and is_active):
         return ()
+    if not change.is_gradual:
+        return frozenset(servers)
     offline = {view.asked[one].site for one in servers if not view.facts[one].links or view.keeps_newer(one)}
     offline |= {names.SiteName(site) for site in freezes.frozen_sites(ctx)}
     return frozenset(server for server in servers if view.asked[server].site in offline)
@@ -232,33 +217,10 @@ def _period(ctx: context.RequestContext, change: Change, site: names.SiteName, *
 def window_of(
     ctx: context.RequestContext, policy: Policy, document: model.Document, site: names.SiteName
 ) -> str:
-    """Return the window in which a site restarts for a change to `document`. A site that the change removes keeps its
-    own window.
-    """
+    """Return the window in which a site restarts for a change to `document`."""
     if not policy.from_document:
         return policy.window
-    before = ctx.state.document.sites.get(site)
-    own = before is not None and site not in document.sites and before.labels.get(maintenance_windows.LABEL)
-    return own or maintenance_windows.of_site(document, site)
-
-
-def with_site_windows(
-    ctx: context.RequestContext, policy: Policy, document: model.Document, difference: diff.Difference
-) -> Policy:
-    """Return the policy of a change that follows the document, after adding the windows that its sites set."""
-    documents = (document, ctx.state.document)
-    if not any(map(maintenance_windows.has_site_windows, documents)):
-        return policy
-    by_document, places = (
-        msgspec.structs.replace(policy, from_document=True),
-        topology.places(ctx.state.document),
-    )
-    sites = {places[server] for server in changed_servers(difference) if server in places}
-    if {window_of(ctx, by_document, document, site) for site in sites} <= {policy.window}:
-        return msgspec.structs.replace(
-            policy, respects_windows=policy.respects_windows or maintenance_windows.has_site_windows(document)
-        )
-    return msgspec.structs.replace(by_document, window=maintenance_windows.PER_SITE)
+    return maintenance_windows.of_change(ctx.state.document, document, site)
 
 
 def _for_change(

@@ -8,6 +8,7 @@ from collections.abc import Iterable
 import msgspec
 
 from coordinator import errors, limits, names
+from coordinator.apitypes import stages as stage_types
 from coordinator.config import addresses, expansion, model
 from coordinator.config.changes import diff, transition
 from coordinator.config.migration import rendering, steps
@@ -17,7 +18,8 @@ from coordinator.mic.migration import observe
 from coordinator.mic.request import context
 from coordinator.mic.request import rollout as history
 from coordinator.mic.restarts import pending
-from coordinator.mic.rollout import conditions, request, strategy, transaction, urgent
+from coordinator.mic.rollout import conditions, request, situation, strategy, transaction, urgent
+from coordinator.mic.rollout import policy as policies
 from coordinator.mic.state import migrations, rollout_record
 from coordinator.mic.state.rollout_record import OnFailure, Record, State
 from coordinator.propagation import convergence
@@ -32,7 +34,7 @@ async def begin(txn: transaction.Transaction, record: Record, revision: transact
     """
     if not record.is_staged:
         return await _activate(txn, record, revision)
-    window = conditions.prepared(txn.ctx, txn.state, _change(record, revision))
+    window = conditions.prepared(txn.ctx, txn.state, change_of(record, revision))
     summary = await txn.prepare(revision, window=window)
     stages = ", ".join(step.stage for step in record.steps)
     txn.detail = f"{txn.detail} (stages {stages})"
@@ -62,7 +64,7 @@ def release(txn: transaction.Transaction, record: Record, early: objects.Early) 
     txn.retarget(early=early, unconfirmed=txn.unconfirmed(confirm_s, record.policy))
     noted, policy = _note_offline(txn, record), record.policy
     offline = noted.released_offline[len(record.released_offline) :]
-    if offline and policy.in_turn and not policy.window:  # the coordinator cannot release these one by one
+    if offline and policy.keep and not policy.window:  # the coordinator cannot release these one by one
         in_turn = objects.Conditions(
             "", policy.keep, policy.keep_per, restarts.IMMEDIATE, forced=policy.forced
         )
@@ -91,7 +93,7 @@ def _withdraw(txn: transaction.Transaction, record: Record) -> None:
     txn.withdraw()
     remaining = (owed for owed in pending.of(txn.ctx, txn.state) if owed.change.revision != revision)
     txn.set_window(conditions.with_changes(txn.state, remaining))
-    if canaries and policy.in_turn and not record.restarts_together:
+    if canaries and policy.keep and not record.restarts_together:
         is_overdue = _is_overdue(txn, record)
         undo = objects.Conditions(
             "", policy.keep, policy.keep_per, restarts.REVERT, forced=is_overdue, overdue=is_overdue
@@ -122,7 +124,7 @@ async def activate_prepared(txn: transaction.Transaction, record: Record) -> Rec
 
 async def _activate(txn: transaction.Transaction, record: Record, revision: transaction.Revision) -> Record:
     record, confirm_s = _start_confirmation(txn.ctx, record)
-    window = conditions.activated(txn.ctx, txn.state, _change(record, revision))
+    window = conditions.activated(txn.ctx, txn.state, change_of(record, revision))
     await txn.activate(revision, record.rollout, txn.unconfirmed(confirm_s, record.policy), window)
     _note_keep(txn, record.policy)
     record = _note_offline(txn, record)
@@ -133,12 +135,13 @@ async def _activate(txn: transaction.Transaction, record: Record, revision: tran
 
 def _note_keep(txn: transaction.Transaction, policy: rollout_record.Policy) -> None:
     """Record in the history that the newly active revision keeps replicas up, so that a rollback does the same."""
-    if policy.in_turn:
+    if policy.keep:
         entry = txn.state.rollouts[txn.state.rollout]
         txn.add_to_history(msgspec.structs.replace(entry, keep=policy.keep, keep_per=policy.keep_per))
 
 
-def _change(record: Record, revision: transaction.Revision) -> conditions.Change:
+def change_of(record: Record, revision: transaction.Revision) -> conditions.Change:
+    """Return the revision of a rollout, with what decides the conditions of its restarts."""
     together = bool(record.policy.window) and record.restarts_together
     return conditions.Change(
         record.version.revision,
@@ -147,6 +150,7 @@ def _change(record: Record, revision: transaction.Revision) -> conditions.Change
         record.policy,
         together,
         record.ignores_window,
+        record.steps[-1].is_gradual,
     )
 
 
@@ -328,7 +332,7 @@ async def revert(txn: transaction.Transaction, record: Record, reason: str, outc
             txn.record_outcome(record, outcome)
             return await _revert_in_steps(txn, record, document, change_plan.refusals, reason)
         txn.record_outcome(record, outcome)
-        policy = msgspec.structs.replace(_undo_policy(ctx, record), forced=_is_overdue(txn, record))
+        policy = _undo_policy(ctx, record, document.document, is_overdue=_is_overdue(txn, record))
         revision = transaction.Revision(document, change_plan.difference, reason)
         await activate_alone(txn, revision, policy, undone=record.activated_as or record.version.revision)
         issued -= 1
@@ -368,8 +372,9 @@ def _going_back(
         # The first step back may wait for the servers that have not started the migration's last revision.
         # Those servers are no longer held, but they keep their window and their turn.
         txn.change_window(hold=objects.Hold())
+    policy = _undo_policy(txn.ctx, record, txn.ctx.state.document)
     record = msgspec.structs.replace(
-        record, state=State.RUNNING, policy=_undo_policy(txn.ctx, record), steps=(), step=0, confirmation=None
+        record, state=State.RUNNING, policy=policy, steps=(), step=0, confirmation=None
     )
     return rollout_record.with_migration(record, back=True, done=0, total=total, pause_after=0)
 
@@ -397,10 +402,13 @@ async def _revert_in_steps(
     return record
 
 
-def _undo_policy(ctx: context.RequestContext, record: Record) -> rollout_record.Policy:
-    """Return the policy of an abort or an automatic revert, which leaves the windows of other changes in force."""
-    policy = conditions.for_undo(ctx, ctx.state.document, record.base.revision)
-    return msgspec.structs.replace(policy, kind=restarts.REVERT, respects_windows=True)
+def _undo_policy(
+    ctx: context.RequestContext, record: Record, document: model.Document, *, is_overdue: bool = False
+) -> rollout_record.Policy:
+    """Return the policy with which an abort or an automatic revert restores `document`."""
+    kind = policies.Kind.DEADLINE if is_overdue else policies.Kind.ABORT
+    facts = policies.Situation(undone=situation.undone_keep(ctx, record.base.revision))
+    return policies.resolve(kind, stage_types.Options(), document, facts)
 
 
 async def _way_back(

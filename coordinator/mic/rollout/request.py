@@ -7,19 +7,15 @@ import msgspec
 from coordinator import errors, names
 from coordinator.apitypes import base
 from coordinator.apitypes import stages as stage_types
-from coordinator.config import maintenance_windows, model, replica_sets, rollout_settings
 from coordinator.config.changes import removal_guard, transition
 from coordinator.config.migration import steps
-from coordinator.host import durations
 from coordinator.mic.config import document_source
 from coordinator.mic.request import context
+from coordinator.mic.rollout import policy as policies
 from coordinator.mic.secrets import versions
 from coordinator.mic.state import migrations, rollout_record
-from coordinator.propagation.protocol import restarts
 from coordinator.support import wording
 
-CONFIRM_MIN_S = 5.0  # an operator needs time to check the change
-CONFIRM_MAX_S = 86400.0  # a day later, nobody remembers why the change is reverted
 _DEFAULTS = stage_types.Options()
 
 
@@ -27,6 +23,7 @@ class ChangeRequest(msgspec.Struct, frozen=True, kw_only=True):
     """The common representation of an apply, a rollback, a preparation or a plan."""
 
     source: base.Source
+    kind: policies.Kind = policies.Kind.APPLY
     options: stage_types.Options = _DEFAULTS
     message: str = ""
     if_revision: int = 0
@@ -39,10 +36,6 @@ class ChangeRequest(msgspec.Struct, frozen=True, kw_only=True):
     """How many migration steps to run. 0 rejects a change that needs a migration, -1 runs all steps, and a
     positive number pauses the migration after that many steps.
     """
-    is_rollback: bool = False
-    has_keep: bool = False
-    """Whether the request sets `keep` itself. Otherwise a rollback takes it from the changes that it undoes."""
-    prepare_only: bool = False
     digest: str = ""
     """The digest of the API request, which is used to recognise a retry."""
     rotations: tuple[versions.Rotation, ...] = ()
@@ -53,6 +46,18 @@ class ChangeRequest(msgspec.Struct, frozen=True, kw_only=True):
     """A document that a site has kept from before a recovery. It replaces `source`, and keeps its versions of
     secrets and artifacts even if the store has lost them.
     """
+
+    @property
+    def is_rollback(self) -> bool:
+        return self.kind is policies.Kind.ROLLBACK
+
+    @property
+    def prepare_only(self) -> bool:
+        return self.kind is policies.Kind.PREPARE
+
+    @property
+    def stranded(self) -> tuple[names.ServerName, ...]:
+        return tuple(sorted(set(map(names.ServerName, self.options.strand))))
 
 
 class Proposal(msgspec.Struct, frozen=True, kw_only=True):
@@ -127,7 +132,7 @@ class Proposal(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def stranded(self) -> tuple[names.ServerName, ...]:
-        return tuple(sorted(set(map(names.ServerName, self.request.options.strand))))
+        return self.request.stranded
 
 
 class RuledOutError(errors.RefusedError):
@@ -142,84 +147,3 @@ class RuledOutError(errors.RefusedError):
         hints = (f"{rule}: {remedy}" if len(remedies) > 1 else remedy for rule, remedy in remedies.items())
         super().__init__(f"refused by {rules}: {causes}", hint=hint or "; ".join(hints))
         self.refusals = refusals
-
-
-def check_options(request: ChangeRequest) -> None:
-    """Raise `UsageError` for rollout options that are invalid regardless of the document's content."""
-    options = request.options
-    if request.prepare_only and (options.is_given or options.stages or options.auto_revert or options.urgent):
-        raise errors.UsageError(
-            "rollout options cannot be used here, because preparing or withdrawing a revision does not roll it out",
-            hint="pass the options when you activate the revision with `tiercast apply --prepared`",
-        )
-    if options.urgent and (
-        options.at_once or options.window or options.by or (options.stages and not options.stages_default)
-    ):
-        raise errors.UsageError(
-            "--urgent cannot be combined with --now, --window, --stages or --by",
-            hint="an urgent change starts immediately, one replica at a time; omit --urgent to use those options",
-        )
-    rollout_settings.check_stages(options.stages, lenient=options.stages_default)
-    if options.window:
-        maintenance_windows.Window.parse(options.window)
-    rollout_settings.check_stage_time(options.stage_s)
-    if options.keep < 0:
-        raise errors.UsageError(f"the number of replicas to keep must not be negative, but is {options.keep}")
-    if options.confirm_s and not CONFIRM_MIN_S <= options.confirm_s <= CONFIRM_MAX_S:
-        raise errors.UsageError(
-            f"the confirmation time must be between 5 s and 24 h, not {options.confirm_s:g} s"
-        )
-
-
-def policy_of(request: ChangeRequest, document: document_source.Prepared) -> rollout_record.Policy:
-    """Combine the options of the request with the `rollout` section of the document. The request takes precedence,
-    and a rollback ignores the document.
-    """
-    options = request.options
-    if request.prepare_only or document.has_new_source:
-        return rollout_record.Policy(respects_windows=not options.at_once, forced=options.at_once)
-    settings = model.Rollout() if request.is_rollback else rollout_settings.of(document.document)
-    stages, lenient = options.stages, options.stages_default
-    healthy_s, keep = options.stage_s, options.keep
-    if not stages:
-        stages, lenient = () if options.at_once else tuple(map(str, settings.stages)), True
-        healthy_s = durations.seconds(settings.stage_time) if healthy_s == _DEFAULTS.stage_s else healthy_s
-        keep = settings.keep if keep == _DEFAULTS.keep else keep
-    by_site = (options.by or ("" if options.at_once else settings.by)) == "site"
-    policy = rollout_record.Policy(
-        stages=stages or (("1", rollout_settings.REST) if by_site else ()),
-        lenient=lenient,
-        by_site=by_site,
-        healthy_s=healthy_s,
-        keep=keep,
-        keep_per=options.keep_per or settings.keep_per or (replica_sets.SITE if by_site else ""),
-        window=options.window or ("" if options.at_once else maintenance_windows.as_text(settings.window)),
-        confirm_s=options.confirm_s,
-        auto_revert=options.auto_revert or settings.auto_revert,
-        respects_windows=bool(request.rotations) and not options.at_once,
-        forced=options.at_once,
-        from_document=bool(settings.window) and not (options.window or options.at_once),
-        skip_frozen=options.skip_frozen,
-    )
-    if not options.urgent:
-        return policy
-    return msgspec.structs.replace(
-        policy,
-        stages=(),
-        by_site=False,
-        window="",
-        from_document=False,
-        kind=restarts.URGENT,
-        respects_windows=True,
-    )
-
-
-def policy_of_0_2(policy: rollout_record.Policy, *, is_migration: bool) -> rollout_record.Policy:
-    """Return the policy for a compatibility mode. Release 0.2.0 used no default stages for a confirmation or a
-    migration, and counted replicas only across the whole system. A rollout with options that 0.2.0 lacks stays as it
-    is.
-    """
-    if policy.by_site or policy.window:
-        return policy
-    stages = () if policy.lenient and (policy.confirm_s or is_migration) else policy.stages
-    return msgspec.structs.replace(policy, stages=stages, keep_per=policy.keep_per or replica_sets.SYSTEM)

@@ -77,9 +77,9 @@ def with_steps(
     if obstacle and is_strict:
         message = f"the change cannot be rolled out in stages: {obstacle}"
         raise windows.refusal(ctx, document.document, message, "apply the change without --stages")
-    lenient = msgspec.structs.replace(policy, lenient=not is_strict, stages=() if obstacle else policy.stages)
+    layout = cohorts.Layout(() if obstacle else policy.stages, not is_strict, policy.by_site)
     staged = _without_adopted(ctx, document, members)
-    (*canaries, rest), requested = _divide(ctx, lenient, staged, version, is_upgrade=is_upgrade)
+    (*canaries, rest), requested = _divide(ctx, layout, staged, version, is_upgrade=is_upgrade)
     is_gradual = not obstacle and bool(canaries or policy.window or (policy.stages and not policy.lenient))
     preconditions = _preconditions(policy, is_gradual, needs_download) if members else ()
     on_failure = OnFailure.REVERT if policy.auto_revert else OnFailure.STOP
@@ -124,19 +124,19 @@ def _is_upgrade(ctx: context.RequestContext, document: model.Document) -> bool:
 
 def _divide(
     ctx: context.RequestContext,
-    policy: rollout_record.Policy,
+    layout: cohorts.Layout,
     members: list[cohorts.Member],
     version: names.Version,
     *,
     is_upgrade: bool,
 ) -> tuple[tuple[records.Cohort, ...], int]:
-    """Return the servers of each stage, and how many stages the policy has put before `rest`."""
+    """Return the servers of each stage, and how many stages the layout has put before `rest`."""
     if not is_upgrade:
-        divided = cohorts.divide(policy, members, version)
+        divided = cohorts.divide(layout, members, version)
         return divided, len(divided) - 1
     facts = ctx.master.convergence.facts
     managed = [one for one in members if (ack := facts[one.id].ack) is None or ack.platform]
-    return cohorts.divide_upgrade(policy, managed, version, ctx.deps.server)
+    return cohorts.divide_upgrade(layout, managed, version, ctx.deps.server)
 
 
 def _without_adopted(
@@ -184,7 +184,9 @@ def check_stages(
     dropped later, without an error.
     """
     if policy.stages and (members := affected(ctx, goal.document, difference)):
-        cohorts.divide(policy, members, ctx.state.version)
+        cohorts.divide(
+            cohorts.Layout(policy.stages, policy.lenient, policy.by_site), members, ctx.state.version
+        )
 
 
 def _for_cohort(template: rollout_record.Step, cohort: records.Cohort) -> rollout_record.Step:
@@ -331,7 +333,7 @@ def _policy_lines(ctx: context.RequestContext, record: Record, document: model.D
     if conditions.opens_all_windows(policy) and (waiting := outlook.waiting_for_windows(ctx, digests)):
         listed = outlook.named(ctx, waiting)
         yield f"this change has no maintenance window, so the servers that are waiting for a window will restart now: {listed}"
-    if policy.kind and policy.in_turn:
+    if policy.keep and not (policy.window or any(step.is_gradual for step in record.steps)):
         yield f"healthy replicas restart in turn (--keep {policy.keep}), and failed replicas restart immediately"
     if policy.auto_revert:
         healthy_time = durations.written(policy.healthy_s)

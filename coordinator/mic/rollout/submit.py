@@ -1,8 +1,8 @@
 """The single entry point for configuration changes: apply, rollback, prepare and plan.
 
-Every request goes through the same phases: detect a retry, load the document, plan the change, run the checks in
-`guards`, choose the rollout steps, and commit. A dry run omits only the commit. A plan does not build a transaction
-at all, because read-only users may request a plan and it must not take the write lock.
+Every request goes through the same phases: detect a retry, load the document, plan the change, resolve the policy, run
+the checks in `guards`, build the transaction, and commit. A dry run and a plan omit the commit. A plan does not take the
+write lock either, because read-only users may request a plan.
 """
 
 import datetime as dt
@@ -14,8 +14,8 @@ import msgspec
 from coordinator import errors
 from coordinator.apitypes import base, stages
 from coordinator.apitypes import prepare as prepare_types
-from coordinator.config import maintenance_windows, topology
-from coordinator.config.changes import diff, excerpt, rendering, transition
+from coordinator.config import topology
+from coordinator.config.changes import excerpt, rendering, transition
 from coordinator.mic.artifacts import pinning
 from coordinator.mic.config import document_source, known_versions, returning, secret_pins, undone
 from coordinator.mic.config import plan as planning
@@ -27,19 +27,31 @@ from coordinator.mic.rollout import (
     conditions,
     engine,
     guards,
+    policy,
     request,
+    situation,
     strategy,
     transaction,
     urgent,
     windows,
 )
+from coordinator.mic.rollout.policy import Kind
 from coordinator.mic.state import membership, migrations, rollout_record
-from coordinator.propagation.protocol import restarts
 from coordinator.support import trace_context, wording
 
 MIGRATION_ID_BYTES = 3
 WARNINGS = 40  # listed in one response; the rest are counted
 SOURCE_ONLY = "unchanged: the new source compiles to the active document"
+
+
+class Built(msgspec.Struct, frozen=True):
+    """A change whose transaction is ready to commit."""
+
+    txn: transaction.Transaction
+    """The transaction, whose `state` is the state after the commit."""
+    response: base.Applied
+    record: rollout_record.Record | None = None
+    """The rollout of the change. It is None if the change starts no rollout, or joins the one in progress."""
 
 
 async def apply(ctx: context.RequestContext, caller: context.Caller, arguments: base.Apply) -> base.Applied:
@@ -57,17 +69,14 @@ async def rollback(
     `apply`.
     """
     source = base.Source(revision=arguments.to)
-    fields = {"source": source, "is_rollback": True, "has_keep": arguments.keep is not None}
-    if arguments.keep is None:
-        arguments = msgspec.structs.replace(arguments, keep=stages.Options().keep)
-    return await submit(ctx, caller, _change_request(caller, arguments, **fields))
+    return await submit(ctx, caller, _change_request(caller, arguments, source=source, kind=Kind.ROLLBACK))
 
 
 async def prepare(
     ctx: context.RequestContext, caller: context.Caller, arguments: base.Apply
 ) -> prepare_types.Prepared:
     """Distribute a document without running it. Raises the same errors as `apply`."""
-    change = _change_request(caller, arguments, source=arguments.source, prepare_only=True, steps=0)
+    change = _change_request(caller, arguments, source=arguments.source, kind=Kind.PREPARE, steps=0)
     applied = await submit(ctx, caller, change)
     earlier = idempotency.preparation(ctx, caller, change.digest)
     active = ctx.state.version if earlier is None else earlier.base
@@ -93,7 +102,7 @@ async def submit(
     """Carry out a configuration change. If the change is rejected only because some servers are reconnecting, wait
     for those servers and try once more.
     """
-    request.check_options(change)
+    policy.check_options(change.kind, change.options)
     try:
         return await _submit(ctx, caller, change)
     except errors.TiercastError as error:
@@ -118,11 +127,11 @@ async def _submit(
             ctx, caller, change
         ):  # the first attempt may have finished in the meantime
             return idempotency.kept_response(ctx, caller) or earlier
-        txn = transaction.Transaction(ctx, caller, change.digest)
         record = ctx.state.latest_rollout.in_progress
         if change.rotations:
             document = await secret_pins.active_document(ctx)
         if document is None and record is not None and record.migration and not change.options.replace:
+            txn = transaction.Transaction(ctx, caller, change.digest)
             response = await _abort_migration(txn, record, change)
         else:
             if document is None:
@@ -131,9 +140,8 @@ async def _submit(
             await planning.pause(proposal.document)
             guards.check(ctx, proposal)
             await planning.pause(proposal.document)
-            for rotation in (*change.rotations, *proposal.requested.generated):
-                txn.operations += rotation.operations
-            response = await _start(txn, proposal)
+            built = await build(ctx, proposal)
+            txn, response = built.txn, await _with_plan(ctx, proposal, built)
         if change.dry_run and not response.unchanged:  # nothing was started
             return msgspec.structs.replace(
                 response, version=ctx.state.version, rollout="", traceparent="", migration="", staged=False
@@ -154,10 +162,9 @@ async def plan(ctx: context.RequestContext, caller: context.Caller, arguments: b
         source=arguments.source,
         options=options,
         steps=-1,
-        is_rollback=arguments.rollback,
-        has_keep=options.keep != stages.Options().keep,
+        kind=Kind.ROLLBACK if arguments.rollback else Kind.APPLY,
     )
-    request.check_options(change)
+    policy.check_options(change.kind, change.options)
     document = await _resolve(ctx, change.source)
     proposal = await _propose(ctx, caller, change, document)
     if _depends_on_returning(ctx, proposal) and await returning.waited(ctx):
@@ -169,14 +176,8 @@ async def plan(ctx: context.RequestContext, caller: context.Caller, arguments: b
     rejections = guards.warnings(ctx, proposal)
     warnings = (*change_plan.warnings, *rejections, *exposures)
     change_plan = msgspec.structs.replace(change_plan, warnings=warnings, refusals=proposal.refusals)
-    is_possible = proposal.migration_steps or (change_plan.verdict == "direct" and proposal.merged is None)
-    lines = (
-        strategy.describe(ctx, _record(ctx, proposal), document.document, proposal.plan.difference)
-        if is_possible
-        else ""
-    )
-    if _opens_window(ctx, proposal):
-        lines = "".join(outlook.opening(ctx))
+    is_possible = proposal.migration_steps or not proposal.plan.refusals
+    lines = _describe(ctx, proposal, await build(ctx, proposal)) if is_possible else ""
     content = await planning.beside(
         planning.larger(ctx, document), excerpt.plan, change_plan, full=arguments.full
     )
@@ -204,7 +205,7 @@ def _opens_window(ctx: context.RequestContext, proposal: request.Proposal) -> bo
     """
     running = ctx.state.latest_rollout.in_progress
     is_same = proposal.plan.verdict == "unchanged"
-    return is_same and proposal.request.options.at_once and (running is None or running.activated)
+    return is_same and proposal.policy.forced and (running is None or running.activated)
 
 
 def _depends_on_returning(ctx: context.RequestContext, proposal: request.Proposal) -> bool:
@@ -258,42 +259,6 @@ async def _resolve_rollback(
     )
 
 
-def _policy(
-    ctx: context.RequestContext,
-    change: request.ChangeRequest,
-    requested: document_source.Prepared,
-    difference: diff.Difference,
-) -> rollout_record.Policy:
-    policy, options = request.policy_of(change, requested), change.options
-    if not (
-        options.window
-        or options.at_once
-        or options.urgent
-        or change.is_rollback
-        or change.prepare_only
-        or requested.has_new_source
-    ):
-        policy = conditions.with_site_windows(ctx, policy, requested.document, difference)
-    if change.rotations and not (
-        policy.window
-        or policy.forced
-        or policy.kind
-        or maintenance_windows.has_site_windows(requested.document)
-    ):
-        # A rotation shows no plan, so it waits as long as the servers do unless it is asked not to.
-        return msgspec.structs.replace(policy, window=windows.awaited(ctx))
-    if change.adopted is not None and change.has_keep and not policy.in_turn:
-        return msgspec.structs.replace(policy, kind=conditions.kind_of(policy))  # a kind puts `keep` in force
-    if not change.is_rollback or policy.stages or policy.window:
-        return policy
-    if not change.has_keep:
-        undo = conditions.for_undo(ctx, requested.document, change.source.revision)
-        keep = 0 if policy.forced else max(undo.keep, int(change.options.urgent))
-        keep_per = policy.keep_per or undo.keep_per
-        policy = msgspec.structs.replace(policy, keep=keep, keep_per=keep_per)
-    return msgspec.structs.replace(policy, kind=restarts.URGENT)
-
-
 async def _propose(
     ctx: context.RequestContext,
     caller: context.Caller,
@@ -308,34 +273,39 @@ async def _propose(
     restored = change.source.revision if change.is_rollback else 0
     is_known = restored and not history.was_never_active(ctx, restored)
     change_plan = await planning.plan(ctx, document, caller.entry, restored=restored if is_known else 0)
-    policy = _policy(ctx, change, requested, change_plan.difference)
-    if merged is not None:
-        policy = msgspec.structs.replace(policy, stages=())
-    elif passes:
-        policy = msgspec.structs.replace(policy, auto_revert=False)  # only the document's default
     if change_plan.verdict != "unchanged" and not (change.is_rollback or change.source.revision):
         warnings = (*change_plan.warnings, *await undone.warnings(ctx, document))
         change_plan = msgspec.structs.replace(change_plan, warnings=warnings)
-    if ctx.mode(caller):
-        policy = request.policy_of_0_2(policy, is_migration=bool(change_plan.refusals))
-    if ignored := known_versions.rollout_warnings(ctx, policy, change_plan.difference):
+    way = None
+    if change_plan.refusals and merged is None and not passes and not change.prepare_only:
+        way = await engine.way_to(ctx, document.document, change.stranded, caller)
+    facts = policy.Situation(
+        undone=situation.undone_keep(ctx, restored) if change.is_rollback else policy.Keep(),
+        awaited_window=windows.awaited(ctx) if change.rotations else "",
+        site_windows=situation.site_windows(ctx, requested.document, change_plan.difference),
+        passes_rollout=passes,
+        joins_migration=merged is not None,
+        needs_migration=bool(change_plan.refusals),
+        is_irreversible=way is not None and any(step.final or step.action for step in way.steps),
+        is_mode_0_2=bool(ctx.mode(caller)),
+    )
+    kind = Kind.SOURCE if requested.has_new_source and not change.prepare_only else change.kind
+    resolved = policy.resolve(kind, change.options, requested.document, facts)
+    if ignored := known_versions.rollout_warnings(ctx, resolved, change_plan.difference):
         change_plan = msgspec.structs.replace(change_plan, warnings=(*change_plan.warnings, *ignored))
-    proposal = request.Proposal(
+    return request.Proposal(
         request=change,
         caller=caller,
         requested=requested,
         document=document,
         running=record,
-        policy=policy,
+        policy=resolved,
         plan=change_plan,
+        way=way,
         merged=merged,
         passes=passes,
         staged=staged,
     )
-    if not change_plan.refusals or merged is not None or passes or change.prepare_only:
-        return proposal
-    migration = await engine.way_to(ctx, document.document, proposal.stranded, caller)
-    return msgspec.structs.replace(proposal, way=migration)
 
 
 async def _beside_running(
@@ -388,26 +358,24 @@ def _record(ctx: context.RequestContext, proposal: request.Proposal) -> rollout_
     """Return the record of the proposed rollout. Raises the errors of `strategy.with_steps` if the stages do not
     fit the change.
     """
-    change, policy, state = proposal.request, proposal.policy, ctx.state
+    change, state = proposal.request, ctx.state
     record = rollout_record.Record(
         id="",
         author=proposal.caller.name,
         message=change.message,
         started=ctx.clock.wall(),
         base=state.version,
-        policy=policy,
+        policy=proposal.policy,
         request=proposal.caller.request,
         request_digest=change.digest,
-        confirmation=rollout_record.Confirmation() if policy.confirm_s else None,
+        confirmation=rollout_record.Confirmation() if proposal.policy.confirm_s else None,
     )
     if not proposal.migration_steps:
-        is_urgent = change.is_rollback or change.options.at_once or change.options.urgent
+        is_urgent = change.is_rollback or change.options.urgent or proposal.policy.forced
         return strategy.with_steps(
             ctx, record, proposal.document, proposal.plan.difference, waits_for_downloads=not is_urgent
         )
-    strategy.check_stages(ctx, policy, proposal.document, proposal.plan.difference)
-    if any(step.final or step.action for step in proposal.migration_steps):
-        policy = msgspec.structs.replace(policy, auto_revert=False)  # only the document's default
+    strategy.check_stages(ctx, proposal.policy, proposal.document, proposal.plan.difference)
     migration = rollout_record.Migration(
         proposal.document.digest,
         state.content.digest,
@@ -416,40 +384,55 @@ def _record(ctx: context.RequestContext, proposal: request.Proposal) -> rollout_
         stranded=proposal.stranded,
     )
     migration_id = f"m{state.version.revision}-{ctx.deps.random.token(MIGRATION_ID_BYTES)}"
-    return msgspec.structs.replace(record, id=migration_id, policy=policy, migration=migration)
+    return msgspec.structs.replace(record, id=migration_id, migration=migration)
 
 
-async def _start(txn: transaction.Transaction, proposal: request.Proposal) -> base.Applied:
-    """Add the first action of the rollout to the transaction, and return the response."""
-    ctx, change, document = txn.ctx, proposal.request, proposal.document
-    running, lines = ctx.state.latest_rollout.in_progress, ""
+async def build(ctx: context.RequestContext, proposal: request.Proposal) -> Built:
+    """Build the transaction that starts a change, without committing it. A plan, a dry run and an apply all use this
+    function, so they describe the same state.
+    """
+    change, document, running = proposal.request, proposal.document, proposal.running
+    txn = transaction.Transaction(ctx, proposal.caller, change.digest)
+    for rotation in (*change.rotations, *proposal.requested.generated):
+        txn.operations += rotation.operations
     revision = transaction.Revision(document, proposal.plan.difference, change.message)
     if running is not None and (proposal.merged is not None or proposal.repeats_running):
-        response = await _join(txn, running, proposal)
-    elif proposal.is_unchanged:
+        return Built(txn, await _join(txn, running, proposal))
+    if proposal.is_unchanged:
         if running is not None and change.options.replace:
             engine.supersede(txn, running, None)
         if _opens_window(ctx, proposal):
-            lines = "".join(outlook.opening(ctx))
             engine.open_window(txn)
-        response = base.Applied(ctx.state.version, document.digest, ctx.state.rollout, unchanged=True)
-    elif running is not None and proposal.passes:
-        lines = strategy.describe(ctx, _record(ctx, proposal), document.document, proposal.plan.difference)
+        return Built(txn, base.Applied(ctx.state.version, document.digest, ctx.state.rollout, unchanged=True))
+    if running is not None and proposal.passes:
+        record = _record(ctx, proposal)
         txn.save(await engine.pass_rollout(txn, running, revision, proposal.policy, proposal.staged))
-        traceparent = trace_context.of_rollout(proposal.caller.trace, txn.state.rollout)
-        response = base.Applied(
-            txn.state.version, document.digest, txn.state.rollout, False, traceparent=traceparent
-        )
-    else:
-        if running is not None:
-            engine.supersede(txn, running, document)
-        if change.prepare_only:
-            response = await _prepare(txn, revision)
-        else:
-            record = await _begin(txn, proposal, revision)
-            response = _response(proposal.caller, record, txn.state.rollout)
-            await planning.pause(document)
-            lines = strategy.describe(ctx, record, document.document, proposal.plan.difference)
+        state = txn.state
+        traceparent = trace_context.of_rollout(proposal.caller.trace, state.rollout)
+        response = base.Applied(state.version, document.digest, state.rollout, False, traceparent=traceparent)
+        return Built(txn, response, record)
+    if running is not None:
+        engine.supersede(txn, running, document)
+    if change.prepare_only:
+        return Built(txn, await _prepare(txn, revision))
+    record = await _begin(txn, proposal, revision)
+    await planning.pause(document)
+    return Built(txn, _response(proposal.caller, record, txn.state.rollout), record)
+
+
+def _describe(ctx: context.RequestContext, proposal: request.Proposal, built: Built) -> str:
+    """Return the lines of a plan that explain how the change is rolled out."""
+    if _opens_window(ctx, proposal):
+        return "".join(outlook.opening(ctx))
+    if built.record is None:
+        return ""
+    return strategy.describe(ctx, built.record, proposal.document.document, proposal.plan.difference)
+
+
+async def _with_plan(ctx: context.RequestContext, proposal: request.Proposal, built: Built) -> base.Applied:
+    """Return the response to a change, with the text of its plan and its warnings."""
+    txn, response, document = built.txn, built.response, proposal.document
+    lines = _describe(ctx, proposal, built)
     if proposal.way is not None:
         page, _ = await plan_pages.page(ctx, proposal.way, full=False)
     else:

@@ -82,7 +82,8 @@ class Transaction:
         self.operations += puts
 
     def _signed_target(self, record: mirror.SignedRecord | None, **changes: Any) -> mirror.SignedTarget:  # noqa: ANN401 fields of a target
-        term = self.ctx.may_change().term
+        office = self.ctx.office  # a plan builds a transaction even while this coordinator cannot commit
+        term = self.target.term if office is None else office.term
         target = msgspec.structs.replace(self.target, seq=self.target.seq + 1, term=term, **changes)
         marked = dict.fromkeys(target.second_schema, True) | self._second_schema
         revisions = {pointer.revision for pointer in (target.active, *effective.others(target))}
@@ -181,8 +182,7 @@ class Transaction:
         passes, servers revert to the revision that is active now. Return None if `seconds` is 0.
         """
         active = objects.Pointer(self.state.version.revision, self.state.content.digest, len(self.state.body))
-        keep = policy.keep if policy.in_turn else 0
-        return objects.Unconfirmed(active, seconds, keep, policy.keep_per) if seconds else None
+        return objects.Unconfirmed(active, seconds, policy.keep, policy.keep_per) if seconds else None
 
     @property
     def _trace(self) -> str:

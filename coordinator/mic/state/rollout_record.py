@@ -47,8 +47,18 @@ class OnFailure(enum.StrEnum):
     REVERT = "revert"
 
 
+class Origin(enum.StrEnum):
+    """Where a value of a policy comes from."""
+
+    OPTION = "option"
+    DOCUMENT = "document"
+    DEFAULT = "default"
+    KIND = "kind"
+    """The kind of the change has decided the value. For example, a rollback ignores the document's window."""
+
+
 class Policy(msgspec.Struct, frozen=True, array_like=True):
-    """The rollout options, combined from the request and the document."""
+    """The settings with which a change is rolled out. `rollout.policy.resolve` builds the policy of a new change."""
 
     stages: tuple[str, ...] = ()
     lenient: bool = False
@@ -58,6 +68,7 @@ class Policy(msgspec.Struct, frozen=True, array_like=True):
     by_site: bool = False
     healthy_s: float = 0.0
     keep: int = 0
+    """How many replicas stay up. With 0, the replicas restart together."""
     keep_per: str = ""
     """Whether `keep` applies to each site or to the whole system. If the field is empty, `keep` replicas must stay
     up in the whole system, and (unless `keep` is 0) one at each site.
@@ -74,15 +85,12 @@ class Policy(msgspec.Struct, frozen=True, array_like=True):
     from_document: bool = False
     """Whether each site uses the window that the document sets for it. `window` then only describes those windows."""
     skip_frozen: bool = False
+    origins: Mapping[str, Origin] = {}
+    """The origin of each setting, by its name in the `rollout` section."""
 
     @property
     def is_plain(self) -> bool:
         return not (self.stages or self.window or self.confirm_s or self.auto_revert)
-
-    @property
-    def in_turn(self) -> bool:
-        """Whether `keep` is in force. A plain apply has a value for `keep` too, but ignores it."""
-        return bool(self.keep and (self.stages or self.window or self.kind))
 
 
 class Step(msgspec.Struct, frozen=True, array_like=True):

@@ -12,7 +12,7 @@ from coordinator.config import standby, topology
 from coordinator.mic.backup import memberships
 from coordinator.mic.request import rollout
 from coordinator.mic.restarts import pending
-from coordinator.mic.rollout import conditions, decide, request, strategy, submit
+from coordinator.mic.rollout import decide, policy, situation, strategy, submit
 from coordinator.propagation import expected, needs, role_states
 from coordinator.propagation.child import freshness, intake
 from coordinator.propagation.failover import copies, electorate, placements, protection
@@ -173,7 +173,7 @@ def returning_branch_ignores_keep():
     "branch name=b1 servers=2 shops=2; release options='--stages 1,rest --stage-time 3s'; wait seconds=25; rollback"
 )
 def undo_restarts_all_replicas():
-    replace(conditions, "for_undo", returning(conditions.Policy()))
+    replace(situation, "undone_keep", returning(policy.Keep()))
     replace(restarts, "overdue", returning(None))
 
 
@@ -243,10 +243,10 @@ def upgrade_ignores_the_window():
 def now_has_no_effect_with_a_new_source_text():
     alter(submit, "_opens_window", lambda opens, _ctx, proposal: opens and proposal.is_unchanged)
     alter(
-        request,
-        "policy_of",
-        lambda policy, _request, document: (
-            type(policy)(respects_windows=True) if document.has_new_source else policy
+        policy,
+        "resolve",
+        lambda resolved, kind, *_given: (
+            policy.Policy(respects_windows=True) if kind is policy.Kind.SOURCE else resolved
         ),
     )
 

@@ -29,7 +29,7 @@ def members(count, *, offline=0, sites=2):
 
 def divide(stages, servers, **policy):
     rollout_settings.check_stages(stages)
-    return cohorts.divide(Policy(tuple(stages), **policy), servers, NEW)
+    return cohorts.divide(cohorts.Layout(tuple(stages), **policy), servers, NEW)
 
 
 def sizes(stages, servers, **policy):

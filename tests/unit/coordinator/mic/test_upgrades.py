@@ -19,7 +19,6 @@ from coordinator.hop.artifacts import depot, download, installs
 from coordinator.mic.artifacts import catalogue
 from coordinator.mic.request import permissions
 from coordinator.mic.rollout import cohorts
-from coordinator.mic.state import rollout_record
 from coordinator.propagation.protocol import join_messages, messages
 from distribution import wheels
 from nodeagent.installer import from_server
@@ -84,6 +83,7 @@ async def test_only_an_upgrade_and_its_rollback_change_the_release(system):
     await system.change(branches.document("v2"), 10)
     assert (await system.ask(Verb.ROLLBACK, base.Rollback(to=2)))[0] == ""
     assert system.release == "2.0"
+    await system.run(20)
     assert (await system.ask(Verb.ARTIFACT_REMOVE, artifacts.Named(name=f"{release.FAMILY}/1.0")))[
         0
     ] == "refused"
@@ -91,6 +91,17 @@ async def test_only_an_upgrade_and_its_rollback_change_the_release(system):
     assert (await system.upgrade(rollback=True))[0] == "not_found"
     _, view = await system.ask(Verb.UPGRADE_STATUS, upgrades.Look())
     assert [one["server"] for one in view["servers"] if one["state"] == upgrades.UNMANAGED] == ["b2"]
+
+
+async def test_the_rollback_of_an_upgrade_starts_waiting_changes_in_turn(system):
+    for version in ("1.0", "2.0"):
+        await system.upload(version)
+        await system.upgrade(version)
+    await system.at_utc(11, 0)
+    await system.change(branches.document("v2"), 10, window="22:00-05:00")
+    assert (await system.ask(Verb.UPGRADE, upgrades.Upgrade(rollback=True, stage_s=0.0)))[0] == ""
+    assert await system.dark_sites(60) == set()
+    assert (system.release, system.versions()) == ("1.0", "v2 v2 v2 v2 v2 v2")
 
 
 @pytest.mark.parametrize("described", [{"store_level": 0}, {"protocol": 3}, {"platforms": ["x86_64-3.11"]}])
@@ -140,7 +151,7 @@ def test_coordinators_come_last_and_alone_and_no_stage_is_only_offline():
         )
         for name in ("c1", "c2", "c3", "c4", "n1", "s1")
     ]
-    policy = rollout_record.Policy(stages=("site:n", "site:c", "rest"), by_site=True)
+    policy = cohorts.Layout(stages=("site:n", "site:c", "rest"), by_site=True)
     stages, requested = cohorts.divide_upgrade(policy, members, names.Version(1, 2), "c1")
     assert ([stage.servers for stage in stages], requested) == (
         [("n1",), ("c4",), ("c2",), ("c1", "s1", "c3")],

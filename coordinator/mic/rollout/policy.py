@@ -1,0 +1,312 @@
+"""Resolves the rollout policy of a change from its kind, its options and the document's `rollout` section.
+
+`resolve` is pure, it is the only function that builds the policy of a new change, and nothing rewrites its result.
+Each setting is resolved on its own: an option replaces the document's value, which replaces the default. The kind of
+the change can fix a value, and the policy records the origin of every value.
+"""
+
+import enum
+from collections.abc import Iterator
+from typing import Generic, NamedTuple, TypeVar
+
+import msgspec
+
+from coordinator import errors
+from coordinator.apitypes import stages as stage_types
+from coordinator.config import maintenance_windows, model, replica_sets, rollout_settings
+from coordinator.host import durations
+from coordinator.mic.state.rollout_record import Origin, Policy
+from coordinator.propagation.protocol import restarts
+
+CONFIRM_MIN_S = 5.0  # an operator needs time to check the change
+CONFIRM_MAX_S = 86400.0  # a day later, nobody remembers why the change is reverted
+ONE_CANARY = ("1", rollout_settings.REST)
+
+_DEFAULTS = model.Rollout()
+_Value = TypeVar("_Value")
+
+
+class Kind(enum.StrEnum):
+    """The reason for a new revision."""
+
+    APPLY = "apply"
+    PREPARE = "prepare"
+    SOURCE = "source"
+    """An apply that changes only the source text, and therefore no role."""
+    ROTATION = "rotation"
+    """New versions of secrets."""
+    ROLLBACK = "rollback"
+    ADOPTION = "adoption"
+    """A revision that a site has kept from before a recovery."""
+    UPGRADE = "upgrade"
+    UPGRADE_ROLLBACK = "upgrade rollback"
+    ABORT = "abort"
+    """An abort by an operator, or an automatic revert after a failure."""
+    DEADLINE = "deadline"
+    """The revert of a change that was not confirmed in time."""
+
+
+REVERTS = frozenset({Kind.ABORT, Kind.DEADLINE})
+UNDOS = REVERTS | {Kind.ROLLBACK}
+"""The kinds that restore an earlier document. They ignore that document's stages, window and auto-revert."""
+
+
+class Keep(NamedTuple):
+    """How many replicas stay up, and where they are counted."""
+
+    replicas: int = 0
+    per: str = ""
+
+
+class Situation(msgspec.Struct, frozen=True, kw_only=True):
+    """The facts about the running system on which a policy depends."""
+
+    undone: Keep = Keep()
+    """The `keep` of the changes that an undo takes back, or that servers still owe."""
+    awaited_window: str = ""
+    """A window for which connected servers are waiting."""
+    site_windows: frozenset[str] = frozenset()
+    """The window of each affected site, if any site of the active or the new document has its own window."""
+    passes_rollout: bool = False
+    """Whether the change is urgent, and the rollout in progress continues."""
+    joins_migration: bool = False
+    """Whether the change is merged into the migration in progress."""
+    needs_migration: bool = False
+    is_irreversible: bool = False
+    """Whether the change is a migration with a step that cannot be reverted."""
+    is_mode_0_2: bool = False
+    """Whether a compatibility mode asks for the behaviour of release 0.2.0."""
+
+
+AT_REST = Situation()
+"""A system in which no other change is in progress or waiting."""
+
+
+class _Setting(NamedTuple, Generic[_Value]):
+    value: _Value
+    origin: Origin
+
+
+class _Inputs(msgspec.Struct, frozen=True):
+    kind: Kind
+    options: stage_types.Options
+    document: model.Document
+    section: model.Rollout
+    """The document's `rollout` section."""
+    situation: Situation
+
+    @property
+    def is_forced(self) -> bool:
+        """Whether the change ends every wait for a window or for a busy program."""
+        if self.kind is Kind.UPGRADE_ROLLBACK:
+            return self.options.at_once or not (self.options.window or self.options.by)
+        return self.options.at_once or self.kind is Kind.DEADLINE
+
+    @property
+    def schedule_override(self) -> Origin | None:
+        """What sets the document's stages and window aside, or None if they apply."""
+        if self.options.at_once or self.options.urgent:
+            return Origin.OPTION
+        return Origin.KIND if self.kind in UNDOS or self.is_forced else None
+
+
+def check_options(kind: Kind, options: stage_types.Options) -> None:
+    """Raise `UsageError` for options that are invalid, or that this kind of change cannot honour."""
+    if kind is Kind.PREPARE and (options.is_given or options.stages or options.auto_revert or options.urgent):
+        raise errors.UsageError(
+            "rollout options cannot be used here, because preparing or withdrawing a revision does not roll it out",
+            hint="pass the options when you activate the revision with `tiercast apply --prepared`",
+        )
+    if options.urgent and (
+        options.at_once or options.window or options.by or (options.stages and not options.stages_default)
+    ):
+        raise errors.UsageError(
+            "--urgent cannot be combined with --now, --window, --stages or --by",
+            hint="an urgent change starts immediately, one replica at a time; omit --urgent to use those options",
+        )
+    rollout_settings.check_stages(options.stages, lenient=options.stages_default)
+    if options.window:
+        maintenance_windows.Window.parse(options.window)
+    if options.stage_s is not None:
+        rollout_settings.check_stage_time(options.stage_s)
+    if options.keep is not None and options.keep < 0:
+        raise errors.UsageError(f"the number of replicas to keep must not be negative, but is {options.keep}")
+    if options.confirm_s and not CONFIRM_MIN_S <= options.confirm_s <= CONFIRM_MAX_S:
+        raise errors.UsageError(
+            f"the confirmation time must be between 5 s and 24 h, not {options.confirm_s:g} s"
+        )
+
+
+def resolve(
+    kind: Kind, options: stage_types.Options, document: model.Document, situation: Situation = AT_REST
+) -> Policy:
+    """Return the policy of a change to `document`. Raises the errors of `check_options`."""
+    check_options(kind, options)
+    if kind in {
+        Kind.PREPARE,
+        Kind.SOURCE,
+    }:  # no role changes, but --now still ends the wait for earlier changes
+        return Policy(respects_windows=not options.at_once, forced=options.at_once)
+    given = _Inputs(kind, options, document, rollout_settings.of(document), situation)
+    by, window = _by(given), _window(given)
+    is_site = by.value == "site"
+    is_as_in_0_2 = situation.is_mode_0_2 and not (is_site or window.value)  # 0.2.0 had neither
+    stages = _stages(given, by_site=is_site, is_as_in_0_2=is_as_in_0_2)
+    is_gradual = bool(stages.value or window.value)
+    keep, keep_per = _keep(given, is_gradual=is_gradual), _keep_per(given, is_as_in_0_2=is_as_in_0_2)
+    stage_time, auto_revert = _stage_time(given), _auto_revert(given)
+    return Policy(
+        stages=stages.value,
+        lenient=options.stages_default or not options.stages,
+        by_site=is_site,
+        healthy_s=stage_time.value,
+        keep=keep.value,
+        keep_per=keep_per.value,
+        window=window.value,
+        confirm_s=options.confirm_s,
+        auto_revert=auto_revert.value,
+        kind=_restart_kind(given, is_gradual=is_gradual),
+        respects_windows=_respects_windows(given),
+        forced=given.is_forced,
+        from_document=window.origin is Origin.DOCUMENT,
+        skip_frozen=options.skip_frozen,
+        origins={
+            "stages": stages.origin,
+            "by": by.origin,
+            "stage_time": stage_time.origin,
+            "keep": keep.origin,
+            "keep_per": keep_per.origin,
+            "window": window.origin,
+            "confirm": Origin.OPTION if options.confirm_s else Origin.DEFAULT,
+            "auto_revert": auto_revert.origin,
+        },
+    )
+
+
+def settings(policy: Policy) -> Iterator[tuple[str, str, Origin]]:
+    """Yield the name, the value as a user would write it, and the origin of each setting. An empty value means none."""
+    values = {
+        "stages": ",".join(policy.stages),
+        "by": "site" if policy.by_site else "server",
+        "stage_time": durations.written(policy.healthy_s),
+        "keep": str(policy.keep),
+        "keep_per": policy.keep_per,
+        "window": policy.window,
+        "confirm": durations.written(policy.confirm_s) if policy.confirm_s else "",
+        "auto_revert": "true" if policy.auto_revert else "false",
+    }
+    return ((name, values[name], origin) for name, origin in policy.origins.items() if name in values)
+
+
+def keep_of(document: model.Document) -> Keep:
+    """Return the `keep` that a document asks for. Every `rollout` section does, because its `keep` defaults to 1."""
+    section = rollout_settings.of(document)
+    if section == _DEFAULTS and document.rollout is None:
+        return Keep()
+    return Keep(section.keep, section.keep_per or (replica_sets.SITE if section.by == "site" else ""))
+
+
+def _from_document(value: _Value, default: _Value, override: Origin | None = None) -> _Setting[_Value]:
+    """Return the document's value of a setting, unless `override` sets that value aside."""
+    if value == default:
+        return _Setting(default, Origin.DEFAULT)
+    return _Setting(value, Origin.DOCUMENT) if override is None else _Setting(default, override)
+
+
+def _by(given: _Inputs) -> _Setting[str]:
+    if given.options.by:
+        return _Setting(given.options.by, Origin.OPTION)
+    return _from_document(str(given.section.by), _DEFAULTS.by, given.schedule_override)
+
+
+def _stages(given: _Inputs, *, by_site: bool, is_as_in_0_2: bool) -> _Setting[tuple[str, ...]]:
+    options, situation = given.options, given.situation
+    if options.stages and not options.stages_default:
+        return _Setting(options.stages, Origin.OPTION)
+    stages: _Setting[tuple[str, ...]]
+    if options.stages and not (options.at_once or options.urgent):
+        stages = _Setting(options.stages, Origin.OPTION)
+    else:
+        stages = _from_document(tuple(map(str, given.section.stages)), (), given.schedule_override)
+    if not stages.value and (by_site or (given.kind is Kind.UPGRADE and not given.is_forced)):
+        stages = _Setting(ONE_CANARY, Origin.DEFAULT)
+    is_unstaged_in_0_2 = is_as_in_0_2 and bool(options.confirm_s or situation.needs_migration)
+    if stages.value and (situation.joins_migration or is_unstaged_in_0_2):
+        return _Setting((), Origin.KIND)
+    return stages
+
+
+def _stage_time(given: _Inputs) -> _Setting[float]:
+    if given.options.stage_s is not None:
+        return _Setting(given.options.stage_s, Origin.OPTION)
+    written, default = durations.seconds(given.section.stage_time), durations.seconds(_DEFAULTS.stage_time)
+    return _from_document(written, default, Origin.KIND if given.kind in UNDOS else None)
+
+
+def _window(given: _Inputs) -> _Setting[str]:
+    if given.options.window:
+        return _Setting(given.options.window, Origin.OPTION)
+    common, situation = given.section.window, given.situation
+    written = maintenance_windows.PER_SITE if situation.site_windows - {common} else common
+    if written or given.schedule_override or given.kind is not Kind.ROTATION:
+        return _from_document(written, "", given.schedule_override)
+    if situation.awaited_window and not maintenance_windows.has_site_windows(given.document):
+        # A rotation shows no plan, so it waits as long as the servers do unless it is asked not to.
+        return _Setting(situation.awaited_window, Origin.KIND)
+    return _Setting("", Origin.DEFAULT)
+
+
+def _keep(given: _Inputs, *, is_gradual: bool) -> _Setting[int]:
+    options = given.options
+    if options.keep is not None:
+        return _Setting(options.keep, Origin.OPTION)
+    asks_for_turns = is_gradual or options.urgent or bool(options.keep_per)
+    if options.at_once and not asks_for_turns:
+        return _Setting(0, Origin.OPTION)
+    if given.kind in UNDOS and given.situation.undone.replicas:
+        return _Setting(given.situation.undone.replicas, Origin.KIND)
+    written = keep_of(given.document).replicas
+    if given.kind is Kind.UPGRADE_ROLLBACK and not written:  # the changes that servers owe still take turns
+        return _Setting(_DEFAULTS.keep, Origin.KIND)
+    if written or given.section.keep == 0:
+        return _Setting(written, Origin.DOCUMENT)
+    return _Setting(_DEFAULTS.keep if asks_for_turns else 0, Origin.DEFAULT)
+
+
+def _keep_per(given: _Inputs, *, is_as_in_0_2: bool) -> _Setting[str]:
+    options, undone = given.options, given.situation.undone
+    if options.keep_per:
+        return _Setting(options.keep_per, Origin.OPTION)
+    if given.kind in UNDOS and undone.replicas and not options.by:
+        if undone.per:
+            return _Setting(undone.per, Origin.KIND)
+    elif given.section.keep_per:
+        return _Setting(given.section.keep_per, Origin.DOCUMENT)
+    elif (options.by or given.section.by) == "site":
+        return _Setting(replica_sets.SITE, Origin.DEFAULT)
+    return _Setting(replica_sets.SYSTEM if is_as_in_0_2 else "", Origin.DEFAULT)
+
+
+def _auto_revert(given: _Inputs) -> _Setting[bool]:
+    if given.options.auto_revert:
+        return _Setting(value=True, origin=Origin.OPTION)
+    situation = given.situation
+    cannot_revert = situation.passes_rollout or situation.joins_migration or situation.is_irreversible
+    override = Origin.KIND if cannot_revert or given.kind in UNDOS else None
+    return _from_document(given.section.auto_revert, _DEFAULTS.auto_revert, override)
+
+
+def _restart_kind(given: _Inputs, *, is_gradual: bool) -> str:
+    if given.kind in REVERTS:
+        return restarts.REVERT
+    is_immediate_rollback = given.kind is Kind.ROLLBACK and not is_gradual
+    return restarts.URGENT if given.options.urgent or is_immediate_rollback else ""
+
+
+def _respects_windows(given: _Inputs) -> bool:
+    """Return whether the servers that the change does not affect keep waiting for their windows."""
+    if given.options.urgent or given.kind in REVERTS:
+        return True
+    if given.schedule_override:
+        return False
+    return given.kind is Kind.ROTATION or maintenance_windows.has_site_windows(given.document)
