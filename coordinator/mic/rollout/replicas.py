@@ -1,7 +1,7 @@
 """Finds out which replicas a change restarts, and which replicas are up. `config.replica_sets` defines the sets."""
 
 from collections import Counter
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 
 from coordinator import names
 from coordinator.config import expansion, replica_sets
@@ -9,7 +9,11 @@ from coordinator.config.changes import diff
 from coordinator.mic.config import document_source, kept_source
 from coordinator.mic.request import context
 from coordinator.mic.state import membership
-from coordinator.propagation import convergence, role_states
+from coordinator.propagation import convergence, restart_gate, role_states
+from coordinator.propagation.protocol import objects
+
+Stops = tuple[tuple[names.RoleName, str], ...]
+"""The roles that a restart stops on one server, each with the name of its replica set."""
 
 
 def restarts(
@@ -54,6 +58,64 @@ def down(facts: convergence.Facts, *, is_untouched: bool = False) -> frozenset[n
     if ack is None or not (is_untouched or facts.sync in {convergence.Sync.FAILED, convergence.Sync.HELD}):
         return None
     return role_states.not_ready(ack, is_untouched=is_untouched)
+
+
+def budget(
+    ctx: context.RequestContext, sets: Collection[str], expanded: expansion.Expanded | None = None
+) -> restart_gate.Budget:
+    """Return the state of the replicas in `sets`, according to the latest acks. The replicas are those of the
+    document `expanded`, or else those of the active document.
+    """
+    expanded, view = expanded or ctx.state.expanded, ctx.master.convergence
+    ids = {entry.name: server for server, entry in view.asked.items()}
+
+    def health(role: expansion.PlacedRole) -> restart_gate.Health:
+        server = ids.get(names.ServerName(role.server or ""))
+        if server is None or server in view.excused:
+            return restart_gate.Health.OFFLINE
+        facts = view.facts[server]
+        if not facts.links:  # a server may disconnect while it restarts
+            is_expected = facts.sync is convergence.Sync.APPLYING
+            return restart_gate.Health.DOWN if is_expected else restart_gate.Health.OFFLINE
+        not_ready = None if facts.ack is None else role_states.not_ready(facts.ack)
+        is_ready = not_ready is not None and role.name not in not_ready
+        return restart_gate.Health.READY if is_ready else restart_gate.Health.DOWN
+
+    return restart_gate.Budget(
+        restart_gate.Replica(role.name, name, server, names.SiteName(role.site or ""), health(role))
+        for server, roles in (expanded.by_server.items() if sets else ())
+        for role in roles
+        for name in _counted_in(expanded, role)
+        if name in sets and role.running
+    )
+
+
+def last_replicas(
+    ctx: context.RequestContext,
+    stops: Mapping[names.ServerId, Stops],
+    keep: int,
+    keep_per: str,
+    wanted: expansion.Expanded | None = None,
+) -> dict[names.ServerId, tuple[restart_gate.Shortfall, ...]]:
+    """Return the connected servers whose restart leaves fewer than `keep` replicas, because other replicas of their
+    site are offline. A plan must announce these restarts, which then do not wait (`Conditions.ignores_offline`).
+    """
+    view, result = ctx.master.convergence, {}
+    known = budget(ctx, {name for roles in stops.values() for _, name in roles}, wanted)
+    for server, roles in stops.items():
+        entry = view.asked[server]
+        restart = restart_gate.Restart(entry.name, entry.site, objects.Conditions("", keep, keep_per), roles)
+        shortfalls = tuple(
+            shortfall
+            for shortfall in (known.shortfalls(restart) if view.facts[server].links else ())
+            if any(
+                one.health is restart_gate.Health.OFFLINE and one.site == entry.site
+                for one in shortfall.missing
+            )
+        )
+        if shortfalls:
+            result[server] = shortfalls
+    return result
 
 
 def on_server(

@@ -34,7 +34,7 @@ def fitting(state: messages.AckState) -> messages.AckState | None:
     if not 0 <= epoch.boot <= limits.BOOTS or not 0 <= epoch.seq <= LARGEST:
         return None
     if (  # as most acks of healthy servers
-        not (state.code or state.detail or state.roles or state.workers)
+        not (state.code or state.detail or state.roles or state.workers or state.wait_reason)
         and len(state.digest) <= DIGEST_CHARACTERS
         and len(state.issuer) <= CODE_CHARACTERS
         and len(state.program) <= program.VERSION_CHARACTERS
@@ -80,6 +80,7 @@ def _truncate(state: messages.AckState, roles: int) -> messages.AckState:
     if (
         len(state.digest) <= DIGEST_CHARACTERS
         and len(state.code) <= CODE_CHARACTERS
+        and len(state.wait_reason) <= CODE_CHARACTERS
         and len(state.detail) <= limits.DETAIL_CHARACTERS
         and len(state.roles) <= roles
         and _issuer_and_version_fit(state)
@@ -91,6 +92,7 @@ def _truncate(state: messages.AckState, roles: int) -> messages.AckState:
         state,
         digest=names.Digest(state.digest[:DIGEST_CHARACTERS]),
         code=state.code[:CODE_CHARACTERS],
+        wait_reason=state.wait_reason[:CODE_CHARACTERS],
         detail=state.detail[: limits.DETAIL_CHARACTERS],
         roles=tuple(_truncate_role(role) for role in state.roles[:roles]),
         issuer=state.issuer[:CODE_CHARACTERS],

@@ -194,6 +194,12 @@ class AckState(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The worker processes of another version, oldest first, and at most `limits.ACK_ROLES` of them."""
     platform: str = ""
     """The architecture and the version of Python, if the server was installed from a release and can be upgraded."""
+    awaited_revision: int = 0
+    """The revision that the server is waiting to start, or 0. The rest of the ack describes the running revision."""
+    wait_reason: str = ""
+    """Why that revision has not started (`restarts.Reason`). Agents and relays before protocol 6 omit both fields, so
+    read them with `restarts.awaited_revision` and `restarts.wait_reason`.
+    """
 
 
 class Row(msgspec.Struct, frozen=True, array_like=True, gc=False):

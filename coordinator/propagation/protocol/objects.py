@@ -100,6 +100,8 @@ class Conditions(msgspec.Struct, frozen=True, array_like=True):
     """Whether the restart ignores the `restart_when` check of programs."""
     overdue: bool = False
     """Whether the change reverts a revision that was not confirmed in time, which limits the wait for other replicas."""
+    ignores_offline: bool = False
+    """Whether the plan has announced that the server restarts although other replicas of its site are offline."""
 
 
 class Pending(msgspec.Struct, frozen=True, array_like=True):

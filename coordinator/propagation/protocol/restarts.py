@@ -8,6 +8,7 @@ changes are therefore combined:
 - The highest `keep` applies, unless a newer change restarts its servers together.
 """
 
+import enum
 import functools
 import re
 import zlib
@@ -33,6 +34,34 @@ POSTPONES = "postpones its restart"
 """The words with which an ack's detail says that a program's `restart_when` check delays the restart."""
 
 
+class Reason(enum.StrEnum):
+    """Why a server may not restart yet, in the order in which `restart_gate.may_restart` checks the conditions."""
+
+    FREEZE = "freeze"
+    WINDOW = "window"
+    DOWNLOAD = "download"
+    ROLLOUT = "rollout"
+    """The rollout is paused, or has stopped after a failure."""
+    TURN = "turn"
+    BUSY = "busy"
+    KEEP = "keep"
+
+    @property
+    def code(self) -> str:
+        """The ack code of a server that waits for this reason."""
+        codes = {Reason.WINDOW: messages.WINDOW_CLOSED, Reason.KEEP: messages.REPLICAS_DOWN}
+        return codes.get(self, messages.TURN_PENDING)
+
+
+_REASONS = {reason.value: reason for reason in Reason}
+_OLDER_WORDING = {
+    "waiting for the end of the freeze": Reason.FREEZE,
+    "waiting for the download of": Reason.DOWNLOAD,
+    "the coordinator holds this server back": Reason.ROLLOUT,
+    POSTPONES: Reason.BUSY,
+}
+
+
 def combined(changes: Iterable[objects.Conditions]) -> objects.Conditions | None:
     """Return the conditions of a restart that starts all these changes, which are given oldest first. Return None if
     there is no change.
@@ -51,6 +80,7 @@ def _followed_by(older: objects.Conditions, newer: objects.Conditions) -> object
         newer.together or (older.together and not newer.keep),
         newer.forced,
         newer.overdue and not older.period,
+        newer.ignores_offline if newer.keep else older.ignores_offline,
     )
 
 
@@ -103,6 +133,11 @@ def passes(owed: objects.Conditions) -> bool:
     return owed.kind in {URGENT, REVERT} and not owed.period
 
 
+def awaits_offline(owed: objects.Conditions) -> bool:
+    """Return whether a restart waits for the offline replicas of its site."""
+    return not (owed.ignores_offline or owed.kind == REVERT)
+
+
 def frozen_until(window: objects.Window, owed: objects.Conditions, site: names.SiteName) -> float:
     """Return the Unix time until which a freeze delays a restart at a site, or 0."""
     freezes = () if owed.kind == REVERT else window.frozen
@@ -110,16 +145,31 @@ def frozen_until(window: objects.Window, owed: objects.Conditions, site: names.S
 
 
 def awaited_revision(ack: messages.AckState) -> int:
-    """Return the revision that a server is waiting to start according to its ack, or 0. The ack itself describes the
-    running revision, so the number comes from the ack's detail.
+    """Return the revision that a server is waiting to start, or 0. If the agent or its relay is too old to send the
+    field, the number comes from the ack's message.
     """
-    numbers = re.findall(r"revision ([0-9]{1,18})", ack.detail) if ack.code in messages.DEFERRING else ()
-    return int(numbers[-1]) if numbers else 0
+    if ack.code not in messages.DEFERRING:
+        return 0
+    return ack.awaited_revision or int(["0", *re.findall(r"revision ([0-9]{1,18})", ack.detail)][-1])
+
+
+def wait_reason(ack: messages.AckState) -> Reason | None:
+    """Return why a server is waiting to start a revision, or None if it is not waiting. If the agent or its relay is
+    too old to send the field, the reason comes from the ack's code and message.
+    """
+    if ack.code not in messages.DEFERRING:
+        return None
+    if ack.wait_reason in _REASONS:
+        return _REASONS[ack.wait_reason]
+    if ack.code == messages.REPLICAS_DOWN:
+        return Reason.KEEP
+    worded = (reason for words, reason in _OLDER_WORDING.items() if words in ack.detail)
+    return next(worded, Reason.WINDOW if ack.code == messages.WINDOW_CLOSED else Reason.TURN)
 
 
 def is_postponed(ack: messages.AckState) -> bool:
     """Return whether a program postpones the restart of its server, according to the server's ack."""
-    return ack.code == messages.TURN_PENDING and POSTPONES in ack.detail
+    return wait_reason(ack) is Reason.BUSY
 
 
 def selecting(

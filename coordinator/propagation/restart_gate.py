@@ -1,0 +1,211 @@
+"""Decides whether a server may restart its programs for a change. The module is pure.
+
+`may_restart` is the only implementation of these rules. The server agent, the site relay, the coordinator, the plan
+and the status differ only in what they know, which they pass as a `Situation`.
+
+Invariants:
+
+- Only a ready replica counts towards `keep`.
+- A restart never waits for a replica on its own server, so a set with too few replicas restarts one server at a time.
+- A restart waits for an offline replica of its own site, unless its plan has announced the shortfall or it reverts a
+  change. It never waits for an offline replica of another site, which probably serves behind a broken line.
+"""
+
+import enum
+import math
+from collections import Counter
+from collections.abc import Iterable, Iterator
+
+import msgspec
+
+from coordinator import names
+from coordinator.config import maintenance_windows, replica_sets, rollout_settings
+from coordinator.propagation.protocol import objects, restarts
+from coordinator.support import wording
+
+Reason = restarts.Reason
+
+
+class Health(enum.StrEnum):
+    """The state of a replica, as far as `keep` is concerned."""
+
+    READY = "ready"
+    RESTARTING = "restarting"
+    """The replica was ready when its server was allowed to restart, and may stop at any moment."""
+    DOWN = "down"
+    """The replica is starting or has failed."""
+    OFFLINE = "offline"
+    """The replica's server is unreachable or in maintenance."""
+
+
+class Replica(msgspec.Struct, frozen=True):
+    """One role of a replica set."""
+
+    role: names.RoleName
+    replica_set: str
+    server: names.ServerName
+    site: names.SiteName
+    health: Health
+
+    def __str__(self) -> str:
+        return f"{self.role} on {self.server}{' (offline)' if self.health is Health.OFFLINE else ''}"
+
+
+class Restart(msgspec.Struct, frozen=True):
+    """The restart of one server."""
+
+    server: names.ServerName
+    site: names.SiteName
+    conditions: objects.Conditions
+    """The conditions, whose `period` is the text of the server's own window rather than `restarts.DOCUMENT`."""
+    stops: tuple[tuple[names.RoleName, str], ...] = ()
+    """The roles that the restart stops, each with its replica set, as `replica_sets.changing` returns them."""
+
+
+class Shortfall(msgspec.Struct, frozen=True):
+    """A replica set of which a restart would leave fewer than `keep` replicas ready."""
+
+    replica_set: str
+    site: str
+    """The site within which the replicas are counted, or an empty string for the whole system."""
+    remaining: int
+    keep: int
+    missing: tuple[Replica, ...]
+    """The replicas on other servers that are not ready."""
+
+    def __str__(self) -> str:
+        scope = f"{self.replica_set}{self.site and f' at {self.site}'}"
+        left = (
+            f"only {wording.count(self.remaining, 'working replica')}"
+            if self.remaining
+            else "no working replica"
+        )
+        return f"leaves {left} of {scope} without {wording.listing(map(str, self.missing), 2)}"
+
+
+class Go(msgspec.Struct, frozen=True):
+    """The server may restart now."""
+
+    shortfalls: tuple[Shortfall, ...] = ()
+    """The sets that the restart leaves short because replicas are offline. A plan must report them."""
+
+
+class Wait(msgspec.Struct, frozen=True):
+    """The server must not restart yet."""
+
+    reason: Reason
+    subject: str = ""
+    """What the server waits for, such as an artifact, a program or some replicas."""
+    until: float = 0.0
+    """The Unix time at which the freeze ends or the window opens. It is infinite if the time zone is unknown."""
+    shortfall: Shortfall | None = None
+
+
+class Budget:
+    """The disruption budget: which replicas are ready, at each site and in the whole system."""
+
+    def __init__(self, replicas: Iterable[Replica] = ()) -> None:
+        self._replicas: dict[tuple[names.RoleName, str], Replica] = {}
+        self._ready = Counter[replica_sets.Key]()
+        self._missing: dict[replica_sets.Key, dict[names.RoleName, Replica]] = {}
+        for replica in replicas:
+            self._add(replica)
+
+    def _add(self, replica: Replica) -> None:
+        self._replicas[replica.role, replica.replica_set] = replica
+        for key in replica_sets.keys(replica.replica_set, replica.site, ""):
+            if replica.health is Health.READY:
+                self._ready[key] += 1
+            else:
+                self._missing.setdefault(key, {})[replica.role] = replica
+
+    def _serving(self, restart: Restart) -> Iterator[Replica]:
+        """Yield the replicas that serve until this restart stops them. A role that the budget does not know, because
+        the change removes it, is assumed to serve.
+        """
+        for role, name in restart.stops:
+            unknown = Replica(role, name, restart.server, restart.site, Health.RESTARTING)
+            replica = self._replicas.get((role, name), unknown)
+            if replica.health in {Health.READY, Health.RESTARTING}:
+                yield replica
+
+    def spend(self, restart: Restart) -> None:
+        """Record that a restart has been allowed, so that no other restart relies on the replicas that it stops."""
+        for replica in list(self._serving(restart)):
+            if replica.health is Health.READY:
+                self._ready.subtract(replica_sets.keys(replica.replica_set, replica.site, ""))
+                self._add(msgspec.structs.replace(replica, health=Health.RESTARTING))
+
+    def shortfalls(self, restart: Restart) -> Iterator[Shortfall]:
+        """Yield the sets in which a restart would leave too few replicas ready while other replicas are missing."""
+        owed, stopped = restart.conditions, Counter[replica_sets.Key]()
+        for replica in self._serving(restart):
+            for key in replica_sets.keys(replica.replica_set, restart.site, owed.keep_per):
+                stopped[key] += replica.health is Health.READY
+        for key, count in stopped.items():
+            remaining, keep = self._ready[key] - count, replica_sets.to_keep(key, owed.keep, owed.keep_per)
+            others = self._missing.get(key, {}).values() if remaining < keep else ()
+            if missing := tuple(replica for replica in others if replica.server != restart.server):
+                yield Shortfall(*key, remaining, keep, missing)
+
+
+class Situation(msgspec.Struct, frozen=True, kw_only=True):
+    """What the caller knows about a server and its replicas. No default delays a restart."""
+
+    wall: float | None = None
+    """The Unix time. If it is None, the window and the freeze are not checked."""
+    zone: str = rollout_settings.UTC
+    frozen_until: float = 0.0
+    """The end of the freeze that applies to the restart; see `restarts.frozen_until`."""
+    is_overtime: bool = False
+    """Whether the turns of the site began in the window, and may therefore finish after it has closed."""
+    lacks: str = ""
+    """An artifact or a secret of the revision that the server has not received yet."""
+    is_halted: bool = False
+    """Whether a rollout that is paused or has stopped holds the server back."""
+    ahead: str = ""
+    """The servers whose turn comes first and has not ended."""
+    busy: str = ""
+    """The program that postpones the restart with `restart_when`."""
+    budget: Budget | None = None
+
+
+def may_restart(restart: Restart, situation: Situation) -> Go | Wait:
+    """Return whether a server may restart now or, if not, the first condition that is not met."""
+    owed = restart.conditions
+    if wait := _wait_for_time(owed, situation):
+        return wait
+    if situation.lacks:
+        return Wait(Reason.DOWNLOAD, situation.lacks)
+    if situation.is_halted and not restarts.passes(owed):
+        return Wait(Reason.ROLLOUT)
+    if situation.ahead and owed.keep:
+        return Wait(Reason.TURN, situation.ahead)
+    if situation.busy and not owed.forced:
+        return Wait(Reason.BUSY, situation.busy)
+    shortfalls = () if situation.budget is None else tuple(situation.budget.shortfalls(restart))
+    for shortfall in shortfalls:
+        if awaited := [replica for replica in shortfall.missing if _is_awaited(replica, restart)]:
+            return Wait(Reason.KEEP, wording.listing(map(str, awaited), 2), shortfall=shortfall)
+    return Go(shortfalls)
+
+
+def _wait_for_time(owed: objects.Conditions, situation: Situation) -> Wait | None:
+    if situation.wall is None:
+        return None
+    if situation.wall < situation.frozen_until:
+        return Wait(Reason.FREEZE, until=situation.frozen_until)
+    if not owed.period or situation.is_overtime:
+        return None
+    window, zone = maintenance_windows.Window.parse(owed.period), rollout_settings.zone_named(situation.zone)
+    if zone is None:
+        return Wait(Reason.WINDOW, until=math.inf)
+    if window.is_open(situation.wall, zone):
+        return None
+    return Wait(Reason.WINDOW, until=window.next_opening(situation.wall, zone).timestamp())
+
+
+def _is_awaited(replica: Replica, restart: Restart) -> bool:
+    if replica.health is not Health.OFFLINE:
+        return True
+    return replica.site == restart.site and restarts.awaits_offline(restart.conditions)

@@ -1,0 +1,123 @@
+"""The rules that decide whether a server may restart."""
+
+import datetime as dt
+import math
+
+import pytest
+
+from coordinator import names
+from coordinator.propagation import restart_gate
+from coordinator.propagation.protocol import messages, objects, restarts
+from coordinator.propagation.restart_gate import Go, Health, Reason, Situation, may_restart
+
+NOON = dt.datetime(2026, 1, 10, 12, tzinfo=dt.UTC).timestamp()
+HOUR = 3600
+
+
+def restart(server="a1", **conditions):
+    owed = objects.Conditions(**{"keep": 1, **conditions})
+    return restart_gate.Restart(server, server[0], owed, ((f"shop{server}", "shop"),))
+
+
+def budget(**servers):
+    return restart_gate.Budget(
+        restart_gate.Replica(f"shop{server}", "shop", server, server[0], Health(health))
+        for server, health in servers.items()
+    )
+
+
+def test_the_first_condition_that_is_not_met_is_the_reason():
+    facts = {
+        "frozen_until": NOON + HOUR,
+        "wall": NOON,
+        "lacks": "shop/2",
+        "is_halted": True,
+        "ahead": "a2",
+        "busy": "till",
+        "budget": budget(a1="ready", a2="down"),
+    }
+    reasons = []
+    for name in list(facts):
+        reasons.append(may_restart(restart(period="22:00-05:00"), Situation(**facts)).reason)
+        del facts[name]
+    assert reasons == list(Reason)
+    assert may_restart(restart(period="22:00-05:00"), Situation()) == Go()
+
+
+@pytest.mark.parametrize(("zone", "until"), [("Europe/Berlin", NOON + 9 * HOUR), ("No/Where", math.inf)])
+def test_a_closed_window_says_when_it_opens(zone, until):
+    assert may_restart(restart(period="22:00-05:00"), Situation(wall=NOON, zone=zone)).until == until
+
+
+@pytest.mark.parametrize(
+    ("conditions", "situation"),
+    [
+        ({"period": "22:00-05:00"}, Situation(wall=NOON, zone="Asia/Tokyo", is_overtime=True)),
+        ({"kind": restarts.URGENT}, Situation(is_halted=True)),
+        ({"forced": True}, Situation(busy="till")),
+        ({"keep": 0}, Situation(ahead="a2", budget=budget(a1="ready", a2="down"))),
+    ],
+)
+def test_a_change_passes_the_conditions_that_it_overrides(conditions, situation):
+    assert may_restart(restart(**conditions), situation) == Go()
+
+
+@pytest.mark.parametrize(
+    ("replicas", "conditions", "expected"),
+    [
+        ({"a2": "ready"}, {}, "go"),
+        ({}, {}, "go"),
+        ({"a2": "down"}, {}, "wait"),
+        ({"a1": "down", "a2": "down"}, {}, "go"),
+        ({"a2": "down", "b1": "ready"}, {}, "wait"),
+        ({"a2": "down", "b1": "ready"}, {"keep_per": "system"}, "go"),
+        ({"a2": "ready", "b1": "down"}, {"keep": 2}, "wait"),
+        ({"a2": "ready", "b1": "down"}, {"keep": 2, "keep_per": "site"}, "go"),
+        ({"a2": "ready"}, {"keep": 5}, "go"),
+        ({"a2": "offline", "b1": "ready"}, {}, "wait"),
+        ({"a2": "offline", "a3": "ready"}, {}, "go"),
+        ({"a2": "offline"}, {"ignores_offline": True}, "short"),
+        ({"a2": "offline"}, {"kind": restarts.REVERT}, "short"),
+        ({"a2": "offline", "a3": "down"}, {"ignores_offline": True}, "wait"),
+        ({"b1": "offline"}, {}, "short"),
+    ],
+)
+def test_only_ready_replicas_count_towards_keep(replicas, conditions, expected):
+    verdict = may_restart(restart(**conditions), Situation(budget=budget(**{"a1": "ready", **replicas})))
+    assert ("wait" if not isinstance(verdict, Go) else "short" if verdict.shortfalls else "go") == expected
+
+
+def test_two_restarts_cannot_rely_on_each_other():
+    shared = budget(a1="ready", a2="ready")
+    shared.spend(restart("a1"))
+    assert may_restart(restart("a2"), Situation(budget=shared)).subject == "shopa1 on a1"
+    assert may_restart(restart("a1"), Situation(budget=shared)) == Go()
+
+
+def ack(code, detail, **fields):
+    progress = (messages.Level.READY, messages.Outcome.OK)
+    return messages.AckState(names.Version(1, 4), "", *progress, names.Epoch(1, 1), code, detail, **fields)
+
+
+def test_the_fields_of_an_ack_take_precedence_over_its_message():
+    waiting = ack(
+        "turn_pending", "till postpones its restart: revision 2", awaited_revision=7, wait_reason="turn"
+    )
+    assert (restarts.awaited_revision(waiting), restarts.wait_reason(waiting)) == (7, Reason.TURN)
+
+
+@pytest.mark.parametrize(
+    ("code", "detail", "reason"),
+    [
+        ("window_closed", "waiting for the window, which opens at 22:00 UTC, to start revision 5", "window"),
+        ("window_closed", "waiting for the end of the freeze, at noon, to start revision 5", "freeze"),
+        ("turn_pending", "waiting for the download of shop/2 to start revision 5", "download"),
+        ("turn_pending", "till postpones its restart for up to 1h, which delays revision 5", "busy"),
+        ("turn_pending", "waiting for its turn to start revision 5 (60 s after the first replicas)", "turn"),
+        ("replicas_down", "revision 5 cannot start until shop on a2 is ready (--keep)", "keep"),
+        ("exited", "shop: cannot read revision 5", None),
+    ],
+)
+def test_the_wait_of_an_older_agent_is_read_from_its_message(code, detail, reason):
+    older = ack(code, detail)
+    assert (restarts.awaited_revision(older), restarts.wait_reason(older)) == (5 if reason else 0, reason)
