@@ -451,6 +451,7 @@ ATTRIBUTES: dict[str, str] = {
     "coordinator.config.compiler.sandbox:Value": "coordinator.config.compiler.template_values:Value",
     "coordinator.runtime.store.recovery:adopt": "coordinator.runtime.store.adoption:adopt",
     "coordinator.runtime.store.recovery:summary": "coordinator.runtime.store.recovery_summary:summary",
+    "nodeagent.servershell.deferral:Peer": "coordinator.propagation.parent.restart_permits:Peer",
     "nodeagent.servershell.port_check:answer": "nodeagent.servershell.checks.port_check:check",
     "nodeagent.servershell.permissions:Asker": "coordinator.propagation.operations:Sender",
     "coordinator.apitypes.programs:Exit": "coordinator.support.program_messages:Exit",

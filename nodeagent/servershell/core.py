@@ -13,23 +13,23 @@ Invariants:
 """
 
 from collections.abc import Iterable
-from typing import Any, cast
+from typing import Any
 
 import msgspec
 
-from coordinator import errors, limits, names, program
+from coordinator import limits, names, program
 from coordinator import role as role_contract
-from coordinator.config import expansion, site_heartbeat, topology
+from coordinator.config import expansion, site_heartbeat
 from coordinator.propagation import mirror, operations, site_reader
 from coordinator.propagation.child import intake, prepared_body, subscriber
-from coordinator.propagation.parent import authorization, publisher, requests, restart_permits
+from coordinator.propagation.parent import authorization, publisher, requests
 from coordinator.propagation.protocol import events as hop
-from coordinator.propagation.protocol import messages, objects, orders, server_status
+from coordinator.propagation.protocol import messages, objects, server_status
 from coordinator.propagation.transfer import encoding
 from coordinator.support import group_states
-from nodeagent.servershell import acks, events, placement
+from nodeagent.servershell import acks, events, placement, routing
 from nodeagent.servershell.monitoring import status
-from nodeagent.servershell.restarts import running
+from nodeagent.servershell.restarts import running, scheduler
 from nodeagent.servershell.upgrades import upgrade
 from nodeagent.servershell.workers import node, node_set, worker_excerpts
 
@@ -46,7 +46,7 @@ Output = (
     | requests.Answered
     | events.NodeOutput
 )
-_Inner = subscriber.Output | publisher.Output | requests.Output
+_Inner = subscriber.Output | publisher.Output | routing.Output | scheduler.Output
 
 _OUTWARD = (
     hop.Dial,
@@ -57,18 +57,13 @@ _OUTWARD = (
     hop.Judge,
     hop.Note,
     requests.Answered,
+    events.Renew,
+    events.Decided,
+    events.AskPeers,
 )
 _BOOT_DIGITS = 18  # of a counter that fits the 64 bits of the protocol
 _OWN = requests.Owner(None, 0)
 _NO_LINK = names.LinkId(0)
-_NODE_INPUTS: dict[object, events.NodeInput] = {
-    operations.STOP: events.StopNodes(),
-    operations.REST: events.Rest(),
-    operations.REFRESH: events.Refresh(everything=False),
-    operations.REFRESH_ALL: events.Refresh(everything=True),
-    operations.RETRY: events.Retry(),
-}
-"""The requests from local programs that change the worker processes."""
 UNIX_PEER = "process "
 """The prefix of the peer name of a connection over a Unix socket. No server id has this form."""
 
@@ -110,7 +105,9 @@ class Shell:
         )  # nodes get the accepted version once no unwanted node runs
         self.below = publisher.Publisher(me.cluster, me.server_id, nothing_yet, shelf, self._gate_local)
         self.below.excerpt_for = self._excerpt_for
-        self.asks = requests.Asks()
+        self.router = routing.Router(self.subscriber, self.peers, self.below, self.crew)
+        self.asks = self.router.asks
+        self._scheduler = scheduler.Scheduler(self.running, self.subscriber, self.asks, self._worker_link)
         self.groups: tuple[group_states.Group, ...] = ()
         """The state of this server's standby groups, which the caller keeps up to date."""
         self.upgrade: upgrade.Progress | None = None
@@ -123,7 +120,6 @@ class Shell:
         self._reported: acks.Verdict | None = None
         self._papers = status.Papers()
         self._downloads = events.Downloads({})
-        self._orders = orders.Orders(me.server_id)
         self._now = 0.0
 
     # --- state -----------------------------------------------------------------------------------------------------
@@ -286,13 +282,9 @@ class Shell:
 
     def _hop_input(self, event: hop.Input, now: float) -> list[Output]:
         match event:
-            case hop.Heard(link, messages.Ask() as ask) if (
-                link in self.peers.children and not self.peers.may_ask(link, ask.verb)
-            ):
-                return [requests.refusal(link, ask)]
-            case hop.Heard(link, messages.Ask() as ask) if self._is_established(link):
-                return self._route_outputs(self.asks.received(link, ask), now)
-            case hop.Heard(link, messages.Answer() as answer) if self._is_established(link):
+            case hop.Heard(link, messages.Ask() as ask) if self.router.is_established(link):
+                return self._route_outputs(self.router.received(link, ask, now), now)
+            case hop.Heard(link, messages.Answer() as answer) if self.router.is_established(link):
                 return self._route_outputs(self.asks.answered(link, answer), now)
             case hop.Tick():
                 outputs = self._route_outputs(self.asks.tick(now), now)
@@ -315,12 +307,6 @@ class Shell:
             return False
         return self._side(event.link) is not self.subscriber
 
-    def _is_established(self, link: names.LinkId) -> bool:
-        """Return whether the protocol handshake on this connection is complete. Requests are accepted only after
-        the handshake.
-        """
-        return link in self.below.children or link in self.peers.children or link == self.subscriber.link
-
     def _side(self, link: names.LinkId) -> subscriber.Subscriber | publisher.Publisher:
         if self.below.owns(link):
             return self.below
@@ -332,18 +318,20 @@ class Shell:
             if isinstance(output, hop.Store):
                 outputs += (*self._keep(), output)
             elif isinstance(output, requests.Answered) and output.id < 0:
-                outputs += (self._program_answered if output.id % 2 else self._permit_answered)(output, now)
+                outputs += self._route_outputs(self._scheduler.answered(output, now), now)
             elif isinstance(output, _OUTWARD):
                 outputs.append(output)
             elif isinstance(output, requests.Asked):
                 outputs += self._handle_request(output, now)
+            elif isinstance(output, events.NodeInput):
+                outputs += self._node_input(output, now)
             else:
                 outputs += self._handle_internal(output, now)
         return outputs
 
     def _handle_internal(self, child_ack: _Inner, now: float) -> list[Output]:
         match child_ack:
-            case intake.Changed():
+            case intake.Changed() | scheduler.Reconsider():
                 return self._changed(now)
             case intake.Refused(version, digest, refusal):
                 self._refused = (version, digest, refusal)
@@ -391,6 +379,9 @@ class Shell:
             return None
         return self.nodes.get(names.NodeName(child.hello.name))
 
+    def _worker_link(self, role: names.RoleName) -> names.LinkId | None:
+        return next((worker.link for worker in self.nodes.values() if role in worker.roles), None)
+
     # --- configuration ---------------------------------------------------------------------------------------------
 
     def _changed(self, now: float) -> list[Output]:
@@ -419,76 +410,6 @@ class Shell:
             self.subscriber.follow(parents, now, unplaced=not self.placed), now
         )
 
-    def _check_window(self, wall: float, now: float) -> list[Output]:
-        """Check whether a revision that waits for the maintenance window may start now."""
-        is_cut_off = self.subscriber.stale_since(now) is not None
-        outputs: list[Output] = []
-        if is_cut_off != self.running.is_cut_off:
-            self.running.is_cut_off = is_cut_off
-            outputs += self._changed(now)
-        down = (ack for ack in self._verdict().roles if not ack.serves)
-        failed = {ack.role for ack in down if ack.outcome is not messages.Outcome.OK}
-        self.running.deferral.read(wall, now, failed)
-        return outputs + self._continue_restart(now)
-
-    def _continue_restart(self, now: float) -> list[Output]:
-        if self.running.deferral.is_due:
-            return self._changed(now)
-        return self._ask_program(now) + self._ask_for_permit(now)
-
-    def _ask_program(self, now: float) -> list[Output]:
-        """Ask a program with `restart_when` whether it postpones the restart. The request gets an odd negative id."""
-        if (due := self.running.deferral.next_question(now)) is None:
-            return []
-        number, role = due
-        link = next((worker.link for worker in self.nodes.values() if role in worker.roles), None)
-        owner, verb = requests.Owner(None, -2 * number - 1), operations.MAY_RESTART.name
-        return self._route_outputs(self.asks.ask(owner, link, verb, "", role.encode(), now), now)
-
-    def _program_answered(self, answer: requests.Answered, now: float) -> list[Output]:
-        is_silent = answer.code not in {"", errors.NotAllowedError.code}
-        reason = "its worker process does not respond" if is_silent else answer.data.decode(errors="replace")
-        self.running.deferral.program_answered(-answer.id // 2, reason, now)
-        return self._continue_restart(now)
-
-    def _open_window(self, request: requests.Asked, now: float) -> list[Output]:
-        """Let the waiting revision start outside its maintenance window, and respond with the revision's number. The
-        number is 0 if no revision is waiting.
-        """
-        waiting = self.running.deferral.schedule
-        revision = 0 if waiting is None else waiting.revision
-        self.running.opened = self.content.version.generation, revision
-        response = operations.OPEN_WINDOW.encode_response(revision)
-        return self._respond(request, "", response, now) + self._changed(now)
-
-    def _ask_for_permit(self, now: float) -> list[Output]:
-        """When it is this server's turn in a maintenance window, ask the site relay for permission to restart the
-        server's replicas.
-
-        The request gets an even negative id, so that the state machine handles the response itself instead of passing it
-        to the caller.
-        """
-        waiting = self.running.deferral.schedule
-        if waiting is None or not (due := self.running.deferral.next_request(now)):
-            return []
-        return (
-            [events.AskPeers(*due, waiting.peers)] if waiting.peers else self._send_permit_request(*due, now)
-        )
-
-    def _send_permit_request(self, number: int, request: restart_permits.Request, now: float) -> list[Output]:
-        own, expanded, parent = self.admission, self.expanded, self.subscriber.parent
-        if own is None or expanded is None:
-            return []
-        relays = {(relay.address, relay.port) for relay in topology.ics(expanded, own.name)}
-        link = self.subscriber.link if parent and (parent.address, parent.port) in relays else None
-        owner, data = requests.Owner(None, -2 * number), operations.PERMIT.encode_request(request)
-        return self._route_outputs(self.asks.ask(owner, link, operations.PERMIT.name, "", data, now), now)
-
-    def _permit_answered(self, answer: requests.Answered, now: float) -> list[Output]:
-        replicas_down = None if answer.code else answer.data.decode(errors="replace")
-        self.running.deferral.answered(-answer.id // 2, replicas_down, now)
-        return self._changed(now) if self.running.deferral.is_due else []
-
     def _keep(self) -> list[Output]:
         record = self.running.to_keep()
         return [] if record is None else [events.Keep(record)]
@@ -507,6 +428,9 @@ class Shell:
                 return []
             case events.Stocked() | events.PeersAsked() | events.WallClock() | events.Upgrading():
                 return self._restart_input(event, now)
+            case events.Wake(name):
+                self.nodes[name].dormancy.end()
+                return list(self._report_ack())
             case events.StopNodes():
                 self.crew.stop()
                 return []
@@ -526,16 +450,16 @@ class Shell:
         self, event: events.Stocked | events.PeersAsked | events.WallClock | events.Upgrading, now: float
     ) -> list[Output]:
         match event:
-            case events.Stocked(kind, items):
-                self.running.stock[kind] = items
-                is_waiting = self.running.deferral.schedule is not None or self.running.lacks_to_revert
-                return self._changed(now) if is_waiting else []
+            case events.Stocked():
+                return self._route_outputs(self._scheduler.stocked(event), now)
             case events.PeersAsked(number, request):
-                return self._send_permit_request(number, request, now)
+                return self._route_outputs(self._scheduler.ask_relay(number, request, now), now)
             case events.Upgrading():
                 return []  # only the ack changes
             case events.WallClock(wall):
-                return self._check_window(wall, now)
+                outputs = self._route_outputs(self._scheduler.check_line(now), now)
+                checked = self._scheduler.check_time(wall, now, self._verdict().roles)
+                return outputs + self._route_outputs(checked, now)
 
     def _retry(self, now: float) -> list[Output]:
         """Retry everything that was rejected or has failed. The request is also forwarded to every connected worker
@@ -570,79 +494,25 @@ class Shell:
     def read(
         self, operation: operations.Operation[operations.Request, Any], data: bytes
     ) -> operations.Request:
-        """Decode a request, and verify it if the coordinator must sign it. Raises `TiercastError` if the request is
-        invalid.
-        """
-        if not operation.signed:
-            return operation.decode_request(data)
-        fields: Any = operation.request
-        order = self._orders.accept(data, operation.signed, fields, self.intake.keyring, self._epoch.boot)
-        return cast("operations.Request", order)
+        """Decode and verify a request that was passed to the caller; see `Router.read`."""
+        return self.router.read(operation, data)
 
     def _handle_request(self, request: requests.Asked, now: float) -> list[Output]:
-        """Deny, forward or answer a request. A request that needs I/O on this machine is passed to the caller."""
-        sender = self._sender(request.link)
-        operation = operations.permitted(request.verb, sender)
-        if operation is None:
-            return self._respond(request, errors.NotAllowedError.code, b"", now)
-        if operation.handler is operations.Handler.COORDINATOR:
-            owner, parent_link = requests.Owner(request.link, request.id), self.subscriber.link
-            return self._route_outputs(
-                self.asks.ask(owner, parent_link, request.verb, "", request.data, now), now
-            )
-        if operation in _NODE_INPUTS:
-            return self._respond(request, "", b"", now) + self._node_input(_NODE_INPUTS[operation], now)
-        match operation:
-            case operations.STATUS:
-                return self._respond(request, "", operations.STATUS.encode_response(self.status(now)), now)
-            case operations.RAISE_BOOT:
-                return self._respond(request, "", b"", now) + self._handle_raise_boot(request.data)
-            case operations.OPEN_WINDOW:
-                return self._open_window(request, now)
-            case operations.RENEW_NOW:
-                renew = events.Renew(new_key=request.data == b"new key")
-                return [*self._respond(request, "", b"", now), renew]
-            case operations.RESTART | operations.ACTIVITY:
-                return self._handle_order(request, now, is_local=sender is operations.Sender.LOCAL)
+        """Respond to a permitted request about the agent's own state. Any other request is passed to the caller."""
+        match request.verb:
+            case operations.STATUS.name:
+                return self._respond(request, operations.STATUS.encode_response(self.status(now)), now)
+            case operations.RAISE_BOOT.name:
+                return self._respond(request, b"", now) + self._handle_raise_boot(request.data)
+            case operations.OPEN_WINDOW.name:
+                revision = self._scheduler.open_window(self.content.version.generation)
+                response = operations.OPEN_WINDOW.encode_response(revision)
+                return self._respond(request, response, now) + self._changed(now)
             case _:
                 return [request]
 
-    def _handle_order(self, request: requests.Asked, now: float, *, is_local: bool) -> list[Output]:
-        """Handle one of two messages: a request to restart a role, or the coordinator's decision on which instances
-        are active.
-
-        Unless the request comes from a local user, the coordinator's signature is verified first. A restart is
-        forwarded to the role's worker process, which sends the response.
-        """
-        data = request.data
-        try:
-            if request.verb == operations.ACTIVITY.name:
-                return [events.Decided(request.link, request.id, self.read(operations.ACTIVITY, data))]
-            role = data.decode(errors="replace") if is_local else self.read(operations.RESTART, data).role
-        except errors.TiercastError as refused:
-            return self._respond(request, refused.code, b"", now)
-        node_ = next((worker for worker in self.nodes.values() if role in worker.roles), None)
-        if node_ is not None and node_.link is None and node_.dormancy.stand_in is not None:
-            node_.dormancy.end()  # the roles start from scratch
-            return [*self._report_ack(), *self._respond(request, "", b"", now)]
-        if node_ is None or node_.link is None:
-            return self._respond(request, requests.NO_NODE, b"", now)
-        owner = requests.Owner(request.link, request.id)
-        return self._route_outputs(
-            self.asks.ask(owner, node_.link, operations.RESTART.name, "", role.encode(), now), now
-        )
-
-    def _sender(self, link: names.LinkId) -> operations.Sender | None:
-        if link == self.subscriber.link:
-            return operations.Sender.PARENT
-        if link in self.peers.children:
-            return operations.Sender.PEER
-        child = self.below.children.get(link)
-        is_local = child is not None and child.hello.kind is messages.ChildKind.LOCAL
-        return operations.Sender.LOCAL if is_local else None
-
-    def _respond(self, request: requests.Asked, code: str, data: bytes, now: float) -> list[Output]:
-        return self._route_outputs(self.asks.answer(request.link, request.id, code, data), now)
+    def _respond(self, request: requests.Asked, data: bytes, now: float) -> list[Output]:
+        return self._route_outputs(self.router.respond(request, data=data), now)
 
     def _handle_raise_boot(self, data: bytes) -> list[Output]:
         """Handle the coordinator's request to raise this server's boot counter above the value in `data`.
@@ -717,10 +587,13 @@ class Shell:
             code, detail = messages.REVERTED, revert_reason[: limits.DETAIL_CHARACTERS]
         elif refused is None and (wait := self.running.remark)[0]:
             code, detail = wait[0], "; ".join(filter(None, (detail, wait[1])))[: limits.DETAIL_CHARACTERS]
+        awaited, reason = (0, "") if code not in messages.DEFERRING else self.running.deferral.awaited
         return msgspec.structs.replace(
             verdict,
             code=code,
             detail=detail,
+            awaited_revision=awaited,
+            wait_reason=reason,
             holds=content.numbers,
             issuer=self._papers.issuer,
             workers=acks.old_workers(self.nodes),

@@ -8,7 +8,6 @@ import msgspec
 from coordinator import effects, names
 from coordinator.propagation.parent import restart_permits
 from coordinator.propagation.protocol import activity, effective
-from nodeagent.servershell.restarts import deferral
 
 
 class NodeAdopted(msgspec.Struct, frozen=True):
@@ -85,6 +84,12 @@ class Due(msgspec.Struct, frozen=True):
     name: names.NodeName
 
 
+class Wake(msgspec.Struct, frozen=True):
+    """A request to start the roles of a dormant worker process from scratch."""
+
+    name: names.NodeName
+
+
 class Download(msgspec.Struct, frozen=True):
     """The download progress of one role's artifacts."""
 
@@ -140,6 +145,7 @@ NodeInput = (
     | RestartNodes
     | Idle
     | Due
+    | Wake
     | Downloads
     | Stocked
     | Upgrading
@@ -207,7 +213,7 @@ class AskPeers(msgspec.Struct, frozen=True):
 
     number: int
     request: restart_permits.Request
-    peers: tuple[deferral.Peer, ...]
+    peers: tuple[restart_permits.Peer, ...]
 
 
 class Keep(msgspec.Struct, frozen=True):

@@ -46,6 +46,15 @@ class Request(msgspec.Struct, frozen=True, array_like=True):
     """
 
 
+class Peer(msgspec.Struct, frozen=True):
+    """Another server of the site that runs replicas of the restarting roles."""
+
+    address: str
+    roles: tuple[names.RoleName, ...]
+    goes_first: bool
+    """Whether that server restarts first if both servers are due."""
+
+
 Rows = Callable[[names.ServerName], messages.Row | None]
 """Returns the relay's record of a server, or None if the server has never connected to the relay."""
 

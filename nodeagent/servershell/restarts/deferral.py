@@ -39,15 +39,6 @@ QUICK_TURN_S = 3.0  # without a window, the turns only decide which server asks 
 GRACE_S = 600.0  # a server that was held for another replica still follows that replica just after the window closes
 
 
-class Peer(msgspec.Struct, frozen=True):
-    """Another server of the site that runs replicas of the restarting roles."""
-
-    address: str
-    roles: tuple[names.RoleName, ...]
-    goes_first: bool
-    """Whether that server restarts first if both servers are due."""
-
-
 class Schedule(msgspec.Struct, frozen=True):
     """The conditions under which this server may start a revision: its maintenance window, its position in the
     restart order, and any permit that it needs from the site relay.
@@ -72,8 +63,10 @@ class Schedule(msgspec.Struct, frozen=True):
     is_overdue: bool = False
     """Whether the running revision was not confirmed in time, in which case the server waits for at most `TURN_S`."""
     checks: postponement.Checks = ()
-    peers: tuple[Peer, ...] = ()
+    peers: tuple[restart_permits.Peer, ...] = ()
     """The servers to ask before each request for a permit; see `peer_replicas`."""
+    relays: tuple[tuple[str, int], ...] = ()
+    """The address and the port of each relay of the site."""
 
 
 class Switch(msgspec.Struct, frozen=True):
@@ -139,6 +132,7 @@ def schedule(
         owed.overdue,
         () if owed.forced else postponement.checks(current, (role for role, _ in changing)),
         _peers(window, owed, switch, permit) if permit and is_cut_off else (),
+        tuple((relay.address, relay.port) for relay in topology.ics(current, own.name)),
     )
 
 
@@ -155,7 +149,7 @@ def _turn(window: objects.Window, owed: objects.Conditions, switch: Switch, sets
 
 def _peers(
     window: objects.Window, owed: objects.Conditions, switch: Switch, permit: restart_permits.Request
-) -> tuple[Peer, ...]:
+) -> tuple[restart_permits.Peer, ...]:
     """Return the servers with other replicas, if the site has several relays to which they may be connected."""
     server, current = switch.own.name, switch.current
     if len(topology.ics(current, server)) < 2:
@@ -166,7 +160,9 @@ def _peers(
             roles.setdefault(other, []).append(role)
     turns = replica_sets.turns(switch.counting(owed.keep_per), owed.keep, owed.keep_per, window.promoted)
     return tuple(
-        Peer(place.control_address, tuple(replicas), (turns[other], other) < (turns.get(server, 0), server))
+        restart_permits.Peer(
+            place.control_address, tuple(replicas), (turns[other], other) < (turns.get(server, 0), server)
+        )
         for other, replicas in roles.items()
         if (place := topology.place(current.document, other)) is not None
     )
@@ -372,6 +368,21 @@ class Deferral:
         else:
             self._replicas_down = replicas_down[: limits.DETAIL_CHARACTERS // 2]
             self.is_due = not replicas_down
+
+    @property
+    def awaited(self) -> tuple[int, str]:
+        """The revision that is waiting, and the reason for the wait."""
+        assert self.schedule is not None
+        if not self._is_open:
+            is_frozen = self._wall < self.schedule.frozen_until
+            reason = "freeze" if is_frozen else "download" if self._is_in_window else "window"
+        elif self._postponement.remark:
+            reason = "busy"
+        elif self._replicas_down or self.schedule.is_queued:
+            reason = "keep"
+        else:
+            reason = "rollout" if self.schedule.is_held else "turn"
+        return self.schedule.revision, reason
 
     @property
     def remark(self) -> tuple[str, str]:

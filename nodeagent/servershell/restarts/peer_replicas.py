@@ -14,8 +14,8 @@ import msgspec
 from coordinator import errors, limits, names
 from coordinator.hop import driver, link, streams
 from coordinator.propagation import role_states
+from coordinator.propagation.parent import restart_permits
 from coordinator.propagation.protocol import messages
-from nodeagent.servershell.restarts import deferral
 
 RESPONSE_S = 3.0  # a server on the same network that takes longer counts as offline
 _PROBLEMS = (OSError, EOFError, errors.TiercastError, msgspec.DecodeError)
@@ -53,7 +53,7 @@ class Listener:
                 )
 
 
-async def ask(env: driver.DriverEnv, peers: Sequence[deferral.Peer]) -> dict[names.RoleName, bool]:
+async def ask(env: driver.DriverEnv, peers: Sequence[restart_permits.Peer]) -> dict[names.RoleName, bool]:
     """Return whether each replica is up and stays up. The replicas of a server that does not respond are left out."""
     result: dict[names.RoleName, bool] = {}
     with anyio.move_on_after(RESPONSE_S):
@@ -63,7 +63,9 @@ async def ask(env: driver.DriverEnv, peers: Sequence[deferral.Peer]) -> dict[nam
     return result
 
 
-async def _ask_one(env: driver.DriverEnv, peer: deferral.Peer, result: dict[names.RoleName, bool]) -> None:
+async def _ask_one(
+    env: driver.DriverEnv, peer: restart_permits.Peer, result: dict[names.RoleName, bool]
+) -> None:
     assert env.own is not None
     with contextlib.suppress(*_PROBLEMS):
         stream = await streams.dial(

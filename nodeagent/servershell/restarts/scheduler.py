@@ -1,0 +1,103 @@
+"""Drives the wait of a revision (`deferral`): passes on the time, and asks the programs, the site relay and the other
+servers. The module is pure.
+
+The scheduler's requests have negative ids, so that the agent does not pass their responses to its caller. A question
+to a program has an odd id, and a request for a permit has an even one.
+"""
+
+from collections.abc import Callable, Iterable
+
+import msgspec
+
+from coordinator import errors, names
+from coordinator.propagation import operations
+from coordinator.propagation.child import subscriber
+from coordinator.propagation.parent import requests, restart_permits
+from coordinator.propagation.protocol import messages
+from nodeagent.servershell import events
+from nodeagent.servershell.restarts import running
+
+
+class Reconsider(msgspec.Struct, frozen=True):
+    """Tells the agent to choose again which revision the server runs."""
+
+
+Output = requests.Output | events.AskPeers | Reconsider
+
+
+class Scheduler:
+    """Connects the wait of a revision to the rest of the server agent."""
+
+    def __init__(
+        self,
+        revisions: running.Running,
+        parent: subscriber.Subscriber,
+        asks: requests.Asks,
+        worker_link: Callable[[names.RoleName], names.LinkId | None],
+    ) -> None:
+        """`worker_link` returns the connection to the worker process of a role."""
+        self._running, self._deferral = revisions, revisions.deferral
+        self._parent, self._asks, self._worker_link = parent, asks, worker_link
+
+    def check_line(self, now: float) -> list[Output]:
+        """Note whether the server has lost or regained contact with the coordinator."""
+        was_cut_off = self._running.is_cut_off
+        self._running.is_cut_off = self._parent.stale_since(now) is not None
+        return [] if self._running.is_cut_off == was_cut_off else [Reconsider()]
+
+    def check_time(self, wall: float, now: float, roles: Iterable[messages.RoleAck]) -> list[Output]:
+        """Check whether the waiting revision may start. `roles` are the roles that the server's ack lists."""
+        failed = {ack.role for ack in roles if not ack.serves and ack.outcome is not messages.Outcome.OK}
+        self._deferral.read(wall, now, failed)
+        return self._advance(now)
+
+    def stocked(self, event: events.Stocked) -> list[Output]:
+        """Note which artifacts, releases or secrets the server holds."""
+        self._running.stock[event.kind] = event.items
+        is_waiting = self._deferral.schedule is not None or self._running.lacks_to_revert
+        return [Reconsider()] if is_waiting else []
+
+    def open_window(self, generation: int) -> int:
+        """Let the waiting revision start outside its maintenance window. Return its number, or 0 if there is none."""
+        waiting = self._deferral.schedule
+        revision = 0 if waiting is None else waiting.revision
+        self._running.opened = generation, revision
+        return revision
+
+    def answered(self, answer: requests.Answered, now: float) -> list[Output]:
+        """Handle the response of a program or of the site relay."""
+        number, text = -answer.id // 2, answer.data.decode(errors="replace")
+        if answer.id % 2:
+            is_silent = answer.code not in {"", errors.NotAllowedError.code}
+            reason = "its worker process does not respond" if is_silent else text
+            self._deferral.program_answered(number, reason, now)
+        else:
+            self._deferral.answered(number, None if answer.code else text, now)
+        return self._advance(now)
+
+    def _advance(self, now: float) -> list[Output]:
+        if self._deferral.is_due:
+            return [Reconsider()]
+        return self._ask_program(now) + self._ask_for_permit(now)
+
+    def _ask_program(self, now: float) -> list[Output]:
+        """Ask a program with `restart_when` whether it postpones the restart."""
+        if (due := self._deferral.next_question(now)) is None:
+            return []
+        number, role = due
+        owner, verb = requests.Owner(None, -2 * number - 1), operations.MAY_RESTART.name
+        return list(self._asks.ask(owner, self._worker_link(role), verb, "", role.encode(), now))
+
+    def _ask_for_permit(self, now: float) -> list[Output]:
+        waiting = self._deferral.schedule
+        if waiting is None or not (due := self._deferral.next_request(now)):
+            return []
+        return [events.AskPeers(*due, waiting.peers)] if waiting.peers else self.ask_relay(*due, now)
+
+    def ask_relay(self, number: int, request: restart_permits.Request, now: float) -> list[Output]:
+        """Ask the site relay for permission to restart the server's replicas."""
+        waiting, parent = self._deferral.schedule, self._parent.parent
+        is_relay = waiting and parent and (parent.address, parent.port) in waiting.relays
+        owner, data = requests.Owner(None, -2 * number), operations.PERMIT.encode_request(request)
+        link = self._parent.link if is_relay else None
+        return list(self._asks.ask(owner, link, operations.PERMIT.name, "", data, now))

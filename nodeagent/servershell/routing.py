@@ -1,0 +1,125 @@
+"""Authorizes the requests that the server agent receives, and routes each one to its handler. The module is pure.
+
+A request is denied, forwarded to the parent or to a worker process, turned into an input of the agent's state
+machine, or passed on unchanged as `requests.Asked`.
+"""
+
+from typing import Any, cast
+
+from coordinator import errors, names
+from coordinator.propagation import operations
+from coordinator.propagation.child import subscriber
+from coordinator.propagation.parent import publisher, requests
+from coordinator.propagation.protocol import messages, orders
+from nodeagent.servershell import events
+from nodeagent.servershell.workers import node_set
+
+Output = requests.Output | events.NodeInput | events.Renew | events.Decided
+
+_NODE_INPUTS: dict[object, events.NodeInput] = {
+    operations.STOP: events.StopNodes(),
+    operations.REST: events.Rest(),
+    operations.REFRESH: events.Refresh(everything=False),
+    operations.REFRESH_ALL: events.Refresh(everything=True),
+    operations.RETRY: events.Retry(),
+}
+"""The requests from local programs that change the worker processes."""
+
+
+class Router:
+    """Routes the requests that arrive from the parent, from other servers (`peers`) and over the local socket."""
+
+    def __init__(
+        self,
+        parent: subscriber.Subscriber,
+        peers: publisher.Publisher,
+        local: publisher.Publisher,
+        crew: node_set.Crew,
+    ) -> None:
+        self.asks = requests.Asks()
+        self._parent, self._peers, self._local, self._crew = parent, peers, local, crew
+        self._orders = orders.Orders(parent.me.server_id)
+
+    def is_established(self, link: names.LinkId) -> bool:
+        """Return whether the protocol handshake on this connection is complete. Requests are accepted only after
+        the handshake.
+        """
+        return link in self._local.children or link in self._peers.children or link == self._parent.link
+
+    def received(self, link: names.LinkId, frame: messages.Ask, now: float) -> list[Output]:
+        """Handle one part of a request, and route the request once it is complete."""
+        if link in self._peers.children and not self._peers.may_ask(link, frame.verb):
+            return [requests.refusal(link, frame)]
+        outputs: list[Output] = []
+        for output in self.asks.received(link, frame):
+            outputs += self._route(output, now) if isinstance(output, requests.Asked) else [output]
+        return outputs
+
+    def respond(self, request: requests.Asked, code: str = "", data: bytes = b"") -> list[Output]:
+        """Send the response to a request."""
+        return list(self.asks.answer(request.link, request.id, code, data))
+
+    def read(
+        self, operation: operations.Operation[operations.Request, Any], data: bytes
+    ) -> operations.Request:
+        """Decode a request, and verify it if the coordinator must sign it. Raises `TiercastError` if the request is
+        invalid.
+        """
+        if not operation.signed:
+            return operation.decode_request(data)
+        fields: Any = operation.request
+        keyring, boot = self._parent.intake.keyring, self._parent.boot
+        return cast("operations.Request", self._orders.accept(data, operation.signed, fields, keyring, boot))
+
+    def _route(self, request: requests.Asked, now: float) -> list[Output]:
+        sender = self._sender(request.link)
+        operation = operations.permitted(request.verb, sender)
+        if operation is None:
+            return self.respond(request, errors.NotAllowedError.code)
+        if operation.handler is operations.Handler.COORDINATOR:
+            return self._forward(request, self._parent.link, request.data, now)
+        if operation in _NODE_INPUTS:
+            return [*self.respond(request), _NODE_INPUTS[operation]]
+        match operation:
+            case operations.RENEW_NOW:
+                return [*self.respond(request), events.Renew(new_key=request.data == b"new key")]
+            case operations.RESTART | operations.ACTIVITY:
+                return self._route_order(request, now, is_local=sender is operations.Sender.LOCAL)
+            case _:
+                return [request]
+
+    def _route_order(self, request: requests.Asked, now: float, *, is_local: bool) -> list[Output]:
+        """Route one of two messages: a request to restart a role, or the coordinator's decision on which instances
+        are active.
+
+        Unless the request comes from a local user, the coordinator's signature is verified first. A restart is
+        forwarded to the role's worker process, which sends the response.
+        """
+        data = request.data
+        try:
+            if request.verb == operations.ACTIVITY.name:
+                return [events.Decided(request.link, request.id, self.read(operations.ACTIVITY, data))]
+            role = data.decode(errors="replace") if is_local else self.read(operations.RESTART, data).role
+        except errors.TiercastError as refused:
+            return self.respond(request, refused.code)
+        worker = next((worker for worker in self._crew.nodes.values() if role in worker.roles), None)
+        if worker is not None and worker.link is None and worker.dormancy.stand_in is not None:
+            return [events.Wake(worker.name), *self.respond(request)]
+        if worker is None or worker.link is None:
+            return self.respond(request, requests.NO_NODE)
+        return self._forward(request, worker.link, role.encode(), now)
+
+    def _forward(
+        self, request: requests.Asked, link: names.LinkId | None, data: bytes, now: float
+    ) -> list[Output]:
+        owner = requests.Owner(request.link, request.id)
+        return list(self.asks.ask(owner, link, request.verb, "", data, now))
+
+    def _sender(self, link: names.LinkId) -> operations.Sender | None:
+        if link == self._parent.link:
+            return operations.Sender.PARENT
+        if link in self._peers.children:
+            return operations.Sender.PEER
+        child = self._local.children.get(link)
+        is_local = child is not None and child.hello.kind is messages.ChildKind.LOCAL
+        return operations.Sender.LOCAL if is_local else None
