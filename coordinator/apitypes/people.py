@@ -375,3 +375,5 @@ class AuditPage(msgspec.Struct, frozen=True):
     """The value of `before` or `after` for the next request."""
     more: bool
     """Whether more entries are available now."""
+    complete_from: int = 0
+    """The number from which on no entry has been deleted. Between `first` and this number, the log has gaps."""

@@ -25,6 +25,8 @@ class Hello(Message, frozen=True, tag=1):
 
     admission: bytes
     """The client's signed membership record."""
+    is_relay: bool = False
+    """Whether the client fetches for its site. A relay on a coordinator's server then gets no more than any relay."""
 
 
 class Want(Message, frozen=True, tag=2):

@@ -7,6 +7,7 @@ archive and an installed version of the same release have the same digest.
 import hashlib
 import os
 import pathlib
+import re
 import sys
 from typing import Annotated, Final
 
@@ -44,6 +45,12 @@ class Description(msgspec.Struct, frozen=True):
     @property
     def name(self) -> str:
         return f"{FAMILY}/{self.version}"
+
+
+def is_name(name: str) -> bool:
+    """Return whether an artifact's name has the form that the name of a release must have."""
+    family, _, version = name.partition("/")
+    return family == FAMILY and re.match(VERSION_PATTERN, version) is not None
 
 
 def own_folder() -> pathlib.Path | None:

@@ -59,6 +59,13 @@ def ways(expanded: expansion.Expanded) -> tuple[Way, ...]:
     return tuple(result)
 
 
+def serves_every_site(expanded: expansion.Expanded, placed: expansion.PlacedRole) -> bool:
+    """Return whether a role is a coordinator, a domain centre, or a web role with the administration API."""
+    if placed.type == core_params.WS:
+        return any(endpoint.role == placed.name for endpoint in ways(expanded))
+    return placed.type in {core_params.MIC, core_params.DC}
+
+
 def port(placed: expansion.PlacedRole) -> int:
     """Return the port of a web server."""
     configured_port = placed.params.get("port", limits.PORT_WS)

@@ -4,9 +4,11 @@ A scope names an area of the API, and says whether the token may write (`rw`) or
 part of an operation's name before the dot. A scope for keys can add a key prefix, and a scope for accounts names
 the highest access role (rank) that the token may manage.
 
-Scopes only remove rights. A token without scopes has all rights of its account; a token with scopes has only the
-rights that they list. The same restrictions apply to every token and account that the token creates, and to every
-password that it sets.
+A token without scopes has all rights of its access role; a token with scopes has only the rights that they list. The
+same restrictions apply to every token and account that the token creates, and to every password that it sets.
+
+Most scopes only remove rights. The scopes in `ADDING` also give a token rights that otherwise only administrators
+have, so below that role, a token without scopes does not include them.
 """
 
 import re
@@ -23,6 +25,8 @@ RANKED = {"people": ("viewer", "operator", "administrator")}
 """The API areas whose scopes name the highest access role that the token may manage, each with its access roles in
 ascending order. A scope that names no access role is read-only.
 """
+ADDING = frozenset({"exec", "backup", "secrets"})
+"""The API areas whose scopes add rights. A scope for secrets does so only if it allows writing."""
 READ, WRITE = "r", "rw"
 
 _AREA = re.compile(r"[a-z]{1,32}", re.ASCII)
@@ -39,9 +43,35 @@ class Scope(msgspec.Struct, frozen=True, array_like=True):
     """
     writes: bool = True
 
+    @property
+    def adds_rights(self) -> bool:
+        return self.area in ADDING and (self.writes or self.area not in KEYED)
+
     def __str__(self) -> str:
         access = READ if not self.writes else WRITE if self.prefix and self.area in KEYED else ""
         return ":".join(part for part in (self.area, self.prefix, access) if part)
+
+
+WHOLE_ROLE = Scope("*")
+"""Stands for all rights of the access role, in a list that also has scopes that add rights. Only `union` creates it."""
+
+
+def is_whole_role(scopes: tuple[Scope, ...]) -> bool:
+    """Return whether a token with these scopes has all rights of its access role."""
+    return not scopes or WHOLE_ROLE in scopes
+
+
+def added(scopes: tuple[Scope, ...]) -> tuple[Scope, ...]:
+    """Return the scopes that add rights."""
+    return tuple(scope for scope in scopes if scope.adds_rights)
+
+
+def union(first: tuple[Scope, ...], second: tuple[Scope, ...]) -> tuple[Scope, ...]:
+    """Return scopes that grant the rights of both lists, for one access role."""
+    both = tuple(dict.fromkeys((*first, *second)))
+    if is_whole_role(first) or is_whole_role(second):
+        return (WHOLE_ROLE, *added(both)) if added(both) else ()
+    return both
 
 
 def parse(text: str) -> Scope:
@@ -71,22 +101,28 @@ def reach(scopes: tuple[Scope, ...], area: str, *, writes: bool) -> bool:
     """Return whether a token with these scopes may read from an area of the API or, if `writes` is set, write to
     it. Operations on keys must also check each key with `reach_key`.
     """
-    return not scopes or any(scope.area == area and (scope.writes or not writes) for scope in scopes)
+    return is_whole_role(scopes) or any(
+        scope.area == area and (scope.writes or not writes) for scope in scopes
+    )
 
 
 def reach_key(scopes: tuple[Scope, ...], area: str, key: bytes, *, writes: bool) -> bool:
     """Return whether the scopes allow access to this key, or to every key with this prefix."""
-    return not scopes or any(
+    return is_whole_role(scopes) or any(
         scope.area == area and (scope.writes or not writes) and key.startswith(scope.prefix.encode())
         for scope in scopes
     )
 
 
-def within(new: tuple[Scope, ...], own: tuple[Scope, ...]) -> bool:
-    """Return whether the scopes `new` grant no rights beyond those of the scopes `own`."""
-    return not own or (
-        bool(new) and all(any(_includes(own_scope, scope) for own_scope in own) for scope in new)
-    )
+def within(new: tuple[Scope, ...], own: tuple[Scope, ...], *, is_administrator: bool = True) -> bool:
+    """Return whether the scopes `new` grant no rights beyond those of the scopes `own`. `is_administrator` says
+    whether the holder of `own` is an administrator, whose role includes the rights that scopes can add.
+    """
+    if is_whole_role(own):
+        new = () if is_administrator else added(new)
+    elif is_whole_role(new):
+        return False
+    return all(any(_includes(own_scope, scope) for own_scope in own) for scope in new)
 
 
 def _includes(own_scope: Scope, scope: Scope) -> bool:
@@ -101,7 +137,7 @@ def highest(scopes: tuple[Scope, ...], area: str) -> int:
     """Return the highest access role that a token with these scopes may manage, as a number from 1 (viewer) to 3
     (administrator). Return 0 if the token may not manage any account.
     """
-    if not scopes:
+    if is_whole_role(scopes):
         return len(RANKED[area])
     return max((_rank(scope) for scope in scopes if scope.area == area and scope.writes), default=0)
 

@@ -67,21 +67,24 @@ def _combined(first: Grant, second: Grant) -> Grant:
 
     A token has only one site limit and one list of scopes. If the groups differ in both, a combined token would
     grant too much: one group's scopes would apply at the other group's sites. In that case, only the rights of the
-    first group apply.
+    first group apply, unless the second has no scopes and covers the sites of the first.
     """
     if _covers(first, second):
         return first
     if _covers(second, first):
         return second
     if first.sites == second.sites:
-        return Grant(first.rank, first.sites, tuple(dict.fromkeys((*first.scopes, *second.scopes))))
+        return Grant(first.rank, first.sites, scopes.union(first.scopes, second.scopes))
     if set(first.scopes) == set(second.scopes) and first.sites is not None and second.sites is not None:
         return Grant(first.rank, first.sites.joined(second.sites), first.scopes)
-    return first
+    return second if second.sites is None and scopes.is_whole_role(second.scopes) else first
 
 
 def _covers(wide: Grant, narrow: Grant) -> bool:
-    return wide.sites in {None, narrow.sites} and scopes.within(narrow.scopes, wide.scopes)
+    is_administrator = wide.rank is accounts.Rank.ADMINISTRATOR
+    return wide.sites in {None, narrow.sites} and scopes.within(
+        narrow.scopes, wide.scopes, is_administrator=is_administrator
+    )
 
 
 STORED = msgspec.msgpack.Decoder(Settings)

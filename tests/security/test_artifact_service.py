@@ -20,14 +20,14 @@ DATA = random.Random(0).randbytes(60_000)
 class Tree:
     def __init__(self, folder, tasks):
         self.folder, self.tasks, self.signed = folder, tasks, cluster.Cluster()
-        self.listeners, self.bytes_per_s = [], None
+        self.listeners, self.bytes_per_s, self.sites = [], None, {"north", "central"}
 
-    def depot(self, name, *sources, shows=None):
+    def depot(self, name, *sources, shows=None, is_relay=False):
         own = credentials.Credentials(
             self.signed.identity(name, clock.SystemClock().wall()), clock.SystemClock()
         )
         admission = self.signed.admissions.get(cluster.sid(shows or name))
-        route = download.Route(admission.raw if admission else b"", sources)
+        route = download.Route(admission.raw if admission else b"", sources, is_relay=is_relay)
         uplink = download.Uplink(own, None, lambda: route, clock.SystemClock())
         return depot.Depot(
             store.Store(self.folder / name), uplink, self.tasks.start_soon, artifact_trees.in_this_process
@@ -42,7 +42,12 @@ class Tree:
                 None if is_relay else self.bytes_per_s, may_replicate=client.site == "central"
             )
 
-        served = service.Service(artifacts, service.Policy(content, terms, fetches_on_demand=is_relay))
+        async def serves_site(client, _digest):
+            return client.site in self.sites
+
+        served = service.Service(
+            artifacts, service.Policy(content, terms, fetches_on_demand=is_relay, serves_site=serves_site)
+        )
         listener = await serve.serve("127.0.0.1", 0, artifacts.uplink.own, None, strangers=served)
         self.listeners.append((served, listener))
         return "127.0.0.1", listener.port
@@ -87,6 +92,19 @@ async def test_an_unassigned_expelled_revoked_or_unknown_server_is_not_served(tr
             tree.depot(name, shows=shows), messages.Want(tree.digest, "shop/1")
         )
         assert isinstance(response, messages.Refused)
+
+
+@pytest.mark.parametrize(
+    ("name", "is_relay", "response"),
+    [("n2", False, messages.Refused), ("c2", True, messages.Refused), ("c2", False, messages.Offer)],
+)
+async def test_only_a_coordinator_gets_an_artifact_that_its_site_does_not_need(
+    tree, name, is_relay, response
+):
+    tree.sites.clear()
+    await tree.coordinator.has_pack(tree.digest, 30)
+    client = tree.depot(name, is_relay=is_relay)
+    assert isinstance(await tree.first_response(client, messages.Want(tree.digest, "shop/1")), response)
 
 
 async def test_only_a_coordinator_may_ask_for_replication(tree):

@@ -81,8 +81,9 @@ def audit(  # noqa: PLR0913 one parameter per option
         console.say(printing.structured(form, msgspec.json.encode(result)) or "")
     else:
         _print(console, result.entries, form, head=True)
-        if result.first and result.entries and result.entries[-1].number <= result.first:
-            console.message(_deleted_entries_note(result.first))
+        complete_from = max(result.first, result.complete_from)
+        if complete_from and result.entries and result.entries[-1].number <= complete_from:
+            console.message(_deleted_entries_note(result))
     return exits.Exit.OK
 
 
@@ -132,8 +133,9 @@ def _row(entry: people.AuditView, *, wide: bool) -> tuple[str, ...]:
     )
 
 
-def _deleted_entries_note(first: int) -> str:
-    return f"the audit log entries before number {first} have been deleted; to keep a complete log, run `tiercast audit --export FILE` regularly"
+def _deleted_entries_note(page: people.AuditPage) -> str:
+    which = "some" if page.complete_from > page.first else "the"
+    return f"{which} audit log entries before number {max(page.first, page.complete_from)} have been deleted; to keep a complete log, run `tiercast audit --export FILE` regularly"
 
 
 # --- export and follow --------------------------------------------------------------------------------------------------
@@ -154,18 +156,17 @@ def _pages_oldest_first(client: api_client.Client, wanted: dict[str, str]) -> It
 def _export(
     console: session.Session, client: api_client.Client, wanted: dict[str, str], output: pathlib.Path
 ) -> int:
-    count, first, numbers = 0, 0, list[int]()
+    count, numbers = 0, list[int]()
     with _export_writer(console, output) as write:
         for page in _pages_oldest_first(client, wanted):
             for entry in page.entries:
                 write(msgspec.json.encode(entry) + b"\n")
             count += len(page.entries)
             numbers += [item.number for item in page.entries]
-            first = max(first, page.first)
     text = f" (numbers {numbers[0]} to {numbers[-1]})" if numbers else ""
     console.message(f"wrote {count} entries{text} to {output}")
-    if first:
-        console.message(_deleted_entries_note(first))
+    if page.first or page.complete_from:
+        console.message(_deleted_entries_note(page))
     return exits.Exit.OK
 
 

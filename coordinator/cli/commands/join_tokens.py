@@ -256,6 +256,10 @@ def expel(name: str, reason: str, form: str, *, yes: bool) -> int:
         console.message(
             "  if you can still reach the machine, run `tiercast server stop` there and delete the server's directory"
         )
+        console.message(
+            "  its disk holds the whole document with the settings of every site, the artifacts and published keys "
+            "of its own site, and the data of its programs; change any password that is written in one of them"
+        )
         if membership.secrets:
             console.message("the removed server has received these secrets:")
         for secret in membership.secrets:

@@ -21,7 +21,7 @@ from coordinator.config import (
     public_addresses,
     topology,
 )
-from coordinator.config.changes import diff, key_warnings, removal_guard, standby_changes
+from coordinator.config.changes import diff, exec_warnings, key_warnings, removal_guard, standby_changes
 from coordinator.config.rules import change_rules, versions
 from coordinator.support import endpoints, wording
 
@@ -155,6 +155,7 @@ def plan(  # noqa: PLR0913 the state of the world, each part by name
     obstacles += tuple(standby_changes.obstacles(before, expanded))
     refusals, warnings = _apply_overrides(obstacles, target.overrides, today)
     warnings += data_warnings + of_keys
+    warnings += tuple(Warned("exec", text) for text in exec_warnings.warnings(before, expanded))
     warnings += tuple(Warned("standby", text) for text in standby_changes.warnings(before, expanded))
     removals = removal_guard.removals(before.document, target, difference)
     return Plan(

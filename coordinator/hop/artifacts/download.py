@@ -31,6 +31,7 @@ class Route(msgspec.Struct, frozen=True):
     admission: bytes
     preferred: Sequence[Address]
     fallback: Sequence[Address] = ()
+    is_relay: bool = False
 
 
 class Uplink(msgspec.Struct, frozen=True):
@@ -51,7 +52,8 @@ async def connect(uplink: Uplink, address: Address) -> streams.Stream:
     except errors.UnreachableError as error:
         raise errors.UnreachableError(f"cannot connect to {endpoints.Endpoint(*address)}") from error
     try:
-        await send(stream, messages.Hello(uplink.route().admission))
+        route = uplink.route()
+        await send(stream, messages.Hello(route.admission, route.is_relay))
     except BaseException:
         stream.close()
         raise

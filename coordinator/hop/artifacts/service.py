@@ -3,6 +3,7 @@
 Invariants:
 
 - A client must be a server of this cluster with a valid certificate and membership record.
+- A client receives only the artifacts that the policy grants it.
 - A connection keeps at most one chunk in memory.
 """
 
@@ -40,6 +41,10 @@ class Terms(msgspec.Struct, frozen=True):
     may_replicate: bool = False
 
 
+async def _everything(_client: objects.Admission, _digest: str) -> bool:
+    return True
+
+
 class Policy(msgspec.Struct, frozen=True):
     """The settings of the artifact service that differ between a coordinator and a site relay."""
 
@@ -48,6 +53,8 @@ class Policy(msgspec.Struct, frozen=True):
     terms: Callable[[objects.Admission], Terms] = lambda _client: Terms()
     fetches_on_demand: bool = False
     serves_unassigned: Callable[[names.ServerId], bool] = lambda _server: False
+    serves_site: Callable[[objects.Admission, str], Awaitable[bool]] = _everything
+    """Returns whether the client's site may have the artifact with this digest."""
 
 
 class Service:
@@ -93,12 +100,26 @@ class Service:
             await self._policy.content(), stream.peer, hello.admission, may_be_unassigned=is_expected
         )
 
+    async def _check_need(
+        self, hello: messages.Request, client: objects.Admission, want: messages.Want
+    ) -> None:
+        """Raise `NotAllowedError` unless the client's site needs the artifact. A present or future coordinator keeps
+        every artifact.
+        """
+        policy, is_relay = self._policy, isinstance(hello, messages.Hello) and hello.is_relay
+        is_coordinator = policy.terms(client).may_replicate or policy.serves_unassigned(client.server_id)
+        if not ((is_coordinator and not is_relay) or await policy.serves_site(client, want.digest)):
+            raise errors.NotAllowedError(
+                f"the artifact {want.name} is not served to the site {client.site} here"
+            )
+
     async def _serve(self, stream: streams.Stream) -> None:
         hello, request = await _request(stream), await _request(stream)
         try:
             client = await self._authorize_client(stream, hello)
             match request:
                 case messages.Want():
+                    await self._check_need(hello, client, request)
                     await self._send_pack(stream, client, request)
                 case messages.Keep(digest, name) if self._policy.terms(client).may_replicate:
                     store.touch(self._depot.store.folder(digest))

@@ -9,6 +9,7 @@ import msgspec
 
 from coordinator import errors
 from coordinator.apitypes import artifacts
+from coordinator.artifacts import release
 from coordinator.config import findings
 from coordinator.hop.artifacts import depot
 from coordinator.mic.request import context
@@ -27,6 +28,10 @@ class Record(msgspec.Struct, frozen=True):
     author: str
     created: float
     removed: bool = False
+    is_release: bool | None = None
+    """Whether the content is a release of Tiercast that was stored with the right to upgrade. Only the records of
+    0.4.0 and earlier have None, which `read` replaces.
+    """
 
 
 class Catalogue:
@@ -94,7 +99,14 @@ async def read(store: port.Store) -> dict[str, Record]:
     the store are passed on to the caller.
     """
     records = (msgspec.json.decode(item.value, type=Record) for item in (await store.scan(PREFIX)).items)
-    return {record.name: record for record in records}
+    return {record.name: _migrated(record) for record in records}
+
+
+def _migrated(record: Record) -> Record:
+    """Complete a record of 0.4.0, which let only administrators store an artifact under the name of a release."""
+    if record.is_release is not None:
+        return record
+    return msgspec.structs.replace(record, is_release=release.is_name(record.name))
 
 
 async def attach(ctx: context.RequestContext, content: depot.Depot) -> None:
@@ -104,6 +116,7 @@ async def attach(ctx: context.RequestContext, content: depot.Depot) -> None:
 
 async def commit(ctx: context.RequestContext, caller: context.Caller, record: Record) -> None:
     """Store an artifact's record together with an audit entry. The caller must hold the write lock."""
+    record = msgspec.structs.replace(record, is_release=bool(record.is_release))
     operation = commands.put(PREFIX + record.name.encode(), msgspec.json.encode(record))
     detail = f"{'removed' if record.removed else 'stored'} artifact {record.name} (sha256:{record.digest})"
     await ctx.commit(context.Change((operation,), ctx.state, caller=caller, detail=detail))

@@ -15,7 +15,9 @@ UPLOAD = "build a release with `make dist`, and upload it with `tiercast upgrade
 
 def find(ctx: context.RequestContext, version: str) -> Reference | None:
     record = catalogue.of(ctx).records.get(f"{release.FAMILY}/{version}")
-    return None if record is None or record.removed else Reference(record.name, record.digest)
+    return (
+        Reference(record.name, record.digest) if record and record.is_release and not record.removed else None
+    )
 
 
 async def own(ctx: context.RequestContext, caller: context.Caller) -> Reference | None:
@@ -28,7 +30,10 @@ async def own(ctx: context.RequestContext, caller: context.Caller) -> Reference 
         request = artifacts.Put(
             name=description.name, digest=manifest.digest(manifest.encode(source.entries))
         )
-        while (await uploads.put(ctx, caller, request)).state not in {artifacts.STORED, artifacts.MISSING}:
+        while (await uploads.name_content(ctx, caller, request)).state not in {
+            artifacts.STORED,
+            artifacts.MISSING,
+        }:
             pass
     return find(ctx, program.VERSION)
 
@@ -36,7 +41,7 @@ async def own(ctx: context.RequestContext, caller: context.Caller) -> Reference 
 async def for_new_servers(ctx: context.RequestContext, caller: context.Caller) -> Reference:
     """Return the release that a new server installs. Raises `NotFoundError` if no release is stored."""
     reference = release_labels.current(ctx.state.document) or await own(ctx, caller)
-    uploaded = [one for one in catalogue.of(ctx).stored if one.name.startswith(f"{release.FAMILY}/")]
+    uploaded = [one for one in catalogue.of(ctx).stored if one.is_release]
     if reference is None and not uploaded:
         raise errors.NotFoundError(
             "the coordinator has no release to install, because it was installed with pip", hint=UPLOAD

@@ -8,15 +8,15 @@ import functools
 
 import anyio
 import anyio.to_thread
+import msgspec
 
 from coordinator import errors, limits
-from coordinator.apitypes import artifacts
+from coordinator.apitypes import artifacts, base, routes
 from coordinator.artifacts import content, messages, release, retention, store, worker
 from coordinator.config import artifact_references, topology
-from coordinator.domains import accounts
 from coordinator.hop.artifacts import depot, replication
 from coordinator.mic.artifacts import catalogue
-from coordinator.mic.request import context
+from coordinator.mic.request import context, permissions
 from coordinator.support import wording
 
 ANSWER_S = 5.0  # a request then reports the state, and the client repeats it
@@ -84,16 +84,29 @@ def append(artifact_store: store.Store, pack_id: str, offset: int, size_bytes: i
 async def put(
     ctx: context.RequestContext, caller: context.Caller, request: artifacts.Put
 ) -> artifacts.Stored:
-    """Store uploaded content under its name, after the content has been verified and replicated. Raises
+    """Store uploaded content under its name. Raises `NotAllowedError` if the name is reserved for releases and the
+    caller may not upgrade Tiercast, and the errors of `name_content`.
+    """
+    is_reserved = release.FAMILY in {retention.family(request.name), request.name.partition("/")[0]}
+    if is_reserved and not permissions.allows(
+        caller.person, routes.BY_VERB[base.Verb.UPGRADE], ctx.master_domain
+    ):
+        raise errors.NotAllowedError(
+            f"the name {request.name[:140]} is reserved for releases of Tiercast, and storing one requires the right to upgrade",
+            hint="choose another name, or use an administrator's token that has no scopes or the scope cfg",
+        )
+    return await name_content(ctx, caller, request)
+
+
+async def name_content(
+    ctx: context.RequestContext, caller: context.Caller, request: artifacts.Put
+) -> artifacts.Stored:
+    """Record the name of content, after the content has been verified and replicated. A release that is stored under
+    its own name is recorded as a release, so the content must come from the coordinator or have passed `put`. Raises
     `UsageError` for an invalid name, `ConflictError` if the name belongs to other content, `NoSpaceError` if
     there is no space for another artifact, and `NoQuorumError` if too few coordinators have a copy.
     """
     _check(ctx, request)
-    if retention.family(request.name) == release.FAMILY and caller.person.rank < accounts.Rank.ADMINISTRATOR:
-        raise errors.NotAllowedError(
-            "only an administrator may store a release of Tiercast",
-            hint="ask an administrator of the master domain",
-        )
     known, imports = catalogue.of(ctx), ctx.component(Uploads).admissions
     for digest, earlier in tuple(
         imports.items()
@@ -114,6 +127,9 @@ async def put(
         raise current_import.job.error
     if current_import.state != artifacts.STORED:
         return artifacts.Stored(artifacts.MISSING)
+    is_release = release.is_name(request.name) and await anyio.to_thread.run_sync(
+        _is_release, known.depot.store, request
+    )
     async with ctx.write_lock:
         _check(ctx, request)
         record, summary = known.records.get(request.name), current_import.summary
@@ -122,8 +138,17 @@ async def put(
             record = catalogue.Record(
                 request.name, request.digest, summary.files, summary.size_bytes, caller.name, ctx.clock.wall()
             )
-            await catalogue.commit(ctx, caller, record)
+        if not unchanged or is_release != record.is_release:
+            await catalogue.commit(ctx, caller, msgspec.structs.replace(record, is_release=is_release))
     return artifacts.Stored(artifacts.STORED, known.view(record), current_import.copies, unchanged)
+
+
+def _is_release(artifact_store: store.Store, request: artifacts.Put) -> bool:
+    try:
+        _, description = release.read_index(artifact_store.files(request.digest) / release.INDEX)
+    except errors.UsageError:
+        return False
+    return description.name == request.name
 
 
 def _check(ctx: context.RequestContext, request: artifacts.Put) -> None:

@@ -145,6 +145,26 @@ async def followed(
     return puts(*(token.of(*rights[token.name]) for token in own))
 
 
+async def check_added_rights(
+    ctx: context.RequestContext, caller: context.Caller, domain: str, changed: Sequence[accounts.PersonRecord]
+) -> None:
+    """Raise `NotAllowedError` if changing these accounts would restore the added rights of one of their tokens, or
+    extend them to other sites, and the caller's own token lacks those rights.
+    """
+    by_name = {person.name: person for person in changed}
+    for token in await accounts.tokens_of(ctx.store, domain):
+        if (person := by_name.get(token.name)) is None or token.expired(ctx.clock.wall()):
+            continue
+        after, added = token.of(person.rank, person.sites), scopes.added(token.scopes)
+        gains = after.rank > token.rank or (token.sites is not None and after.sites != token.sites)
+        if gains and added and not scopes.within(added, caller.person.scopes):
+            listed_scopes = ", ".join(map(str, added))
+            raise errors.NotAllowedError(
+                f"this change would extend the token {token.id} of {token.name}, which has rights that your token lacks: {listed_scopes}",
+                hint="use a token with those scopes or without scopes, or revoke that token first",
+            )
+
+
 def drops(records: Iterable[accounts.TokenRecord | accounts.PersonRecord]) -> list[commands.Operation]:
     return [commands.delete(record.key) for record in records]
 
@@ -255,6 +275,7 @@ async def set_role(
         if after == person:
             return apitypes_people.Done(text, unchanged=True)
         await last_administrator.not_the_last(ctx, person, after)
+        await check_added_rights(ctx, caller, domain, [after])
         operations = puts(after) + await followed(ctx, domain, [after])
         await commit(
             ctx,

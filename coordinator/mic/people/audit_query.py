@@ -6,18 +6,21 @@ oldest entry that remains. One request examines about `limits.AUDIT_LOOKED_AT` e
 says where to continue.
 """
 
+import bisect
+from collections.abc import Sequence
+
 import anyio
 import msgspec
 
 from coordinator import limits
 from coordinator.apitypes import people
 from coordinator.mic.request import context
-from coordinator.mic.state import keys, records
+from coordinator.mic.state import audit_log, keys, records
 from coordinator.support import name_lists
 
 WAIT_S = 25.0  # below the 30 s after which a request over a link times out
 BLOCK = 200  # entries read at once
-OK = "ok"
+OK = audit_log.OK
 REFUSED = "refused"
 """A filter value that matches every outcome except `ok`."""
 
@@ -35,27 +38,28 @@ async def listed(
         with anyio.move_on_after(min(request.wait_s, WAIT_S)):
             while ctx.state.audit_next <= request.after + 1 and ctx.step_down_reason is None:
                 await ctx.notifier.wait()
-    first, last = max(0, ctx.state.audit_next - limits.AUDIT_ENTRIES), ctx.state.audit_next - 1
-    start = _start(request, first, last)
-    entries, next_number = await _page(
-        ctx, request, range(start, last + 1) if request.oldest_first else range(start, first - 1, -1)
-    )
-    cursor = next_number - 1 if request.oldest_first else next_number + 1
-    more = first <= next_number <= last
-    return people.AuditPage(tuple(entries), first, last, cursor, more)
-
-
-def _start(request: people.ListAudit, first: int, last: int) -> int:
+    index, last = ctx.component(audit_log.Index), ctx.state.audit_next - 1
+    await index.catch_up(ctx.store, last + 1)
+    first, complete_from = next(iter(index.numbers), 0), index.complete_from
+    stored = index.numbers[: bisect.bisect_right(index.numbers, last)]
     if request.oldest_first:
-        return max(request.after + 1, first)
-    return min(request.before - 1, last) if request.before > 0 else last
+        numbers = stored[bisect.bisect_right(stored, request.after) :]
+        end = max(last, request.after)
+    else:
+        numbers = (stored[: bisect.bisect_left(stored, request.before)] if request.before > 0 else stored)[
+            ::-1
+        ]
+        end = first
+    entries, following = await _page(ctx, request, numbers)
+    cursor = end if following is None else following - 1 if request.oldest_first else following + 1
+    return people.AuditPage(tuple(entries), first, last, cursor, following is not None, complete_from)
 
 
 async def _page(
-    ctx: context.RequestContext, request: people.ListAudit, numbers: range
-) -> tuple[list[people.AuditView], int]:
+    ctx: context.RequestContext, request: people.ListAudit, numbers: Sequence[int]
+) -> tuple[list[people.AuditView], int | None]:
     """Read the audit entries with these numbers, in order, until a page is full. Return the entries that match the
-    request's filters, and the number at which the next page starts.
+    request's filters, and the number at which the next page starts, if there is one.
     """
     limit = max(1, min(request.limit, limits.AUDIT_PAGE))
     entries: list[people.AuditView] = []
@@ -65,20 +69,19 @@ async def _page(
                 if len(entries) == limit:
                     return entries, number
                 entries.append(_view(number, entry))
-    next_number = numbers[limits.AUDIT_LOOKED_AT] if len(numbers) > limits.AUDIT_LOOKED_AT else numbers.stop
-    return entries, next_number
+    return entries, numbers[limits.AUDIT_LOOKED_AT] if len(numbers) > limits.AUDIT_LOOKED_AT else None
 
 
-async def _read(ctx: context.RequestContext, numbers: range) -> list[_Found]:
+async def _read(ctx: context.RequestContext, numbers: Sequence[int]) -> list[_Found]:
     """Return the audit entries with these numbers, in the order of `numbers`."""
     low, high = min(numbers), max(numbers)
     after = keys.audit(low - 1) if low else b""
-    items = (await ctx.store.scan(keys.AUDIT, limit=high - low + 1, after=after)).items
+    items = (await ctx.store.scan(keys.AUDIT, limit=len(numbers), after=after)).items
     result = [
         (int(item.key.removeprefix(keys.AUDIT)), records.AUDIT_ENTRY.decode(item.value)) for item in items
     ]
     wanted = [item for item in result if low <= item[0] <= high]
-    return wanted if numbers.step > 0 else wanted[::-1]
+    return wanted if numbers[0] == low else wanted[::-1]
 
 
 def _matches(entry: records.AuditEntry, request: people.ListAudit) -> bool:

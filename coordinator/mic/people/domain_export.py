@@ -101,6 +101,7 @@ async def take(
             *(person.rank for person in changed),
             *(before.get(person.name, person.rank) for person in changed),
         )
+        await keeping.check_added_rights(ctx, caller, domain, changed)
         await last_administrator.still_enters(ctx, domain, changed)
         operations = keeping.puts(*wanted) + await keeping.followed(ctx, domain, changed)
         if operations:

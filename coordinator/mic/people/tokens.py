@@ -158,6 +158,8 @@ async def create(
             raise errors.UsageError(
                 f"cannot create a token with the role {rank.word}, because {person.name} only has the role {person.rank.word}"
             )
+        if not request.scopes and rank is not accounts.Rank.ADMINISTRATOR:
+            token_scopes = _without_added_rights(token_scopes)
         wanted = Wanted(person, accounts.Kind.API, ttl_s, rank, token_scopes, note)
         record, token, operations = await made(ctx, caller, wanted)
         text = f"created token {record.id} for {person.name}@{domain} with the role {rank.word}"
@@ -203,6 +205,17 @@ def _scopes(texts: tuple[str, ...], person: accounts.Person) -> accounts.Scopes:
             f"a token cannot create a token with wider scopes than its own ({', '.join(map(str, person.scopes))})"
         )
     return token_scopes
+
+
+def _without_added_rights(inherited: accounts.Scopes) -> accounts.Scopes:
+    """Return the creator's scopes as far as they only restrict a token. A right must be added explicitly."""
+    kept = tuple(
+        msgspec.structs.replace(scope, writes=False) if scope.area in scopes.ADDING else scope
+        for scope in inherited
+        if scope.area in scopes.KEYED or not scope.adds_rights
+    )
+    assert kept or not inherited  # the creator has a scope for accounts
+    return kept
 
 
 async def listed(

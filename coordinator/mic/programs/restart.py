@@ -6,9 +6,8 @@ import functools
 
 from coordinator import errors
 from coordinator.apitypes import programs
-from coordinator.config import admin_access, core_params, expansion
 from coordinator.mic.programs import places
-from coordinator.mic.request import context
+from coordinator.mic.request import context, visibility
 from coordinator.propagation import operations
 from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import orders
@@ -23,11 +22,7 @@ async def restart(
     `UnknownOutcomeError` if the server does not confirm the request.
     """
     placed = places.role(ctx, caller, request.role)
-    if caller.person.sites is not None and _serves_every_site(ctx, placed):
-        raise errors.NotAllowedError(
-            f"{placed.name} serves the whole system, but your account is limited to the sites {caller.person.sites}",
-            hint="use an account without a site limit, or ask an administrator",
-        )
+    visibility.check_may_act(ctx, caller.person, placed.server, placed.name)
     if not placed.enabled:
         raise errors.RefusedError(
             f"{placed.name} is disabled, so it cannot be restarted",
@@ -55,10 +50,3 @@ async def restart(
     if failure.code == requests.NO_NODE:
         raise errors.RefusedError(f"{place.role} is already being started on {place.server}", hint=see_state)
     raise failure.error
-
-
-def _serves_every_site(ctx: context.RequestContext, placed: expansion.PlacedRole) -> bool:
-    """Return whether a role is a coordinator, a domain centre, or a web role with the administration API."""
-    if placed.type in {core_params.MIC, core_params.DC}:
-        return True
-    return any(endpoint.role == placed.name for endpoint in admin_access.ways(ctx.state.expanded))

@@ -10,9 +10,11 @@ import msgspec
 
 from coordinator import errors, limits, names
 from coordinator.apitypes import remote
-from coordinator.mic.remote import pace
+from coordinator.mic.remote import audit_entries, pace
 from coordinator.mic.request import context
 from coordinator.support import exec_messages
+
+AUDIT_S = 10.0  # how long a result waits for the results of other servers, to share an audit entry with them
 
 
 class Line:
@@ -28,8 +30,10 @@ class Line:
 class Group:
     """The sessions that one caller has started under one id."""
 
-    def __init__(self) -> None:
+    def __init__(self, session_id: str = "") -> None:
         self.sessions: dict[str, Session] = {}
+        self.results = audit_entries.Results(session_id)
+        self.running = 0
         self._seen_at, self._requests = anyio.current_time(), 0
         self.changed = anyio.Event()
 
@@ -57,8 +61,10 @@ class Session(msgspec.Struct, eq=False, kw_only=True):
 
     group: Group
     caller: context.Caller
-    subject: str
-    """The session's id and server, with which its audit entry begins."""
+    user: str
+    """The user that the command runs as, for the audit log."""
+    role: str = ""
+    """The role to which the session is confined. A session without one reaches the whole machine."""
     summary: str
     """The command or the file, for the audit log."""
     server: names.ServerName
@@ -78,7 +84,7 @@ class Session(msgspec.Struct, eq=False, kw_only=True):
     interruption: anyio.CancelScope = msgspec.field(default_factory=anyio.CancelScope)
     has_space: anyio.Event = msgspec.field(default_factory=anyio.Event)
     outcome: exec_messages.Outcome | None = None
-    """The result. It is set after the last data has arrived and the audit entry has been written."""
+    """The result. It is set after the last data has arrived and, for a group's last session, after the audit entries."""
 
     @property
     def received(self) -> int:
@@ -123,11 +129,11 @@ class Table:
         async with anyio.create_task_group() as self._tasks:
             await anyio.sleep_forever()
 
-    def group(self, key: tuple[str, str]) -> Group:
+    def group(self, ctx: context.RequestContext, key: tuple[str, str]) -> Group:
         """Return the group with this key, and create it if necessary."""
         if key not in self.groups:
-            self.begin(lambda: self._forget(key))
-            self.groups[key] = Group()
+            self.begin(lambda: self._attend(ctx, key))
+            self.groups[key] = Group(key[1])
         return self.groups[key]
 
     def begin(self, task: Callable[[], Coroutine[None, None, None]]) -> None:
@@ -135,11 +141,14 @@ class Table:
             raise errors.NoCoordinatorError("the coordinator is still starting", hint="try again")
         self._tasks.start_soon(task)
 
-    async def _forget(self, key: tuple[str, str]) -> None:
-        """Stop a group's sessions when its caller has gone away, and later remove the group."""
-        group = self.groups[key]
-        while group.silent_s < limits.EXEC_SILENT_S:
+    async def _attend(self, ctx: context.RequestContext, key: tuple[str, str]) -> None:
+        """Record a group's results, stop its sessions when its caller has gone away, and later remove the group."""
+        group, audited_at = self.groups[key], anyio.current_time()
+        while group.silent_s < limits.EXEC_SILENT_S or group.running:
             await anyio.sleep(1.0)
+            if anyio.current_time() - audited_at >= AUDIT_S:
+                await group.results.write(ctx)
+                audited_at = anyio.current_time()
             for session in group.sessions.values() if group.silent_s > limits.EXEC_CALLER_S else ():
                 session.stop("the caller went away")
         del self.groups[key]

@@ -16,9 +16,9 @@ import msgspec
 
 from coordinator import errors, limits
 from coordinator.config import bandwidth, exec_policy
-from coordinator.host import durations, logs
+from coordinator.host import durations
 from coordinator.mic.remote import sessions
-from coordinator.mic.request import context, server_requests
+from coordinator.mic.request import context, server_requests, visibility
 from coordinator.propagation import operations
 from coordinator.propagation.operations import Request, Response
 from coordinator.propagation.protocol import exec_orders
@@ -33,7 +33,6 @@ TURN_S = (
 PROMPT_BYTES = 1024  # a response of this size needs no turn on the line
 BUFFER_BYTES = 256 * 1024
 
-_LOG = logs.Log("mic")
 _Failure = server_requests.Failure
 _Outcome = exec_messages.Outcome
 Opening = tuple[operations.Operation[Any, None], Callable[..., Any]]
@@ -41,14 +40,18 @@ Opening = tuple[operations.Operation[Any, None], Callable[..., Any]]
 
 
 async def attend(ctx: context.RequestContext, session: sessions.Session, opening: Opening) -> None:
-    """Carry out a session. The caller has counted it in `Table.in_progress`."""
+    """Carry out a session. The caller has counted it in `Table.in_progress` and `Group.running`."""
     try:
         outcome = await _open(ctx, session, opening) or await _follow(ctx, session)
     finally:
         ctx.component(sessions.Table).in_progress -= 1
     if outcome.state == exec_messages.STOPPED and session.stop_reason:
         outcome = msgspec.structs.replace(outcome, detail=session.stop_reason)
-    await _audit(ctx, session, outcome)
+    group = session.group
+    group.results.add(session.caller, session.server, session.user, session.summary, outcome)
+    group.running -= 1
+    if not group.running:
+        await group.results.write(ctx)
     session.outcome = outcome
     session.group.notify()
     if session.ticket:
@@ -69,6 +72,10 @@ async def _open(ctx: context.RequestContext, session: sessions.Session, opening:
     """Open the session on its server. Return the outcome if the session has certainly not begun."""
     if not exec_policy.user(ctx.state.document, session.site):
         return _Outcome(exec_messages.FORBIDDEN, detail="the document has no `exec` for the server's site")
+    try:
+        visibility.check_may_act(ctx, session.caller.person, session.server, session.role)
+    except errors.NotAllowedError as error:
+        return _Outcome(exec_messages.FORBIDDEN, detail=error.message)
     began = anyio.current_time()
     ticket = await send(ctx, session, operations.EXEC_TICKET, None)
     if isinstance(ticket, _Failure):
@@ -174,15 +181,3 @@ async def _read(
         return _Failure(operations.EXEC_READ, errors.ProtocolError.code)
     session.line.pace.charge(len(piece.data), began, bandwidth.bytes_per_s(ctx.state.document, session.site))
     return piece
-
-
-async def _audit(ctx: context.RequestContext, session: sessions.Session, outcome: _Outcome) -> None:
-    cause = outcome.detail if outcome.exit_code is None else f"exit code {outcome.exit_code}"
-    detail = f"{session.subject}: {outcome.state}{f' ({cause[:160]})' if cause else ''}: {session.summary}"
-    try:
-        async with ctx.write_lock:
-            await ctx.commit(context.Change((), ctx.state, caller=session.caller, detail=detail))
-    except errors.TiercastError as error:
-        _LOG.warning(
-            "could not audit a result", session=session.subject, state=outcome.state, reason=error.message
-        )

@@ -16,7 +16,7 @@ from coordinator import errors, limits, names
 from coordinator.apitypes import remote
 from coordinator.config import exec_policy, findings, model, selection, topology
 from coordinator.mic.programs import places
-from coordinator.mic.remote import sessions, transfer
+from coordinator.mic.remote import audit_entries, sessions, transfer
 from coordinator.mic.request import context, server_requests, visibility
 from coordinator.propagation import operations
 from coordinator.propagation.protocol import exec_orders
@@ -24,7 +24,6 @@ from coordinator.support import exec_messages
 
 WAIT_S = 5.0
 RESPONSE_BYTES = 512 * 1024
-AUDIT_PART_BYTES = 400  # the coordinator cuts the text of an entry at 480 bytes
 _Server = names.ServerName
 _Site = names.SiteName
 
@@ -71,7 +70,9 @@ async def start(
     order = functools.partial(
         exec_orders.Start, command=request.command, timeout_s=request.timeout_s, terminal=request.terminal
     )
-    summary = _printable(shlex.join(request.command)) + (" (with a terminal)" if request.terminal else "")
+    summary = audit_entries.printable(shlex.join(request.command)) + (
+        " (with a terminal)" if request.terminal else ""
+    )
     return await _begin(ctx, caller, request, request.servers, summary, (operations.EXEC_START, order))
 
 
@@ -87,7 +88,7 @@ async def open_file(
         )
     place = places.find(ctx, caller, request.role, request.on)
     order = functools.partial(exec_orders.Open, role=place.role, path=request.path)
-    summary = _printable(f"copy {place.role}:{request.path}") + (
+    summary = audit_entries.printable(f"copy {place.role}:{request.path}") + (
         f" from byte {request.offset}" if request.offset else ""
     )
     return await _begin(ctx, caller, request, (place.server,), summary, (operations.EXEC_OPEN, order))
@@ -108,7 +109,7 @@ async def _begin(
         list(map(_Server, dict.fromkeys(servers))),
     )
     _check_visible(sites, wanted)
-    group = table.group((caller.person.token, request.id))
+    group = table.group(ctx, (caller.person.token, request.id))
     async with contextlib.AsyncExitStack() as stack:
         stack.enter_context(group.attended())
         await stack.enter_async_context(ctx.write_lock)
@@ -120,19 +121,22 @@ async def _begin(
                 f"too many commands and copies are in progress (limit {limits.EXEC_SESSIONS})",
                 hint="try again later, or use a lower --at-once",
             )
-        for part in _parts(f"started on {', '.join(new)}: {summary}") if new else ():
-            await ctx.commit(context.Change((), ctx.state, caller=caller, detail=f"{request.id} {part}"))
+        if new:
+            await audit_entries.write_start(
+                ctx, caller, request.id, f"started on {', '.join(new)}: {summary}"
+            )
         for server in new:
             site = sites[server]
             user = exec_policy.user(ctx.state.document, site) if isinstance(request, remote.Start) else ""
             session = group.sessions[server] = sessions.Session(
-                group=group, caller=caller, subject=f"{request.id} on {server}{f' as {user}' if user else ''}",
+                group=group, caller=caller, user=user, role=request.role if isinstance(request, remote.Open) else "",
                 summary=summary, server=server, server_id=online[server], site=site,
                 line=table.lines.setdefault(site, sessions.Line()),
                 max_bytes=limits.EXEC_OUTPUT_BYTES if isinstance(request, remote.Start) and not request.terminal else math.inf,
                 confirmed=request.offset if isinstance(request, remote.Open) else 0,
             )  # fmt: skip
             table.in_progress += 1
+            group.running += 1
             table.begin(functools.partial(transfer.attend, ctx, session, opening))
     return remote.Sessions(
         tuple(
@@ -211,10 +215,10 @@ def _check_visible(sites: Mapping[_Server, _Site], servers: Sequence[_Server]) -
 def _check_sites(
     ctx: context.RequestContext, caller: context.Caller, used: Sequence[sessions.Session]
 ) -> None:
-    """Raise `NotAllowedError` if the caller's account has lost access to a site since its session began."""
-    visible = visibility.sites(ctx, caller.person)
-    if visible is not None and any(session.site not in visible for session in used):
-        raise errors.NotAllowedError("your account no longer has access to the site of this session")
+    """Raise `NotAllowedError` if the caller's account has lost access to a server since its session began."""
+    for session in used:
+        if session.ticket:
+            visibility.check_may_act(ctx, caller.person, session.server, session.role)
 
 
 def _online(ctx: context.RequestContext) -> dict[_Server, names.ServerId]:
@@ -224,16 +228,3 @@ def _online(ctx: context.RequestContext) -> dict[_Server, names.ServerId]:
         for server_id, expected in convergence.asked.items()
         if ctx.master.route_to(server_id) is not None
     }
-
-
-def _printable(text: str) -> str:
-    return "".join(one if one.isprintable() else one.encode("unicode_escape").decode() for one in text)
-
-
-def _parts(text: str) -> list[str]:
-    """Split a text into the texts of as many audit entries as it needs."""
-    parts, data = [], text.encode()
-    while data:
-        parts.append(data[:AUDIT_PART_BYTES].decode(errors="ignore"))
-        data = data[len(parts[-1].encode()) :]
-    return [f"(continued) {part}" if index else part for index, part in enumerate(parts)]

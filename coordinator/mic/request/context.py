@@ -23,9 +23,9 @@ from coordinator.host import compatibility, logs
 from coordinator.mic.keyspace import transactions
 from coordinator.mic.request import notifier, server_requests
 from coordinator.mic.state import (
+    audit_log,
     high_water_mark,
     holds,
-    keys,
     leadership,
     membership,
     moves,
@@ -110,6 +110,8 @@ class Change(msgspec.Struct, frozen=True):
     detail: str = ""
     publish: bool = False
     """Whether the change must be sent to the servers."""
+    outcome: str = audit_log.OK
+    """The outcome to record in the audit log."""
 
 
 class RequestContext:
@@ -325,9 +327,12 @@ class RequestContext:
         leader = self.may_change()
         operations = change.operations
         new_state = change.after
-        if change.caller is not None:
-            operations += self._audited(change.caller, "ok", change.detail)
-            new_state = msgspec.structs.replace(new_state, audit_next=self.state.audit_next + 1)
+        index, number = self.component(audit_log.Index), self.state.audit_next
+        entry = None if change.caller is None else self._entry(change.caller, change.outcome, change.detail)
+        displaced = () if entry is None else await index.displaced(self.store, number, entry)
+        if entry is not None:
+            operations += audit_log.operations(number, entry, displaced)
+            new_state = msgspec.structs.replace(new_state, audit_next=number + 1)
         with anyio.CancelScope(shield=True):
             if new_state.content.target != self.state.content.target:
                 await self._prepare_mark(high_water_mark.mark_of(new_state.content))
@@ -336,6 +341,8 @@ class RequestContext:
             except (leadership.DeposedError, errors.UnknownOutcomeError) as problem:
                 self.step_down(problem)
                 raise
+            if entry is not None:
+                index.written(number, entry, displaced)
             self.state = await self._record_high_water(new_state, revision)
             if change.publish:
                 self.publish()
@@ -345,23 +352,13 @@ class RequestContext:
     async def audit_refusal(self, caller: Caller, code: str, detail: str) -> None:
         """Record a rejected change in the audit log."""
         async with self.write_lock:
-            operations = self._audited(caller, code, detail)
-            new_state = msgspec.structs.replace(self.state, audit_next=self.state.audit_next + 1)
-            await self.commit(Change(operations, new_state))
+            await self.commit(Change((), self.state, caller=caller, detail=detail, outcome=code))
 
-    def _audited(self, caller: Caller, outcome: str, detail: str) -> tuple[commands.Operation, ...]:
-        number = self.state.audit_next
-        entry = records.AuditEntry(
+    def _entry(self, caller: Caller, outcome: str, detail: str) -> records.AuditEntry:
+        return records.AuditEntry(
             self.clock.wall(), caller.name[: 2 * limits.NAME_CHARACTERS], caller.source[: limits.SOURCE_CHARACTERS],
             caller.verb, caller.request[:128], outcome, _cut(detail), self.state.version, caller.digest,
         )  # fmt: skip
-        operations: list[commands.Operation] = [
-            commands.put(keys.audit(number), records.encode(entry)),
-            commands.put(keys.AUDIT_NEXT, b"%d" % (number + 1)),
-        ]
-        if number >= limits.AUDIT_ENTRIES:
-            operations.append(commands.delete(keys.audit(number - limits.AUDIT_ENTRIES)))
-        return tuple(operations)
 
     async def _prepare_mark(self, mark: high_water_mark.Mark) -> None:
         if self.mark is not None and not self.mark.is_prepared(mark):

@@ -119,8 +119,13 @@ AT_SITES = frozenset(
 """The operations that an account may use if it is limited to sites. Their handlers apply `visibility.sites`."""
 
 
-def _areas(person: accounts.Person) -> set[str]:
-    return {scope.area for scope in person.scopes}
+def allows(person: accounts.Person, request: routes.Route, master: str) -> bool:
+    """Return whether the account may make the request."""
+    try:
+        check(person, request, master)
+    except errors.NotAllowedError:
+        return False
+    return True
 
 
 def check(person: accounts.Person, request: routes.Route, master: str) -> None:
@@ -139,7 +144,10 @@ def check(person: accounts.Person, request: routes.Route, master: str) -> None:
             "read logs, restart roles and run jobs",
             hint="use an account without a site limit, or ask an administrator",
         )
-    is_granted = request.granted_by_scope and not person.is_demoted and area(verb) in _areas(person)
+    is_named = any(
+        scope.area == area(verb) and (scope.writes or not request.mutates) for scope in person.scopes
+    )
+    is_granted = request.granted_by_scope and not person.is_demoted and is_named
     if person.rank < needed and not is_granted and request.granted_by_scope:
         raise errors.NotAllowedError(
             f"this operation requires the role {needed.word} or a token with the scope {area(verb)}, but your role is {person.rank.word}",

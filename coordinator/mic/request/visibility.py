@@ -10,8 +10,8 @@ limited to certain sites, that limit applies as well.
 
 from collections.abc import Mapping
 
-from coordinator import names
-from coordinator.config import model, selection
+from coordinator import errors, names
+from coordinator.config import admin_access, model, selection, topology
 from coordinator.domains import accounts
 from coordinator.mic.request import context
 
@@ -24,6 +24,32 @@ def sites(ctx: context.RequestContext, person: accounts.Person) -> frozenset[nam
         return limited
     served = serving(document, person.domain)
     return served if limited is None else served & limited
+
+
+def check_may_act(
+    ctx: context.RequestContext, person: accounts.Person, server: names.ServerName | None, role: str = ""
+) -> None:
+    """Raise `NotAllowedError` unless the account may act on a server or, if `role` is given, on just that role of it.
+
+    An account that is limited to sites must not act on anything that serves the whole system. A command reaches the
+    whole machine, with the keys and tokens that such a role holds there.
+    """
+    if person.sites is None:
+        return
+    expanded, hint = ctx.state.expanded, "use an account without a site limit, or ask an administrator"
+    limit = f"your account is limited to the sites {person.sites}"
+    if server is not None and topology.places(expanded.document).get(server) not in (
+        sites(ctx, person) or ()
+    ):
+        raise errors.NotAllowedError(f"{server} is at another site, but {limit}", hint=hint)
+    if role:
+        reached = [expanded.roles[names.RoleName(role)]] if role in expanded.roles else []
+    else:
+        reached = [] if server is None else list(expanded.by_server.get(server, ()))
+    for placed in reached:
+        if admin_access.serves_every_site(expanded, placed):
+            subject = placed.name if role else f"{server} runs {placed.name}, which"
+            raise errors.NotAllowedError(f"{subject} serves the whole system, but {limit}", hint=hint)
 
 
 def within(document: model.Document, limit: accounts.Sites) -> frozenset[names.SiteName]:

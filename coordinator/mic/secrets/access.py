@@ -20,8 +20,8 @@ def check(caller: context.Caller, name: str) -> None:
     if _NAME.fullmatch(name) is None:
         raise errors.UsageError(f"invalid secret name {name[:80]!r}", hint=role.SECRET_NAME_RULE)
     person = caller.person
-    is_covered = scopes.reach_key(person.scopes, AREA, name.encode(), writes=True)
-    if not is_covered or (not person.scopes and person.rank < accounts.Rank.ADMINISTRATOR):
+    is_administrator = person.rank is accounts.Rank.ADMINISTRATOR
+    if not scopes.within((scopes.Scope(AREA, name),), person.scopes, is_administrator=is_administrator):
         raise errors.NotAllowedError(
             f"this token has no scope for the secret {name}",
             hint=f"use a token with the scope {scopes.Scope(AREA, name[: name.rfind('/') + 1] or name)}",

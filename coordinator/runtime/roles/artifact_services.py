@@ -15,7 +15,7 @@ from coordinator.artifacts import pack, retention, store
 from coordinator.config import artifact_references, bandwidth, expansion, release_labels, topology
 from coordinator.hop.artifacts import depot, download, replication, service
 from coordinator.host import logs, settings
-from coordinator.mic.artifacts import catalogue
+from coordinator.mic.artifacts import catalogue, site_access
 from coordinator.mic.backup import export
 from coordinator.mic.request import context as request_context
 from coordinator.propagation import holdings, mirror, needs, site_reader
@@ -78,16 +78,23 @@ class AtRelay:
         self.depot = _depot(
             context, home, pathlib.Path(context.state_directory, store.RELAY_FOLDER), self._route
         )
-        self.service = service.Service(self.depot, service.Policy(self._newest, fetches_on_demand=True))
+        self.service = service.Service(
+            self.depot, service.Policy(self._newest, fetches_on_demand=True, serves_site=self._is_own_site)
+        )
         context.background(self._tidy)
 
     async def _newest(self) -> mirror.Content:
         return self._content()
 
+    async def _is_own_site(self, client: objects.Admission, _digest: str) -> bool:
+        """Serve only the relay's own site. The coordinator decides what reaches the relay's cache."""
+        own = self._content().admissions.get(self._home.identity.server_id)
+        return client.site == self._context.site or (own is not None and client.site == own.content.site)
+
     def _route(self) -> download.Route:
         coordinators = server_state.coordinators(self._home, self._context.view().body)
         order = parent_search.for_streams(coordinators, (), self._parent())
-        return download.Route(_admission(self._content(), self._home), *order)
+        return download.Route(_admission(self._content(), self._home), *order, is_relay=True)
 
     async def digests(self) -> tuple[str, ...]:
         """Return the digests of the intact artifacts in the cache."""
@@ -154,7 +161,10 @@ class AtCoordinator:
         self._known = home.content
         self.depot = _depot(context, home, settings.Layout(context.server_directory).artifacts, self._route)
         policy = service.Policy(
-            self._newest, self._terms, serves_unassigned=lambda one: moving.taking(one) is not None
+            self._newest,
+            self._terms,
+            serves_unassigned=lambda one: moving.taking(one) is not None,
+            serves_site=self._serves_site,
         )
         self.service = service.Service(self.depot, policy)
         moving.artifacts = self._intact
@@ -203,6 +213,12 @@ class AtCoordinator:
             else None,
             may_replicate=any(one.server == client.name for one in self._coordinators()),
         )
+
+    async def _serves_site(self, client: objects.Admission, digest: str) -> bool:
+        """Return whether a site may download an artifact. A standby knows only the revision that it runs."""
+        if (ctx := self._leader()) is not None:
+            return await site_access.allows(ctx, client.site, digest)
+        return digest in _pinned(self._document(client.site), client.site)
 
     async def keep(self, names_store: port.Store) -> None:
         """Keep this server's artifacts in line with the artifact list in the store, until cancelled. Missing

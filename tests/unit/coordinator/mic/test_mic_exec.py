@@ -7,8 +7,10 @@ import msgspec
 import pytest
 
 from coordinator.apitypes import base, people, remote
-from coordinator.config import exec_policy, model
-from coordinator.mic.remote import pace
+from coordinator.config import exec_policy, expansion, model
+from coordinator.config.changes import exec_warnings
+from coordinator.mic.remote import audit_entries, pace
+from coordinator.mic.request import context
 from coordinator.mic.state import keys, records
 from coordinator.propagation import operations
 from coordinator.support import exec_messages
@@ -19,13 +21,13 @@ Verb, ID = base.Verb, "0123456789"
 
 
 @contextlib.asynccontextmanager
-async def running():
+async def running(site="north"):
     """Only the site `north` allows commands. Its server n1 is online, and every command exits with code 3."""
     world = people_world.World()
     async with world.running() as (mic, tree):
         server = await world.enroll(mic, "n1")
         document = msgspec.to_builtins(builders.document())
-        document["sites"]["north"]["labels"] = {exec_policy.LABEL: "support"}
+        document["sites"][site]["labels"] = {exec_policy.LABEL: "support"}
         assert (await world.apply(mic, msgspec.convert(document, model.Document)))[0] == ""
         piece = exec_messages.Piece(b"", 0, exec_messages.Outcome("failed", 3))
         tree.answers = {
@@ -38,11 +40,11 @@ async def running():
         yield world, mic, tree
 
 
-async def result(world, mic, **how):
+async def result(world, mic, server="n1", **how):
     with anyio.fail_after(60):
         while True:
             _, answer = await world.ask(
-                mic, Verb.EXEC_READ, remote.Read(id=ID, offsets={"n1": 0}, wait_s=5), **how
+                mic, Verb.EXEC_READ, remote.Read(id=ID, offsets={server: 0}, wait_s=5), **how
             )
             if answer["sessions"][0]["state"] != "running":
                 return answer["sessions"][0]["state"]
@@ -66,6 +68,60 @@ async def test_an_operator_needs_the_scope_and_reaches_only_its_own_sites_and_se
         assert (await world.ask(mic, Verb.EXEC_START, start, token=token))[0] == ""
         assert await result(world, mic) == "unknown"
         assert await result(world, mic, token=token) == "failed"
+
+
+async def test_an_account_of_the_master_site_cannot_run_commands_on_the_coordinator():
+    async with running("central") as (world, mic, tree):
+        own = mic.ctx.deps.server_id
+        tree.connect(own)
+        tree.ack(own)
+        await world.add(mic, "anna", "operator", password="", sites=people.SiteLimit("central"))
+        token = await world.new_token(mic, "anna", scopes=("exec",))
+        start = remote.Start(id=ID, servers=("c1",), command=("id",))
+        await world.ask(mic, Verb.EXEC_START, start, token=token)
+        assert await result(world, mic, "c1", token=token) == "forbidden"
+        assert "exec-start" not in [getattr(sent.frame, "verb", "") for sent in tree.sent]
+        await world.ask(mic, Verb.EXEC_START, start)
+        assert await result(world, mic, "c1") == "failed"
+
+
+@pytest.mark.parametrize(("site", "warns"), [("central", True), ("north", False)])
+def test_the_plan_warns_when_exec_begins_to_reach_a_coordinator(site, warns):
+    plain = msgspec.to_builtins(builders.document())
+    plain["sites"][site]["labels"] = {exec_policy.LABEL: "support"}
+    old, new = map(expansion.expand, (builders.document(), msgspec.convert(plain, model.Document)))
+    assert bool(list(exec_warnings.warnings(old, new))) == warns
+    assert not list(exec_warnings.warnings(new, new))
+
+
+async def test_added_rights_are_neither_inherited_nor_extended_by_a_token_that_lacks_them():
+    async with running() as (world, mic, _tree):
+        await world.add(mic, "boss", "administrator", password="")
+        await world.add(mic, "anna", "operator", password="", sites=people.SiteLimit("north"))
+        wide = await world.new_token(mic, "boss", scopes=("people:operator", "exec", "backup", "secrets"))
+        _, issued = await world.ask(mic, Verb.TOKEN_CREATE, people.CreateToken(name="anna"), token=wide)
+        assert issued["scopes"] == ["people:operator", "secrets:r"]
+        await world.new_token(mic, "anna", scopes=("exec",))
+        narrow = await world.new_token(mic, "boss", scopes=("people:operator",))
+        everywhere = people.SetRole(name="anna", role="operator", sites=people.SiteLimit())
+        assert (await world.ask(mic, Verb.PERSON_ROLE, everywhere, token=narrow))[0] == "not_allowed"
+        assert (await world.ask(mic, Verb.PERSON_ROLE, everywhere, token=wide))[0] == ""
+
+
+async def test_servers_with_the_same_result_share_audit_entries():
+    async with running() as (_world, mic, _tree):
+        results, first = audit_entries.Results(ID), mic.ctx.state.audit_next
+        servers, caller = (
+            [f"b{number:03}-a" for number in range(200)],
+            context.Caller("ada", "", "exec.start", ""),
+        )
+        for server in servers:
+            results.add(caller, server, "support", "id", exec_messages.Outcome("succeeded", 0))
+        await results.write(mic.ctx)
+        items = (await mic.ctx.store.scan(keys.AUDIT, after=keys.audit(first - 1))).items
+        details = [records.AUDIT_ENTRY.decode(item.value).detail for item in items]
+        assert len(details) < 10
+        assert all(server in "".join(details) for server in servers)
 
 
 async def test_the_audit_log_has_the_whole_command_and_its_result_once():

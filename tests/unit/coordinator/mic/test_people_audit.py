@@ -4,7 +4,6 @@ from typing import Any
 
 import anyio
 import anyio.lowlevel
-import msgspec
 import pytest
 
 from coordinator import limits, names
@@ -13,8 +12,7 @@ from coordinator.apitypes import people as apitypes_people
 from coordinator.domains import accounts
 from coordinator.mic import service
 from coordinator.mic.request import context
-from coordinator.mic.state import keys, records
-from coordinator.store import commands
+from coordinator.mic.state import audit_log, keys, records
 from tests.support import builders, people_world
 
 pytestmark = pytest.mark.anyio
@@ -35,14 +33,34 @@ async def page(world: people_world.World, served: service.Mic, **asked: Any) -> 
     return answer
 
 
-async def filled(world: people_world.World, served: service.Mic, count: int) -> None:
+async def filled(
+    world: people_world.World, served: service.Mic, count: int, verb="kv.put", outcome="ok"
+) -> None:
     """Many changes, without the verbs that would make them."""
-    caller = context.Caller("filler", "10.0.0.1", "kv.put", "")
+    caller, ctx = context.Caller("filler", "10.0.0.1", verb, ""), served.ctx
     for number in range(count):
-        operations = served.ctx._audited(caller, "ok", f"change {number}")
-        past = served.ctx.state
-        served.ctx.state = msgspec.structs.replace(past, audit_next=past.audit_next + 1)
-        await world.store.commit(commands.Txn((), operations))
+        await ctx.commit(
+            context.Change((), ctx.state, caller=caller, detail=f"change {number}", outcome=outcome)
+        )
+
+
+@pytest.mark.parametrize(
+    ("verb", "outcome"), [("exec.start", "ok"), ("programs.run", "ok"), ("people.login", "unauthenticated")]
+)
+async def test_commands_and_rejections_never_displace_changes(monkeypatch, verb, outcome) -> None:
+    monkeypatch.setattr(limits, "AUDIT_ENTRIES", 10)
+    world, served = await begun()
+    await filled(world, served, 5)
+    await filled(world, served, 20, verb, outcome)
+    served.ctx._components.pop(audit_log.Index)  # as after a failover
+    await filled(world, served, 20, verb, outcome)
+    kept = [*range(6), *range(36, 46)]
+    found = await page(world, served, oldest_first=True, limit=8)
+    assert (found["first"], found["complete_from"], found["more"]) == (0, 36, True)
+    rest = await page(world, served, oldest_first=True, after=found["next"])
+    assert [one["number"] for one in found["entries"] + rest["entries"]] == kept
+    assert [one["number"] for one in (await page(world, served, before=37))["entries"]] == kept[6::-1]
+    assert len((await world.store.scan(keys.AUDIT)).items) == len(kept)
 
 
 async def test_every_change_and_every_refusal_says_who_from_where_what_and_how_it_ended() -> None:

@@ -8,6 +8,7 @@ from coordinator.mic.sso import urls
 
 Rank, Sites = accounts.Rank, accounts.Sites
 APP, WEB, READ = (scopes.parse(text) for text in ("kv:/app/:rw", "kv:/web/:rw", "cfg:r"))
+EXEC = scopes.parse("exec")
 SETTINGS = sso.Settings(
     groups={
         "everyone": sso.Grant(Rank.VIEWER),
@@ -16,6 +17,8 @@ SETTINGS = sso.Settings(
         "shop": sso.Grant(Rank.OPERATOR, Sites("shop-1")),
         "app": sso.Grant(Rank.OPERATOR, None, (APP, READ)),
         "web": sso.Grant(Rank.OPERATOR, None, (WEB, READ)),
+        "support": sso.Grant(Rank.OPERATOR, None, (EXEC, READ)),
+        "helpdesk": sso.Grant(Rank.OPERATOR, Sites("shop-1"), (EXEC,)),
     }
 )
 
@@ -28,6 +31,9 @@ SETTINGS = sso.Settings(
         (["app", "north", "operators", "shop"], SETTINGS.groups["operators"]),
         (["shop", "north"], sso.Grant(Rank.OPERATOR, Sites("", "region=north", (("shop-1", ""),)))),
         (["web", "app"], sso.Grant(Rank.OPERATOR, None, (APP, READ, WEB))),
+        (["operators", "support"], sso.Grant(Rank.OPERATOR, None, (scopes.WHOLE_ROLE, EXEC))),
+        (["helpdesk", "shop"], sso.Grant(Rank.OPERATOR, Sites("shop-1"), (scopes.WHOLE_ROLE, EXEC))),
+        (["helpdesk", "operators"], SETTINGS.groups["operators"]),
         (["north", "app"], SETTINGS.groups["app"]),
     ],
 )

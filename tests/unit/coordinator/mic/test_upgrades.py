@@ -10,16 +10,18 @@ import anyio.to_thread
 import msgspec
 import pytest
 
-from coordinator import limits, names
+from coordinator import errors, limits, names
 from coordinator.apitypes import artifacts, base, servers, upgrades
 from coordinator.artifacts import pack, release, store
 from coordinator.cli import install_line
-from coordinator.config import release_labels
+from coordinator.config import model, release_labels
+from coordinator.domains import accounts, scopes
 from coordinator.hop.artifacts import depot, download, installs
-from coordinator.mic.artifacts import catalogue
-from coordinator.mic.request import permissions
+from coordinator.mic.artifacts import catalogue, site_access, uploads
+from coordinator.mic.request import context, permissions
 from coordinator.mic.rollout import cohorts
 from coordinator.propagation.protocol import join_messages, messages
+from coordinator.store import commands
 from distribution import wheels
 from nodeagent.installer import from_server
 from tests.support import artifact_trees, branches, release_builds, small_releases
@@ -102,6 +104,53 @@ async def test_the_rollback_of_an_upgrade_starts_waiting_changes_in_turn(system)
     assert (await system.ask(Verb.UPGRADE, upgrades.Upgrade(rollback=True, stage_s=0.0)))[0] == ""
     assert await system.dark_sites(60) == set()
     assert (system.release, system.versions()) == ("1.0", "v2 v2 v2 v2 v2 v2")
+
+
+@pytest.mark.parametrize("name", ["tiercast-release/1.0", "tiercast-release/test/1.0"])
+@pytest.mark.parametrize(
+    ("rank", "scope"), [("operator", ()), ("administrator", (scopes.Scope("artifacts"),))]
+)
+async def test_storing_a_release_requires_the_right_to_upgrade(system, name, rank, scope):
+    person = accounts.Person("ci", accounts.rank(rank), "", system.ctx.master_domain, scope)
+    with pytest.raises(errors.NotAllowedError):
+        await uploads.put(
+            system.ctx, context.Caller("ci", "", "", "", person), artifacts.Put(name=name, digest="a" * 64)
+        )
+
+
+async def test_only_a_recorded_release_or_one_that_0_4_0_stored_is_offered(system):
+    for created, (name, more) in enumerate([("1.0", {}), ("test/2.0", {}), ("3.0", {"is_release": False})]):
+        stored = {
+            "name": f"{release.FAMILY}/{name}",
+            "digest": "a" * 64,
+            "files": 1,
+            "size_bytes": 1,
+            "author": "",
+            "created": created,
+        }
+        put = commands.put(catalogue.PREFIX + name.encode(), msgspec.json.encode(stored | more))
+        await system.ctx.store.commit(commands.Txn((), (put,)))
+    await catalogue.attach(system.ctx, system.depot)
+    assert (await system.ask(Verb.UPGRADE_RELEASE, upgrades.Look()))[1]["version"] == "1.0"
+    assert (await system.upgrade("3.0"))[0] == "not_found"
+
+
+async def test_every_site_may_download_a_release_but_no_artifact_that_its_revisions_do_not_name(system):
+    await system.upload("1.0")
+    stored = catalogue.of(system.ctx).find(f"{release.FAMILY}/1.0")
+    assert await site_access.allows(system.ctx, "anywhere", stored.digest)
+    active = system.ctx.state.document
+    placed = next(
+        one
+        for one in system.ctx.state.expanded.roles.values()
+        if one.server == "a1" and one.type not in model.CORE_TYPES
+    )
+    role = msgspec.structs.replace(
+        active.roles[placed.name], type="process", params={"artifacts": {"app": f"shop/1@sha256:{'b' * 64}"}}
+    )
+    users = site_access.Users(msgspec.structs.replace(active, roles={**active.roles, placed.name: role}))
+    assert [site for site in active.sites if users.include("b" * 64, active, site)] == [placed.site]
+    assert not await site_access.allows(system.ctx, placed.site, "b" * 64)
 
 
 @pytest.mark.parametrize("described", [{"store_level": 0}, {"protocol": 3}, {"platforms": ["x86_64-3.11"]}])

@@ -1,0 +1,24 @@
+"""Warns when a change lets `tiercast exec` reach the server of a coordinator. The module is pure."""
+
+from collections.abc import Iterator
+
+from coordinator.config import core_params, exec_policy, expansion
+from coordinator.support import wording
+
+
+def warnings(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[str]:
+    """Yield a warning if `new` allows something on a coordinator's server that `old` did not allow there."""
+    before = _reached(old)
+    if changed := sorted(server for server, _ in _reached(new) - before):
+        yield (
+            f"`exec` reaches the coordinator on {wording.listing(changed)}, where a command that runs as root or as the "
+            "server agent's user can read the CA key and every secret; set `exec: false` for the master site to prevent that"
+        )
+
+
+def _reached(expanded: expansion.Expanded) -> set[tuple[str, str]]:
+    return {
+        (placed.server, user)
+        for placed in expanded.by_type.get(core_params.MIC, ())
+        if placed.server and placed.site and (user := exec_policy.user(expanded.document, placed.site))
+    }

@@ -1,0 +1,69 @@
+"""Decides which artifacts a site may download: those that a stored revision names for it, and releases of Tiercast.
+
+Every stored revision counts, because a site may still run an old one while it is frozen or waits for a window.
+"""
+
+import collections
+
+import anyio
+import anyio.to_thread
+
+from coordinator import names
+from coordinator.config import artifact_references, expansion, model, release_labels, topology
+from coordinator.mic.artifacts import catalogue
+from coordinator.mic.request import context
+
+
+class Users:
+    """The sites and servers for which one document names each artifact."""
+
+    def __init__(self, document: model.Document) -> None:
+        self._releases = {one.digest for one in release_labels.of(document) if one is not None}
+        self._sites: dict[str, set[str]] = collections.defaultdict(set)
+        self._servers: dict[str, set[str]] = collections.defaultdict(set)
+        expanded, places = expansion.expand(document), topology.places(document)
+        for server in places:
+            for placed in expanded.by_server.get(server, ()):
+                for reference in artifact_references.of(placed.type, placed.params):
+                    self._sites[reference.digest] |= _site_names(document, places[server])
+                    self._servers[reference.digest].add(server)
+
+    def include(self, digest: str, active: model.Document, site: names.SiteName) -> bool:
+        """Return whether the artifact is named for a site, or for a server that the active document places there."""
+        if digest in self._releases or not _site_names(active, site).isdisjoint(self._sites.get(digest, ())):
+            return True
+        return not self._servers.get(digest, set()).isdisjoint(topology.servers_of(active, site))
+
+
+def _site_names(document: model.Document, site: names.SiteName) -> set[str]:
+    return {site, *(document.sites[site].former if site in document.sites else ())}
+
+
+class _Cache:
+    def __init__(self) -> None:
+        self.lock = anyio.Lock()
+        self.by_digest: dict[names.Digest, Users | None] = {}
+
+
+async def allows(ctx: context.RequestContext, site: names.SiteName, digest: str) -> bool:
+    """Return whether a site may download an artifact."""
+    if any(one.is_release and one.digest == digest for one in catalogue.of(ctx).records.values()):
+        return True
+    cache, records = ctx.component(_Cache), dict(ctx.state.records)
+    async with cache.lock:
+        for pruned in cache.by_digest.keys() - {record.digest for record in records.values()}:
+            del cache.by_digest[pruned]
+        for revision in sorted(records, reverse=True):
+            key = records[revision].digest
+            if key not in cache.by_digest:
+                cache.by_digest[key] = await _users(ctx, revision)
+            if (users := cache.by_digest[key]) and users.include(digest, ctx.state.document, site):
+                return True
+    return False
+
+
+async def _users(ctx: context.RequestContext, revision: int) -> Users | None:
+    body = await ctx.body(revision) or b""
+    if not (artifact_references.may_be_in(body) or release_labels.may_be_in(body)):
+        return None
+    return await anyio.to_thread.run_sync(Users, await ctx.decoded(body))
