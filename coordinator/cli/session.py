@@ -131,6 +131,11 @@ class Session:
         """Whether stdout is a terminal."""
         return self._out.isatty()
 
+    @property
+    def binary(self) -> BinaryIO:
+        """Standard output as a stream of bytes, for data that must not go to a terminal."""
+        return self._out.buffer
+
     def unfiltered(self, value: bytes) -> None:
         """Write bytes to stdout with their control characters. Only `tiercast exec --tty` may do this."""
         self._out.buffer.write(value)

@@ -6,9 +6,12 @@ decoded some bytes differently, and data from that release can only be unlocked 
 existing secret, the functions therefore return every possible decoding (called a *reading*).
 """
 
+import contextlib
 import io
+import os
 import pathlib
 import unicodedata
+from collections.abc import Callable
 from typing import BinaryIO
 
 from coordinator import errors
@@ -35,6 +38,27 @@ def piped(stdin: BinaryIO, *, new: bool) -> tuple[str, ...]:
     user is choosing a new secret, which has only one decoding.
     """
     return readings(_line(stdin), PIPED, new=new)
+
+
+def first_line(stream: BinaryIO, *, waits: Callable[[bytes], bool]) -> tuple[bytes, bool]:
+    """Read the first line of a stream, and return it together with whether more text follows. A pipe may stay open,
+    so the function waits for its next line only if `waits` returns true for the first.
+    """
+    line = _line(stream)
+    if _is_wide(line):
+        with contextlib.suppress(decoding.NotTextError):
+            return line, bool(decoding.document(line).partition("\n")[2].strip())
+        return line, False
+    if stream.seekable() or (waits(line) and not stream.isatty()):
+        rest = stream.read(LINE_BYTES)
+    else:
+        was_blocking = os.get_blocking(stream.fileno())
+        os.set_blocking(stream.fileno(), False)
+        try:
+            rest = stream.read(LINE_BYTES) or b""
+        finally:
+            os.set_blocking(stream.fileno(), was_blocking)
+    return line, bool((line.partition(b"\r")[2] + rest).strip())
 
 
 def next_line(stdin: BinaryIO) -> tuple[bytes, BinaryIO]:

@@ -1,12 +1,16 @@
 """Writes a new file for the user, such as a snapshot or an export, either completely or not at all."""
 
 import contextlib
+import errno
 import os
 import pathlib
 from collections.abc import Iterator
 from typing import BinaryIO
 
 from coordinator import errors
+
+PARTIAL = ".partial"
+_DESCRIPTORS = pathlib.Path("/proc/self/fd")
 
 
 @contextlib.contextmanager
@@ -28,3 +32,39 @@ def created(target: pathlib.Path) -> Iterator[BinaryIO]:
         if isinstance(problem, OSError) and errors.lacking(problem) and problem.filename is None:
             problem.filename = str(target)
         raise
+
+
+@contextlib.contextmanager
+def published(target: pathlib.Path, suffix: str) -> Iterator[BinaryIO]:
+    """Create a file that gets the name `target` only when it is complete and durable. Raises the errors of `created`.
+
+    Until then the file has no name, so even a killed process leaves nothing behind. If the file system has no such
+    files, the file has a visible name that ends in `suffix` and `PARTIAL`.
+    """
+    directory = os.open(target.absolute().parent, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    try:
+        if (number := _unnamed(directory)) is not None:
+            with os.fdopen(number, "wb") as file:
+                yield file
+                file.flush()
+                os.fsync(number)
+                os.link(_DESCRIPTORS / str(number), target.name, dst_dir_fd=directory)
+        else:
+            partial = target.with_name(f"{target.name[:100]}.{suffix}{PARTIAL}")
+            with created(partial) as file:
+                yield file
+            if os.path.lexists(target):
+                partial.unlink()
+                raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), str(target))
+            partial.rename(target)
+        with contextlib.suppress(OSError):  # some network file systems cannot sync a directory
+            os.fsync(directory)
+    finally:
+        os.close(directory)
+
+
+def _unnamed(directory: int) -> int | None:
+    if hasattr(os, "O_TMPFILE") and _DESCRIPTORS.is_dir():
+        with contextlib.suppress(OSError):  # any other cause also stops the named file
+            return os.open(".", os.O_TMPFILE | os.O_WRONLY | os.O_CLOEXEC, 0o600, dir_fd=directory)
+    return None

@@ -11,7 +11,7 @@ import msgspec
 
 from coordinator import errors
 from coordinator.apitypes import backups
-from coordinator.cli import artifact_transfer, exits, options, session
+from coordinator.cli import artifact_transfer, exits, interrupts, options, session
 from coordinator.cli.output import printing
 from coordinator.client import api_client
 from coordinator.host import backup_archive, command_group, passphrase_option, secret_input, yes_option
@@ -19,6 +19,7 @@ from coordinator.support import new_file, redaction, units, wording
 from coordinator.trust import passphrases
 
 PATH = f"{api_client.ADMIN}/backups"
+STDOUT = "-"
 
 
 @click.group(cls=command_group.Group)
@@ -31,29 +32,38 @@ def backup() -> None:
 
 
 @backup.command(epilog=options.examples("tiercast backup create -o hq.tcb --passphrase-file ~/passphrase"))
-@click.option("-o", "--output", "path", required=True, type=click.Path(path_type=pathlib.Path, dir_okay=False),
-              metavar="FILE", help="Write the archive to this file, which must not exist yet.")  # fmt: skip
+@click.option("-o", "--output", "path", required=True, type=click.Path(dir_okay=False, allow_dash=True),
+              metavar="FILE", help="Write the archive to this file, which must not exist yet (`-`: standard output).")  # fmt: skip
 @passphrase_option.OPTION
 @options.system
 @yes_option.accepted
-def create(path: pathlib.Path, passphrase_file: str | None) -> int:
+def create(path: str, passphrase_file: str | None) -> int:
     """Write the keys, the store and the artifacts to an encrypted archive.
 
     The command needs an administrator or a token with the scope `backup`. The system keeps running, and the archive
     is encrypted on this machine.
     """
     console = session.current()
-    (passphrase,) = passphrase_option.read(passphrase_file, console.stdin, new=True)
+    if path == STDOUT and console.is_watched:
+        raise errors.UsageError(
+            "cannot write an archive to a terminal", hint="redirect standard output, or name a file"
+        )
+    (passphrase,) = passphrase_option.read(passphrase_file, console.stdin, new=True, warn=console.message)
     passphrases.check(passphrase)
     if odd := secret_input.oddity(passphrase):
         console.message(f"check the passphrase: {odd}")
     transfer = artifact_transfer.Transfer(console, console.client())
-    with _new_archive(path, console.random.token(4)) as output:
+    with interrupts.interruptible(), _new_archive(console, path) as output:
         begun = transfer.post(PATH, backups.Begin()).as_(backups.Begun)
         manifest = msgspec.convert(begun, backup_archive.Manifest, from_attributes=True)
         download = _Download(console, transfer, begun)
         backup_archive.write(output, passphrase, manifest, download.parts())
-    console.say(f"wrote {path} ({units.written_size(path.stat().st_size)}): {_contents(manifest)}")
+    if path == STDOUT:
+        console.message(f"wrote the archive to standard output: {_contents(manifest)}")
+    else:
+        console.say(
+            f"wrote {path} ({units.written_size(pathlib.Path(path).stat().st_size)}): {_contents(manifest)}"
+        )
     _warn_of_missing(console, download.missing)
     try:
         transfer.post(f"{PATH}/finish", backups.Finish(begun.id))
@@ -65,25 +75,25 @@ def create(path: pathlib.Path, passphrase_file: str | None) -> int:
 
 
 @contextlib.contextmanager
-def _new_archive(path: pathlib.Path, suffix: str) -> Iterator[BinaryIO]:
-    """Yield a file that gets the name `path` only when it is complete and durable."""
-    partial = path.with_name(f".{path.name[:100]}.partial-{suffix}")
+def _new_archive(console: session.Session, path: str) -> Iterator[BinaryIO]:
+    """Yield standard output, or a file that gets the name `path` only when it is complete and durable."""
     taken = errors.InUseError(
         f"{path} already exists", hint="choose a different file name; a backup is never overwritten"
     )
-    if os.path.lexists(path):
+    if path != STDOUT and os.path.lexists(path):
         raise taken
     try:
-        with new_file.created(partial) as output:
-            yield output
-        if os.path.lexists(path):
-            partial.unlink()
-            raise taken
-        partial.rename(path)
-        directory = os.open(path.absolute().parent, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-        with contextlib.suppress(OSError):  # some network file systems cannot sync a directory
-            os.fsync(directory)
-        os.close(directory)
+        if path == STDOUT:
+            path = "the archive to standard output"
+            yield console.binary
+            console.binary.flush()
+        else:
+            with new_file.published(pathlib.Path(path), console.random.token(4)) as output:
+                yield output
+    except FileExistsError:
+        raise taken from None
+    except BrokenPipeError:
+        raise
     except OSError as error:
         if errors.lacking(error):
             raise errors.NoSpaceError(f"cannot write {path}: {redaction.reason(error)}") from error
@@ -130,7 +140,7 @@ def verify(file: pathlib.Path, passphrase_file: str | None) -> int:
     The command reads the whole archive, writes nothing, and needs no connection to the system.
     """
     console = session.current()
-    variants = passphrase_option.read(passphrase_file, console.stdin, new=False)
+    variants = passphrase_option.read(passphrase_file, console.stdin, new=False, warn=console.message)
     with file.open("rb") as opened:
         reader = backup_archive.Reader(opened, variants, artifact_transfer.Bar(console, "verifying"))
         if sum(map(len, reader.part())) != reader.manifest.snapshot_bytes:

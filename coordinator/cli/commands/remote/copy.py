@@ -19,7 +19,7 @@ import msgspec
 
 from coordinator import errors
 from coordinator.apitypes import remote
-from coordinator.cli import exits, options, session
+from coordinator.cli import exits, interrupts, options, session
 from coordinator.cli.commands.remote import sessions
 from coordinator.client import api_client
 from coordinator.host import durations, transfer_rate, yes_option
@@ -62,7 +62,7 @@ def copy(*, source: str, destination: str, on: str, timeout: float) -> int:
     target = _target(destination, pathlib.PurePosixPath(path).name)
     request = remote.Open(id="", role=role, path=path, on=on)
     try:
-        with _partial(target) as file, sessions.interruptible():
+        with _partial(target) as file, interrupts.interruptible():
             size = Copy(console, console.client(), request, file, timeout).perform()
             os.fsync(file.fileno())
             pathlib.Path(file.name).replace(target)

@@ -10,7 +10,7 @@ import msgspec
 
 from coordinator import errors, limits
 from coordinator.apitypes import remote
-from coordinator.cli import exits, fleet, options, session
+from coordinator.cli import exits, fleet, interrupts, options, session
 from coordinator.cli.commands.remote import results, sessions, terminal
 from coordinator.cli.output import printing
 from coordinator.client import api_client
@@ -84,7 +84,7 @@ def execute(  # noqa: PLR0913 one parameter per option
     is_plain = form != "json" and (tty or [target.server for target in targets] == [selector.server])
     run = Run(console, api, request, targets)
     try:
-        with sessions.interruptible():
+        with interrupts.interruptible():
             if tty:
                 with terminal.attached(console, api.id, targets[0].server):
                     run.perform(1, console.unfiltered, stop_on_failure=False)

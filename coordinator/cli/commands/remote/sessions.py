@@ -1,9 +1,6 @@
 """Sends the API requests of `tiercast exec` and `tiercast cp`, and outlasts short outages of the API."""
 
-import contextlib
-import signal
-import threading
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 
 import msgspec
 
@@ -51,19 +48,3 @@ class Sessions:
                         remote.Session(one, exec_messages.UNKNOWN, detail=error.message) for one in offsets
                     )
             self._console.sleep(RETRY_S)
-
-
-@contextlib.contextmanager
-def interruptible() -> Iterator[None]:
-    """Treat SIGTERM and SIGHUP like Ctrl-C, so that the command can stop its sessions."""
-    is_main = threading.current_thread() is threading.main_thread()
-    numbers = [
-        one for one in (signal.SIGTERM, signal.SIGHUP) if is_main and signal.getsignal(one) is signal.SIG_DFL
-    ]
-    for number in numbers:
-        signal.signal(number, signal.default_int_handler)
-    try:
-        yield
-    finally:
-        for number in numbers:
-            signal.signal(number, signal.SIG_DFL)
