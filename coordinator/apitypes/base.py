@@ -396,6 +396,12 @@ class ServerView(msgspec.Struct, frozen=True):
     """The last known facts about the server's machine. Only the list of servers and the description of a server have
     this field, and only the description includes the programs.
     """
+    health: str = ""
+    """`healthy`, `degraded` or `failed`, as the server last reported. Empty if the server has never reported."""
+    progress: str = ""
+    """`current`, `scheduled` or `changing`. Empty if the server has never reported."""
+    presence: str = ""
+    """`online`, `offline` or `not_installed`."""
 
 
 class LowDisk(msgspec.Struct, frozen=True):
@@ -419,6 +425,18 @@ class SiteView(msgspec.Struct, frozen=True):
     """The download progress of the artifacts that the site's servers are waiting for."""
     owes: str = ""
     """The restart that the site's offline servers still owe, with its maintenance window, and any unfinished restart."""
+    health: str = ""
+    """The worst health among the installed servers. A site is degraded if only some of them are offline."""
+    progress: str = ""
+    """`changing` or else `scheduled` if any server is, and otherwise `current`."""
+    presence: str = ""
+    """`online` if any server is connected, `not_installed` if none has ever been, and otherwise `offline`."""
+    ready: int = 0
+    """The number of servers that are online, healthy and not changing."""
+    waiting: int = 0
+    """How many of the ready servers have stored a revision that they may not start yet."""
+    not_installed: int = 0
+    """The number of servers that have never connected."""
 
 
 class StatusView(msgspec.Struct, frozen=True):

@@ -146,6 +146,12 @@ class RoleRow(msgspec.Struct, frozen=True):
     """The state of the role's standby group."""
     failed_run: job_messages.Run | msgspec.UnsetType = msgspec.UNSET
     """If the role is a job whose last finished run did not succeed, that run."""
+    health: str = ""
+    """`healthy`, `degraded` or `failed`, as last reported. Empty if the health is unknown."""
+    progress: str = ""
+    """`current`, `scheduled` or `changing`. Empty if the role's server has never reported."""
+    presence: str = ""
+    """The presence of the role's server: `online`, `offline` or `not_installed`."""
 
 
 class RolesView(msgspec.Struct, frozen=True):

@@ -8,6 +8,7 @@ import enum
 
 from coordinator import limits, names, role
 from coordinator.propagation.protocol import messages
+from coordinator.support import conditions
 
 
 class State(enum.StrEnum):
@@ -44,6 +45,40 @@ def of(ack: messages.RoleAck) -> State:
     if ack.outcome is not messages.Outcome.OK:
         return State.FAILED
     return State.HEALTHY if ack.level is messages.Level.READY else State.PROGRESSING
+
+
+def health(ack: messages.RoleAck) -> str:
+    """Return a role's health (see `conditions`). A role is degraded while it starts, and after it has fallen back to
+    earlier parameters.
+    """
+    state = of(ack)
+    if state in {State.FAILED, State.REFUSED}:
+        return conditions.DEGRADED if ack.serves else conditions.FAILED
+    return conditions.HEALTHY if state is State.HEALTHY or ack.serves else conditions.DEGRADED
+
+
+def has_arrived(ack: messages.RoleAck) -> bool:
+    """Return whether a role runs with its configured parameters and has finished starting, successfully or not."""
+    return bool(ack.health) and of(ack) is not State.PROGRESSING
+
+
+def lists_all_problems(ack: messages.AckState) -> bool:
+    """Return whether a server's ack lists every role that is not ready, so that all unlisted roles are ready."""
+    return 0 < len(ack.roles) < limits.ACK_ROLES
+
+
+def server_health(ack: messages.AckState) -> str:
+    """Return a server's health, which is the worst health among its roles. A server that cannot take a revision
+    is degraded, because it keeps running the previous one.
+    """
+    healths = set(map(health, ack.roles))
+    if conditions.FAILED in healths or (ack.outcome is messages.Outcome.FAILED and not ack.roles):
+        return (
+            conditions.DEGRADED if ack.code == messages.UPGRADE_FAILED and not healths else conditions.FAILED
+        )
+    is_serving = ack.level >= messages.Level.READY or lists_all_problems(ack)
+    is_well = is_serving and ack.outcome is messages.Outcome.OK and conditions.DEGRADED not in healths
+    return conditions.HEALTHY if is_well else conditions.DEGRADED
 
 
 def not_ready(ack: messages.AckState, *, is_untouched: bool = False) -> frozenset[names.RoleName] | None:

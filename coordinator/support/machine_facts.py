@@ -11,6 +11,8 @@ DISKS, PROGRAMS = 16, 200  # in one report
 TEXT_CHARACTERS = 200
 LOW_RATIO, LOW_BYTES = 0.1, 20 * 1024**3  # a tenth of a large disk is still a lot of space
 
+OK, NEARLY_FULL, READ_ONLY, MOUNTED_READ_ONLY = "ok", "nearly_full", "read_only", "mounted_read_only"
+
 Text = Annotated[str, msgspec.Meta(max_length=TEXT_CHARACTERS)]
 Count = Annotated[int, msgspec.Meta(ge=0)]
 Number = Annotated[float, msgspec.Meta(ge=0, le=1e12)]
@@ -23,11 +25,25 @@ class Disk(msgspec.Struct, frozen=True):
     size_bytes: Count
     free_bytes: Count
     free_inodes_percent: Count = 100
+    state: Text = OK
+    """`ok`, `nearly_full`, `read_only` if the file system should be writable but is not, or `mounted_read_only` if
+    nothing suggests that it should be writable.
+    """
+
+    def __post_init__(self) -> None:
+        if self.state == OK and self.is_low:  # servers before 0.5.0 report no state
+            msgspec.structs.force_setattr(self, "state", NEARLY_FULL)
+
+    @property
+    def label(self) -> str:
+        """The state as users read it."""
+        return self.state.replace("read_only", "read-only").replace("_", " ")
 
     @property
     def is_low(self) -> bool:
         """Whether the file system will soon have no free space or no free inodes."""
-        return self._lacks_space or self.free_inodes_percent < 100 * LOW_RATIO / 2
+        lacks_inodes = self.free_inodes_percent < 100 * LOW_RATIO / 2
+        return self.state != MOUNTED_READ_ONLY and (self._lacks_space or lacks_inodes)
 
     @property
     def _lacks_space(self) -> bool:
@@ -46,6 +62,8 @@ class Usage(msgspec.Struct, frozen=True):
 
     cpu_s: Number
     memory_bytes: Count
+    earlier_cpu_s: Number = 0.0
+    """The CPU time of the program's earlier runs since the server agent started."""
 
 
 class Facts(msgspec.Struct, frozen=True):
@@ -65,11 +83,16 @@ class Facts(msgspec.Struct, frozen=True):
     """The local file systems, beginning with that of the server's directory."""
     programs: Annotated[Mapping[Text, Usage], msgspec.Meta(max_length=PROGRAMS)] = {}
     """The running programs, by role."""
+    certificate_until: Number = 0.0
+    """When the server's certificate expires, as Unix time."""
 
     @property
     def fullest_disk(self) -> Disk | None:
+        """The disk that needs attention first."""
         return min(
-            self.disks, key=lambda one: (not one.is_low, one.free_bytes / (one.size_bytes or 1)), default=None
+            (disk for disk in self.disks if disk.state != MOUNTED_READ_ONLY),
+            key=lambda one: (one.state != READ_ONLY, not one.is_low, one.free_bytes / (one.size_bytes or 1)),
+            default=None,
         )
 
 
@@ -121,8 +144,8 @@ def families(machines: Sequence[tuple[Mapping[str, str], Facts]]) -> Iterator[me
     uses = [({**labels, "role": role}, use) for labels, one in machines for role, use in one.programs.items()]
     yield labelled(
         "role_cpu_seconds_total",
-        "Processor time of a running program",
-        [(key, one.cpu_s) for key, one in uses],
+        "Processor time of a running program, including its earlier runs",
+        [(key, one.earlier_cpu_s + one.cpu_s) for key, one in uses],
     )
     yield labelled(
         "role_memory_bytes", "Memory of a running program", [(key, one.memory_bytes) for key, one in uses]

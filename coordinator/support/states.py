@@ -8,7 +8,7 @@ REPLACED = "its identity is revoked, and another machine has its name"
 """The reason with which a revoked server is listed after its replacement has joined."""
 WORST_FIRST = (
     "stranded", "lost", "failed", "refused", "reverted", "degraded", "stale", "offline", "unknown", "pending", "held",
-    "leaving", "applying", "progressing", "maintenance", "converged", "ready", "parked",
+    "leaving", "applying", "progressing", "maintenance", "scheduled", "converged", "ready", "not_installed", "parked",
 )  # fmt: skip
 """All states."""
 OFFLINE = ("lost", "unknown", "pending")

@@ -425,25 +425,27 @@ class ProcessRole:
             case machine.ReportDown():
                 pass
             case machine.CrashLooping(crashes=crashes, detail=detail):
-                sentence = describe_crash_loop(crashes, detail, daemonized=self._daemonized)
-                self._watch.handle(readiness.CrashLooping(sentence + self._probable_cause()))
+                sentence = describe_crash_loop(crashes, detail, self._quote(), daemonized=self._daemonized)
+                self._watch.handle(readiness.CrashLooping(sentence))
             case machine.Finished(status=0) if not self._daemonized:
                 finished.keep(self._program)
                 self._watch.handle(readiness.Finished(None))
-            case machine.Finished(detail=detail):
-                self._watch.handle(readiness.Finished(detail + self._probable_cause()))
+            case machine.Finished(status=status, detail=detail):
+                guess = DAEMONIZED if status == 0 else ""
+                self._watch.handle(readiness.Finished(detail + self._quote() + guess))
 
-    def _probable_cause(self) -> str:
-        if self._daemonized:
-            return DAEMONIZED
+    def _quote(self) -> str:
         lines = self._record.last_lines()
         return f"; its log ends with: {lines[-1][-startup.TAIL_BYTES :]}" if lines else ""
 
 
-def describe_crash_loop(crashes: int, detail: str, *, daemonized: bool) -> str:
-    """Return the status message for a program that crashes repeatedly. If the program exited with status 0 and may
-    be a one-off program, the message also suggests `ready: {done: true}`.
+def describe_crash_loop(crashes: int, detail: str, quote: str = "", *, daemonized: bool) -> str:
+    """Return the status message for a program that crashes repeatedly, with the `quote` from its log. A cause is
+    suggested only after the quote, and only if the program exited with status 0.
     """
-    text = f"crashed {crashes} times within {limits.CRASH_WINDOW_S:g} s (last time: {detail})"
-    one_off = detail == machine.describe(0) and not daemonized
-    return f"{text}; if the program is meant to exit, set `ready: {{done: true}}`" if one_off else text
+    text = f"crashed {crashes} times within {limits.CRASH_WINDOW_S:g} s (last time: {detail}){quote}"
+    if detail != machine.describe(0):
+        return text
+    return text + (
+        DAEMONIZED if daemonized else "; if the program is meant to exit, set `ready: {done: true}`"
+    )

@@ -319,9 +319,16 @@ class ServerShell:
         workers = {
             name: self._directory(item.name) for item in self.machine.nodes.values() for name in item.roles
         }
-        return await anyio.to_thread.run_sync(
-            machine_probe.measure, self._layout.root, workers, self._place.ground.clock
+        clock = self._place.ground.clock
+        facts = await anyio.to_thread.run_sync(
+            machine_probe.measure, self._layout.root, workers, clock, self._cpu_times
         )
+        until = self.machine.status(clock.monotonic()).certificate_until
+        return msgspec.structs.replace(facts, certificate_until=until)
+
+    @functools.cached_property
+    def _cpu_times(self) -> machine_probe.CpuTimes:
+        return machine_probe.CpuTimes()
 
     @functools.cached_property
     def _handlers(self) -> dict[str, Callable[[Any], Awaitable[Any]]]:

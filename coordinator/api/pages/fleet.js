@@ -3,13 +3,18 @@
 import { CFG, pages } from "./api.js";
 import { poll } from "./dom.js";
 import { live } from "./live.js";
-import { serverState } from "./words.js";
+import { isReady, serverState } from "./words.js";
 
 const RELOAD_MS = 10_000;
 const SITES = 20; // if more sites than this have changed, all servers are reloaded in one go
 
 // The API reports a disconnected server with the state of its last acknowledgement, or as pending.
-export const stateOf = ({ sync, linked }) => (!linked && sync === "converged" ? "offline" : serverState(sync));
+export function stateOf(server) {
+  const { sync, linked, presence } = server;
+  if (presence === "not_installed" && sync === "unknown") return "not_installed";
+  if (sync === "held") return isReady(server) ? "scheduled" : "degraded";
+  return !linked && sync === "converged" ? "offline" : serverState(sync);
+}
 export const bySite = (servers) => Map.groupBy(servers.filter((server) => server.site), (server) => server.site);
 
 // Loads the servers that match `selector` ({ site, label }). `changed(server)` reports a new state of one server, and
@@ -27,7 +32,7 @@ export function watchFleet(selector, changed) {
     if (!known || known.site !== server.site || String(known.roles) !== String(server.roles)) {
       servers.set(key, { ...server, since });
       changed(null);
-    } else if (["sync", "linked", "revision", "reason"].some((name) => known[name] !== server[name])) changed(Object.assign(known, server, { since }));
+    } else if (["sync", "linked", "revision", "reason", "health", "progress", "presence"].some((name) => known[name] !== server[name])) changed(Object.assign(known, server, { since }));
     return key;
   };
   const takeBySite = (known, page, values = {}) => {

@@ -23,7 +23,7 @@ export function machineCard(machine) {
       ["Operating system", machine.os], ["Kernel", machine.kernel], ["Uptime", age(machine.uptime_s)],
       ["Load", `${machine.load.map((load) => load.toFixed(2)).join(" ")} on ${count(machine.cpus, "CPU")}`],
       ["Memory", `${size(machine.memory_available_bytes)} of ${size(machine.memory_bytes)} available`],
-      ["Disks", machine.disks.map((disk) => h("div", {}, free(disk)))], ["Clock", clock(machine)],
+      ["Disks", machine.disks.map((disk) => h("div", {}, free(disk), disk.state && ` (${disk.state.replace("read_only", "read-only").replaceAll("_", " ")})`))], ["Clock", clock(machine)],
     ]),
     programs.length > 0 && table("Programs", ["Program", "CPU time", "Memory"], programs));
 }

@@ -11,7 +11,7 @@ import { diskBanner } from "./machine.js";
 import { staffPrograms } from "./staff.js";
 import { compareNames, table } from "./table.js";
 import { ORDER } from "./tables.js";
-import { badge, count, countedStates, lasting, listing, look, serverState, severity, sum, time, worst } from "./words.js";
+import { badge, count, countedStates, lasting, listing, look, readyAt, serverState, severity, sum, time, worst } from "./words.js";
 
 const SITES = 10;
 const SERVERS = 20;
@@ -27,10 +27,11 @@ export function unconverged({ rollout, next_revision: next }) {
 }
 
 export function unconvergedCard(state) {
-  const servers = unconverged(state).slice(0, SERVERS);
+  const planned = state.sites.filter((site) => site.presence === "not_installed");
+  const servers = unconverged(state).filter(({ site }) => !planned.some((one) => one.site === site)).slice(0, SERVERS);
   if (!servers.length) return null;
   const { ready, asked } = state.rollout ? everyone(state) : { ready: 0, asked: 0 };
-  const more = asked - ready - servers.length;
+  const more = asked - ready - servers.length - sum(planned.map(size));
   return card("Servers that have not converged",
     table("Servers that have not converged", ["Server", "State", "Site", "Duration", "Reason"], servers.map(({ server, site, sync, since_s: seconds, reason }) =>
       [link("server", server), badge(sync), link("site", site), lasting(live.read - seconds * 1000), reason || look(sync).meaning])),
@@ -53,28 +54,34 @@ function headline(state, isStaff) {
   if (!revision) return [heading("No revision is active yet"), card("", empty("Apply your first document", linkButton("Open the editor", "#/change", "main")))];
   if (!rollout) return heading(isStaff ? (state.sites.length === 1 ? `Programs at ${state.sites[0].site}` : "Programs at your sites") : `Revision ${revision} is active`, siteSummary(state));
   const { asked } = everyone(state);
+  const waiting = sum(state.sites.map((site) => site.waiting ?? 0));
+  if (waiting && !state.next_revision && !failedCount(state) && rollout.ready + waiting >= rollout.reachable) {
+    return heading(`Revision ${revision} is scheduled for ${count(waiting, "server")}`, { state: badge("scheduled"), about: "These servers are healthy, and keep running their current revision until they may restart." });
+  }
   const title = rollout.ready === asked ? `All servers run revision ${revision}` : `${rollout.ready.toLocaleString("en")} of ${count(asked, "server")} ${rollout.ready === 1 ? "is" : "are"} ready with revision ${revision}`;
   const next = state.next_revision;
   const about = next ? (next.ready ? `Revision ${next.version[1]} already runs on ${count(next.ready, "server")}.` : `No server is ready with revision ${next.version[1]} yet.`)
     : rollout.converged_after_ms > 0 && (rollout.ready === asked ? `The rollout converged in ${Math.round(rollout.converged_after_ms).toLocaleString("en")} ms.`
       : "Every server had this revision running. The problems below began after the rollout.");
-  return heading(title, { state: badge(rollout.state), about });
+  return heading(title, { state: badge(failedCount(state) && !next ? "failed" : rollout.state), about });
 }
 
 function figures(state) {
   if (!state.rollout) return null;
   const { ready, reachable, asked } = everyone(state);
+  const [waiting, planned] = ["waiting", "not_installed"].map((name) => sum(state.sites.map((site) => site[name] ?? 0)));
   const figure = (number, label, href, tone) => h("a", { class: "card", href }, h("strong", { class: number > 0 && tone }, number.toLocaleString("en")), label);
-  return h("div", { class: "figures" }, figure(state.sites.length, "Sites", "#/sites"), figure(ready, "Servers ready", "#/servers", "good"),
-    figure(failedCount(state), "Servers failed", "#/servers?state=trouble", "bad"), figure(asked - reachable, "Servers offline", "#/servers?state=trouble", "warn"));
+  return h("div", { class: "figures" }, figure(state.sites.length, "Sites", "#/sites"), figure(Math.min(ready + waiting, reachable), "Servers ready", "#/servers", "good"),
+    figure(failedCount(state), "Servers failed", "#/servers?state=trouble", "bad"), figure(asked - reachable - planned, "Servers offline", "#/servers?state=trouble", "warn"),
+    planned > 0 && figure(planned, "Servers not installed", "#/servers?state=not_installed", "quiet"));
 }
 
 function siteCard({ sites }) {
-  const rank = (site) => (size(site) ? severity(worst(statesOf(site))) : ORDER.length);
+  const rank = (site) => (size(site) && site.presence !== "not_installed" ? severity(worst(statesOf(site))) : ORDER.length);
   const first = sites.map((site) => [rank(site), site]).sort(([a, left], [b, right]) => a - b || compareNames(left.site, right.site)).slice(0, SITES);
   return card("Sites", h("ul", { class: "sites" }, first.map(([, site]) => h("li", {}, link("site", site.site),
     bar(`${site.site}: ${countedStates(site.counts) || "no servers"}`, statesOf(site).reverse().map((name) => [look(name).tone, site.counts[name]])),
-    h("span", { class: "quiet" }, `${site.counts.converged ?? 0} of ${size(site)}`)))),
+    h("span", { class: "quiet" }, site.presence === "not_installed" ? "not installed" : `${readyAt(site)} of ${size(site)}`)))),
   sites.length > SITES && h("p", {}, h("a", { href: "#/sites" }, `Show all ${count(sites.length, "site")}`)));
 }
 

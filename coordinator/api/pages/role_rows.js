@@ -14,8 +14,10 @@ export const healthOf = (role) => (role.failed_run && role.health === "healthy" 
 
 // Like a server, a role that has reported no problem counts as offline while its server is disconnected.
 function displayed(role) {
-  const state = role.state === "ready" && role.online === false ? "offline" : serverState(role.state);
-  return { ...role, state: role.failed_run && state === "ready" ? "failed" : state, reason: [role.reason, failedRun(role)].filter(Boolean).join("; ") };
+  const own = role.state === "held" && role.presence ? (role.health ? "ready" : "scheduled") : role.state;
+  const state = role.presence === "not_installed" ? role.presence : own === "ready" && role.online === false ? "offline" : serverState(own);
+  const change = state === "ready" && role.progress === "scheduled" && "A change is scheduled";
+  return { ...role, state: role.failed_run && state === "ready" ? "failed" : state, reason: [role.reason, failedRun(role), change].filter(Boolean).join("; ") };
 }
 
 export async function loadRoles(selector) {

@@ -13,7 +13,7 @@ import { badge, count, lasting, look, severity } from "./words.js";
 
 const SORT_MS = 500; // how long changes of state are collected before the table is sorted again
 
-export const stateFilter = (chosen) => select([["", "Any"], ["trouble", "Not converged"], ...SERVER_STATES.filter((state) => !OFFLINE.includes(state)).map((state) => [state, look(state).label])], chosen);
+export const stateFilter = (chosen) => select([["", "Any"], ["trouble", "Not converged"], ...SERVER_STATES.filter((state) => !OFFLINE.includes(state) && state !== "held").map((state) => [state, look(state).label])], chosen);
 export const hasState = (state, wanted) => (wanted === "trouble" ? state !== "converged" : !wanted || state === wanted || look(state).label === wanted);
 export const revisionNumber = (text) => Number(text.match(/\d+$/)?.[0] ?? 0);
 
@@ -21,6 +21,8 @@ export function serverTable(ifEmpty, { withSite = true, selection = null } = {})
   return sortableTable("Servers", [
     ["Server", ({ server, id }) => (server ? [selection?.box(server), link("server", server)] : id), ({ server }) => server],
     ["State", (server) => badge(stateOf(server)), (server) => severity(stateOf(server))],
+    ["Health", ({ health, presence }) => health && (presence === "offline" ? `was ${health}` : health), ({ health }) => health ?? ""],
+    ["Progress", ({ progress }) => progress, ({ progress }) => progress ?? ""],
     withSite && ["Site", ({ site }) => site && link("site", site), ({ site }) => site],
     ["Revision", ({ revision }) => revision, ({ revision }) => revisionNumber(revision)],
     ["Roles", ({ roles }) => String(roles.length), ({ roles }) => roles.length],

@@ -12,7 +12,7 @@ import { roleList } from "./roles.js";
 import { selectionOf } from "./selection.js";
 import { hasState, serverTable, stateFilter } from "./servers.js";
 import { compareNames } from "./table.js";
-import { badge, count, labelChips, lasting, listing, look, severity, time, worst } from "./words.js";
+import { badge, count, isReady, labelChips, lasting, listing, look, severity, time, worst } from "./words.js";
 
 const TILE_LABELS = 3; // the page of a site lists all labels
 const DRAW_MS = 500; // how long changes of state are collected before a large grid is redrawn
@@ -23,22 +23,21 @@ function summary(name, servers) {
   return {
     name,
     state: worst(servers.map(stateOf)),
-    converged: `${servers.filter((server) => stateOf(server) === "converged").length}/${servers.length}`,
+    ready: `${servers.filter(isReady).length}/${servers.length}`,
     revisions: listing([...new Set(servers.map((server) => server.revision).filter(Boolean))].sort(compareNames), undefined, 2),
-    contact: offlineSince === null ? "Connected" : hasReported ? ["Offline for ", lasting(offlineSince)] : "Offline, has never connected",
+    contact: offlineSince === null ? "Connected" : hasReported ? ["Offline for ", lasting(offlineSince)] : "Has never connected",
   };
 }
 
 const windowState = ({ is_open: isOpen, opens }) => (isOpen ? "open now" : ["closed until ", time(opens)]);
 
-function tile({ name, state, converged, revisions, contact }, labels, { releases = [], window = null, owes = "" } = {}, selection) {
+function tile({ name, state, ready, revisions, contact }, labels, { releases = [], window = null, owes = "" } = {}, selection) {
   const { shape, tone, label } = look(state);
-  const { "tiercast.timezone": _, ...shownLabels } = labels ?? {}; // a tile is too narrow for the time zone
   return h("li", {}, selection?.box(name), h("a", { class: `tile ${tone}`, href: `#/site/${encodeURIComponent(name)}` },
-    h("strong", {}, name), h("span", { "aria-hidden": "true" }, `${shape} `), `${label} · ${converged}`, h("small", {}, revisions && `${revisions} · `, contact),
+    h("strong", {}, name), h("span", { "aria-hidden": "true" }, `${shape} `), `${label} · ${ready}`, h("small", {}, revisions && `${revisions} · `, contact),
     releases.length > 0 && h("small", { class: "values" }, listing(releases, releases.length, 2)),
     window && h("small", {}, "Window ", windowState(window)), owes && h("small", { title: owes }, "Restart pending"),
-    labels && h("small", { class: "labels" }, labelChips(shownLabels, TILE_LABELS))));
+    labels && h("small", { class: "labels" }, labelChips(labels, TILE_LABELS))));
 }
 
 export function sites(main, { query, who }) {
@@ -70,7 +69,7 @@ export function sites(main, { query, who }) {
   };
   for (const input of [text, state]) input.addEventListener("input", filter);
   label.addEventListener("change", () => { watch(); filter(); });
-  show(main, heading("Sites", { state: states, about: "Sites that need attention come first. Each tile shows how many servers have converged." }),
+  show(main, heading("Sites", { state: states, about: "Sites that need attention come first. Each tile shows how many servers are ready." }),
     filters([["Search", text], ["Label", label], ["State", state]], total), selection?.progress, selection?.toolbar, grid);
   watch();
   return () => { fleet.stop(); selection?.stop(); draw.cancel(); clearTimeout(timer); };
@@ -88,7 +87,7 @@ export function site(main, { about: [name = ""], who }) {
     const { releases = [], window = null, owes = "" } = fleet.siteDetails.get(name) ?? {};
     refresh(top, heading(name, { trail: [["Sites", "#/sites"]], state: about && badge(about.state), actions: linkButton("Show on the map", `#/servers?site=${encodeURIComponent(name)}`) }),
       fleet.problem && trouble(fleet.problem), failureBanner(servers),
-      about && card("", facts([["Converged servers", about.converged], ["Revision", about.revisions], ["Active revision", live.state && `r${live.state.version[1]}`], ["Release", releases.join(", ")], ["Contact", about.contact],
+      about && card("", facts([["Ready servers", about.ready], ["Revision", about.revisions], ["Active revision", live.state && `r${live.state.version[1]}`], ["Release", releases.join(", ")], ["Contact", about.contact],
         ["Maintenance window", window && [`${window.periods} (${window.timezone}), `, windowState(window)]], ["Pending restart", owes], ["Labels", labels && labelChips(labels)]])));
     if (fleet.loaded) list.draw(servers);
     refresh(history, who.central && card("Recent events", eventList(past, (event) => event.site === name)));

@@ -4,7 +4,7 @@
 import { h } from "./dom.js";
 import { withoutEscapes } from "./escapes.js";
 import { stateOf } from "./fleet.js";
-import { age, badge, look, serverState } from "./words.js";
+import { age, badge, isReady, look, serverState } from "./words.js";
 
 const ROW = 28;
 const SPARE = 6;
@@ -46,8 +46,8 @@ export function tree(open, nodesOf) {
     if (row.role) return [h("span", { class: "name" }, row.role)];
     if (row.node) return [h("span", { class: "name" }, row.node.node), badge(serverState(row.node.state)), h("span", { class: "quiet" }, "worker process")];
     if (!row.server) {
-      const bad = row.members.filter((one) => stateOf(one) !== "converged").length;
-      return [h("span", { class: "name", title: row.site }, row.site || "Unassigned"), h("span", { class: "quiet" }, `${row.members.length - bad} of ${row.members.length} converged`)];
+      const bad = row.members.filter((one) => !isReady(one)).length;
+      return [h("span", { class: "name", title: row.site }, row.site || "Unassigned"), h("span", { class: "quiet" }, `${row.members.length - bad} of ${row.members.length} ready`)];
     }
     const { server, reason, since_s: since, revision } = row.server;
     const sync = stateOf(row.server);

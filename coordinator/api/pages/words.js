@@ -11,6 +11,9 @@ const STATES = {
   done: ["●", "good", "Complete"],
   ok: ["●", "good", "Succeeded"],
   current: ["●", "good", "Uses the current version"],
+  scheduled: ["◷", "busy", "Works, and starts a change later"],
+  changing: ["◐", "busy", "Applying a change"],
+  not_installed: ["◌", "quiet", "Has never connected"],
   staged: ["◐", "busy", "Already uses the version of the rollout in progress"],
   downloading: ["◐", "busy", "Downloading the artifact"],
   updating: ["◐", "busy", "Switching to another version"],
@@ -56,10 +59,14 @@ const STATES = {
   aborted: ["✕", "bad", "Was rolled back"],
 };
 STATES.absent = STATES.offline;
-const LABELS = { parked: "unassigned", absent: "offline", coming: "receiving", lost: "offline", no_active: "no active instance" };
+const LABELS = { parked: "unassigned", absent: "offline", coming: "receiving", lost: "offline", no_active: "no active instance", not_installed: "not installed" };
 
 // A server in one of these states is not connected. `lost` is also labelled offline, but keeps the colour of a failure.
 export const serverState = (sync) => (sync !== "lost" && OFFLINE.includes(sync) ? "offline" : sync);
+
+// Whether a server works and is not changing, although a change may be scheduled.
+export const isReady = ({ sync, linked, health }) => linked && (sync === "converged" || (sync === "held" && health !== "degraded"));
+export const readyAt = (site) => (site.presence ? site.ready : site.counts.converged ?? 0);
 
 // Describes the number of servers in each state, as in `2 converged, 1 offline`.
 export function countedStates(counts) {
@@ -123,9 +130,9 @@ export function listing(names, total = names.length, most = 5) {
 
 export const sum = (numbers) => numbers.reduce((total, number) => total + number, 0);
 
-// Displays a map of labels as chips, and counts those beyond the first few. A site's window is displayed separately.
+// Displays a map of labels as chips, and counts those beyond the first few. Labels that carry Tiercast's own settings are left out.
 export function labelChips(labels, most = Infinity) {
-  const all = Object.entries(labels).filter(([key]) => key !== "tiercast.window").map(([key, value]) => `${key}=${value}`);
+  const all = Object.entries(labels).filter(([key]) => !key.startsWith("tiercast.")).map(([key, value]) => `${key}=${value}`);
   return [all.slice(0, most).map((text) => [h("span", { class: "label", title: text }, text), " "]), all.length > most && `+${all.length - most}`];
 }
 

@@ -9,11 +9,10 @@ from coordinator import errors
 from coordinator.apitypes import base, programs
 from coordinator.cli import completion, exits, fleet, options, session
 from coordinator.cli.commands import status
-from coordinator.cli.output import machine_text, printing, role_text
+from coordinator.cli.output import condition_text, machine_text, printing, role_text
 from coordinator.client import api_client
 from coordinator.config import findings, selection
 from coordinator.host import durations
-from coordinator.support import states
 
 
 def _names(context: click.Context, parameter: click.Parameter, begun: str) -> list[str]:
@@ -70,7 +69,6 @@ def _server_lines(console: session.Session, view: base.Described) -> Iterator[st
     facts = {
         "site": server.site or "-",
         "address": view.address or "-",
-        "online": "yes" if server.linked else "no",
         "revision": f"{server.revision} ({server.level})" if server.revision else "none yet",
         "version": status.versions(server),
     }
@@ -78,7 +76,7 @@ def _server_lines(console: session.Session, view: base.Described) -> Iterator[st
         if view.accepted and view.accepted != server.revision:
             facts["revision"] += f", accepted {view.accepted}"
         facts |= {"parent": view.parent or "-", "boot": str(view.boot)}
-    yield f"{session.clean(server.server)}  {console.coloured(states.label(server.sync))}  {session.clean(server.reason)}"
+    yield f"{session.clean(server.server)}  {condition_text.words(console, server)}  {session.clean(status.reason_of(server))}"
     yield from (f"  {name + ':':<10}{session.clean(value)}" for name, value in facts.items() if value)
     if server.machine:
         yield ""

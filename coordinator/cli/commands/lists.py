@@ -1,5 +1,6 @@
 """Defines the list commands `sites`, `servers`, `nodes` and `roles`."""
 
+import collections
 import itertools
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
@@ -10,10 +11,10 @@ import msgspec
 from coordinator.apitypes import base, views
 from coordinator.cli import empty_list, exits, fleet, options, session
 from coordinator.cli.commands import status
-from coordinator.cli.output import artifact_text, machine_text, printing, role_text
+from coordinator.cli.output import artifact_text, condition_text, machine_text, printing, role_text
 from coordinator.client import api_client
 from coordinator.config import selection
-from coordinator.support import group_states, states, wording
+from coordinator.support import conditions, group_states, states, wording
 
 _STRUCTURED = frozenset({"json", "yaml"})
 
@@ -22,7 +23,7 @@ _STRUCTURED = frozenset({"json", "yaml"})
 @options.system
 @printing.output("table", "json", "yaml", "name")
 def sites(form: str) -> int:
-    """List sites. The state of a site is the worst state among its servers."""
+    """List sites with their health, progress and presence."""
     console = session.current()
     answer = console.client().call(api_client.Ask(path=f"{api_client.CFG}/status"))
     view = answer.as_(base.StatusView)
@@ -34,15 +35,15 @@ def sites(form: str) -> int:
     else:
         rows = [
             (
-                item.site,
-                states.label(item.sync),
-                str(sum(item.counts.values())),
-                str(item.counts.get("converged", 0)),
+                one.site,
+                *condition_text.cells(one),
+                str(sum(one.counts.values())),
+                str(condition_text.ready(one)),
             )
-            for item in view.sites
+            for one in view.sites
         ]
         console.say_coloured(
-            printing.painted(console, printing.table(("SITE", "STATE", "SERVERS", "READY"), rows), 1)
+            condition_text.table(console, ("SITE", *condition_text.HEAD, "SERVERS", "READY"), rows)
         )
     return exits.Exit.OK
 
@@ -74,7 +75,7 @@ def servers(selector: selection.Selector, form: str, *, not_converged: bool) -> 
             for item in result
         ]
         head = (*status.SERVER_HEAD, *(("ROLES", "VERSION", *machine_text.HEAD) if wide else ()))
-        console.say_coloured(printing.painted(console, printing.table(head, rows), 1))
+        console.say_coloured(condition_text.table(console, head, rows))
     return exits.Exit.OK
 
 
@@ -123,10 +124,12 @@ def roles(selector: selection.Selector, kind: str, form: str) -> int:
     whole = fleet.pages(console.client(), "roles", selector, {"type": kind})
     view = msgspec.convert({**whole, "next": ""}, views.RolesView)
     wide, has_groups = form == "wide", any(item.group for item in view.roles)
+    has_changes = any(item.progress in {conditions.SCHEDULED, conditions.CHANGING} for item in view.roles)
     rows = [
         (
             item.role,
-            "failed" if item.failed_run and item.state == "ready" else states.label(item.state),
+            condition_text.role_state(item),
+            *([item.progress] if has_changes else ()),
             item.type,
             item.site,
             item.server,
@@ -140,6 +143,7 @@ def roles(selector: selection.Selector, kind: str, form: str) -> int:
     head = (
         "ROLE",
         "STATE",
+        *(["PROGRESS"] if has_changes else ()),
         "TYPE",
         "SITE",
         "SERVER",
@@ -150,11 +154,11 @@ def roles(selector: selection.Selector, kind: str, form: str) -> int:
     )
     _print(console, form, whole, (head, rows))
     if form in {"table", "wide"}:
-        for name, counts in view.counts.items():
-            failed = sum(
-                1 for row in view.roles if row.type == name and row.failed_run and row.state == "ready"
+        for name in view.counts:
+            counts = collections.Counter(
+                condition_text.role_state(row) for row in view.roles if row.type == name
             )
-            console.message(f"{name}: {counted(_with_failed_jobs(counts, failed))}")
+            console.message(f"{name}: {counted(counts)}")
         if view.artifacts:
             console.message(artifact_text.versions(view.artifacts))
         for group in dict.fromkeys(item.group for item in view.roles if item.group):
@@ -167,7 +171,7 @@ def roles(selector: selection.Selector, kind: str, form: str) -> int:
 
 
 def _reason(row: views.RoleRow) -> str:
-    offline = "its server is not connected" if row.state in states.OFFLINE else ""
+    offline = "its server is not connected" if condition_text.role_state(row) == conditions.OFFLINE else ""
     return "; ".join(filter(None, (row.reason or offline, role_text.failed_run(row))))
 
 
@@ -198,12 +202,6 @@ def _tree(console: session.Session, nodes: Sequence[views.NodeRow]) -> Iterator[
                 twig = "└─" if number == len(server_nodes) - 1 else "├─"
                 roles = session.clean(", ".join(node.roles))
                 yield f"{'   ' if last else '│  '}{twig} {session.clean(node.node)}  {console.coloured(states.label(node.state))}  {roles}"
-
-
-def _with_failed_jobs(counts: Mapping[str, int], failed: int) -> Mapping[str, int]:
-    """Count the ready jobs whose last run did not succeed as failed, as the table shows them."""
-    moved = {**counts, "ready": counts.get("ready", 0) - failed, "failed": counts.get("failed", 0) + failed}
-    return {state: number for state, number in moved.items() if number > 0}
 
 
 def counted(counts: Mapping[str, int]) -> str:

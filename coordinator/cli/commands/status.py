@@ -8,7 +8,7 @@ import click
 from coordinator import errors
 from coordinator.apitypes import base
 from coordinator.cli import completion, exits, options, polling, rollout_wait, session
-from coordinator.cli.output import printing, rollouts, status_summary
+from coordinator.cli.output import condition_text, printing, rollouts, status_summary
 from coordinator.client import api_client
 from coordinator.host import durations
 from coordinator.support import states
@@ -16,7 +16,8 @@ from coordinator.support import states
 WATCH_S = 1.0
 WATCH_WAIT_S = 20.0  # of a long poll; the system answers sooner on a change
 FOR_EVER_S = 10.0 * 365 * 86400  # with --watch; Ctrl-C ends it
-SERVER_HEAD = ("SERVER", "STATE", "SITE", "FOR", "LEVEL", "REVISION", "ONLINE", "REASON")
+SERVER_HEAD = ("SERVER", *condition_text.HEAD, "SITE", "FOR", "REVISION", "REASON")
+_NAMED_STATES = frozenset({"stranded", "reverted", "stale", "leaving", "maintenance", "parked"})
 SITE = options.selector(
     "--site",
     metavar="S",
@@ -83,6 +84,8 @@ def _system_exit(view: base.StatusView, *, steps_count: bool) -> exits.Exit:
     staged rollout or migration counts as in progress, even while it is paused.
     """
     codes = {_state_exit(view.rollout)}
+    if any(site.counts.get("failed") for site in view.sites):  # even if the rollout is still waiting
+        codes.add(exits.Exit.FAILED)
     if view.rollout is None:  # an account that sees only some sites receives no rollouts
         codes |= {exits.of_sync(sync) for site in view.sites for sync in site.counts}
     if view.next_revision is not None:
@@ -217,7 +220,7 @@ def _headline(console: session.Session, view: base.StatusView) -> str:
 
 def _sites(console: session.Session, view: base.StatusView, *, every: bool) -> list[str]:
     rows = status_summary.site_rows(view, every=every)
-    return printing.painted(console, printing.table(status_summary.SITE_HEAD, rows), 1) if rows else []
+    return condition_text.table(console, status_summary.SITE_HEAD, rows) if rows else []
 
 
 def _delayed_servers_table(console: session.Session, view: base.StatusView) -> list[str]:
@@ -232,7 +235,7 @@ def _delayed_servers_table(console: session.Session, view: base.StatusView) -> l
 
 def _servers(console: session.Session, view: base.StatusView) -> list[str]:
     rows = [server_row(server) for site in view.sites for server in site.servers]
-    return ["", *printing.painted(console, printing.table(SERVER_HEAD, rows), 1)] if rows else []
+    return ["", *condition_text.table(console, SERVER_HEAD, rows)] if rows else []
 
 
 def versions(server: base.ServerView) -> str:
@@ -241,44 +244,33 @@ def versions(server: base.ServerView) -> str:
     return f"{server.program} (workers {older})" if older else server.program
 
 
+def reason_of(server: base.ServerView) -> str:
+    """Return the reason for a server's state. The reason begins with the state if the three facts do not imply it."""
+    state = server.sync if server.sync in _NAMED_STATES else ""
+    return f"{state}: {server.reason}" if state and server.reason else state or server.reason
+
+
 def server_row(server: base.ServerView) -> tuple[str, ...]:
-    reason = f"{server.reason} (id {server.id})" if server.id else server.reason
+    reason = f"{reason_of(server)} (id {server.id})" if server.id else reason_of(server)
     span = "" if server.since_s is None else durations.written(server.since_s)
-    link = "yes" if server.linked else "no"
-    return (
-        server.server,
-        states.label(server.sync),
-        server.site,
-        span,
-        server.level,
-        server.revision,
-        link,
-        reason,
-    )
+    return (server.server, *condition_text.cells(server), server.site, span, server.revision, reason)
 
 
 def _tree(console: session.Session, view: base.StatusView) -> Iterator[str]:
     yield _headline(console, view)
     for index, site in enumerate(view.sites):
         last = index == len(view.sites) - 1
-        ready, total = site.counts.get("converged", 0), sum(site.counts.values())
-        yield f"{'└─' if last else '├─'} {session.clean(site.site)}  {console.coloured(states.label(site.sync))}  {ready} of {total}"
+        ready, total = condition_text.ready(site), sum(site.counts.values())
+        yield f"{'└─' if last else '├─'} {session.clean(site.site)}  {condition_text.words(console, site)}  {ready} of {total}"
         yield from _branch(console, site.servers, "   " if last else "│  ")
 
 
 def _branch(console: session.Session, servers: Sequence[base.ServerView], before: str) -> Iterator[str]:
     for index, server in enumerate(servers):
         last = index == len(servers) - 1
-        level = "" if server.level == "none" else server.level
-        lines = [
-            server.server,
-            console.coloured(states.label(server.sync)),
-            server.revision,
-            level,
-            server.reason,
-        ]
-        lines.append(printing.since(server.since_s))
-        line = "  ".join(part if part.startswith("\x1b") else session.clean(part) for part in lines if part)
+        details = map(session.clean, (server.revision, reason_of(server), printing.since(server.since_s)))
+        parts = (session.clean(server.server), condition_text.words(console, server), *details)
+        line = "  ".join(filter(None, parts))
         yield f"{before}{'└─' if last else '├─'} {line}"
         for number, role in enumerate(server.roles):
             twig = "└─" if number == len(server.roles) - 1 else "├─"

@@ -10,6 +10,7 @@ from coordinator.support import machine_facts, units, wording
 HEAD = ("OS", "UP", "LOAD", "FREE MEMORY", "FREE DISK", "CLOCK", "MEASURED")
 FRESH_S = 5.0
 NAMED = 5  # disks in `status`
+_SUFFIXES = {machine_facts.NEARLY_FULL: " low", machine_facts.READ_ONLY: " read-only"}
 
 
 def cells(server: base.ServerView) -> tuple[str, ...]:
@@ -23,7 +24,7 @@ def cells(server: base.ServerView) -> tuple[str, ...]:
         durations.written(machine.uptime_s),
         f"{machine.load[0]:.2f}",
         _share(machine.memory_available_bytes, machine.memory_bytes),
-        "-" if disk is None else _share(disk.free_bytes, disk.size_bytes) + (" low" if disk.is_low else ""),
+        "-" if disk is None else _share(disk.free_bytes, disk.size_bytes) + _SUFFIXES.get(disk.state, ""),
         f"{machine.clock_offset_s:+z.1f} s",
         f"{durations.written(round(machine.age_s))} ago" if machine.age_s >= 1 else "now",
     )
@@ -44,7 +45,7 @@ def described(machine: machine_facts.Reading) -> Iterator[str]:
         ("uptime", durations.written(machine.uptime_s)),
         ("load", f"{loads} on {wording.count(machine.cpus, 'CPU')}"),
         ("memory", f"{available} of {total} available"),
-        *(("disk", disk.summary + (" (nearly full)" if disk.is_low else "")) for disk in machine.disks),
+        *(("disk", f"{disk.summary} ({disk.label})") for disk in machine.disks),
         ("clock", _clock(machine)),
         *(
             (

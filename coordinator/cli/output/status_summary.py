@@ -5,19 +5,20 @@ counted, and all offline sites are named on a single line. This module only form
 and prints nothing.
 """
 
+import collections
 from collections.abc import Iterable, Iterator, Mapping
 
 import msgspec
 
 from coordinator.apitypes import base, holds
-from coordinator.cli.output import machine_text, printing, rollouts
+from coordinator.cli.output import condition_text, machine_text, printing, rollouts
 from coordinator.host import durations
-from coordinator.support import group_states, states, wording
+from coordinator.support import conditions, group_states, states, wording
 
 GROUPS_SHOWN = 3
 SITES_SHOWN = 20  # with more sites, the converged ones become one line
 NAMED = 10  # servers listed below the sites
-SITE_HEAD = ("SITE", "STATE", "READY", "OTHERS")
+SITE_HEAD = ("SITE", *condition_text.HEAD, "READY", "OTHERS")
 SERVER_HEAD = ("SERVER", "STATE", "SITE", "FOR", "REASON")
 _OFFLINE_STATES = frozenset({"pending", "unknown", "maintenance"})
 
@@ -29,45 +30,62 @@ def overall(view: base.StatusView) -> tuple[str, str]:
     active, staged = view.rollout, view.next_revision
     if active is None:
         return "", ""
-    if staged is None or not staged.asked:
-        return active.state, rollouts.numbers(active)
-    counts = wording.servers_ready(
-        active.ready + staged.ready, active.reachable + staged.reachable, active.asked + staged.asked
+    counted = [one for one in (active, staged) if one is not None]
+    ready, reachable, total = (
+        sum(getattr(one, name) for one in counted) for name in ("ready", "reachable", "asked")
     )
-    state = "failed" if active.state == "failed" else f"rollout {staged.state}"
-    return (
-        state,
-        f"{counts}; {wording.count(staged.asked, 'server')} assigned revision {staged.version.revision}",
+    waiting, planned = (
+        sum(site.waiting for site in view.sites),
+        sum(site.not_installed for site in view.sites),
     )
+    if total != sum(sum(site.counts.values()) for site in view.sites):  # the response covers only some sites
+        waiting = planned = 0
+    counts = wording.servers_ready(ready + waiting, reachable + planned, total)
+    counts += f", {planned} {condition_text.NOT_INSTALLED}" if planned else ""
+    counts += f"; {wording.count(waiting, 'server')} with a scheduled change" if waiting else ""
+    has_failed = active.state == "failed" or any(site.counts.get("failed") for site in view.sites)
+    if staged is not None and staged.asked:
+        assigned = f"{wording.count(staged.asked, 'server')} assigned revision {staged.version.revision}"
+        return "failed" if active.state == "failed" else f"rollout {staged.state}", f"{counts}; {assigned}"
+    if has_failed:
+        return "failed", counts
+    return conditions.SCHEDULED if waiting and ready + waiting >= reachable else active.state, counts
 
 
 def away(site: base.SiteView) -> bool:
-    """Return whether all servers of a site are offline."""
+    """Return whether all servers of a site are offline or not installed."""
+    if site.presence:
+        return bool(site.counts) and site.presence != conditions.ONLINE
     return bool(site.counts) and set(site.counts) <= _OFFLINE_STATES
 
 
-def site_rows(view: base.StatusView, *, every: bool) -> list[tuple[str, str, str, str]]:
-    """Return a table row for each site that is not offline, with the worst state first. If there are more than
-    `SITES_SHOWN` sites, converged sites are omitted unless `every` is set.
+def site_rows(view: base.StatusView, *, every: bool) -> list[tuple[str, ...]]:
+    """Return a table row for each site that is online, with the worst state first. If there are more than
+    `SITES_SHOWN` sites, those whose servers are all ready are omitted unless `every` is set.
     """
     sites = [site for site in view.sites if not away(site)]
     if len(view.sites) > SITES_SHOWN and not every:
-        sites = [site for site in sites if site.sync != "converged"]
+        sites = [site for site in sites if not _is_ready(site)]
     return [_site_row(site) for site in sorted(sites, key=_severity_rank)]
+
+
+def _is_ready(site: base.SiteView) -> bool:
+    return condition_text.ready(site) == sum(site.counts.values()) and not site.download
 
 
 def _severity_rank(site: base.SiteView) -> int:
     return states.severity(site.sync)
 
 
-def _site_row(site: base.SiteView) -> tuple[str, str, str, str]:
-    others = states.counted({sync: number for sync, number in site.counts.items() if sync != "converged"})
-    ready, total = site.counts.get("converged", 0), sum(site.counts.values())
+def _site_row(site: base.SiteView) -> tuple[str, ...]:
+    others = collections.Counter(site.counts)
+    others.subtract({"converged": others["converged"], "held": site.waiting, "unknown": site.not_installed})
+    others[condition_text.NOT_INSTALLED] = site.not_installed
     return (
         site.site,
-        states.label(site.sync),
-        f"{ready} of {total}",
-        "; ".join(filter(None, (others, site.download))),
+        *condition_text.cells(site),
+        f"{condition_text.ready(site)} of {sum(site.counts.values())}",
+        "; ".join(filter(None, (states.counted(+others), site.download))),
     )
 
 
@@ -121,14 +139,7 @@ def remarks(view: base.StatusView, *, every: bool) -> Iterator[str]:
     """Yield the notes that `tiercast status` prints below its tables, for example about offline sites, failed jobs
     and freezes.
     """
-    converged_sites = [site for site in view.sites if site.sync == "converged"]
-    if len(view.sites) > SITES_SHOWN and converged_sites and not every:
-        count = sum(sum(site.counts.values()) for site in converged_sites)
-        yield f"converged: {printing.count(len(converged_sites), 'site')}, {printing.count(count, 'server')}"
-    if offline_sites := [site for site in view.sites if away(site)]:
-        order = [one.site for one in _absent(view)]  # servers that have not joined come last
-        offline_sites.sort(key=lambda site: order.index(site.site) if site.site in order else len(order))
-        yield f"offline: {wording.listing([_format_offline_site(view, site) for site in offline_sites])}"
+    yield from _sites_without_a_row(view, every=every)
     yield from _owed_restarts(view.sites, every=every)
     if len(view.programs) > 1:
         version_counts = [
@@ -161,8 +172,28 @@ def remarks(view: base.StatusView, *, every: bool) -> Iterator[str]:
         yield f"expelled: {text}"
 
 
+def _sites_without_a_row(view: base.StatusView, *, every: bool) -> Iterator[str]:
+    if len(view.sites) > SITES_SHOWN and not every:
+        for title, is_converged in (("converged", True), ("ready, with a scheduled change", False)):
+            sites = [
+                one for one in view.sites if _is_ready(one) and (one.sync == "converged") is is_converged
+            ]
+            if sites:
+                count = sum(sum(site.counts.values()) for site in sites)
+                yield f"{title}: {printing.count(len(sites), 'site')}, {printing.count(count, 'server')}"
+    planned = [site.site for site in view.sites if away(site) and site.presence == conditions.NOT_INSTALLED]
+    if offline_sites := [
+        site for site in view.sites if away(site) and site.presence != conditions.NOT_INSTALLED
+    ]:
+        order = [one.site for one in _absent(view)]  # servers that have not joined come last
+        offline_sites.sort(key=lambda site: order.index(site.site) if site.site in order else len(order))
+        yield f"offline: {wording.listing([_format_offline_site(view, site) for site in offline_sites])}"
+    if planned:
+        yield f"{condition_text.NOT_INSTALLED}: {wording.listing(planned)}"
+
+
 def _owed_restarts(sites: Iterable[base.SiteView], *, every: bool) -> Iterator[str]:
-    offline_sites = (site for site in sites if set(site.counts) <= {*_OFFLINE_STATES, "lost"})
+    offline_sites = (site for site in sites if condition_text.of(site).presence == conditions.OFFLINE)
     lines = [f"{site.site}: offline; {site.owes}" for site in offline_sites if site.owes]
     yield from lines if every else lines[:NAMED]
     if not every and len(lines) > NAMED:

@@ -18,10 +18,10 @@ from coordinator.mic.request import rollout as request_rollout
 from coordinator.mic.restarts import outlook
 from coordinator.mic.servers import unplaced
 from coordinator.mic.state import failover, server_counts
-from coordinator.mic.views import lists, machines, status
+from coordinator.mic.views import health, lists, machines, status
 from coordinator.propagation import convergence, operations
 from coordinator.store import port
-from coordinator.support import group_states, machine_facts, measurements
+from coordinator.support import conditions, group_states, machine_facts, measurements
 from coordinator.trust import certificates
 
 COUNTED = 200  # servers asked for one answer; the next answer goes on with the others
@@ -31,6 +31,7 @@ _value, _values, _labelled = measurements.value, measurements.values, measuremen
 _ROLE_STATES = ("ready", "starting", "degraded", "failed", "unknown")
 ROLE_STATES_BY_WORD = {
     "ready": "ready",
+    "held": "ready",
     "degraded": "degraded",
     "failed": "failed",
     "refused": "failed",
@@ -140,12 +141,31 @@ def _of_servers(ctx: context.RequestContext) -> Iterator[measurements.Family]:
     targeted: dict[str, float] = {}
     ready: dict[str, float] = {}
     contact: dict[str, float] = {}
+    healthy: dict[str, float] = {}
+    everywhere: Counter[str] = Counter()
     for site, servers in status.by_site(ctx).items():
         if servers:
             facts = [observed.facts[server] for server in servers]
             targeted[site] = len(facts)
             ready[site] = sum(one.sync is convergence.Sync.CONVERGED for one in facts)
-            contact[site] = min(0.0 if _is_heard(one) else max(0.0, now - one.since) for one in facts)
+            each = [health.of_server(ctx, server) for server in servers]
+            healthy[site] = sum(
+                (one.health, one.presence) == (conditions.HEALTHY, conditions.ONLINE) for one in each
+            )
+            everywhere.update(word for condition in each for word in condition)
+            ages_s = [
+                0.0 if _is_heard(one) else max(0.0, now - one.since)
+                for one, condition in zip(facts, each, strict=True)
+                if condition.presence != conditions.NOT_INSTALLED
+            ]
+            if ages_s:
+                contact[site] = min(ages_s)
+    for fact, words in conditions.WORDS.items():
+        numbers: dict[str, float] = {word: everywhere[word] for word in words}
+        yield _values(f"servers_by_{fact}", f"Number of servers by {fact}", fact, numbers)
+    yield _values(
+        "site_servers_healthy", "Number of servers in a site that are online and healthy", "site", healthy
+    )
     yield _values("site_servers", "Number of servers in a site", "site", targeted)
     yield _values("site_servers_ready", "Number of converged servers in a site", "site", ready)
     text = "Time since the coordinator last heard from a site; 0 while one of its servers is connected or in maintenance"

@@ -10,6 +10,7 @@ from coordinator.mic.request import context
 from coordinator.mic.state import membership
 from coordinator.propagation import convergence
 from coordinator.propagation.protocol import messages, objects
+from coordinator.support import conditions
 
 DIRECTLY = "connected directly to the coordinator"
 
@@ -48,6 +49,7 @@ def view(ctx: context.RequestContext, admission: objects.Admission) -> base.Serv
         reason="; ".join(part for part in parts if part),
         since_s=None if link else away_s(ctx, server),
         id=server,
+        presence=conditions.ONLINE if link else conditions.OFFLINE,
     )
 
 

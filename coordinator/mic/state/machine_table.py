@@ -33,7 +33,7 @@ class Table:
         self.readings: dict[names.ServerId, machine_facts.Reading] = {}
         self.unsaved: set[names.ServerId] = set()
         self.low: set[names.ServerId] = set()
-        """The servers that have a disk with little free space."""
+        """The servers that have a disk which is nearly full or has become read-only."""
         self._asked: dict[names.ServerId, tuple[float, float, object]] = {}
         """For each server, when it was last asked, the pause until the next request, and its connection at the time."""
 
@@ -61,9 +61,20 @@ class Table:
         self._asked[server] = now, pause_s, connection
 
     def take(self, server: names.ServerId, facts: machine_facts.Facts, sent: float, received: float) -> None:
-        """Record a response. `sent` and `received` are the times of the exchange by the coordinator's clock."""
+        """Record a response. `sent` and `received` are the times of the exchange by the coordinator's clock.
+
+        A read-only file system that was writable before counts as a fault, even if the server cannot tell.
+        """
+        before = self.readings[server].disks if server in self.readings else ()
+        writable = {disk.mount for disk in before if disk.state != machine_facts.MOUNTED_READ_ONLY}
+        disks = tuple(
+            msgspec.structs.replace(disk, state=machine_facts.READ_ONLY)
+            if disk.state == machine_facts.MOUNTED_READ_ONLY and disk.mount in writable
+            else disk
+            for disk in facts.disks
+        )
         reading = machine_facts.Reading(
-            **msgspec.structs.asdict(facts),
+            **msgspec.structs.asdict(facts) | {"disks": disks},
             received=received,
             clock_offset_s=round(facts.now - (sent + received) / 2, 3),
             clock_error_s=round(abs(received - sent) / 2, 3),
@@ -73,7 +84,8 @@ class Table:
 
     def _keep(self, server: names.ServerId, reading: machine_facts.Reading) -> None:
         self.readings[server] = reading
-        (self.low.add if any(disk.is_low for disk in reading.disks) else self.low.discard)(server)
+        has_fault = any(disk.is_low or disk.state == machine_facts.READ_ONLY for disk in reading.disks)
+        (self.low.add if has_fault else self.low.discard)(server)
 
     def forget(self, servers: Iterable[names.ServerId]) -> None:
         for server in servers:

@@ -12,7 +12,7 @@ from typing import TypeVar
 
 import msgspec
 
-from coordinator import limits, names
+from coordinator import names
 from coordinator import role as role_contract
 from coordinator.apitypes import base, views
 from coordinator.config import references, selection
@@ -20,10 +20,10 @@ from coordinator.mic.artifacts import usage
 from coordinator.mic.request import context, visibility
 from coordinator.mic.servers import unplaced
 from coordinator.mic.state import failover, job_table
-from coordinator.mic.views import machines, placement_index, site_details, status
+from coordinator.mic.views import health, machines, placement_index, site_details, status
 from coordinator.propagation import convergence, role_states
 from coordinator.propagation.protocol import messages
-from coordinator.support import name_lists
+from coordinator.support import conditions, name_lists
 
 PAGE = 1_000
 READY = "ready"
@@ -44,6 +44,12 @@ class _Place(msgspec.Struct, frozen=True, gc=False):
     """Whether the server is connected and its last ack refers to the revision that it is meant to run."""
     only: frozenset[names.RoleName] | None = None
     """The roles that the request selects, or None for all roles."""
+    condition: conditions.Condition = conditions.PLANNED
+
+    @property
+    def waits(self) -> bool:
+        """Whether the server is connected and has stored a revision that it may not start yet."""
+        return not self.speaks and self.condition[1:] == (conditions.SCHEDULED, conditions.ONLINE)
 
     @property
     def sync(self) -> convergence.Sync:
@@ -138,13 +144,12 @@ def _places(
     result = []
     for laid in placement_index.of(ctx):
         if laid.server in selected.servers:
-            facts = observed.facts.get(ids[laid.server]) if laid.server in ids else None
-            ack = None if facts is None or not facts.links else facts.ack
-            staged = (
-                observed.expected.of(ids[laid.server], laid.site, ack) if ack and observed.expected else None
-            )
-            speaks = ack is not None and ack.version == (observed.version if staged is None else staged[0])
-            result.append(_Place(laid.site, laid.server, facts, speaks, selected.roles))
+            if (server := ids.get(laid.server)) is None:
+                result.append(_Place(laid.site, laid.server, None, only=selected.roles))
+                continue
+            facts, condition = observed.facts[server], health.of_server(ctx, server)
+            speaks = bool(facts.links and facts.ack and health.has_revision(ctx, server, facts.ack))
+            result.append(_Place(laid.site, laid.server, facts, speaks, selected.roles, condition))
     return result
 
 
@@ -159,8 +164,8 @@ def _lists_all_problems(place: _Place) -> bool:
     """Return whether the server's ack lists every role that is not ready. If it does, all unlisted roles are
     ready.
     """
-    listed_count = 0 if place.facts is None or place.facts.ack is None else len(place.facts.ack.roles)
-    return place.speaks and 0 < listed_count < limits.ACK_ROLES
+    ack = None if place.facts is None else place.facts.ack
+    return ack is not None and role_states.lists_all_problems(ack)
 
 
 def _state(place: _Place, trouble: messages.RoleAck | None) -> tuple[str, str]:
@@ -169,14 +174,35 @@ def _state(place: _Place, trouble: messages.RoleAck | None) -> tuple[str, str]:
         return role_states.of(
             trouble
         ).value, f"{trouble.code}: {trouble.detail}" if trouble.detail else trouble.code
-    if place.sync is convergence.Sync.CONVERGED or _lists_all_problems(place):
+    if place.sync is convergence.Sync.CONVERGED or (place.speaks and _lists_all_problems(place)):
         return READY, ""
+    if place.waits and place.sync is convergence.Sync.FAILED and _lists_all_problems(place):
+        return str(convergence.Sync.HELD), ""  # another role has failed
     return str(place.sync), ""
+
+
+def _condition(
+    place: _Place, role: names.RoleName, scheduled: Mapping[names.RoleName, bool] | None
+) -> conditions.Condition:
+    """Return the condition of a role. `scheduled` is the result of `health.scheduled_roles` if its server waits."""
+    server = place.condition
+    if scheduled is not None and role not in scheduled:  # the awaited revision adds the role
+        return server._replace(health=conditions.UNKNOWN)
+    trouble, progress = _reported_problems(place).get(role), server.progress
+    is_known = server.health == conditions.HEALTHY or _lists_all_problems(place)
+    if scheduled is not None:
+        progress = conditions.SCHEDULED if scheduled[role] else conditions.CURRENT
+    elif place.speaks and is_known and (trouble is None or role_states.has_arrived(trouble)):
+        progress = conditions.CURRENT
+    if trouble is not None:
+        return server._replace(health=role_states.health(trouble), progress=progress)
+    return server._replace(health=conditions.HEALTHY if is_known else conditions.UNKNOWN, progress=progress)
 
 
 async def roles(ctx: context.RequestContext, caller: context.Caller, request: views.Roles) -> views.RolesView:
     """Return one page of the matching roles, and the number of matching roles by type and state."""
     uses: dict[tuple[str, ...], usage.Use] = {(use.server, use.role): use for use in await usage.uses(ctx)}
+    await health.load_revisions(ctx)
     await placement_index.update(ctx)
     places = _places(ctx, caller, request)
     counts: dict[str, collections.Counter[str]] = collections.defaultdict(collections.Counter)
@@ -211,7 +237,9 @@ def _with_failed_run(ctx: context.RequestContext, row: views.RoleRow) -> views.R
     if row.type not in references.JOBS:
         return row
     failed_run = ctx.component(job_table.Table).failed_run(row.server, row.role)
-    return msgspec.structs.replace(row, failed_run=failed_run)
+    return msgspec.structs.replace(
+        row, failed_run=failed_run, health=conditions.FAILED if failed_run else row.health
+    )
 
 
 def _with_artifacts(row: views.RoleRow, use: usage.Use | None) -> views.RoleRow:
@@ -242,7 +270,12 @@ def _role_key(row: views.RoleRow) -> _Key:
 
 def _roles(ctx: context.RequestContext, place: _Place, wanted: str) -> Iterator[views.RoleRow]:
     troubles, documented = _reported_problems(place), ctx.state.expanded.document.roles
-    revision = "" if place.facts is None or place.facts.ack is None else str(place.facts.ack.version)
+    ack = None if place.facts is None else place.facts.ack
+    revision, is_scheduled = (
+        "" if ack is None else str(ack.version),
+        place.condition.progress == conditions.SCHEDULED,
+    )
+    scheduled = health.scheduled_roles(ctx, place.server, ack) if ack and is_scheduled else None
     for role, kind, node in placement_index.on(ctx, place.server).roles:
         if name_lists.admits(wanted, kind) and (place.only is None or role in place.only):
             state, reason = _state(place, troubles.get(role))
@@ -258,6 +291,7 @@ def _roles(ctx: context.RequestContext, place: _Place, wanted: str) -> Iterator[
                 template=template,
                 revision=revision,
                 online=place.facts is not None and bool(place.facts.links),
+                **_condition(place, role, scheduled)._asdict(),
             )
 
 

@@ -22,10 +22,10 @@ from coordinator.mic.request import rollout as request_rollout
 from coordinator.mic.restarts import outlook, pending
 from coordinator.mic.servers import unplaced
 from coordinator.mic.state import failover, holds, job_table, membership, records, rollout_record
-from coordinator.mic.views import histories, machines
+from coordinator.mic.views import health, histories, machines
 from coordinator.propagation import convergence, operations
 from coordinator.propagation.protocol import messages, objects
-from coordinator.support import name_lists, states, wording
+from coordinator.support import conditions, name_lists, states, wording
 
 NAMED = 50  # blocking and absent servers listed in one answer
 MACHINE_S = 3.0  # a server that takes longer is shown with its last known facts
@@ -373,7 +373,20 @@ def _site(
     download = "" if worst is convergence.Sync.CONVERGED else usage.downloads(ctx, servers).get(site, "")
     offline = [server for server in servers if not observed.facts[server].links]
     owes = "; ".join(filter(None, (_interrupted(ctx, offline), outlook.of_servers(ctx, offline))))
-    return base.SiteView(site, str(worst), counts, tuple(server_view(ctx, s) for s in listed), download, owes)
+    each = {server: health.of_server(ctx, server) for server in servers}
+    ready = [server for server, condition in each.items() if condition.is_ready]
+    return base.SiteView(
+        site,
+        str(worst),
+        counts,
+        tuple(server_view(ctx, server) for server in listed),
+        download,
+        owes,
+        *conditions.of_site(each.values()),
+        ready=len(ready),
+        waiting=sum(observed.facts[server].sync is convergence.Sync.HELD for server in ready),
+        not_installed=sum(condition.presence == conditions.NOT_INSTALLED for condition in each.values()),
+    )
 
 
 def _interrupted(ctx: context.RequestContext, servers: Iterable[names.ServerId]) -> str:
@@ -437,6 +450,7 @@ def server_view(ctx: context.RequestContext, server: names.ServerId) -> base.Ser
             one.node: one.program or features.release(one.speaks) for one in (ack.workers if ack else ())
         },
         parent=_parent(ctx, facts.links),
+        **health.of_server(ctx, server)._asdict(),
     )
 
 

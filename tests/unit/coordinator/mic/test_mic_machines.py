@@ -7,7 +7,7 @@ import pytest
 
 from coordinator.apitypes import base, views
 from coordinator.cli.output import machine_text
-from coordinator.host import clock
+from coordinator.host import clock, procfs
 from coordinator.mic.state import machine_table
 from coordinator.mic.views import machines
 from coordinator.propagation import operations
@@ -78,3 +78,50 @@ def test_a_server_measures_its_machine_and_its_running_programs(tmp_path):
     assert 0 < facts.memory_available_bytes <= facts.memory_bytes
     assert list(facts.programs) == ["shop"]
     assert min(facts.programs["shop"].cpu_s, facts.programs["shop"].memory_bytes) > 0
+
+
+@pytest.mark.parametrize(
+    ("mount_options", "disk_options", "fstab_options", "state"),
+    [
+        ("rw", "rw", "defaults", "ok"),
+        ("ro", "rw", "defaults", "ok"),  # a sandbox of systemd
+        ("rw", "ro", None, "read_only"),
+        ("rw", "rw,emergency_ro", None, "read_only"),
+        ("ro", "ro", "defaults,errors=remount-ro", "read_only"),
+        ("ro", "ro", None, "mounted_read_only"),
+        ("ro", "ro", "noatime,ro", None),
+    ],
+)
+def test_a_read_only_disk_is_a_fault_if_it_should_be_writable(
+    tmp_path, monkeypatch, mount_options, disk_options, fstab_options, state
+):
+    for folder in ("self", "shop data"):
+        (tmp_path / folder).mkdir()
+    mount = f"{tmp_path}/shop\\040data"
+    (tmp_path / "filesystems").write_text("\text4\n")
+    (tmp_path / "self/mountinfo").write_text(
+        f"1 1 8:1 / {mount} {mount_options} - ext4 /dev/x {disk_options}\n"
+    )
+    (tmp_path / "fstab").write_text(
+        f"# disks\n/dev/x {mount}/ ext4 {fstab_options}\n" if fstab_options else ""
+    )
+    monkeypatch.setattr(procfs, "PROC", tmp_path)
+    monkeypatch.setattr(machine_probe, "FSTAB", tmp_path / "fstab")
+    states = [disk.state for disk in machine_probe.measure(tmp_path, {}, clock.SystemClock()).disks]
+    assert [one.replace("nearly_full", "ok") for one in states] == ([state] if state else [])
+
+
+def test_a_disk_that_was_writable_stays_a_fault_until_it_is_writable_again():
+    table, states = machine_table.Table(), []
+    for reported in ("mounted_read_only", "ok", "mounted_read_only", "mounted_read_only", "ok"):
+        table.take(
+            "n1", machine_facts.Facts(0.0, disks=(machine_facts.Disk("/srv", 9, 9, 9, reported),)), 0, 0
+        )
+        states.append(table.readings["n1"].disks[0].state)
+    assert states == ["mounted_read_only", "ok", "read_only", "read_only", "ok"]
+
+
+def test_the_cpu_time_of_a_program_does_not_fall_when_a_process_exits_or_the_program_restarts():
+    times = machine_probe.CpuTimes()
+    measured = [times.add("shop", leader, ticks) for leader, ticks in ((1, 50), (1, 20), (1, 30), (2, 5))]
+    assert measured == [(50, 0), (50, 0), (60, 0), (5, 60)]

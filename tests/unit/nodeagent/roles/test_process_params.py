@@ -202,3 +202,14 @@ def test_a_job_that_is_started_again_and_again_is_told_how_to_say_that_it_ends()
     assert "ready: {done: true}" in process.describe_crash_loop(3, "exited with status 0", daemonized=False)
     for detail, daemonized in (("exited with status 1", False), ("exited with status 0", True)):
         assert "done" not in process.describe_crash_loop(3, detail, daemonized=daemonized)
+
+
+@pytest.mark.parametrize("daemonized", [False, True])
+def test_a_crash_loop_quotes_the_program_before_it_suggests_a_cause(daemonized):
+    quote = "; its log ends with: no such database"
+    texts = [
+        process.describe_crash_loop(3, f"exited with status {status}", quote, daemonized=daemonized)
+        for status in (0, 1)
+    ]
+    assert f"status 0){quote}; " in texts[0]
+    assert texts[1].endswith(f"status 1){quote}")

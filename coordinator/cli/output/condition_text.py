@@ -1,0 +1,60 @@
+"""Formats the health, progress and presence of sites, servers and roles."""
+
+from collections.abc import Sequence
+
+from coordinator.apitypes import base, views
+from coordinator.cli import session
+from coordinator.cli.output import printing
+from coordinator.support import conditions, states
+
+HEAD = ("HEALTH", "PROGRESS", "PRESENCE")
+NOT_INSTALLED = "not installed"
+
+
+def of(view: base.SiteView | base.ServerView) -> conditions.Condition:
+    """Return the condition of a site or a server, also from the response of a coordinator before 0.5.0."""
+    if view.presence:
+        return conditions.Condition(view.health, view.progress, view.presence)
+    if isinstance(view, base.ServerView):
+        is_online = view.linked
+    else:
+        is_online = not set(view.counts) <= {*states.OFFLINE, "maintenance"} or not view.counts
+    return conditions.of_state(view.sync)._replace(
+        presence=conditions.ONLINE if is_online else conditions.OFFLINE
+    )
+
+
+def cells(view: base.SiteView | base.ServerView) -> tuple[str, str, str]:
+    """Return the cells for the columns `HEAD`."""
+    health, progress, presence = of(view)
+    is_outdated = health and presence == conditions.OFFLINE
+    return f"was {health}" if is_outdated else health, progress, presence.replace("_", " ")
+
+
+def words(console: session.Session, view: base.SiteView | base.ServerView) -> str:
+    """Return the condition in one line, as in `healthy, scheduled, online`."""
+    return ", ".join(console.coloured(session.clean(cell)) for cell in cells(view) if cell)
+
+
+def table(console: session.Session, head: Sequence[str], rows: Sequence[Sequence[str]]) -> list[str]:
+    """Return the lines of a table whose second to fourth columns are `HEAD`."""
+    lines = printing.table(head, rows)
+    for column in (3, 2, 1):  # from the right, because a colour shifts what follows it
+        lines = printing.painted(console, lines, column)
+    return lines
+
+
+def ready(site: base.SiteView) -> int:
+    """Return how many of a site's servers are ready."""
+    return site.ready if site.presence else site.counts.get("converged", 0)
+
+
+def role_state(row: views.RoleRow) -> str:
+    """Return the state of a role as users read it. A role that waits for a change is ready, unless it is new."""
+    if row.presence == conditions.NOT_INSTALLED:
+        return NOT_INSTALLED
+    if row.state == "held" and row.presence:
+        state = "ready" if row.health else conditions.SCHEDULED
+    else:
+        state = states.label(row.state)
+    return "failed" if row.failed_run and state == "ready" else state

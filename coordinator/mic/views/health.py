@@ -1,0 +1,138 @@
+"""Derives the health, the progress and the presence of servers and roles from the servers' last acks.
+
+Invariant: the health describes the revision that a server runs, so a revision that waits never changes the health.
+"""
+
+import collections
+
+from coordinator import names
+from coordinator.config import expansion, topology
+from coordinator.mic.request import context
+from coordinator.propagation import convergence, role_states
+from coordinator.propagation.protocol import messages, objects
+from coordinator.support import conditions
+
+REVISIONS = 4  # documents in memory; on a server with a rarer revision, every role counts as scheduled
+_CONVERGED = convergence.Sync.CONVERGED
+
+
+class _Lookups:
+    """Caches two sets of servers, each until its source is replaced."""
+
+    def __init__(self) -> None:
+        self.sources: tuple[object, object] = (None, None)
+        self.installed: frozenset[str] = frozenset()
+        """The servers that count as installed even without an ack: those that were revoked, and those whose last ack
+        a recovery may have lost.
+        """
+        self.staged: frozenset[names.ServerId] = frozenset()
+
+
+def _lookups(ctx: context.RequestContext) -> _Lookups:
+    cache, admissions = ctx.component(_Lookups), ctx.state.content.admissions
+    record = ctx.state.latest_rollout.in_progress
+    if cache.sources[0] is not admissions or cache.sources[1] is not record:
+        cache.installed = frozenset(
+            admission.name
+            for admission in (one.content for one in admissions.values())
+            if admission.state is objects.AdmissionState.EXPELLED
+            or admission.earlier
+            or admission.generation < ctx.state.version.generation
+        )
+        cache.staged = frozenset(() if record is None or record.activated else record.servers)
+        cache.sources = admissions, record
+    return cache
+
+
+def of_server(ctx: context.RequestContext, server: names.ServerId) -> conditions.Condition:
+    """Return the condition of a server that must acknowledge the active revision."""
+    observed = ctx.master.convergence
+    facts = observed.facts[server]
+    if facts.sync is _CONVERGED and not _awaits_stage(ctx, server):
+        return conditions.WELL
+    presence, ack = conditions.ONLINE if facts.links else conditions.OFFLINE, facts.report
+    if ack is None:
+        if facts.links:
+            return conditions.Condition(conditions.UNKNOWN, conditions.CHANGING, presence)
+        is_installed = facts.refused or observed.asked[server].name in _lookups(ctx).installed
+        return conditions.PLANNED._replace(presence=presence) if is_installed else conditions.PLANNED
+    return conditions.Condition(role_states.server_health(ack), _progress(ctx, server, ack), presence)
+
+
+def _awaits_stage(ctx: context.RequestContext, server: names.ServerId) -> bool:
+    return (
+        ctx.state.latest_rollout.in_progress is not None
+        and server in _lookups(ctx).staged
+        and not ctx.master.convergence.expected.is_ahead(server)
+    )
+
+
+def has_revision(ctx: context.RequestContext, server: names.ServerId, ack: messages.AckState) -> bool:
+    """Return whether an ack describes the revision that its server is meant to run."""
+    observed = ctx.master.convergence
+    early = observed.expected.of(server, observed.asked[server].site, ack)
+    return (ack.version, ack.digest) == (early or (observed.version, observed.digest))
+
+
+def _progress(ctx: context.RequestContext, server: names.ServerId, ack: messages.AckState) -> str:
+    observed = ctx.master.convergence
+    facts = observed.facts[server]
+    if observed.defers(server):
+        return conditions.SCHEDULED
+    if not has_revision(ctx, server, ack):
+        return conditions.CHANGING if facts.links else conditions.SCHEDULED
+    has_arrived = (
+        facts.done
+        or ack.level >= messages.Level.READY
+        or (bool(ack.roles) and all(map(role_states.has_arrived, ack.roles)))
+    )
+    if not has_arrived:
+        return conditions.CHANGING
+    return conditions.SCHEDULED if _awaits_stage(ctx, server) else conditions.CURRENT
+
+
+class _Revisions:
+    """Caches the documents of the revisions that waiting servers run or wait for."""
+
+    def __init__(self) -> None:
+        self.expanded: dict[int, expansion.Expanded] = {}
+
+
+async def load_revisions(ctx: context.RequestContext) -> None:
+    """Load the documents that `scheduled_roles` needs."""
+    cache, observed = ctx.component(_Revisions), ctx.master.convergence
+    running = collections.Counter(
+        ack.version.revision
+        for server in observed.asked
+        if (ack := observed.facts[server].ack) and of_server(ctx, server).progress == conditions.SCHEDULED
+    )
+    wanted = {_next_revision(ctx), *dict(running.most_common(REVISIONS))}
+    loaded = {}
+    for revision in wanted - {ctx.state.version.revision}:
+        if revision in cache.expanded:
+            loaded[revision] = cache.expanded[revision]
+        elif (document := await ctx.document(revision)) is not None:
+            loaded[revision] = expansion.expand(document)
+    cache.expanded = loaded
+
+
+def _next_revision(ctx: context.RequestContext) -> int:
+    record = ctx.state.latest_rollout.in_progress
+    return ctx.state.version.revision if record is None or record.activated else record.version.revision
+
+
+def scheduled_roles(
+    ctx: context.RequestContext, name: names.ServerName, ack: messages.AckState
+) -> dict[names.RoleName, bool] | None:
+    """For each role that a waiting server runs, return whether the awaited revision changes the role. Return None if
+    one of the two documents is not loaded.
+    """
+    known = {**ctx.component(_Revisions).expanded, ctx.state.version.revision: ctx.state.expanded}
+    running, awaited = known.get(ack.version.revision), known.get(_next_revision(ctx))
+    if running is None or awaited is None:
+        return None
+    before, after = (
+        {role.name: (node.name, role) for node in topology.nodes(one, name) for role in node.roles}
+        for one in (running, awaited)
+    )
+    return {role: after.get(role) != placed for role, placed in before.items()}
