@@ -54,6 +54,8 @@ class Observed(msgspec.Struct, frozen=True):
     today: dt.date | None = None
     entry: document_pair.Entry = document_pair.Entry()
     """How the request for the migration reached the coordinator."""
+    is_just_aborted: bool = False
+    """Whether the migration undoes an aborted change, and has not taken its first step back yet."""
 
     @property
     def holders(self) -> Servers:

@@ -19,6 +19,7 @@ from coordinator.config.migration import (
     kinds,
     mic,
     mirrors,
+    partial_undo,
     reduction,
     role_references,
     server_sites,
@@ -111,7 +112,7 @@ def next_step(
         return Done()
     left_out, observed = _reduced(active, goal, observed)
     pair, observed = _pair(left_out.reduced(active), left_out.reduced(goal), observed)
-    outcome = _next(pair, observed, table, ideal=False)
+    outcome = _next_or_partial_undo(pair, observed, table)
     return _restored(outcome, left_out, goal) if isinstance(outcome, Step) else outcome
 
 
@@ -174,7 +175,8 @@ def _plan_steps(
     steps: list[Step] = []
     pair, observed = _pair(active, goal, observed)
     while pair.active.document != pair.goal.document:
-        outcome = _next(pair, observed, table, ideal=False)
+        outcome = _next_or_partial_undo(pair, observed, table)
+        observed = msgspec.structs.replace(observed, is_just_aborted=False)
         if isinstance(outcome, Wait):
             observed = _settled(observed)
             outcome = _add_wait_gates(_next(pair, observed, table, ideal=True), outcome)
@@ -241,6 +243,22 @@ def _after(step: Step, observed: kinds.Observed) -> kinds.Observed:
         live.append(transition.Live(None, before.document, away))
     entry = document_pair.Entry(local=observed.entry.local)  # by then, clients may use another endpoint
     return msgspec.structs.replace(observed, live=tuple(live), unready={}, entry=entry)
+
+
+def _next_or_partial_undo(pair: _Pair, observed: kinds.Observed, table: Mapping[str, kinds.Kind]) -> Outcome:
+    """Compute the next step. If the first step back after an abort has to wait, undo the rest of the change first."""
+    outcome = _next(pair, observed, table, ideal=False)
+    if not (isinstance(outcome, Wait) and observed.is_just_aborted):
+        return outcome
+    draft = model.normalised(partial_undo.document(pair.active, pair.goal), pair.active.document)
+    if draft == pair.active.document or _findings(draft, pair, observed):
+        return outcome
+    plan = _plan(draft, observed)
+    return (
+        outcome
+        if plan.refusals
+        else Step(draft, ("the programs return to their earlier settings",), plan=plan)
+    )
 
 
 def _next(pair: _Pair, observed: kinds.Observed, table: Mapping[str, kinds.Kind], *, ideal: bool) -> Outcome:

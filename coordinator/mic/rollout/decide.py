@@ -165,7 +165,18 @@ def decide(record: Record, observed: Observed, now: float) -> Decision:
     if record.policy.window and observed.servers and isinstance(decision, Wait | Release | Activate):
         hold = _hold(record, observed)
         return decision if hold == observed.hold else hold
-    return decision
+    return objects.Hold() if _outlives_its_cause(record, observed) else decision
+
+
+def _outlives_its_cause(record: Record, observed: Observed) -> bool:
+    """Return whether a hold must end that an abort or a restore has left, although the rollout has no window."""
+    if record.policy.window or record.state is not State.RUNNING or observed.hold in {None, objects.Hold()}:
+        return False
+    if record.migration is None:
+        return True
+    # The next revision ends the hold of an abort. A wait or an action may depend on the servers that are held.
+    step = observed.next_step
+    return isinstance(step, steps.Wait) or (isinstance(step, steps.Step) and step.action is not None)
 
 
 def _hold(record: Record, observed: Observed) -> objects.Hold:

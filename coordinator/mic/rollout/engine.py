@@ -368,10 +368,10 @@ def _going_back(
     txn: transaction.Transaction, record: Record, return_steps: tuple[steps.Step, ...], total: int
 ) -> Record:
     """Return the record of an aborted migration that is about to return to its start."""
-    if return_steps and not all(gate.is_open for gate in return_steps[0].gates):
-        # The first step back may wait for the servers that have not started the migration's last revision.
-        # Those servers are no longer held, but they keep their window and their turn.
-        txn.change_window(hold=objects.Hold())
+    if (
+        return_steps
+    ):  # no server may start the aborted revision before the controller has taken the first step
+        txn.change_window(hold=objects.Hold(everyone=True))
     policy = _undo_policy(txn.ctx, record, txn.ctx.state.document)
     record = msgspec.structs.replace(
         record, state=State.RUNNING, policy=policy, steps=(), step=0, confirmation=None
@@ -390,7 +390,7 @@ async def _revert_in_steps(
     `RefusedError` if no migration is possible either.
     """
     ctx = txn.ctx
-    way = await way_to(ctx, document.document, ())
+    way = await way_to(ctx, document.document, (), is_abort=True)
     if way.refusals or not way.steps:
         raise request.RuledOutError(steps.standing(way, refusals) or refusals)
     txn.announce(record, State.ABORTED, reason)
@@ -420,7 +420,7 @@ async def _way_back(
         raise errors.ConflictError(
             "the migration is already being undone", hint="run `tiercast rollout` to see its progress"
         )
-    return_plan = await way_to(ctx, documents.base, migration.stranded)
+    return_plan = await way_to(ctx, documents.base, migration.stranded, is_abort=True)
     if return_plan.refusals:
         raise request.RuledOutError(return_plan.refusals)
     return return_plan.steps
@@ -431,9 +431,12 @@ async def way_to(
     goal: model.Document,
     stranded: tuple[names.ServerName, ...],
     caller: context.Caller | None = None,
+    *,
+    is_abort: bool = False,
 ) -> steps.Way:
     """Return the steps of a migration from the active document to `goal`."""
     observed = await observe.observe(ctx, goal, frozenset(stranded), None if caller is None else caller.entry)
+    observed = msgspec.structs.replace(observed, is_just_aborted=is_abort)
     inputs = (await plan.beside(ctx.state, model.canonical, goal), observed)
     return await plan.once(
         ctx, "way", inputs, lambda: plan.beside(ctx.state, steps.way, ctx.state.document, goal, observed)

@@ -65,7 +65,13 @@ class Observer:
     async def observe(self, ctx: context.RequestContext, record: Record) -> decide.Observed:
         """Return the observed state of a rollout in progress."""
         progress = ctx.rollout_progress
-        observed = decide.Observed(settled=ctx.settled, since=progress.since, confirm_by=progress.confirm_by)
+        window = None if ctx.state.content.target is None else ctx.state.content.target.content.window
+        observed = decide.Observed(
+            settled=ctx.settled,
+            since=progress.since,
+            confirm_by=progress.confirm_by,
+            hold=None if window is None else window.hold,
+        )
         if not ctx.settled:
             return observed
         if record.current is not None:
@@ -117,10 +123,7 @@ class Observer:
                 self._turns.get(entry.name, 0),
                 "" if facts.ack is None else facts.ack.code,
             )
-        target = ctx.state.content.target
-        window = None if target is None else target.content.window
-        hold = None if window is None else window.hold
-        return msgspec.structs.replace(observed, servers=servers, replicas_up=up, replicas=total, hold=hold)
+        return msgspec.structs.replace(observed, servers=servers, replicas_up=up, replicas=total)
 
     def _updating_since(self, server: names.ServerId, facts: convergence.Facts, now: float) -> float:
         """Return the time from which the server's deadline for becoming ready is measured. Time that the server
@@ -172,6 +175,7 @@ class Observer:
                 return outcome
         _, destination = documents.ends(migration)
         observed = await observe.observe(ctx, destination, frozenset(migration.stranded))
+        observed = msgspec.structs.replace(observed, is_just_aborted=migration.back and not migration.done)
         started = ctx.clock.monotonic()
         outcome = await plan.beside(ctx.state, steps.next_step, ctx.state.document, destination, observed)
         if (

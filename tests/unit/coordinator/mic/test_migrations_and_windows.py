@@ -24,14 +24,28 @@ def with_database(server):
     return change
 
 
-async def test_an_abort_whose_first_step_must_wait_does_not_start_the_change_outside_its_window(monkeypatch):
+async def test_an_abort_whose_first_step_must_wait_lets_no_server_start_the_aborted_change(monkeypatch):
     monkeypatch.setitem(builders.CATALOGUE, "process", source_documents.CATALOGUE["process"])
     chain = await at_noon(document(change=with_database("a1")))
     await chain.change(document("v2", change=with_database("a2")), 10, window=NIGHT, steps=-1)
     assert chain.record.migration.done == 1
     assert (await chain.steer("abort"))[0] == ""
     await chain.run(20)
-    assert (chain.record.migration.back, chain.record.migration.done) == (True, 0)
+    assert (chain.record.migration.back, chain.waiting) == (True, "migration")
+    assert chain.versions() == "v1 v1 v1 v1 v1 v1"
+    for hour in (13, 21):
+        await chain.at_utc(hour, 200)
+        assert (chain.waiting, chain.versions()) == ("migration", "v1 v1 v1 v1 v1 v1")
+
+
+async def test_an_abort_holds_the_servers_until_its_first_step_back(monkeypatch):
+    monkeypatch.setitem(builders.CATALOGUE, "process", source_documents.CATALOGUE["process"])
+    chain = await at_noon(document(change=with_database("a1")))
+    await chain.change(document("v2", change=with_database("a2")), 10, window=NIGHT, steps=-1)
+    await chain.steer("abort")
+    await chain.fail_over()
+    chain.ctx.settled = False
+    await chain.at_utc(21, 100)
     assert chain.versions() == "v1 v1 v1 v1 v1 v1"
 
 
