@@ -198,6 +198,23 @@ def settings(policy: Policy) -> Iterator[tuple[str, str, Origin]]:
     return ((name, values[name], origin) for name, origin in policy.origins.items() if name in values)
 
 
+def warnings(kind: Kind, policy: Policy, situation: Situation) -> Iterator[str]:
+    """Yield a message for each safety setting of the document that this change cannot use, although the user has not
+    asked to set it aside.
+    """
+    if situation.joins_migration:
+        cause = "the change joins the migration in progress"
+    elif situation.passes_rollout:
+        cause = "the change passes the rollout in progress"
+    elif situation.is_irreversible:
+        cause = "a step of the migration cannot be reverted"
+    else:
+        return
+    for name in () if kind in UNDOS else ("stages", "auto_revert"):
+        if policy.origins.get(name) is Origin.KIND:
+            yield f"the setting `{name}` does not apply, because {cause}"
+
+
 def keep_of(document: model.Document) -> Keep:
     """Return the `keep` that a document asks for. Every `rollout` section does, because its `keep` defaults to 1."""
     section = rollout_settings.of(document)

@@ -13,7 +13,7 @@ from coordinator.config import (
     rollout_settings,
     topology,
 )
-from coordinator.config.changes import diff
+from coordinator.config.changes import diff, transition
 from coordinator.host import durations
 from coordinator.mic.config import document_source, known_versions
 from coordinator.mic.holds import freezes
@@ -70,9 +70,11 @@ def with_steps(
     if policy.is_plain and not needs_download and not is_upgrade:
         return msgspec.structs.replace(record, steps=(last,))
     members = _without_frozen(ctx, policy, affected(ctx, document.document, difference))
-    obstacle = (
-        _obstacle_to_stages(ctx, record, document.document, difference) if members else "it affects no server"
-    )
+    obstacle = "it affects no server"
+    if members:
+        obstacle = _obstacle_to_stages(
+            ctx, document.document, difference, is_migration=bool(record.migration)
+        )
     is_strict = bool(policy.stages) and not policy.lenient and record.migration is None
     if obstacle and is_strict:
         message = f"the change cannot be rolled out in stages: {obstacle}"
@@ -189,25 +191,47 @@ def check_stages(
         )
 
 
+def warnings(
+    ctx: context.RequestContext,
+    policy: rollout_record.Policy,
+    document: model.Document,
+    plan: transition.Plan,
+) -> Iterator[transition.Warned]:
+    """Yield a warning if default stages cannot protect a change, or if a new site has to wait for the stages."""
+    if not policy.stages or plan.refusals or not affected(ctx, document, plan.difference):
+        return
+    if obstacle := _obstacle_to_stages(ctx, document, plan.difference, is_migration=False):
+        if policy.lenient:
+            message = f"the stages are omitted, because {obstacle}; to stage the rest of the change, apply that part separately"
+            yield transition.Warned("stages", message)
+    elif new := sorted(document.sites.keys() - ctx.state.document.sites.keys()):
+        yield transition.Warned(
+            "stages", f"new sites start their roles in the last stage: {wording.listing(new)}"
+        )
+
+
 def _for_cohort(template: rollout_record.Step, cohort: records.Cohort) -> rollout_record.Step:
     return msgspec.structs.replace(template, stage=cohort.text, servers=cohort.servers)
 
 
 def _obstacle_to_stages(
-    ctx: context.RequestContext, record: Record, document: model.Document, difference: diff.Difference
+    ctx: context.RequestContext, document: model.Document, difference: diff.Difference, *, is_migration: bool
 ) -> str:
     """Return the reason why the change cannot be rolled out in stages, or an empty string if it can."""
+    before, after = topology.places(ctx.state.document), topology.places(document)
+    # The servers of a new site are in no stage. They start their roles when the revision becomes active.
+    running_sites = {*before.values(), *(site for server, site in after.items() if server in before)}
     for change in difference.roles:
         role_type = "" if change.placed is None else change.placed.type
         if change.action is diff.Action.MOVE:
             return f"{change.role} moves to another server, so it would run twice or not at all between two stages"
         if role_type == core_params.MIC:
             return f"{change.role} is a coordinator, and all coordinators must run the same revision"
-        needs_admission = role_type == core_params.IC or (record.migration and role_type in model.CORE_TYPES)
-        if change.action is diff.Action.START and needs_admission:
+        needs_admission = role_type == core_params.IC or (is_migration and role_type in model.CORE_TYPES)
+        is_at_running_site = change.new is not None and change.new.site in running_sites
+        if change.action is diff.Action.START and needs_admission and is_at_running_site:
             return f"{change.role} is a new {role_type}, which cannot connect before the revision is active"
-    before, after = topology.places(ctx.state.document), topology.places(document)
-    if record.migration is not None and any(after.get(server) != site for server, site in before.items()):
+    if is_migration and any(after.get(server) != site for server, site in before.items()):
         return "a server is removed from its site or moves to another site"
     return ""
 

@@ -291,8 +291,13 @@ async def _propose(
     )
     kind = Kind.SOURCE if requested.has_new_source and not change.prepare_only else change.kind
     resolved = policy.resolve(kind, change.options, requested.document, facts)
-    if ignored := known_versions.rollout_warnings(ctx, resolved, change_plan.difference):
-        change_plan = msgspec.structs.replace(change_plan, warnings=(*change_plan.warnings, *ignored))
+    warnings = (
+        *change_plan.warnings,
+        *known_versions.rollout_warnings(ctx, resolved, change_plan.difference),
+        *strategy.warnings(ctx, resolved, document.document, change_plan),
+        *(transition.Warned("rollout", message) for message in policy.warnings(kind, resolved, facts)),
+    )
+    change_plan = msgspec.structs.replace(change_plan, warnings=warnings)
     return request.Proposal(
         request=change,
         caller=caller,

@@ -1,0 +1,76 @@
+"""The servers follow the resolved policy, whatever happens to the stages of a change."""
+
+import pytest
+
+from tests.support import branches
+from tests.support.branches import document, with_shops
+
+pytestmark = pytest.mark.anyio
+PILOT = {"stages": ["label:ring=pilot", "rest"], "by": "site", "stage_time": "10m"}
+
+
+@pytest.fixture
+async def chain():
+    opened = await branches.Chain().open()
+    await opened.at_utc(11, 0)
+    return opened
+
+
+def with_new_site(plain):
+    plain["sites"]["e"] = plain["sites"]["b"]
+    plain["servers"]["e1"] = {"interfaces": {"lan": "10.9.0.11"}}
+    plain["roles"] |= {"ice": {**plain["roles"]["icb"], "order": 19}, "shope1": {"like": "shop"}}
+    plain["structure"]["e"] = {"e1": ["ice", "shope1"]}
+
+
+def with_second_relay(plain):
+    plain["roles"]["icb2"] = {**plain["roles"]["icb"], "order": 19}
+    plain["structure"]["b"]["b2"].append("icb2")
+
+
+@pytest.mark.parametrize(
+    ("rollout", "options"),
+    [
+        (None, {"keep": 1}),
+        (None, {"keep": 1, "confirm_s": 600.0}),
+        (None, {"keep": 1, "auto_revert": True}),
+        (None, {"keep": 1, "at_once": True}),
+        (None, {"keep_per": "site"}),
+        ({"keep": 1}, {}),
+        ({"stages": ["rest"]}, {}),
+        (PILOT, {}),
+    ],
+    ids=str,
+)
+async def test_keep_is_in_force_without_a_stage(chain, rollout, options):
+    await chain.change(document(rollout=rollout, change=with_shops(b="v2")), **options)
+    assert (await chain.dark_sites(24), chain.versions()) == (set(), "v1 v1 v2 v2 v1 v1")
+
+
+@pytest.mark.parametrize(
+    ("rollout", "options"), [(None, {}), (PILOT, {"at_once": True})], ids=["plain", "now"]
+)
+async def test_replicas_restart_together_if_nothing_asks_for_keep(chain, rollout, options):
+    await chain.change(document("v2", rollout=rollout), 2, **options)
+    assert chain.versions() == "v2 v2 v2 v2 v2 v2"
+
+
+@pytest.mark.parametrize("options", [{}, {"stages": ("site:a", "rest")}], ids=["default", "option"])
+async def test_a_release_keeps_its_canary_beside_a_new_site(chain, options):
+    response = await chain.change(document("v2", rollout=PILOT, change=with_new_site), 30, **options)
+    assert chain.versions() == "v2 v2 v1 v1 v1 v1"
+    assert "stages: new sites start their roles in the last stage: e" in response["warnings"]
+    await chain.run(700, tick_s=20.0)
+    assert (chain.versions(), "e" in chain.ctx.state.document.sites) == ("v2 v2 v2 v2 v2 v2", True)
+
+
+async def test_a_release_keeps_its_turns_in_a_window_beside_a_new_site(chain):
+    await chain.change(document("v2", change=with_new_site), 10, window="22:00-05:00")
+    await chain.at_utc(21, 0)
+    assert (await chain.dark_sites(90), chain.versions()) == (set(), "v2 v2 v2 v2 v1 v1")
+
+
+async def test_a_change_that_cannot_be_staged_warns_and_keeps_its_turns(chain):
+    response = await chain.change(document("v2", rollout=PILOT, change=with_second_relay))
+    assert any(warning.startswith("stages: the stages are omitted") for warning in response["warnings"])
+    assert (await chain.dark_sites(24), chain.versions()) == (set(), "v2 v2 v2 v2 v2 v2")
