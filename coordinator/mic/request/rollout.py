@@ -108,11 +108,14 @@ _BAD = _UNDONE | {_FAILED}
 _GOOD = frozenset({convergence.RolloutState.CONVERGED, convergence.RolloutState.REACHED})
 
 
-def superseded(ctx: context.RequestContext, rollout: state_records.Rollout) -> state_records.Rollout:
+def superseded(
+    ctx: context.RequestContext, rollout: state_records.Rollout, *, is_scheduled: bool = False
+) -> state_records.Rollout:
     """Return the history entry of the active rollout with its final outcome filled in. Call this when a new
-    revision replaces the active one.
+    revision replaces the active one. `is_scheduled` means that servers still wait for their time to start it.
     """
-    final, view = now(ctx, rollout), ctx.master.convergence
+    final = msgspec.structs.replace(now(ctx, rollout), was_scheduled=is_scheduled)
+    view = ctx.master.convergence
     has_failures = any(
         view.facts[server].sync is convergence.Sync.FAILED
         and not (view.expected.is_ahead(server) or view.defers(server))
@@ -172,7 +175,7 @@ def parent(ctx: context.RequestContext, revision: int) -> int:
 
 
 def _between_steps(ctx: context.RequestContext) -> range:
-    """Return the intermediate revisions of the most recent migration."""
+    """Return the intermediate revisions of the most recent migration, which an older release may not have marked."""
     latest, records = ctx.state.latest_rollout, ctx.state.records
     summary = latest.summaries.migration
     if summary is None or latest.migration is not None:
@@ -185,24 +188,34 @@ def _between_steps(ctx: context.RequestContext) -> range:
     return range(base + 1, last)
 
 
+def _was_scheduled(rollout: state_records.Rollout | None) -> bool:
+    """Return whether a revision had no fault, but was superseded while some servers waited for their time to start it."""
+    if rollout is None or rollout.overtaken != convergence.RolloutState.RUNNING:
+        return False
+    # An older release has only recorded `keep`, which a rollout with a window has unless the user turned it off.
+    return bool(rollout.keep) if rollout.was_scheduled is None else rollout.was_scheduled
+
+
 def back(ctx: context.RequestContext) -> int:
     """Return the revision that a rollback restores by default, or 0 if there is no revision before the active one.
 
     The function tries these groups in order, and returns the newest revision of the first group that is not empty:
 
-    - Revisions with a different document that ran on all reachable servers.
+    - Revisions with a different document that ran on all reachable servers, or that only waited for a window or a thaw.
     - Revisions with a different document that did not fail and were not reverted or aborted.
     - Revisions that were neither reverted nor aborted, preferably with a different document.
 
-    Intermediate steps of a migration are never chosen.
+    Intermediate steps of a migration, and revisions that were never active, are never chosen.
     """
-    active, records, between = ctx.state.version.revision, ctx.state.records, _between_steps(ctx)
-    older = sorted((number for number in records if number < active and number not in between), reverse=True)
+    active, records = ctx.state.version.revision, ctx.state.records
+    steps = {entry.version.revision for entry in ctx.state.rollouts.values() if entry.is_step}
+    earlier = {number for number in records if number < active}.difference(steps, _between_steps(ctx))
+    older = sorted((number for number in earlier if not was_never_active(ctx, number)), reverse=True)
     outcomes = {number: outcome(ctx, number) for number in older}
     other = [number for number in older if records[number].digest != ctx.state.content.digest]
     candidates = (
-        *(number for number in other if outcomes[number] in _GOOD),
-        *(number for number in other if outcomes[number] not in _BAD and not was_never_active(ctx, number)),
+        *(one for one in other if outcomes[one] in _GOOD or _was_scheduled(_of_revision(ctx, one))),
+        *(number for number in other if outcomes[number] not in _BAD),
         *(number for number in (*other, *older) if outcomes[number] not in _UNDONE),
     )
     return next(iter(candidates), 0)

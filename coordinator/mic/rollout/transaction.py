@@ -16,7 +16,7 @@ from coordinator.mic.config import document_source, kept_source, plan, revision_
 from coordinator.mic.members import prepare as store_members
 from coordinator.mic.request import change_events, context, idempotency
 from coordinator.mic.request import rollout as history
-from coordinator.mic.rollout import strategy, turns
+from coordinator.mic.rollout import strategy, turns, windows
 from coordinator.mic.secrets import upkeep
 from coordinator.mic.servers import admissions
 from coordinator.mic.state import (
@@ -36,6 +36,7 @@ from coordinator.store import commands
 from coordinator.support import trace_context
 
 EVENT_KIND = "stages"
+_HALTED = frozenset({rollout_record.State.STOPPED, rollout_record.State.ABORTED})
 
 
 class Revision(msgspec.Struct, frozen=True):
@@ -260,18 +261,37 @@ class Transaction:
                 request_digest=record.request_digest,
                 state=convergence.RolloutState.ABORTED,
             )
-        self.add_to_history(msgspec.structs.replace(entry, overtaken=outcome))
+        # The revisions from before an urgent change that passed the rollout contain the rollout's change too.
+        passed = range(record.activated_as or record.version.revision, record.version.revision)
+        earlier = [item for item in self.state.rollouts.values() if item.version.revision in passed]
+        for item in (*earlier, entry):
+            self.add_to_history(msgspec.structs.replace(item, overtaken=outcome))
 
     def _supersede_active(self) -> None:
         """Record the final outcome of the revision that was active until now."""
         entry = self.state.rollouts.get(self.state.rollout)
         if entry is not None:
-            self.add_to_history(history.superseded(self.ctx, entry))
+            record = self.state.latest_rollout.record
+            has_ended_badly = (
+                record is not None and record.version == entry.version and record.state in _HALTED
+            )
+            is_scheduled = not has_ended_badly and windows.is_scheduled(self.ctx)
+            self.add_to_history(history.superseded(self.ctx, entry, is_scheduled=is_scheduled))
+
+    def _mark_step(self, record: rollout_record.Record) -> None:
+        """Note in the history if the active revision is an intermediate document of the record's migration."""
+        migration, entry = record.migration, self.state.rollouts.get(self.state.rollout)
+        if migration is None or entry is None or entry.version <= record.base:
+            return
+        if entry.digest not in {migration.goal, migration.before}:
+            self.add_to_history(msgspec.structs.replace(entry, is_step=True))
 
     def save(self, record: rollout_record.Record, documents: migrations.Documents | None = None) -> None:
         """Store the rollout record, and end the rollout if nothing is left to do."""
         if documents is not None:
             record = documents.named_in(record)
+        if record.in_progress:
+            self._mark_step(record)
         record = rollout_record.finished_if_complete(record, self.state.content.digest)
         if not record.in_progress:
             self.change_window(hold=objects.Hold())

@@ -24,6 +24,7 @@ from coordinator.mic.restarts import outlook, pending
 from coordinator.mic.rollout import request
 from coordinator.mic.state import failover
 from coordinator.mic.state.rollout_record import Record
+from coordinator.propagation import convergence
 from coordinator.propagation.protocol import activity, messages
 from coordinator.support import wording
 
@@ -53,6 +54,26 @@ def left_over(ctx: context.RequestContext) -> dict[names.ServerId, tuple[str, ..
         for server, restart in pending.owing(ctx).items()
         if view.defers(server) and not outlook.frozen_until(ctx, restart.conditions, view.asked[server].site)
     }
+
+
+def is_scheduled(ctx: context.RequestContext) -> bool:
+    """Return whether the active revision only waits for windows and thaws. That is not the case while a server that
+    had to start the revision immediately is not ready.
+    """
+    view, active = ctx.master.convergence, ctx.state.version.revision
+    immediate = {
+        server
+        for owed in pending.of(ctx, ctx.state)
+        if owed.change.revision == active and not owed.change.conditions.period
+        for server in owed.servers
+    }
+    unready = {convergence.Sync.APPLYING, convergence.Sync.LOST}
+    if any(entry.name in immediate and view.facts[one].sync in unready for one, entry in view.asked.items()):
+        return False
+    return any(
+        restart.conditions.period or outlook.frozen_until(ctx, restart.conditions, view.asked[server].site)
+        for server, restart in pending.owing(ctx).items()
+    )
 
 
 def short_of_replicas(ctx: context.RequestContext) -> tuple[names.ServerId, ...]:

@@ -40,6 +40,12 @@ class Rollout(msgspec.Struct, frozen=True, array_like=True):
     keep: int = 0
     """How many replicas the rollout kept up, if it restarted replicas in turn. A rollback does the same."""
     keep_per: str = ""
+    was_scheduled: bool | None = None
+    """Whether servers were waiting for a window or a thaw when the next rollout superseded this one. The value is None
+    if release 0.4.0 or an older one wrote the entry.
+    """
+    is_step: bool = False
+    """Whether the revision is an intermediate document of a migration."""
 
 
 class Draft(msgspec.Struct, frozen=True, array_like=True):

@@ -158,7 +158,7 @@ async def test_a_change_follows_one_that_waits_for_the_window(chain):
     await chain.at_utc(13)
     assert chain.versions() == "v1 v1 v1 v1 v3 v3"
     outcomes, back = await chain.outcomes()
-    assert (outcomes[3], back) == ("superseded", 2)
+    assert (outcomes[3], back) == ("superseded", 3)
 
 
 @pytest.mark.parametrize("has_ended", [True, False])

@@ -1,0 +1,72 @@
+"""Which revision a rollback restores if the user names none."""
+
+import pytest
+
+from coordinator.apitypes import base, holds
+from tests.support import branches
+from tests.support.branches import BROKEN, document, with_shops
+
+pytestmark = pytest.mark.anyio
+Verb = base.Verb
+NIGHT = "22:00-05:00"
+
+
+@pytest.fixture
+async def chain():
+    opened = await branches.Chain().open()
+    await opened.at_utc(11, 0)  # noon in Berlin, 20:00 in Tokyo
+    return opened
+
+
+async def target_of(chain):
+    return (await chain.outcomes())[1]
+
+
+@pytest.mark.parametrize("is_paused", [False, True], ids=["waiting", "paused"])
+@pytest.mark.parametrize("typo", ["typo", BROKEN])
+async def test_the_rollback_of_a_hotfix_keeps_a_waiting_release_and_an_earlier_hotfix(chain, typo, is_paused):
+    await chain.change(document("v2"), 10, window=NIGHT)
+    if is_paused:
+        await chain.steer("pause")
+    await chain.change(document("v2", change=with_shops(b="fix")), 20, urgent=True)
+    await chain.change(document("v2", change=with_shops(b="fix", d=typo)), 20, urgent=True)
+    assert await target_of(chain) == 4
+    assert (await chain.ask(Verb.ROLLBACK, base.Rollback(urgent=True)))[0] == ""
+    await chain.run(20)
+    assert chain.versions() == "v1 v1 fix fix v2 v2"
+
+
+async def test_a_revision_that_waits_for_a_thaw_has_not_failed(chain):
+    await chain.ask(Verb.FREEZE, holds.Freeze(seconds=1e5, site="b", message="stocktaking"))
+    await chain.change(document("v2"), 10, skip_frozen=True)
+    await chain.change(document("v2", change=with_shops(a="typo")), 10)
+    assert await target_of(chain) == 3
+
+
+async def test_a_hotfix_that_never_became_ready_is_skipped(chain):
+    await chain.change(document("v2"), 10, window=NIGHT)
+    chain.start_s = (500.0, 500.0)
+    await chain.change(document("v2", change=with_shops(b="hangs")), 10, urgent=True)
+    await chain.change(document("v2", change=with_shops(b="hangs too")), 10, urgent=True)
+    assert await target_of(chain) == 3
+
+
+async def test_a_release_that_has_failed_in_the_first_window_is_skipped(chain):
+    await chain.change(document(BROKEN), 10, window=NIGHT)
+    await chain.at_utc(13)
+    await chain.change(document("v3"), 10, window=NIGHT, replace=True)
+    assert await target_of(chain) == 2
+
+
+async def test_an_aborted_release_is_skipped_although_a_hotfix_has_passed_it(chain):
+    await chain.change(document("v2"), 10, window=NIGHT)
+    await chain.change(document("v2", change=with_shops(b="fix")), 20, urgent=True)
+    await chain.steer("abort")
+    assert await target_of(chain) == 2
+
+
+async def test_a_step_of_a_replaced_migration_is_skipped(chain):
+    await chain.change(document("v2", hosts={"a2": 22}), 20, steps=1)
+    assert (chain.record.state, chain.ctx.state.version.revision) == ("paused", 3)
+    await chain.change(document("v3", hosts={"a2": 22}), 20, steps=-1, replace=True)
+    assert await target_of(chain) == 2
