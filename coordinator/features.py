@@ -96,6 +96,8 @@ IN_DOCUMENTS: Final = (
     *parameters(4, "process", "position"),
     *parameters(5, "process", "voters", readers=_SERVED),
     *parameters(5, "job", "voters"),
+    *parameters(6, "process", "data_directory"),
+    *parameters(6, "job", "data_directory"),
 
     # Rollouts. No server receives the keys of protocol 4: `rollout_settings.portable` moves them into labels.
     *keys(2, "Document.rollout", "Rollout.stages", "Rollout.stage_time", "Rollout.keep"),

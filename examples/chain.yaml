@@ -54,6 +54,8 @@ templates:
       synced: [sh, -c, "redis-cli -e -h {address} info replication | grep master_link_status:up"]
       promote: [redis-cli, -e, -h, "{address}", replicaof, "no", one]
       position: [sh, "{files}/position.sh"]
+      pre_start: [sh, "{files}/snapshot.sh"]
+      data_directory: "{state}"
       files:
         redis.conf: |
           bind {address}
@@ -67,7 +69,11 @@ templates:
         position.sh: |
           (redis-cli -e -h {address} info replication || redis-check-rdb dump.rdb) 2>/dev/null |
             sed -En 's/^master_repl_offset:([0-9]+).*/\1/p; s/.*repl-offset = .([0-9]+).*/\1/p'
+        snapshot.sh: |                   # with `appendonly`, Redis would ignore an existing snapshot
+          [ -e appendonlydir ] || [ -e appendonly.aof ] || [ ! -e dump.rdb ] ||
+            { cp dump.rdb aof.tmp && sync aof.tmp && mv aof.tmp appendonly.aof; }
       ready: {tcp: 6379}
+      health: {exec: [redis-cli, -h, "{address}", ping], interval: 5s, timeout: 3s, restart_after: 3}
       stop: {timeout: 20s}
   backup:                                # keeps one dump for each day of the week, even while the branch is offline
     type: job

@@ -74,6 +74,14 @@ class ProcessRole:
     async def start(self, params: process_params.ProcessParams, context: role.Context) -> None:
         """Start the program. Raises `RoleRefusedError` with one of the codes in docs/reference/program-codes.md."""
         self._program = program.Program(params, context)
+        try:
+            await self._start(params, context)
+        except role.RoleRefusedError:
+            if params.standby is not None and self._activity is None:
+                activity.report_blocked(self._program)
+            raise
+
+    async def _start(self, params: process_params.ProcessParams, context: role.Context) -> None:
         if finished.is_done(self._program):
             self._already_done = True
             return
@@ -87,8 +95,12 @@ class ProcessRole:
         self._keeper = self._create_keeper(params, context)
         context.background(self._keeper.run)
         context.background(self._watch_drift)
-        if params.standby is not None and not self._start_activity(duty.STOPPED).first():
-            return  # the program starts once the coordinator has chosen the active instance
+        if params.standby is not None:
+            instance = self._create_activity(duty.STOPPED)
+            await instance.inspect()
+            context.background(instance.run)
+            if not instance.first():
+                return  # the program starts once the voters have chosen the active instance
         self._run_program()
         if await self._keeper.until(*STARTED) is machine.State.BACKOFF:
             raise role.RoleRefusedError("cannot_start", self._start_failure)
@@ -127,7 +139,8 @@ class ProcessRole:
             return role.Refused(refusal.code, refusal.detail)
         self._program, self._drifted = wanted, ()
         if new.standby is not None and self._activity is None:
-            instance = self._start_activity(duty.ACTIVE)
+            instance = self._create_activity(duty.ACTIVE)
+            current.context.background(instance.run)
             if self._watch.machine.process is not None:
                 instance.spawned(self._watch.machine.process)
         elif new.standby is None and self._activity is not None:
@@ -201,14 +214,13 @@ class ProcessRole:
 
     # --- active or standby -----------------------------------------------------------------------------------------
 
-    def _start_activity(self, present: duty.Part) -> activity.Activity:
+    def _create_activity(self, present: duty.Part) -> activity.Activity:
         context = self._program.context
         hands = activity.Hands(
             self._current, self._run_program, self._end_program, self._kill_program, context.changed,
             lambda: self._watch.machine.report.health is role.Health.HEALTHY,
         )  # fmt: skip
         self._activity = activity.Activity(hands, present)
-        context.background(self._activity.run)
         return self._activity
 
     def _standby_command_changed(
@@ -418,6 +430,8 @@ class ProcessRole:
             case machine.ReportDown(wanted=False, detail=detail, retry_in_s=retry_in_s):
                 self._record.end(exits.CRASH, None, detail)  # only has an effect if it could not be started
                 self._start_failure = detail
+                if self._activity is not None:
+                    self._activity.start_failed()
                 sentence = f"{detail}; restarting in {retry_in_s or 0.0:g} s"
                 self._watch.handle(
                     readiness.Idle(role.Report(role.Health.PROGRESSING, "restarting", sentence))

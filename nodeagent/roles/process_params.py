@@ -15,6 +15,7 @@ from coordinator.support import units
 from nodeagent.roles import command_doubts, durations, placeholders, probe_params, secret_params
 
 FILE_NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._-]{0,99}")
+_DATA_DIRECTORY = re.compile(r"(\{state\}(?=/|$)|/)([^{}\0]|\{(role|server|site)\})*")
 STOP_TIMEOUT_MAX_S = 40.0  # below limits.NODE_STOP_TIMEOUT_S, so that a node has time to end its programs
 LEASE_ABOVE_STOP_S = 10.0  # for a few lost renewals before an active program must begin to end
 WITH_ACTIVE = ("standby", "synced", "promote", "position")
@@ -273,6 +274,13 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
             "Which servers of the site vote on the lease of a `group`, besides the servers of its instances."
         ),
     ] = None
+    data_directory: Annotated[
+        Text | None,
+        _described(
+            "The folder in which the program keeps its data, such as `{state}/data`. An instance with standbys keeps a "
+            "marker there, by which a deleted folder or an old image is recognised."
+        ),
+    ] = None
 
     @property
     def restart_policy(self) -> str:
@@ -349,6 +357,11 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
             secret_params.check(self.secrets, self.environment, commands(self))
 
     def _check_standby(self) -> None:
+        if self.data_directory is not None and _DATA_DIRECTORY.fullmatch(self.data_directory) is None:
+            raise ValueError(
+                "data_directory must be an absolute path or begin with {state}, and may also contain {role}, {server} "
+                f"and {{site}}, but it is {self.data_directory!r}"
+            )
         for name in ("synced", "promote", "position", "standby_on", "lease", "voters"):
             if self.standby is None and getattr(self, name) is not None:
                 raise ValueError(
@@ -364,7 +377,7 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
 
 QUIET = (
     *("check", "applied", "health", "start_timeout", "post_stop", "start_after", "drift", "restart_when"),
-    *("standby", "synced", "promote", "position", "standby_on", "lease", "voters"),
+    *("standby", "synced", "promote", "position", "standby_on", "lease", "voters", "data_directory"),
 )
 """The parameters that affect only how Tiercast manages the program, and that the program itself does not see."""
 
@@ -423,6 +436,13 @@ def commands(params: ProcessParams) -> Iterator[tuple[str, ...]]:
     return (item for item in result if item)
 
 
+_UNCHECKED = role.Doubt(
+    ("standby",),
+    "without `synced`, it is not known whether the standby has the data, so the group is never protected",
+    'set `synced` to a command that succeeds while the standby is replicating, or to ["true"] if the program keeps no data',
+)
+
+
 def doubts(params: role.Params) -> tuple[role.Doubt, ...]:
     """Return warnings about probable mistakes in a program's commands, environment variables and placeholders."""
     assert isinstance(params, ProcessParams)
@@ -432,6 +452,7 @@ def doubts(params: role.Params) -> tuple[role.Doubt, ...]:
     return (
         *command_doubts.found(params.command, params.environment, directory),
         *_misspelled_placeholders(params),
+        *((_UNCHECKED,) if params.standby is not None and params.synced is None else ()),
     )
 
 

@@ -67,6 +67,8 @@ class Grant(msgspec.Struct, frozen=True):
     """The full length of a finite lease."""
     excuse: str = ""
     """For a standby, why it cannot be expected to be synced, such as `standby.STARTING`."""
+    cleared: bool | None = None
+    """Whether the instance may start although it has reported a setback. Agents before 0.5.0 compare nothing."""
 
 
 class State(msgspec.Struct, frozen=True):
@@ -93,6 +95,15 @@ class State(msgspec.Struct, frozen=True):
     planned: bool = False
     starting: bool = False
     failing: bool = False
+    data_directory: str | None = None
+    is_idle: bool = False
+    """Whether the program has no process, for example between a crash and the next start."""
+    setback_s: float = 0.0
+    """How far the files of the stopped program have gone back in time."""
+    is_outdated: bool = False
+    """Whether the program's position is lower than it was when the program stopped."""
+    blocked_s: float = 0.0
+    """Since when the role host has been unable to start the program, or 0."""
 
 
 class Followed(msgspec.Struct, frozen=True):

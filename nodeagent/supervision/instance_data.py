@@ -1,11 +1,12 @@
-"""Reads and writes the files that describe the data of a program with standbys. The files are stored with the data,
-in the role's state directory, so they disappear or age together with it.
+"""Reads and writes the files that describe the data of a program with standbys. The files are in the role's state
+directory, so they disappear or age together with it.
 
 - The server agent writes the *marker*, which identifies this copy of the data. The server agent therefore also marks
-  the data of programs that an older role host runs.
+  the data of programs that an older role host runs. If the role has a `data_directory`, the marker is valid only
+  together with its copy in that folder.
 - The role host records a *planned stop*, so that a standby can be checked against it after the role host is gone.
 
-Nothing is written to a program's own `directory`, because some programs require an empty one.
+Nothing is written to a program's own `directory`, which may hold code.
 """
 
 import contextlib
@@ -15,11 +16,12 @@ import pathlib
 import msgspec
 
 from coordinator.config import standby
-from nodeagent.supervision import active_state
+from nodeagent.supervision import active_state, data_files
 
 MARKER = "files/.data"
 PLANNED_STOP = "files/.stopped"
-_NOT_DATA = frozenset({"files", "lost+found"})
+DRAINED = "files/.drained"
+"""Exists if the program has left a folder empty when it last stopped on request."""
 _FILE_BYTES = 8192
 
 
@@ -30,7 +32,12 @@ class Marked(msgspec.Struct, frozen=True):
     directory: str = ""
     """The role's `directory` when the marker was written."""
     filled: tuple[bool, bool] = (False, False)
-    """Whether the state directory and `directory` have contained data. The data is gone if such a folder is empty."""
+    """Whether the state directory and `directory` contained data when the program was last seen running. The data is
+    gone if such a folder is empty.
+    """
+    data_directory: str = ""
+    """The folder that has a copy of the marker. If it is set, `filled` is not used."""
+    is_data_filled: bool = False
 
 
 class PlannedStop(msgspec.Struct, frozen=True):
@@ -41,57 +48,104 @@ class PlannedStop(msgspec.Struct, frozen=True):
 
 
 class Data:
-    """The data of one instance. `directory` is the role's parameter of that name, or None to assume that
-    the parameter has not changed.
+    """The data of one instance. `directory` and `data_directory` are the role's parameters of those names without
+    placeholders, or None to assume that the parameter has not changed.
     """
 
-    def __init__(self, state: pathlib.Path, directory: str | None) -> None:
+    def __init__(self, state: pathlib.Path, directory: str | None, data_directory: str | None = "") -> None:
         self._state = state
-        if directory is None:
-            directory = "" if (marked := self._read()) is None else marked.directory
+        if directory is None or data_directory is None:
+            marked = _read_marked(state / MARKER) or Marked(standby.Marker())
+            directory = marked.directory if directory is None else directory
+            data_directory = marked.data_directory if data_directory is None else data_directory
         # An artifact is read-only and holds no data.
         self._directory = os.path.normpath(directory) if directory.startswith("/") else ""
+        self._data_directory = data_directory and os.path.normpath(data_directory)
 
-    def marker(self) -> standby.Marker:
-        """Return the data's marker, or an empty marker if the data that was marked is no longer there."""
-        marked = self._read()
-        if marked is None or marked.directory != self._directory or self._is_emptied(marked):
+    @property
+    def folders(self) -> tuple[pathlib.Path, ...]:
+        """The folders in which the data may be."""
+        paths = (self._data_directory,) if self._data_directory else (str(self._state), self._directory)
+        return tuple(pathlib.Path(path) for path in dict.fromkeys(paths) if path)
+
+    def marker(self, *, is_running: bool = False) -> standby.Marker:
+        """Return the data's marker, or an empty marker if the data that was marked is no longer there.
+
+        A running program may empty its own folders. Its data also stays in place if `data_directory` changes.
+        """
+        marked = _read_marked(self._state / MARKER)
+        if marked is None or (not is_running and self._is_emptied(marked)):
             return standby.Marker()
-        return marked.marker
+        if not marked.data_directory or not self._data_directory:
+            return marked.marker
+        folder = marked.data_directory if is_running else self._data_directory
+        copy = _read_marked(pathlib.Path(folder, data_files.MARKER_COPY))
+        if copy is None or copy.marker.id != marked.marker.id:  # a replica may have copied another's marker
+            return standby.Marker()
+        return standby.Marker(marked.marker.id, min(marked.marker.count, copy.marker.count))
 
     def unmark_if_emptied(self) -> None:
         """Remove the marker if the marked data has been deleted, before a program fills the folder again. Raises
         `OSError` on failure.
         """
-        marked = self._read()
-        if marked is not None and marked.directory == self._directory and self._is_emptied(marked):
+        if not self.marker().id:
+            self.unmark()
+
+    def unmark(self) -> None:
+        """Remove the marker, so that the data counts only after it has been synced again. Raises `OSError` on
+        failure.
+        """
+        marked = _read_marked(self._state / MARKER)
+        if marked is not None and marked.marker.id:
             _write(self._state / MARKER, Marked(standby.Marker()))
 
     def mark(self, marker: standby.Marker) -> None:
-        """Write the marker durably, unless it is already on disk. Raises `OSError` on failure, and if the state
-        directory has been deleted.
+        """Write the marker of a running program durably, unless it is already on disk. Raises `OSError` on failure,
+        and if the state directory or `data_directory` does not exist.
         """
-        old, filled = self._read(), self._filled()
-        if old is not None and old.marker.id == marker.id:
-            filled = (filled[0] or old.filled[0], filled[1] or old.filled[1])
-        if (marked := Marked(marker, self._directory, filled)) != old:
+        if self._data_directory:
+            path = pathlib.Path(self._data_directory, data_files.MARKER_COPY)
+            if _read_marked(path) != Marked(marker):
+                _write(path, Marked(marker))
+            is_filled = data_files.is_filled(path.parent)
+            marked = Marked(marker, self._directory, (False, False), self._data_directory, is_filled)
+        else:
+            directory = pathlib.Path(self._directory) if self._directory else None
+            filled = (data_files.is_filled(self._state), data_files.is_filled(directory))
+            marked = Marked(marker, self._directory, filled)
+        if marked != _read_marked(self._state / MARKER):
             _write(self._state / MARKER, marked)
+
+    def note_start(self) -> None:
+        """Record that the program runs again."""
+        with contextlib.suppress(OSError):
+            (self._state / DRAINED).unlink()
+
+    def note_stop(self) -> None:
+        """Record that the program has stopped on request. If it has emptied a folder, nothing is lost."""
+        marked = _read_marked(self._state / MARKER)
+        if marked is not None and self._is_emptied(marked):
+            with contextlib.suppress(OSError):
+                _write(self._state / DRAINED, marked.marker)
 
     def has_content(self) -> bool:
         """Return whether a program has left anything in the state directory."""
-        return os.path.lexists(self._state / MARKER) or self._filled()[0]
+        return os.path.lexists(self._state / MARKER) or data_files.is_filled(self._state)
+
+    def size_bytes(self, *, is_exact: bool) -> int:
+        """Return the size of the program's files. Unless `is_exact` is set, only the first file is counted."""
+        sizes = (status.st_size for _path, status in data_files.scan(self.folders))
+        return sum(sizes) if is_exact else next(sizes, 0)
 
     def _is_emptied(self, marked: Marked) -> bool:
-        return any(was and not now for was, now in zip(marked.filled, self._filled(), strict=True))
-
-    def _filled(self) -> tuple[bool, bool]:
-        return _is_filled(self._state), bool(self._directory) and _is_filled(pathlib.Path(self._directory))
-
-    def _read(self) -> Marked | None:
-        try:
-            return msgspec.json.decode(_read(self._state / MARKER), type=Marked)
-        except (OSError, msgspec.DecodeError, UnicodeDecodeError):
-            return None
+        if self._data_directory:
+            expected = [(marked.is_data_filled, self._data_directory)]
+        else:
+            expected = list(zip(marked.filled, (str(self._state), self._directory), strict=True))
+        return any(
+            was_filled and path and not data_files.is_filled(pathlib.Path(path))
+            for was_filled, path in expected
+        ) and not os.path.lexists(self._state / DRAINED)
 
 
 def read_stop(state: pathlib.Path) -> PlannedStop | None:
@@ -113,22 +167,11 @@ def write_stop(state: pathlib.Path, stop: PlannedStop | None) -> None:
             _write(state / PLANNED_STOP, stop)
 
 
-def _is_filled(folder: pathlib.Path) -> bool:
-    """Return whether a folder contains something that a program would not remove while it runs normally."""
+def _read_marked(path: pathlib.Path) -> Marked | None:
     try:
-        with os.scandir(folder) as entries:
-            return any(_is_data(entry) for entry in entries)
-    except OSError:
-        return False
-
-
-def _is_data(entry: os.DirEntry[str]) -> bool:
-    if entry.name in _NOT_DATA or entry.name.endswith((".pid", ".lock", ".tmp")):
-        return False
-    try:
-        return entry.is_dir() or (entry.is_file() and entry.stat().st_size > 0)
-    except OSError:
-        return False
+        return msgspec.json.decode(_read(path), type=Marked)
+    except (OSError, msgspec.DecodeError, UnicodeDecodeError):
+        return None
 
 
 def _read(path: pathlib.Path) -> bytes:

@@ -90,6 +90,7 @@ from coordinator.trust import (
 from nodeagent.basedrole import events as node_events
 from nodeagent.main import clean, leave_system
 from nodeagent.roles.jobs import job_role
+from nodeagent.roles.programs import data_watch
 from nodeagent.servershell.local import local_view, view_socket
 from nodeagent.servershell.restarts import peer_replicas
 from nodeagent.servershell.standbys import failover, promotion, votes
@@ -305,6 +306,7 @@ _JSON: dict[str, Any] = {
     "grant of a role": active_state.Grant,
     "state of a role": active_state.State,
     "marker of a role's data": instance_data.Marked,
+    "newest file of a role": data_watch.Note,
     "planned stop of a role": instance_data.PlannedStop,
 }
 _TOLD: dict[str, Any] = {

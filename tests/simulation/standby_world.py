@@ -297,7 +297,9 @@ class Server:
             for order in orders.items:
                 self.grant(order)
             programs = [self.program(one.role) for one in participant.local_instances()]
-            participant.observe(orders, tuple(one.inspected(world, participant.record) for one in programs))
+            participant.observe(
+                orders, tuple(one.inspected(world, participant.record) for one in programs), world.now
+            )
 
     def answer(self, world, message):
         """Respond to the coordinator."""

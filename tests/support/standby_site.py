@@ -79,7 +79,7 @@ class Site:
         self.template["params"]["lease"] = f"{lease_s}s"
         self.template["params"]["stop"]["timeout"] = f"{stop_s}s"
         if release is not None:
-            del self.template["params"]["position"]
+            del self.template["params"]["position"], self.template["params"]["data_directory"]
         self.places = places or {"db1": "n1", "db2": "n2"}
 
     def __enter__(self) -> Self:

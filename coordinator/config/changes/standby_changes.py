@@ -11,22 +11,19 @@ from coordinator.support import wording
 
 def warnings(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[str]:
     """Yield a warning for each instance that leaves its set, and for each set whose instances get another
-    `directory`.
+    directory for their data.
     """
     before = standby.contests(old) if expansion.has_parameter(old, "standby") else {}
     new_sets = _sets(new) if before else {}
     for contest in before.values():
         yield from _leaving(contest, new, new_sets)
-        moved = [
-            one
-            for one in contest.instances
-            if one in new_sets and _directory(old, one) != _directory(new, one)
-        ]
-        if moved:
-            yield (
-                f"the `directory` of {_listed(moved)} changes. An instance with a new directory has no data until it has synced "
-                "with the active instance, so change the standbys first, for example with `--stages 1,rest`"
-            )
+        for key in ("data_directory", "directory"):
+            moved = [one for one in contest.instances if one in new_sets and _moved_key(old, new, one) == key]
+            if moved:
+                yield (
+                    f"the `{key}` of {_listed(moved)} changes. An instance whose new directory is empty has no data until it has "
+                    "synced with the active instance, so change the standbys first, for example with `--stages 1,rest`"
+                )
 
 
 def obstacles(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[change_rules.Obstacle]:
@@ -65,10 +62,14 @@ def incomplete_groups(old: model.Document, new: model.Document, goal: model.Docu
     ]
 
 
-def _directory(expanded: expansion.Expanded, instance: standby.Instance) -> object:
-    placed = standby.role_of(expanded, instance)
-    directory = "" if placed is None else placed.params.get("directory", "")
-    return directory if isinstance(directory, str) and directory.startswith("/") else ""
+def _moved_key(old: expansion.Expanded, new: expansion.Expanded, instance: standby.Instance) -> str:
+    """Return the parameter whose change may separate an instance from its data, or an empty string."""
+    roles = (standby.role_of(old, instance), standby.role_of(new, instance))
+    before, after = ({} if placed is None else placed.params for placed in roles)
+    key = "data_directory" if before.get("data_directory") and after.get("data_directory") else "directory"
+    paths = {str(one.get(key, "")) for one in (before, after)}
+    is_path = key == "data_directory" or any(path.startswith("/") for path in paths)
+    return key if is_path and len(paths) > 1 else ""
 
 
 def _sets(expanded: expansion.Expanded) -> dict[standby.Instance, str]:

@@ -118,6 +118,7 @@ def fillers(kind: str, params: Params) -> Iterator[tuple[Keys, Any, placeholders
     program = kind in PROGRAM_TYPES
     on_server = (
         {tuple(step for step in path if isinstance(step, str)) for path, _text in references.texts(params)}
+        | {("data_directory",)}
         if program
         else set()
     )

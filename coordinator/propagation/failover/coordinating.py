@@ -109,6 +109,9 @@ class Coordinator:
                 for sent_report, decisions in zip(sent.reports, sent.decisions, strict=True)
             )
         sent_records = {sent_report.vote.record.name: sent_report.vote.record for sent_report in sent.reports}
+        for name in sent_records.keys() - {report.vote.record.name for report in reports}:
+            if any(instance.server == server for instance in sent_records[name].instances):
+                self.participants[name].declined_at[server] = now
         for report in reports:
             participant = self.participants.get(report.vote.record.name)
             # An offline site may have formed a set that the coordinator has dissolved in the meantime.

@@ -59,6 +59,12 @@ class View(msgspec.Struct, frozen=True):
     """The instances that were unreachable, or cut off from the lease holder, during the last `STEADY_S` seconds."""
     departed: frozenset[names.ServerName] = frozenset()
     """The servers that are stopping or have stopped cleanly."""
+    unwritable: frozenset[names.ServerName] = frozenset()
+    """The servers that respond, but take no part because they cannot write to their disk."""
+
+    def absence(self, server: names.ServerName) -> str:
+        """Return why a server does not report, as the end of a sentence."""
+        return "cannot write to its disk" if server in self.unwritable else "is offline"
 
     def mode(self, instance: standby.Instance) -> str:
         """Return the mode that an instance has reported, or `unknown` if it has not reported recently."""

@@ -21,7 +21,7 @@ def waits(record: records.Record, view: evidence.View, intent: evidence.Intent) 
         listed = wording.listing(map(str, rivals))
         return f"{listed} have run before, and it is not known whose data is current" if rivals[1:] else ""
     if holder not in view.seen and not view.lapsed:
-        return f"{holder.server} is offline, and {holder.role} may still be active there"
+        return f"{holder.server} {view.absence(holder.server)}, and {holder.role} may still be active there"
     if record.successor is not None:
         return _handover_state(record, holder, view)
     if holder not in view.seen or record.member(holder) is None:

@@ -40,7 +40,8 @@ def _state(record: records.Record, view: succession.View) -> tuple[str, str]:
         is_heard = any(one.told.is_synced and not one.cut_off for one in view.seen.values())
         return group_states.UNKNOWN if is_heard and not view.lapsed else group_states.NO_ACTIVE, waits
     if seen.told.failing:
-        return group_states.NO_ACTIVE, f"{holder} keeps crashing"
+        is_blocked = seen.told.mode != activity.ACTIVE and not seen.told.crashed
+        return group_states.NO_ACTIVE, f"{holder} {'cannot start' if is_blocked else 'keeps crashing'}"
     if seen.told.mode != activity.ACTIVE:
         return group_states.NO_ACTIVE, _why_inactive(holder, seen, waits)
     reason = _weakness(record, view, holder)
@@ -52,6 +53,8 @@ def _why_inactive(holder: standby.Instance, seen: succession.Seen, waits: str) -
         return f"{holder.server} cannot reach a majority of the voters"
     if seen.told.placement == activity.ABSENT:
         return waits or f"the revision that {holder.server} runs does not include {holder.role}"
+    if seen.told.setback_s and not waits:
+        return f"the files of {holder} have changed, and are being compared with those of its standbys"
     return waits or f"{holder} {'has crashed' if seen.told.crashed else 'is not running'}"
 
 
@@ -72,9 +75,11 @@ def _weakness(record: records.Record, view: succession.View, holder: standby.Ins
 def _standby_problem(record: records.Record, view: succession.View, instance: standby.Instance) -> str:
     seen = view.seen.get(instance)
     if seen is None:
-        return f"{instance} is offline"
+        return f"{instance} {view.absence(instance.server)}"
     if seen.told.placement == activity.ABSENT:
         return f"the revision that {instance.server} runs does not include {instance.role}"
+    if seen.told.unchecked:
+        return f"{instance} has no `synced` command, so it is not known to be replicating"
     if seen.cut_off:
         return f"{instance.server} cannot reach the server of the active instance"
     if instance not in record.synced and seen.told.is_synced and seen.has_data and not seen.electable:

@@ -21,7 +21,15 @@ from msgspec.structs import replace
 
 from coordinator import names
 from coordinator.config import standby
-from coordinator.propagation.failover import copies, evidence, holders, placements, records, succession
+from coordinator.propagation.failover import (
+    comparison,
+    copies,
+    evidence,
+    holders,
+    placements,
+    records,
+    succession,
+)
 from coordinator.propagation.protocol import activity
 
 FRESH_S = 5.0
@@ -58,6 +66,8 @@ class Order(msgspec.Struct, frozen=True):
     """For the lease holder, the length of a finite lease."""
     excuse: str = ""
     """For a standby, why it cannot be expected to be synced."""
+    cleared: bool | None = None
+    """For the lease holder, whether its files, which have gone back in time, have been compared."""
 
 
 class Orders(msgspec.Struct, frozen=True):
@@ -96,6 +106,8 @@ class Participant:
         """
         self.is_leaving = False
         """Whether this server is stopping."""
+        self.declined_at: dict[names.ServerName, float] = {}
+        """When each server last responded without a report."""
         self._run = run
         self._began = now
         self._present_at: dict[names.ServerName, float] = {}
@@ -127,6 +139,8 @@ class Participant:
         """
         self._handover_at = now
         self._stopped_at = math.inf
+        self._setback_since = math.inf
+        self._is_cleared = False
 
     @property
     def record(self) -> records.Record:
@@ -167,11 +181,12 @@ class Participant:
             self._grant_lease(sender, report.stamp, now)
         self._learn_if_accepted(now)
 
-    def observe(self, orders: Orders, instances: tuple[activity.Told, ...]) -> None:
+    def observe(self, orders: Orders, instances: tuple[activity.Told, ...], now: float = 0.0) -> None:
         """Record the state of the local program instances. The caller must first pass `orders` to the instances,
         and only then read their state.
         """
         self._observed, self._instances = orders.version, instances
+        self._instances = tuple(self._compared(told, now) for told in instances)
         self._passed_on_s = max((order.until_s for order in orders.items), default=0.0)
 
     def tick(self, now: float, intent: succession.Intent = succession.NO_INTENT) -> None:
@@ -243,7 +258,9 @@ class Participant:
             handover = record.verify and instance in {record.holder, record.successor}
             if instance != record.holder:
                 follows = followed.address if followed is not None and mode == activity.STANDBY else ""
-                excuse = self._excuse(told, now)
+                excuse, holder = self._excuse(told, now), self._holder_state()
+                # In a handover, an instance reports its position.
+                handover |= holder is not None and 0 < holder.setback_s < math.inf
                 orders += (
                     [Order(instance.role, mode, follows, handover=handover, excuse=excuse)] if mode else []
                 )
@@ -254,6 +271,7 @@ class Participant:
                 order = Order(
                     instance.role, mode, "", self._until_s, record.fence, handover, self._has_spare(now),
                     None if copy is None else copy.marker, 0.0 if lease_s == records.INDEFINITE else lease_s,
+                    cleared=self._is_cleared,
                 )  # fmt: skip
                 orders.append(order)
         return Orders(record.version, tuple(orders))
@@ -310,7 +328,10 @@ class Participant:
         behind, departed = self._lagging_standbys(seen, now), frozenset(self.departed)
         if record.successor is None:
             unsteady = self._flapping_instances(seen, now)
-            return succession.View(seen, lapsed, behind, unsteady=unsteady, departed=departed)
+            unwritable = frozenset(server for server, at in self.declined_at.items() if now - at < FRESH_S)
+            return succession.View(
+                seen, lapsed, behind, unsteady=unsteady, departed=departed, unwritable=unwritable
+            )
         holder = None if record.holder is None else seen.get(record.holder)
         has_stopped = holder is not None and holder.current and holder.told.mode == activity.STOPPED
         self._stopped_at = min(self._stopped_at, now) if has_stopped else math.inf
@@ -406,7 +427,7 @@ class Participant:
         if new.fence != old.fence:
             self._earlier_s, self._active_since = max(self._earlier_s, self._bound_s), math.inf
         if (new.holder, new.fence) != (old.holder, old.fence):
-            self._until_s = 0.0
+            self._until_s, self._setback_since, self._is_cleared = 0.0, math.inf, False
         self._until_s = min(self._until_s, now + new.settings.lease_s)
         self._held_lease_s = min(self._held_lease_s, new.settings.lease_s)
         self._bound_s = self._longest_end(now)
@@ -505,6 +526,24 @@ class Participant:
         if holder is None or told is None or told.mode == activity.ACTIVE:
             return False
         return not copies.has_data(self.record, holder, told, self._identity(holder.server))
+
+    def _compared(self, told: activity.Told, now: float) -> activity.Told:
+        """Return the state of a local instance after comparing its data with that of the other instances."""
+        record, instance = self.record, standby.Instance(self.me, told.role)
+        if instance != record.holder:
+            return comparison.checked_standby(told, self._holder_state(), is_listed=instance in record.synced)
+        if not told.setback_s:
+            self._setback_since, self._is_cleared = math.inf, False
+            return told
+        self._setback_since = min(self._setback_since, now)
+        states = [
+            (self.me, self._instances),
+            *((name, one.instances) for name, one in self._recent_reports(now)),
+        ]
+        others = {standby.Instance(server, one.role): one for server, some in states for one in some}
+        verdict = comparison.judge_holder(record, told, others, now - self._setback_since)
+        self._is_cleared = verdict is not comparison.Verdict.PENDING  # an outdated holder is told to stop
+        return comparison.outdated(told) if verdict is comparison.Verdict.OUTDATED else told
 
     def _may_start(self, told: activity.Told | None, now: float) -> bool:
         """Return whether the local lease holder may be given its lease. Its data must have been inspected first. A

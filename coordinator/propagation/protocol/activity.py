@@ -94,7 +94,7 @@ class Told(msgspec.Struct, frozen=True, array_like=True):
     stop_problem: str = ""
     """Why the instance did not stop cleanly when it was last active, or an empty string if it stopped cleanly."""
     position: int | None = None
-    """The output of the `position` command during a handover. The value is negative if the position is unknown,
+    """The output of the `position` command, if it is needed. The value is negative if the position is unknown,
     and None if the role has no such command.
     """
     was_active: bool = False
@@ -116,7 +116,7 @@ class Told(msgspec.Struct, frozen=True, array_like=True):
     starting: bool = False
     """Whether the active program has not been ready since its last start."""
     failing: bool = False
-    """Whether the active program keeps crashing."""
+    """Whether the active program keeps crashing, or cannot be started."""
     placement: str = ""
     """What the server's running revision says about the instance, such as `MEMBER`."""
     lease_s: float = 0.0
@@ -124,6 +124,12 @@ class Told(msgspec.Struct, frozen=True, array_like=True):
     revision: int = 0
     secrets: int = 0
     """A checksum of the names and versions of the role's secrets."""
+    unchecked: bool = False
+    """Whether the role has no `synced` command. Releases before 0.5.0 report neither this field nor the following ones."""
+    size_bytes: int = 0
+    """The size of the program's files. Unless `unchecked` is set, the value only shows whether there are any."""
+    setback_s: float = 0.0
+    """How far the files of a stopped instance have gone back in time. The value is infinite if its position has too."""
 
     @property
     def is_synced(self) -> bool:

@@ -8,7 +8,8 @@ Invariants:
 - If another instance could be active, this instance does not start without a grant.
 - An active instance exits before its lease expires. If the worker process gets no CPU time to stop the program, the
   kernel kills the program.
-- The program does not start as the active instance unless its data has the marker that the grant names.
+- The program does not start as the active instance unless its data has the marker that the grant names. If its
+  files have gone back in time, the grant must also confirm that no standby is ahead.
 - A stop that Tiercast has requested never counts as a crash, however the program ends.
 - If the program might be active, the state file never reports it as a standby or as stopped.
 """
@@ -26,7 +27,7 @@ from coordinator.config import standby
 from coordinator.host import compatibility, logs, procfs
 from coordinator.support import redaction, units
 from nodeagent.roles import process_params
-from nodeagent.roles.programs import captured, duty, program, watching
+from nodeagent.roles.programs import captured, data_watch, duty, program, watching
 from nodeagent.roles.programs.duty import ACTIVE, STOPPED, Part
 from nodeagent.supervision import active_state, instance_data, lease_timer, machine
 from nodeagent.supervision.active_state import Mode
@@ -40,6 +41,8 @@ OUT_OF_SYNC_S = 20.0
 """How long a standby that has been synced may stay out of sync before it is reported as degraded."""
 PROMOTE_TRIES = 5
 """The number of failed `promote` attempts after which the standby is stopped and started again with `command`."""
+STANDBY_SETBACK_S = 5.0
+"""If the files of a standby have gone back in time by more than this, the standby must sync before it takes over."""
 _LOG = logs.Log("process.activity")
 
 
@@ -82,6 +85,16 @@ class Activity:
         """Whether the program's last run as the active instance ended without a request."""
         self._planned = None if present == ACTIVE else instance_data.read_stop(self._directory)
         """The role's last planned stop, until the program has been ready again."""
+        context = hands.now().context
+        self._files = data_watch.DataWatch(pathlib.Path(context.node_directory), context.role)
+        self._setback_s = 0.0
+        """How far the files of the stopped program have gone back in time; infinite if its position has too."""
+        self._blocked_s = 0.0
+        """Since when the program cannot be started as the active instance, or 0."""
+        self._is_starting = self._is_ending = False
+        """Whether a start has begun but has no process yet, and whether a requested stop has yet to note the
+        files that the program has left.
+        """
         self._detail = ""
         self._stop_problem = "" if interrupted is None else active_state.INTERRUPTED
         self._position = duty.UNKNOWN_POSITION
@@ -117,7 +130,7 @@ class Activity:
         """
         if self.problem:
             return role.Report(role.Health.DEGRADED, "not_promoted", self.problem)
-        if self.present == STOPPED and self._lacks_data():
+        if self.present == STOPPED and (self._lacks_data() or self._is_doubted()):
             detail = (
                 "the data of this instance is missing or outdated, so the instance does not become active"
             )
@@ -157,9 +170,39 @@ class Activity:
         return not self._data().marker().continues(grant.marker)
 
     def _data(self) -> instance_data.Data:
-        return instance_data.Data(self._directory, self._hands.now().params.directory)
+        current = self._hands.now()
+        return instance_data.Data(self._directory, current.params.directory, current.data_directory)
+
+    def _is_doubted(self) -> bool:
+        """Return whether the chosen instance has had a setback, and has not been found current since."""
+        grant = self._duty.grant
+        if not self._setback_s or grant is None or grant.marker is None:
+            return False
+        return math.isinf(self._setback_s) or grant.cleared is False
+
+    def _measure_setback(self) -> float:
+        """Return the setback of the files. Without `position`, only the loss of all files can be judged."""
+        data = self._data()
+        if self._hands.now().params.position is None and data.size_bytes(is_exact=False):
+            return 0.0
+        return self._files.setback_s(data)
 
     # --- calls from the role ----------------------------------------------------------------------------------------
+
+    async def inspect(self) -> None:
+        """Find out whether the data of the stopped program is older than it was when the program last ran."""
+        setback_s, words = self._measure_setback(), self._hands.now().params.position
+        stopped_at = None if self._planned is None else self._planned.position
+        is_comparable = stopped_at is not None and stopped_at > 0
+        if words is not None and (setback_s or is_comparable):
+            await self._measure(words)
+            if stopped_at is not None and is_comparable:
+                if self._position < stopped_at and (self._position >= 0 or setback_s):
+                    setback_s = math.inf
+                elif not self._files.is_emptied:
+                    setback_s = 0.0
+                    self._files.accept(self._data())
+        self._setback_s = setback_s
 
     def first(self) -> bool:
         """Enter the role's initial mode (active, standby or stopped), and return whether the program should run."""
@@ -178,15 +221,28 @@ class Activity:
 
     def check_data(self) -> None:
         """Inspect the data before each start of the program. Raises `OSError` if the program must not start."""
-        if self.present != ACTIVE:
+        self._setback_s, self._is_starting = self._setback_s or self._measure_setback(), True
+        if self.present == ACTIVE:
+            if self._lacks_data() or self._is_doubted():
+                raise OSError("the data of the program is missing or outdated")
+        elif self._setback_s > STANDBY_SETBACK_S:
+            self._data().unmark()
+        else:
             self._data().unmark_if_emptied()
-        elif self._lacks_data():
-            raise OSError("the data of the program is missing")
 
     def spawned(self, process: effects.ProcessId) -> None:
         """Record the program's process, which is the leader of its process group."""
         self._group, self._spawned_s, self._ready_s = process.pid, active_state.now_s(), 0.0
         self._set_timer()
+        self._setback_s, self._blocked_s, self._is_starting = 0.0, 0.0, False
+        self._files.accept(self._data())
+
+    def start_failed(self) -> None:
+        """Record that the program is down. If it had no process at all, for example because `pre_start` has failed,
+        a standby may have to take over.
+        """
+        if self._is_starting and self.present == ACTIVE:
+            self._blocked_s = self._blocked_s or active_state.now_s()
 
     def exited(self, status: int | None, *, requested: bool, is_hung: bool = False) -> bool:
         """Record that the program has exited, and return whether its restart must wait. The restart waits if the
@@ -195,6 +251,7 @@ class Activity:
         """
         self._group, self._ready_s, self._position = 0, 0.0, duty.UNKNOWN_POSITION
         self._replication = duty.Replication(active_state.now_s())
+        self._is_ending = requested and not is_hung
         if self.present != ACTIVE:
             return False
         number = process_params.signal_number(self._hands.now().params.stop.signal)
@@ -211,6 +268,7 @@ class Activity:
         """Stop reacting to the server agent's instructions (grants). The kernel still kills the program when its
         last lease expires.
         """
+        self._sample_files()
         self._scope.cancel()
 
     def detach(self) -> None:
@@ -224,7 +282,7 @@ class Activity:
         """
         was_active = (self._directory / active_state.FENCE).exists() and not self._is_interrupted
         self._mark_stopped()
-        if was_active and self._planned is None:
+        if was_active and self._planned is None and not self._setback_s:
             words = self._hands.now().params.position
             self._record_planned_stop(None if words is None else duty.UNKNOWN_POSITION)
             if words is not None:
@@ -252,6 +310,9 @@ class Activity:
                 await self._change(wanted)
             else:
                 self.problem, self._failed = "", 0
+                self._blocked_s = self._blocked_s if wanted == ACTIVE else 0.0
+                if active_state.now_s() >= self._files.due_s:
+                    self._sample_files()
                 if wanted == ACTIVE:
                     self._prepare(wanted)  # a program that was already running gets its fencing number here
                     self._note_readiness()
@@ -260,6 +321,12 @@ class Activity:
                     await self._check_unless_changed()
                 self._write_state(wanted.mode)
             await anyio.sleep(SYNCED_EVERY_S if self.problem else LOOK_S)
+
+    def _sample_files(self) -> None:
+        if self._group:
+            self._files.sample(self._data())
+            if active_state.now_s() >= self._spawned_s + data_watch.EVERY_S:  # the agent has seen the folders
+                self._data().note_start()
 
     def _note_readiness(self) -> None:
         """Note when the active program becomes ready. A program that is still not ready after its `start_timeout`
@@ -309,10 +376,14 @@ class Activity:
         stop_s = units.seconds(params.stop.timeout)
         wanted = self._duty.wanted(active_state.now_s(), stop_s, has_rivals=params.lease is not None)
         is_running = self._may_be_active and self._group
-        return STOPPED if wanted == ACTIVE and not is_running and self._lacks_data() else wanted
+        if wanted == ACTIVE and not is_running and (self._lacks_data() or self._is_doubted()):
+            return STOPPED
+        return wanted
 
     async def _change(self, wanted: Part) -> None:
         current = self._hands.now()
+        if self.present == STOPPED:
+            await self.inspect()
         if not self._write_state(Mode.CHANGING) and wanted != STOPPED:
             return  # the voters would believe the outdated state file
         if self._wanted() != wanted:
@@ -323,6 +394,8 @@ class Activity:
             if self._prepare(wanted):
                 self._enter(wanted)
                 self._hands.start()
+            else:
+                self._write_state(Mode.STOPPED)
         elif promote is not None and self._failed < PROMOTE_TRIES:
             await self._promote(promote)
         else:
@@ -344,6 +417,7 @@ class Activity:
             self.problem = (await self._run(words))[0]
             if not self.problem:
                 self._enter(ACTIVE)
+                self._blocked_s = 0.0
                 return
             self._failed += 1
             self._write_state(Mode.CHANGING)
@@ -357,6 +431,7 @@ class Activity:
             units.seconds(params.stop.timeout),
             self.present == ACTIVE and self._duty.in_handover,
         )
+        self._sample_files()
         await self._hands.stop(timeout_s + duty.HANDOVER_GRACE_S if is_handover else timeout_s)
         # Without a position, a slow stop is the only sign that the program could not send its last writes.
         if is_handover and params.position is None and active_state.now_s() - began_s > timeout_s:
@@ -367,6 +442,10 @@ class Activity:
         self._mark_stopped()
 
     def _mark_stopped(self) -> None:
+        if self._is_ending:
+            self._is_ending = False
+            self._data().note_stop()
+            self._files.sample(self._data(), has_stopped=True)
         if self.present == ACTIVE and not self._is_interrupted:
             with contextlib.suppress(OSError):
                 (self._directory / active_state.RUNNING).unlink()
@@ -405,6 +484,7 @@ class Activity:
                     (self._directory / name).unlink(missing_ok=True)
         except OSError as error:
             self.problem = f"cannot write the fencing number: {redaction.reason(error)}"
+            self._blocked_s = self._blocked_s or active_state.now_s()
             return False
         self._may_be_active = part == ACTIVE
         self._set_timer()
@@ -448,13 +528,17 @@ class Activity:
 
     async def _check(self) -> None:
         params, is_standby = self._hands.now().params, self.present.mode is Mode.STANDBY
+        # Without `synced`, the position is the best evidence that a standby has received anything.
+        is_unchecked = is_standby and params.synced is None
         if is_standby:
             self._detail = "" if params.synced is None else (await self._run(params.synced))[0]
             succeeded = not self._detail and bool(self._group)
             self._replication.checked(
                 active_state.now_s(), succeeded=succeeded, is_excused=bool(self._excuse())
             )
-        if not self._duty.in_handover:
+        if self.present == STOPPED and self._is_doubted():
+            await self.inspect()
+        elif not self._duty.in_handover and not is_unchecked:
             self._position = duty.UNKNOWN_POSITION
         elif params.position is not None and (is_standby or self._position < 0) and self._planned is None:
             await self._measure(params.position)
@@ -498,6 +582,9 @@ class Activity:
             current.params.directory, planned=self._planned is not None,
             starting=self.present == ACTIVE and not self._ready_s,
             failing=self._duty.keeps_crashing and not self._ready_s,
+            data_directory=current.data_directory, is_idle=not self._group,
+            setback_s=0.0 if math.isinf(self._setback_s) else self._setback_s,
+            is_outdated=math.isinf(self._setback_s), blocked_s=self._blocked_s,
         )  # fmt: skip
         if state == self._written:
             return True
@@ -514,3 +601,19 @@ class Activity:
             return False
         self._written = state
         return True
+
+
+def report_blocked(target: program.Program) -> None:
+    """Tell the server agent that the role of an instance could not start, so that a standby can take over."""
+    node, name = pathlib.Path(target.context.node_directory), target.context.role
+    earlier = [state.blocked_s for state in active_state.states(node.parent, name) if state.blocked_s]
+    stop = instance_data.read_stop(target.state)
+    state = active_state.State(
+        Mode.STOPPED, active_state.own_process(), planned=stop is not None, is_idle=True,
+        stop_problem="" if stop is None else stop.problem, position=None if stop is None else stop.position,
+        blocked_s=min(earlier, default=active_state.now_s()),
+    )  # fmt: skip
+    with contextlib.suppress(
+        OSError
+    ):  # the agent cannot write the grant either, and stops renewing the lease
+        active_state.write_state(node, name, state)

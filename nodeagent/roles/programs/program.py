@@ -56,6 +56,11 @@ class Program:
         """The program's working directory."""
         return pathlib.Path(self._with_artifacts(self.params.directory) or self._home)
 
+    @property
+    def data_directory(self) -> str:
+        """The folder in which the program keeps its data, or an empty string if the document does not name it."""
+        return self._expand(self.params.data_directory or "")
+
     @functools.cached_property
     def account(self) -> accounts.Account:
         """Return the user and groups that the program runs as. Raises `RoleRefusedError` if they do not exist or

@@ -17,7 +17,7 @@ import msgspec
 from msgspec.structs import replace
 
 from coordinator import names
-from coordinator.config import standby
+from coordinator.config import expansion, standby
 from coordinator.host import logs, procfs, settings
 from coordinator.propagation.failover import voting
 from coordinator.propagation.protocol import activity
@@ -26,7 +26,10 @@ from nodeagent.servershell.workers import node
 from nodeagent.supervision import active_state, exits, instance_data, machine
 from nodeagent.supervision.active_state import Mode
 
+BLOCKED_S = 5.0
+"""An instance that cannot start gives way after this time, which lets it fall back to its last good settings first."""
 _LOG = logs.Log("servershell.active")
+_PROBE = "grant-probe"
 _WORDS = {
     Mode.ACTIVE: activity.ACTIVE,
     Mode.CHANGING: activity.UNKNOWN,
@@ -44,6 +47,26 @@ class Home(msgspec.Struct, frozen=True):
     wanted.
     """
     stopped: bool
+
+
+class Storage(msgspec.Struct, frozen=True):
+    """What a role's parameters say about its data. None stands for a parameter that is unknown."""
+
+    directory: str | None = None
+    data_directory: str | None = None
+    is_stateful: bool = False
+    is_unchecked: bool = False
+    """Whether the role has no `synced` command."""
+
+
+def storage(placed: expansion.PlacedRole | None) -> Storage:
+    """Return what a role's parameters say about its data. Only the role host resolves `data_directory`."""
+    if placed is None:
+        return Storage()
+    params = placed.params
+    return Storage(
+        str(params.get("directory", "")), None, bool(params.get("stateful")), not params.get("synced")
+    )
 
 
 def homes(nodes: Iterable[node.Node]) -> tuple[Home, ...]:
@@ -97,7 +120,7 @@ def write(layout: settings.Layout, present: Sequence[Home], order: voting.Order)
     until_s = 0.0 if math.isinf(order.until_s) else order.until_s
     grant = active_state.Grant(
         Mode(order.mode), order.follows, until_s, procfs.boot_id(), order.fence, order.handover, order.spare,
-        order.marker, order.lease_s, order.excuse,
+        order.marker, order.lease_s, order.excuse, order.cleared,
     )  # fmt: skip
     try:
         for folder in _folders(layout, present, order.role):
@@ -109,6 +132,16 @@ def write(layout: settings.Layout, present: Sequence[Home], order: voting.Order)
                 active_state.write_grant(folder, order.role, grant, durable=not renews)
     except OSError as error:
         _LOG.warning("cannot write a grant", role=order.role, reason=redaction.reason(error))
+        return False
+    return True
+
+
+def can_write(layout: settings.Layout) -> bool:
+    """Return whether the disk accepts a grant again."""
+    try:
+        active_state.replace_file(layout.root, _PROBE, b"probe", durable=True)
+        (layout.root / _PROBE).unlink()
+    except OSError:
         return False
     return True
 
@@ -133,15 +166,16 @@ def state(
     layout: settings.Layout,
     present: Sequence[Home],
     role: names.RoleName,
-    directory: str | None = None,
+    directory: Storage | str | None = None,
     due: Callable[[activity.Told], standby.Marker | None] | None = None,
 ) -> activity.Told:
     """Return the failover state of a role's instance on this server. If several worker processes report a state for
     the role, prefer active, then changing, then standby, then stopped.
 
-    `directory` is the role's parameter of that name, or None if that is unknown. If `due` is given, the
-    state includes the data's marker, and the marker that `due` returns is written first.
+    `directory` says where the data is. A string is the role's parameter of that name. If `due` is given, the state
+    describes the data too, and the marker that `due` returns is written first.
     """
+    kept = directory if isinstance(directory, Storage) else Storage(directory)
     states, folder = {one.mode: one for one in active_state.states(layout.nodes, role)}, layout.state / role
     reported = next((states[mode] for mode in _WORDS if mode in states), None)
     if reported is not None:
@@ -149,9 +183,11 @@ def state(
         told = activity.Told(
             role, _WORDS[reported.mode], ago_s, reported.detail, reported.crashed, reported.stop_problem,
             reported.position, follows=reported.follows, planned=reported.planned, starting=reported.starting,
-            failing=reported.failing,
+            failing=reported.failing or 0 < reported.blocked_s < active_state.now_s() - BLOCKED_S,
+            setback_s=math.inf if reported.is_outdated else reported.setback_s,
         )  # fmt: skip
-        directory = directory if reported.directory is None else reported.directory
+        if reported.directory is not None:
+            kept = replace(kept, directory=reported.directory, data_directory=reported.data_directory or "")
     else:
         may_run = any(not home.stopped and (role in home.roles or not home.roles) for home in present)
         told = activity.Told(role, activity.UNKNOWN if may_run else activity.STOPPED)
@@ -162,28 +198,43 @@ def state(
     told = replace(told, was_active=os.path.lexists(folder / active_state.FENCE))
     if due is None:
         return told
-    data = instance_data.Data(folder, directory)
+    data = instance_data.Data(folder, kept.directory, kept.data_directory)
     has_run = told.was_active or data.has_content() or exits.place(str(layout.logs / f"{role}.log")).exists()
-    return _marked(data, replace(told, marker=data.marker(), has_run=has_run), due)
+    is_running = reported is not None and reported.mode is not Mode.STOPPED and not reported.is_idle
+    # A stateful program has data even if that data is in a place that the document does not name.
+    size_bytes = max(
+        data.size_bytes(is_exact=kept.is_unchecked), int(kept.is_stateful and told.was_active and is_running)
+    )
+    told = replace(
+        told, marker=data.marker(is_running=is_running), has_run=has_run, unchecked=kept.is_unchecked,
+        size_bytes=size_bytes,
+    )  # fmt: skip
+    # Some programs must find their data directory empty when they first start.
+    is_early = bool(kept.data_directory) and told.starting and not (told.marker and told.marker.id)
+    return _marked(data, told, due, may_write=is_running and not is_early)
 
 
 def _marked(
-    data: instance_data.Data, told: activity.Told, due: Callable[[activity.Told], standby.Marker | None]
+    data: instance_data.Data,
+    told: activity.Told,
+    due: Callable[[activity.Told], standby.Marker | None],
+    *,
+    may_write: bool,
 ) -> activity.Told:
-    """Write the marker that is due, and return the instance's state with that marker. A standby whose data cannot
-    be marked does not count as synced.
+    """Write the marker that is due, and return the instance's state with that marker. A standby whose data
+    cannot be marked does not count as synced.
     """
     assert told.marker is not None
-    marker = due(told)
+    marker = due(told if may_write else replace(told, mode=activity.STOPPED))
+    if not may_write:
+        return told
     if marker is not None and not marker.id:
         marker = standby.Marker(secrets.token_hex(8), 1)
     try:
-        if marker is not None or told.marker.id:  # the file also notes when the first data appears
+        if marker is not None or told.marker.id:  # the file also notes whether the folders contain data
             data.mark(marker or told.marker)
     except OSError as error:
-        if not told.marker.id:
-            return replace(told, synced_ago_s=-1.0, detail=f"cannot mark the data: {redaction.reason(error)}")
-        return told
+        return replace(told, synced_ago_s=-1.0, detail=f"cannot mark the data: {redaction.reason(error)}")
     return told if marker is None else replace(told, marker=marker)
 
 

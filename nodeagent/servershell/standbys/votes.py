@@ -7,7 +7,8 @@ takes part. A *grant* is the file that tells an instance which mode to run in.
 Invariants:
 
 - A report is sent and a grant is written only after the votes on which they are based are stored durably.
-- A server that cannot write its votes or grants sends no reports, so the other voters treat the server as offline.
+- A server that cannot write its votes or grants sends no reports until its disk accepts a write again. The other
+  voters treat the server as offline, so they renew no lease that its instance cannot use.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -231,6 +232,10 @@ class Votes:
             homes = self._homes()
 
             def write() -> dict[str, tuple[activity.Told, ...]]:
+                # A holder whose lease has expired has no grant to write, but must not ask for a lease again.
+                blocked = (
+                    self._unwritable if self._unwritable and not active_roles.can_write(self._layout) else ()
+                )
                 return {
                     name: tuple(
                         self._state(homes, record, one)
@@ -239,12 +244,13 @@ class Votes:
                     )
                     for name, (participant, orders, record) in work.items()
                     if all(active_roles.write(self._layout, homes, order) for order in orders.items)
+                    and name not in blocked
                 }
 
             states = await anyio.to_thread.run_sync(write) if local else dict.fromkeys(work, ())
             self._unwritable = work.keys() - states.keys()
             for name, instances in states.items():
-                work[name][0].observe(work[name][1], instances)
+                work[name][0].observe(work[name][1], instances, now)
 
     def _follow_revision(self) -> None:
         """Join the sets in which the running revision gives this server an instance, and forget the sets that were
@@ -278,8 +284,8 @@ class Votes:
         def due(told: activity.Told) -> standby.Marker | None:
             return marking.due(record, instance, described(told), active_state.now_s())
 
-        directory = None if placed is None else str(placed.params.get("directory", ""))
-        return described(active_roles.state(self._layout, homes, instance.role, directory, due))
+        storage = active_roles.storage(placed)
+        return described(active_roles.state(self._layout, homes, instance.role, storage, due))
 
     @property
     def held(self) -> list[str]:

@@ -2,19 +2,21 @@
 
 import errno
 import functools
+import os
 import pathlib
 import types
 from typing import Any
 
 import anyio
 import pytest
+from msgspec.structs import replace
 
 from coordinator import effects, role
 from coordinator.config import standby
 from coordinator.host import procfs
 from nodeagent.roles import process_params
-from nodeagent.roles.programs import activity, captured, duty
-from nodeagent.supervision import active_state, instance_data
+from nodeagent.roles.programs import activity, captured, data_watch, duty
+from nodeagent.supervision import active_state, data_files, instance_data
 from nodeagent.supervision.active_state import Grant, Mode
 
 pytestmark = pytest.mark.anyio
@@ -60,7 +62,10 @@ class World:
             launcher=None,
         )
         now: Any = types.SimpleNamespace(
-            params=PARAMS, context=context, command=lambda words: effects.Command(words, {}, folder, "")
+            params=PARAMS,
+            context=context,
+            data_directory="",
+            command=lambda words: effects.Command(words, {}, folder, ""),
         )
         timer: Any = types.SimpleNamespace(
             set=lambda until_s, _group: self.deadlines.append(until_s), cancel=lambda: None
@@ -341,3 +346,112 @@ async def test_a_standby_that_stays_out_of_sync_is_degraded_unless_a_secret_is_b
     world.activity._replication.synced_s = began_s if was_synced else 0.0
     monkeypatch.setattr(active_state, "now_s", lambda: began_s + activity.OUT_OF_SYNC_S + 1)
     assert world.activity.report(role.Report(role.Health.HEALTHY)).health is health
+
+
+MARKED = Grant(Mode.ACTIVE, boot_id=procfs.boot_id(), fence=7, marker=standby.Marker("a", 1), cleared=False)
+
+
+def run_with_data(world: World) -> pathlib.Path:
+    """Start the marked, active instance with one file, which is returned."""
+    (world.node / "dump").write_text("sales")
+    instance_data.Data(world.node, "").mark(MARKED.marker)
+    world.decide(MARKED)
+    assert world.activity.first()
+    world.activity.spawned(effects.ProcessId(4711, 1, ""))
+    return world.node / "dump"
+
+
+@pytest.fixture
+def apart(world: World, monkeypatch: pytest.MonkeyPatch) -> World:
+    """The files of the worker process are not taken for data, although the tests keep both in one folder."""
+    monkeypatch.setattr(data_files, "_NOT_DATA", data_files._NOT_DATA | {active_state.FOLDER})
+    return world
+
+
+async def starts_again(world: World) -> bool:
+    instance = world.create()
+    await instance.inspect()
+    return instance.first()
+
+
+async def test_older_files_keep_the_program_waiting_until_the_agent_has_compared_it(apart: World) -> None:
+    apart.outcomes["position"] = [captured.Outcome(0, "42")]
+    os.utime(run_with_data(apart), (1, 1))
+    assert not await starts_again(apart)
+    apart.decide(replace(MARKED, cleared=True))
+    assert await starts_again(apart)
+
+
+@pytest.mark.parametrize(
+    "grant", [replace(MARKED, cleared=None), replace(MARKED, marker=None)], ids=["older agent", "forced"]
+)
+async def test_older_files_start_if_nobody_will_compare_them(apart: World, grant: Grant) -> None:
+    apart.outcomes["position"] = [captured.Outcome(0, "42")]
+    os.utime(run_with_data(apart), (1, 1))
+    apart.decide(grant)
+    assert await starts_again(apart)
+
+
+@pytest.mark.parametrize(
+    ("position", "is_older", "starts"),
+    [("42", True, True), ("41", False, False), ("", True, False), ("", False, True)],
+    ids=["older code", "older data in new files", "older files without a position", "only the command fails"],
+)
+async def test_after_a_planned_stop_the_position_decides(apart: World, position, is_older, starts) -> None:
+    apart.outcomes["position"] = [captured.Outcome(0, "42"), captured.Outcome(0, position)]
+    file = run_with_data(apart)
+    apart.activity.exited(0, requested=True)
+    await apart.activity.ended()
+    if is_older:
+        os.utime(file, (1, 1))
+    assert await starts_again(apart) == starts
+
+
+@pytest.mark.parametrize("is_drained_by_the_stop", [True, False])
+async def test_a_program_that_empties_its_folder_when_it_stops_starts_again_at_once(
+    apart: World, is_drained_by_the_stop
+) -> None:
+    apart.outcomes["position"] = [captured.Outcome(0, "42")]
+    file = run_with_data(apart)
+    if not is_drained_by_the_stop:
+        file.unlink()
+    apart.activity.end()
+    file.unlink(missing_ok=True)
+    apart.activity.exited(0, requested=True)
+    await apart.activity.ended()
+    assert await starts_again(apart) == is_drained_by_the_stop
+    apart.decide(replace(MARKED, cleared=True))
+    assert await starts_again(apart)
+
+
+async def test_a_power_cut_may_undo_the_latest_modification_time(apart: World, monkeypatch) -> None:
+    os.utime(run_with_data(apart), (1, 1))
+    watch, data = data_watch.DataWatch(apart.node, "redis1"), instance_data.Data(apart.node, "")
+    assert watch.setback_s(data) > 0
+    monkeypatch.setattr(procfs, "boot_id", lambda: "the next boot")
+    assert watch.setback_s(data) == 0
+
+
+async def test_a_standby_with_older_files_loses_its_marker(apart: World) -> None:
+    os.utime(run_with_data(apart), (1, 1))
+    apart.decide(STANDBY)
+    instance = apart.create()
+    assert instance.first()
+    instance.check_data()
+    assert instance_data.Data(apart.node, "").marker() == standby.Marker()
+
+
+@pytest.mark.parametrize("cause", ["fence file", "pre_start"])
+async def test_an_instance_that_cannot_start_reports_that_it_is_blocked(world: World, cause: str) -> None:
+    world.decide(ACTIVE)
+    if cause == "fence file":
+        (world.node / active_state.FENCE).mkdir()
+    else:
+        assert world.activity.first()
+        world.activity.check_data()
+        world.activity.start_failed()
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(world.activity.run)
+        state = await world.until(Mode.STOPPED if cause == "fence file" else Mode.ACTIVE)
+        tasks.cancel_scope.cancel()
+    assert state.blocked_s > 0

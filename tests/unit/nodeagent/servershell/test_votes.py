@@ -1,5 +1,6 @@
 """A server's stored votes: what survives a restart, whom it listens to, older coordinators, and `server promote`."""
 
+import errno
 import pathlib
 import subprocess
 import sys
@@ -133,3 +134,30 @@ def test_the_kernel_kills_the_program_of_a_stopped_role_host(lease: str) -> None
         subprocess.run([sys.executable, "-c", HOST, str(program.pid), lease], check=False, timeout=30)
         program.terminate()
         assert program.wait() == (-9 if lease == "expires" else -15)
+
+
+async def test_a_holder_with_a_full_disk_stays_silent_after_its_lease_has_expired(tmp_path, monkeypatch):
+    own, record = server(tmp_path), replace(RECORD, holder=R2, cause=records.FIRST, started=False)
+    clock = [active_state.now_s()]
+    monkeypatch.setattr(active_state, "now_s", lambda: clock[0])
+
+    async def exchange():
+        backs = (1, clock[0])
+        own.from_coordinator("n2", [records.Report(records.Vote(record), backs, backs=backs)])
+        await own.advance()
+        return records.decode(await own.reports(["group:g"]))
+
+    def full(*_arguments, **_options):
+        raise OSError(errno.ENOSPC, "no space left on device")
+
+    assert await exchange()
+    assert await exchange()
+    assert mode(tmp_path) == "active"
+    with monkeypatch.context() as disk:
+        disk.setattr(active_state, "replace_file", full)
+        clock[0] += 1
+        assert not await exchange()
+        clock[0] += 60
+        await own.advance()
+        assert not records.decode(await own.reports(["group:g"]))
+    assert await exchange()

@@ -54,7 +54,7 @@ def test_an_address_in_a_template_follows_the_active_instance():
     expanded = expansion.expand(
         compiled(
             file("{{ roles(like='pg')[0].address }}"),
-            "templates: {pg: {params: {standby: [x], standby_on: a}}}",
+            "templates: {pg: {params: {standby: [x], synced: [synced], standby_on: a}}}",
         )
     )
     active = {"b001-pg": standby.Instance("b001-a", "b001-pg")}

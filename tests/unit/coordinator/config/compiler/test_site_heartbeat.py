@@ -5,7 +5,7 @@ import pytest
 from coordinator.config import expansion, site_heartbeat
 from tests.support import source_documents
 
-STANDBY = "templates: {pg: {params: {standby: [follow], standby_on: a}}}"
+STANDBY = "templates: {pg: {params: {standby: [follow], synced: [synced], standby_on: a}}}"
 
 
 def test_a_site_inherits_the_interval_and_can_return_to_the_default():

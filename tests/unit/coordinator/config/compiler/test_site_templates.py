@@ -71,7 +71,7 @@ def test_naming_patterns_apply_to_names_and_references():
 
 def test_each_site_has_its_own_standby_group():
     document = compiled("""
-templates: {pg: {group: db, params: {standby: [follow, "{active}"]}}}
+templates: {pg: {group: db, params: {standby: [follow, "{active}"], synced: [synced]}}}
 site_templates: {branch: {roles: {pg2: {like: pg}}, structure: {a: [ic, shop1, pg2]}}}
 """)
     contests = standby.contests(expansion.expand(document))
@@ -83,7 +83,7 @@ site_templates: {branch: {roles: {pg2: {like: pg}}, structure: {a: [ic, shop1, p
 
 def test_start_after_and_standby_on_take_short_names():
     result = roles("""
-templates: {pg: {params: {standby: [follow], standby_on: a}}}
+templates: {pg: {params: {standby: [follow], synced: [synced], standby_on: a}}}
 site_templates: {branch: {roles: {shop2: {params: {start_after: [pg]}}}}}
 """)
     assert result["b002-pg"].params["standby_on"] == "b002-a"

@@ -1,0 +1,88 @@
+"""Compares what the instances of a failover set have shown of their data, before one of them overwrites another.
+This module does no I/O.
+
+A server applies these rules to its own instances before it reports them, so voters of every release follow them.
+
+- A standby without a `synced` command counts as synced only once it has shown data.
+- A lease holder whose files have gone back in time starts only if no standby is ahead of it.
+"""
+
+import enum
+import math
+from collections.abc import Mapping
+
+from msgspec.structs import replace
+
+from coordinator.config import standby
+from coordinator.propagation.failover import records
+from coordinator.propagation.protocol import activity
+
+WAIT_S = 20.0
+"""How long a lease holder with a setback waits for its standbys to report their positions."""
+SLIGHT_S = 1.0
+"""A smaller setback does not keep the lease holder waiting for a standby that cannot take over."""
+
+
+class Verdict(enum.Enum):
+    """The result of comparing a lease holder that has had a setback with its standbys."""
+
+    CURRENT = enum.auto()
+    PENDING = enum.auto()
+    OUTDATED = enum.auto()
+
+
+def checked_standby(own: activity.Told, holder: activity.Told | None, *, is_listed: bool) -> activity.Told:
+    """Return the state of a standby, which is not synced if it lacks a `synced` command and has shown no data.
+    `is_listed` says whether the record lists the standby as synced.
+    """
+    if not own.unchecked or own.synced_ago_s < 0:
+        return own
+    if own.position is not None and (own.position >= 0 or own.detail):
+        problem = "" if own.position > 0 else own.detail or "its position is 0"
+    elif holder is None or holder.mode != activity.ACTIVE:
+        problem = "" if is_listed else "the active instance has not reported"
+    else:
+        # Many programs create a few files when they start, whether or not they have received anything.
+        has_files = 2 * own.size_bytes >= holder.size_bytes
+        problem = "" if has_files else "its files are much smaller than those of the active instance"
+    return replace(own, synced_ago_s=-1.0, detail=f"it has shown no data: {problem}") if problem else own
+
+
+def judge_holder(
+    record: records.Record,
+    own: activity.Told,
+    others: Mapping[standby.Instance, activity.Told],
+    waited_s: float,
+) -> Verdict:
+    """Decide whether a lease holder with a setback may start. `others` has the states of the reachable instances."""
+    if math.isinf(own.setback_s):
+        return Verdict.OUTDATED
+    verdicts = set()
+    for instance in record.instances:
+        if instance == record.holder:
+            continue
+        told, is_listed = others.get(instance), instance in record.synced
+        verdict = Verdict.PENDING if told is None else _compare(own, told, is_listed=is_listed)
+        if verdict is Verdict.PENDING and waited_s >= WAIT_S:
+            is_doubtful = is_listed and (told is not None or own.setback_s > SLIGHT_S)
+            verdict = Verdict.OUTDATED if is_doubtful else Verdict.CURRENT
+        verdicts.add(verdict)
+    return next((one for one in (Verdict.OUTDATED, Verdict.PENDING) if one in verdicts), Verdict.CURRENT)
+
+
+def outdated(own: activity.Told) -> activity.Told:
+    """Return the state of an instance with the marker of an old image of its data."""
+    return replace(own, marker=standby.Marker("" if own.marker is None else own.marker.id, 0))
+
+
+def _compare(own: activity.Told, other: activity.Told, *, is_listed: bool) -> Verdict:
+    if own.position is None:
+        is_ahead = is_listed and other.size_bytes > 0 and not own.size_bytes
+    elif other.position is None or other.position < 0:
+        return Verdict.PENDING
+    elif own.position < 0 or not other.position:
+        # Some programs, such as Redis, forget their position when they restart.
+        is_ahead = other.size_bytes > 0 and (is_listed or own.setback_s > SLIGHT_S)
+    else:
+        is_ahead = other.position > own.position
+    return Verdict.OUTDATED if is_ahead else Verdict.CURRENT

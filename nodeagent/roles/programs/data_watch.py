@@ -1,0 +1,102 @@
+"""Notices when the files of a program with standbys have gone back in time while the program was not running.
+
+The role host keeps a note of the program's newest file. The note is in the directory of the worker process, so a
+restore of the data does not restore the note. A *setback* is only a reason to compare the instance with its standbys,
+because the files may as well be code that was rolled back, or a queue that was worked off.
+"""
+
+import contextlib
+import math
+import os
+import pathlib
+
+import msgspec
+
+from coordinator.host import procfs
+from nodeagent.supervision import active_state, data_files, instance_data
+
+EVERY_S = 2.0
+FILES_PER_S = 100
+"""Large folders are scanned less often."""
+SETTLED_S = 60.0
+"""After this time, the kernel has written a file's modification time to the disk."""
+EMPTIED_S = 0.001
+"""The setback of files that disappeared while the program was running."""
+
+
+class Note(msgspec.Struct, frozen=True):
+    """The newest file of a program when the program was last seen running."""
+
+    path: str = ""
+    """The file's path in hexadecimal, because it need not be valid UTF-8."""
+    inode: int = 0
+    modified_ns: int = 0
+    settled_ns: int = 0
+    """An earlier value of `modified_ns`, which a power cut cannot undo."""
+    boot_id: str = ""
+    is_emptied: bool = False
+    """Whether the last file has disappeared while the program was running."""
+
+
+class DataWatch:
+    """Keeps the note of one instance."""
+
+    def __init__(self, node: pathlib.Path, role: str) -> None:
+        self._path = node / active_state.FOLDER / f"{role}.newest"
+        try:
+            self._note = msgspec.json.decode(self._path.read_bytes(), type=Note)
+        except (OSError, msgspec.DecodeError):
+            self._note = Note()
+        self._settling = (-math.inf, 0)
+        self.due_s = 0.0
+        """When the files of a running program should be scanned again."""
+
+    @property
+    def is_emptied(self) -> bool:
+        return self._note.is_emptied
+
+    def accept(self, data: instance_data.Data) -> None:
+        """Take the files as they are, and forget the earlier ones."""
+        self._settling = (-math.inf, 0)
+        self._store(self._newest(data))
+
+    def sample(self, data: instance_data.Data, *, has_stopped: bool = False) -> None:
+        """Note the newest file of a program that is running, or that has just stopped on request."""
+        old, new, now_s = self._note, self._newest(data), active_state.now_s()
+        settled_ns = old.settled_ns
+        if now_s >= self._settling[0] + SETTLED_S:
+            settled_ns, self._settling = self._settling[1], (now_s, new.modified_ns)
+        is_emptied = old.is_emptied if has_stopped else not new.path and bool(old.path or old.is_emptied)
+        settled_ns = min(settled_ns, new.modified_ns)
+        self._store(msgspec.structs.replace(new, settled_ns=settled_ns, is_emptied=is_emptied))
+
+    def setback_s(self, data: instance_data.Data) -> float:
+        """Return by how many seconds the newest file is older than the one in the note, or 0."""
+        note, newest_ns = self._note, self._newest(data).modified_ns
+        expected_ns = note.modified_ns
+        with contextlib.suppress(OSError):
+            status = pathlib.Path(os.fsdecode(bytes.fromhex(note.path))).stat() if note.path else None
+            if status is not None and status.st_ino == note.inode:
+                newest_ns = max(newest_ns, status.st_mtime_ns)
+                expected_ns = expected_ns if note.boot_id == procfs.boot_id() else note.settled_ns
+        return max((expected_ns - newest_ns) / 1e9, EMPTIED_S if note.is_emptied else 0.0)
+
+    def _newest(self, data: instance_data.Data) -> Note:
+        files = list(data_files.scan(data.folders))
+        self.due_s = active_state.now_s() + max(EVERY_S, len(files) / FILES_PER_S)
+        if not files:
+            return Note()
+        path, status = max(files, key=lambda file: file[1].st_mtime_ns)
+        return Note(os.fsencode(path).hex(), status.st_ino, status.st_mtime_ns, 0, procfs.boot_id())
+
+    def _store(self, note: Note) -> None:
+        if note == self._note:
+            return
+        self._note = note
+        try:
+            active_state.replace_file(
+                self._path.parent, self._path.name, msgspec.json.encode(note), durable=False
+            )
+        except OSError:
+            with contextlib.suppress(OSError):
+                self._path.unlink()  # an outdated note could name a file that the program has deleted

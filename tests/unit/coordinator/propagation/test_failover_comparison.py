@@ -1,0 +1,110 @@
+"""An instance replaces another one only if it has shown data, and older files start only if no standby is ahead."""
+
+import math
+
+import pytest
+from msgspec.structs import replace
+
+from coordinator.config import standby
+from coordinator.propagation.failover import comparison, coordinating, protection, records, voting
+from coordinator.propagation.failover.comparison import Verdict
+from coordinator.propagation.protocol import activity
+from nodeagent.roles import process_params
+
+R1, R2 = standby.Instance("n1", "r1"), standby.Instance("n2", "r2")
+MARKER = standby.Marker("a", 3)
+RECORD = records.Record(
+    "group:g", holder=R1, fence=1, alone=True, started=True, synced=(R2,), copies=(records.Copy(R1, "", MARKER),),
+    settings=records.Settings((records.Member(R1, "10.2.0.11"), records.Member(R2, "10.2.0.12")), lease_s=15.0),
+)  # fmt: skip
+ACTIVE = activity.Told("r1", activity.ACTIVE, size_bytes=1000, marker=MARKER)
+UNCHECKED = activity.Told("r2", activity.STANDBY, 0.5, unchecked=True)
+
+
+@pytest.mark.parametrize(
+    ("own", "holder", "is_synced"),
+    [
+        ({"position": 0, "size_bytes": 1000}, ACTIVE, False),
+        ({"position": -1, "detail": "the command failed", "size_bytes": 1000}, ACTIVE, False),
+        ({"position": 14}, ACTIVE, True),
+        ({"size_bytes": 177}, ACTIVE, False),
+        ({"size_bytes": 900}, ACTIVE, True),
+        ({"position": -1, "size_bytes": 900}, ACTIVE, True),  # an older role host measures no position
+        ({}, replace(ACTIVE, size_bytes=0), True),
+        ({"size_bytes": 900}, None, False),
+        ({"unchecked": False, "position": 0}, ACTIVE, True),
+    ],
+)
+def test_a_standby_without_the_synced_command_must_show_data(own, holder, is_synced):
+    assert (
+        comparison.checked_standby(replace(UNCHECKED, **own), holder, is_listed=False).is_synced == is_synced
+    )
+
+
+def test_a_missing_synced_command_causes_a_warning():
+    params = process_params.ProcessParams(command=("/bin/run",), standby=("/bin/follow",))
+    assert [doubt.path for doubt in process_params.doubts(params)] == [("standby",)]
+    assert not process_params.doubts(replace(params, synced=("true",)))
+
+
+@pytest.mark.parametrize(
+    ("own", "other", "is_listed", "at_first", "in_the_end"),
+    [
+        ((40, 9.0), 41, True, Verdict.OUTDATED, Verdict.OUTDATED),
+        ((40, 9.0), 41, False, Verdict.OUTDATED, Verdict.OUTDATED),
+        ((41, 9.0), 41, True, Verdict.CURRENT, Verdict.CURRENT),
+        ((41, math.inf), 41, True, Verdict.OUTDATED, Verdict.OUTDATED),
+        ((-1, 9.0), 41, True, Verdict.OUTDATED, Verdict.OUTDATED),
+        ((40, 9.0), 0, True, Verdict.OUTDATED, Verdict.OUTDATED),
+        ((-1, 0.1), 0, False, Verdict.CURRENT, Verdict.CURRENT),
+        ((40, 9.0), None, True, Verdict.PENDING, Verdict.OUTDATED),  # its worker process has not started
+        ((40, 9.0), "offline", True, Verdict.PENDING, Verdict.OUTDATED),
+        ((40, 0.1), "offline", True, Verdict.PENDING, Verdict.CURRENT),
+        ((40, 9.0), "offline", False, Verdict.PENDING, Verdict.CURRENT),
+        ((None, 0.1), None, True, Verdict.OUTDATED, Verdict.OUTDATED),
+    ],
+)
+def test_a_holder_with_a_setback_is_compared_with_its_standby(own, other, is_listed, at_first, in_the_end):
+    told = activity.Told("r1", activity.STOPPED, position=own[0], setback_s=own[1])
+    others = (
+        {}
+        if other == "offline"
+        else {R2: activity.Told("r2", activity.STANDBY, position=other, size_bytes=9)}
+    )
+    record = RECORD if is_listed else replace(RECORD, synced=())
+    verdicts = [
+        comparison.judge_holder(record, told, others, waited_s) for waited_s in (0, comparison.WAIT_S)
+    ]
+    assert verdicts == [at_first, in_the_end]
+
+
+def participant(me, sender, told):
+    one = voting.Participant(me, 1, records.Vote(RECORD), 0.0)
+    one.receive(sender, records.Report(records.Vote(RECORD), (1, 0.0), (told,), current=True), 0.0)
+    return one
+
+
+@pytest.mark.parametrize(("position", "has_data"), [(41, False), (40, True)])
+def test_the_voters_see_an_outdated_holder_as_one_without_its_data(position, has_data):
+    told = activity.Told("r1", activity.STOPPED, position=40, setback_s=9.0, marker=MARKER)
+    assert participant("n2", "n1", told).orders(0.0).items[0].handover
+    holder = participant("n1", "n2", activity.Told("r2", activity.STANDBY, position=position))
+    holder.observe(holder.orders(0.0), (told,), 0.0)
+    assert holder.view(0.0).seen[R1].has_data == has_data
+
+
+@pytest.mark.parametrize(("unchecked", "state"), [(True, "unprotected"), (False, "protected")])
+def test_a_group_without_the_synced_command_is_never_protected(unchecked, state):
+    one = participant("n1", "n2", replace(UNCHECKED, position=14, unchecked=unchecked))
+    one.observe(one.orders(0.0), (ACTIVE,), 0.0)
+    assert protection.describe(RECORD, one.view(0.0), "north").state == state
+
+
+def test_a_server_that_responds_without_a_report_is_not_shown_as_offline():
+    machine = coordinating.Coordinator(1, {RECORD.name: records.Vote(RECORD)}, 0.0)
+    machine.sets_of = {"n1": [RECORD.name]}
+    machine.receive(
+        "n1", 1, machine.message("n1", 1, 0.0), activity.Answer(0.0, (), reports=records.encode(())), 0.0
+    )
+    voter = machine.participants[RECORD.name]
+    assert [voter.view(now).unwritable for now in (1.0, 60.0)] == [{"n1"}, set()]
