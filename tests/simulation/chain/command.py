@@ -1,6 +1,7 @@
 """The command line of the simulation."""
 
 import argparse
+import collections
 import contextlib
 import gc
 import importlib
@@ -14,7 +15,7 @@ import msgspec
 import coordinator
 import nodeagent
 from coordinator.host import role_types
-from tests.simulation.chain import planted, play, registry, scenario, shrink
+from tests.simulation.chain import planted, play, registry, scenario, search, shrink
 from tests.simulation.linux import host, shortcuts
 
 NOT_PRELOADED = ("__main__", "coordinator.api.etcd", "coordinator.store.backends.etcd", "nodeagent.testing")
@@ -31,7 +32,10 @@ def main():
         "-v", dest="detail", action="count", default=0, help="print the story; -vv adds all logs"
     )
     parser.add_argument(
-        "--with", dest="always", action="append", default=[], help="use this step in every seed"
+        "--with", dest="favoured", action="append", default=[], help="choose this step often in every seed"
+    )
+    parser.add_argument(
+        "--search", type=float, metavar="SECONDS", help="search from the given seed for this much CPU time"
     )
     parser.add_argument("--shrink", action="store_true", help="shorten each failing scenario")
     parser.add_argument(
@@ -42,6 +46,8 @@ def main():
     options = parser.parse_args()
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the files are removed
     prepare()
+    if options.search:
+        return _search(options)
     outcomes = []
     with contextlib.closing(play.Player(options.detail)) as player:
         for name, one in _scenarios(options):
@@ -54,7 +60,47 @@ def main():
         f"{failed} of {len(outcomes)} failed; {simulated_s:.0f} s simulated in {cpu_s:.1f} s of CPU",
         file=sys.stderr,
     )
+    if options.detail or len(outcomes) > 1:
+        _print_exemptions(
+            sum((collections.Counter(one.exemptions) for one in outcomes), collections.Counter())
+        )
     return 1 if failed else 0
+
+
+def _search(options):
+    def announce(finding):
+        if not options.json:
+            _print_failure(f"after {finding.after_cpu_s:.0f} s of CPU", finding.outcome)
+
+    progress = search.Search(options.search, announce, options.plant).run(int(options.what[0]))
+    with contextlib.closing(play.Player()) as player:
+        for finding in progress.findings.values() if options.shrink else ():
+            finding.outcome = _shrunk(player, finding.outcome, options.plant)
+            announce(finding)
+    if options.json:
+        print(msgspec.json.encode(progress).decode())
+    print(
+        f"{len(progress.findings)} kinds of failure in {progress.sequences} sequences on {progress.chains} chains; "
+        f"{sum(map(len, progress.coverage.tried.values()))} combinations of situation and step "
+        f"in {progress.cpu_s:.0f} s of CPU",
+        file=sys.stderr,
+    )
+    _print_exemptions(collections.Counter(progress.exemptions))
+    return 1 if progress.findings else 0
+
+
+def _print_exemptions(counts):
+    for limit, count in counts.most_common():
+        print(f"{count:7} excused by {limit}", file=sys.stderr)
+
+
+def _print_failure(name, outcome):
+    print(f"{name}: {outcome.problem}\n    " + outcome.scenario.replace("\n", "\n    "), flush=True)
+
+
+def _shrunk(player, outcome, bug):
+    failing = msgspec.structs.replace(scenario.parse(outcome.scenario), bug=bug)
+    return shrink.shrink(failing, outcome, player.play)[1]
 
 
 def prepare():
@@ -76,7 +122,7 @@ def _scenarios(options):
         first, _, last = word.partition("-")
         if first.isdecimal():
             for seed in range(int(first), int(last or first) + 1):
-                yield f"seed {seed}", scenario.generate(seed, options.always)
+                yield f"seed {seed}", scenario.generate(seed, options.favoured)
         elif word in planted.STORIES:
             yield word, scenario.parse(planted.STORIES[word])
         elif "branch name=" in word:
@@ -90,15 +136,10 @@ def _run(player, name, one, options):
     one = msgspec.structs.replace(one, bug=own_bug if options.plant == "own" else options.plant)
     outcome = player.play(one)
     if outcome.promise and options.shrink:
-        one, outcome = shrink.shrink(one, outcome, player.play)
+        outcome = _shrunk(player, outcome, one.bug)
     if options.json:
-        print(
-            msgspec.json.encode(
-                {"name": name, "scenario": str(one), **msgspec.structs.asdict(outcome)}
-            ).decode()
-        )
+        print(msgspec.json.encode({"name": name, **msgspec.structs.asdict(outcome)}).decode())
     elif outcome.promise:
-        failing = msgspec.structs.replace(one, steps=one.steps[: outcome.steps])
-        print(f"{name}: {outcome.problem}\n    " + str(failing).replace("\n", "\n    "))
+        _print_failure(name, outcome)
     sys.stdout.flush()
     return outcome

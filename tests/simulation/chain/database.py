@@ -1,6 +1,6 @@
 """A simulated database with asynchronous replication, and a client that writes to it every second.
 
-The database behaves like Redis. It keeps its data in `{state}`, and a standby replaces its own data with that of the
+The database behaves like Redis. It keeps its data in its home directory, and a standby replaces its own data with that of the
 instance that it follows, even if that instance is empty. A standby needs the password of the active instance to connect.
 """
 
@@ -20,7 +20,7 @@ class Instance:
 
     def __init__(self, process, follows):
         self.process, self.follows = process, follows
-        self.file = pathlib.Path(process.environment["TIERCAST_STATE"], "data")
+        self.file = _file_of(process)
         self.source = None
         self.heard_at = float("-inf")
         self.writes = load(self.file)
@@ -73,6 +73,7 @@ class Databases:
     def _activate(self, instance):
         run = instance.process.run
         instance.follows, instance.source, run.is_active = "", None, True
+        run.activated_at = KERNEL.now
         self._world.tell(f"{run.server}: {run.role} is active, with {len(instance.writes)} writes")
         programs.judge(self._world.checker.activated, run, instance.writes, KERNEL.now)
 
@@ -103,7 +104,7 @@ class Databases:
             self._world.records.replicated_at[standby.process.run.site] = KERNEL.now
 
     def _beside(self, process):
-        role = process.environment["TIERCAST_ROLE"]
+        role = self._world.role_of(process)
         beside = (one for one in self.running() if one.process.machine is process.machine)
         return next((one for one in beside if one.process.run.role == role), None)
 
@@ -119,10 +120,14 @@ class Databases:
         _exit(process, 0 if is_up else 1)
 
     def _position(self, _world, process, command):
-        writes = load(pathlib.Path(process.environment["TIERCAST_STATE"], "data"))
+        writes = load(_file_of(process))
         with pathlib.Path(command.log_path).open("a") as output:
             output.write(f"{len(writes)}\n")
         _exit(process, 0)
+
+
+def _file_of(process):
+    return pathlib.Path(process.environment["HOME"], "data")
 
 
 def load(file):

@@ -8,9 +8,10 @@ import copy
 import json
 import re
 
-from tests.simulation.chain import shapes
+from tests.simulation.chain import example, naming, shapes
 
 BIN = "/proc/self/cwd/bin"  # the same text in every run, so that the digests are the same
+DISKS = "/proc/self/cwd/disks"
 HEAD_ADDRESS = "10.0.0.11"
 PUBLIC_NAME = "hq.acme.example"
 SHOP_PORT, DATABASE_PORT = 8000, 6379
@@ -38,6 +39,8 @@ def first(chain, branches):
         document["rollout"] = {"window": chain.window}
     if chain.stages:
         document.setdefault("rollout", {}).update(stages=chain.stages.split(","), stage_time="3s")
+    if chain.example:
+        document[naming.STYLE] = {"example": True}
     for branch in branches:
         add_branch(document, branch)
     return document
@@ -76,6 +79,8 @@ def add_branch(document, branch):
     document["sites"][branch.name]["labels"] = {"ring": "pilot" if branch.name == "b1" else "main"}
     if branch.private:
         document["sites"][branch.name]["network"] = "private"
+    if is_example := naming.is_example(document):
+        document["sites"][branch.name] |= example.inherited(servers)
     document["structure"][branch.name] = {server: [] for server in servers}
     for server in servers:
         document["servers"][server] = {"interfaces": {"lan": address(branch, server)}}
@@ -83,9 +88,10 @@ def add_branch(document, branch):
         place(document, f"ic-{server}", server, {"type": "ic", "order": order})
     for server in servers[: branch.shops]:
         place(document, f"shop-{server}", server, {"like": "shop"})
-    for server in servers[: branch.jobs]:
+    for_jobs, for_databases = (servers[:2][::-1], servers) if is_example else (servers, servers[::-1])
+    for server in for_jobs[: branch.jobs]:
         place(document, f"report-{server}", server, {"like": "report"})
-    for order, server in enumerate(servers[::-1][: branch.databases], 1):
+    for order, server in enumerate(for_databases[: branch.databases], 1):
         add_database(document, server, order)
 
 
@@ -108,6 +114,21 @@ def add_database(document, server, order):
             standby=[f"{BIN}/db", "{active}"],
             **{one: [f"{BIN}/{one}"] for one in ("synced", "promote", "position")},
         )
+
+
+def connect(document, chain):
+    """Give each database its disk, and each shop the address of its site's database, if the chain has them."""
+    placed = places(document)
+    for site in document["sites"]:
+        databases = roles_like(document, "db", site)
+        for role in databases if chain.directory else ():
+            document["roles"][role].setdefault("params", {})["directory"] = f"{DISKS}/{placed[role][1]}"
+        for role in roles_like(document, "shop", site) if chain.clients else ():
+            environment = document["roles"][role].setdefault("params", {}).setdefault("environment", {})
+            references = [f"{{address:{one}}}" for one in databases]
+            if environment.get("DB") not in references:
+                environment.pop("DB", None)
+                environment.update({"DB": references[0]} if references else {})
 
 
 def place(document, role, server, definition):
@@ -146,8 +167,8 @@ def roles_like(document, template, site):
 
 def programs(document, secrets):
     """Return, for each role that runs a program, its settings as numbers, and the rest of its definition as text."""
-    found = {}
-    for name, (site, server) in places(document).items():
+    found, placed, names = {}, places(document), naming.current(document)
+    for name, (site, server) in placed.items():
         role = document["roles"][name]
         if role.get("like") not in SETTINGS:
             continue
@@ -156,8 +177,12 @@ def programs(document, secrets):
         settings = {setting: int(variables[setting]) for setting in SETTINGS[role["like"]]}
         if "secrets" in template["params"]:
             settings["password"] = secrets.get(f"{role['like']}/{site}", 0)
-        rest = json.dumps([role, template, server, document["servers"][server]], sort_keys=True)
-        found[name] = (settings, rest)
+        rest = [role, template, server, document["servers"][server]]
+        rest += [names.get(one) for one in (name, site, role.get("group"))]
+        if "DB" in role.get("params", {}).get("environment", {}):
+            databases = roles_like(document, "db", site)
+            rest += [(names.get(one), document["servers"][placed[one][1]]["interfaces"]) for one in databases]
+        found[name] = (settings, json.dumps(rest, sort_keys=True))
     return found
 
 
@@ -172,6 +197,15 @@ def secret_names(document, only_server=None):
         generated = document["roles"][name].get("params", {}).get("secrets", {}) if only_server else {}
         names.update(one["from"] for one in generated.values())
     return sorted(names)
+
+
+def written(document):
+    """Return the text of the operator's file."""
+    flat = json.dumps({key: value for key, value in document.items() if key != naming.STYLE})
+    result = json.loads(naming.translate(flat, naming.current(document)))
+    if naming.is_example(document):
+        example.fold(result)
+    return json.dumps(result)
 
 
 def edited(document, edit):

@@ -1,5 +1,8 @@
 """The last phase of every scenario, which checks P7: after the faults, everything converges or says what it waits for."""
 
+import datetime as dt
+import zoneinfo
+
 from tests.simulation.chain.actions import backups, changes, looking, standbys, upgrades
 from tests.simulation.chain.promises import deadlines, service
 from tests.simulation.chain.records import BrokenPromiseError
@@ -10,6 +13,9 @@ FAILOVER_S = 65.0
 PAUSE_S = 4.0
 DONE = frozenset({"converged", "parked", "expelled"})
 WAITING = frozenset({"held", "reverted", "maintenance"})
+TURNS_S = 420.0  # five replicas that restart a minute apart, or a busy program that gives up
+OPEN_HOURS = (6 * 24 + 2, 6 * 24 + 12)
+"""Every window of the steps is open at one of these hours of the week, which are on Sunday."""
 
 
 def finish(world):
@@ -25,6 +31,7 @@ def finish(world):
     changes.see_rollout_through(world)
     changes.abort(world)
     backups.repair_again(world)
+    _await_convergence(world)
     if world.records.requests[-1].is_certain:
         world.wait(PAUSE_S)
     for name in world.secrets:  # an abort may have brought an earlier value back
@@ -44,10 +51,39 @@ def finish(world):
     _await(
         world,
         "these servers do not converge",
-        lambda: _unexplained(world, DONE),
+        lambda: _unexplained(DONE, looking.servers(world)),
     )
     for check in world.final_checks:
         _await(world, "after the faults", check)
+
+
+def _await_convergence(world):
+    """Once its window has opened, every server runs the active revision without a further command."""
+    if world.records.broken_versions or world.records.disturbed(0, only={"upgrade"}):
+        return  # a failed replica rightly holds the others back
+    until, opened = KERNEL.now + SETTLE_S, set()
+    while found := _unexplained(_explained(world) - {"held"}, rows := looking.servers(world)):
+        if KERNEL.now > until:
+            raise BrokenPromiseError("P7", f"these servers wait for ever: {'; '.join(found)}")
+        for row in (row for row in rows or () if row["sync"] == "held" and "window" in row["reason"]):
+            hours = [hour for hour in OPEN_HOURS if (row["site"], hour) not in opened]
+            if hours and not (opened and _is_restarting(world)):
+                opened.add((row["site"], hours[0]))
+                _skip_to(world, row["site"], hours[0])
+                until = KERNEL.now + TURNS_S
+                break
+        world.wait(4 * PAUSE_S if opened else PAUSE_S)
+
+
+def _is_restarting(world):
+    return KERNEL.now - world.records.walls[-1][0] < FAILOVER_S or any(
+        KERNEL.now - run.started_at < FAILOVER_S for run in world.records.runs
+    )
+
+
+def _skip_to(world, site, hour_of_week):
+    local = dt.datetime.fromtimestamp(KERNEL.wall, zoneinfo.ZoneInfo(world.branches[site].zone))
+    world.skip((hour_of_week - 24 * local.weekday() - local.hour) % (7 * 24) * 3600)
 
 
 def _await_active_instances(world):
@@ -69,7 +105,7 @@ def _apply_for_the_last_time(world):
 
 def _waiting_without_reason(world):
     """A late site waits for the last stage of the rollout that adopts its revision."""
-    found = _unexplained(world, _explained(world))
+    found = _unexplained(_explained(world), looking.servers(world))
     return [line for line in found if not (world.notes.get("adopted") and "newer than the recovered" in line)]
 
 
@@ -79,8 +115,7 @@ def _explained(world):
     return DONE | WAITING | ({"failed"} if may_fail else set())
 
 
-def _unexplained(world, states):
-    rows = looking.servers(world)
+def _unexplained(states, rows):
     if rows is None:
         return ["the coordinator does not respond"]
     return [

@@ -17,7 +17,7 @@ import msgspec
 
 from coordinator.host import logs
 from nodeagent.supervision import memory_directory
-from tests.simulation.chain import ending, planted, records, registry, scenario, world
+from tests.simulation.chain import ending, generator, planted, records, registry, scenario, world
 from tests.simulation.linux import folders, kernel
 from tests.simulation.linux.kernel import KERNEL
 from tests.simulation.linux.network import NETWORK
@@ -39,20 +39,18 @@ class Player:
         if key != self._key:
             self.close()
             self._key = key
-            self._found()
+            self._found(one)
         self._requests.write(msgspec.json.encode(one) + b"\n")
         self._requests.flush()
         return msgspec.json.decode(self._answers.readline(), type=records.Outcome)
 
-    def _found(self):
-        self._folder = tempfile.mkdtemp(
-            prefix="chain-", dir="/dev/shm" if os.access("/dev/shm", os.W_OK) else None
-        )
+    def _found(self, one):
+        self._folder = temporary_folder()
         requests, answers = os.pipe(), os.pipe()
 
         def serve():
             os.close(requests[1])
-            _serve(self._key, self._folder, self._detail, os.fdopen(requests[0], "rb"), answers[1])
+            _serve(Run(one, self._folder, self._detail), os.fdopen(requests[0], "rb"), answers[1])
 
         self._child = _fork(serve)
         os.close(requests[0])
@@ -66,6 +64,66 @@ class Player:
             self._answers.close()
             folders.remove(self._folder)
             self._key = self._child = None
+
+
+class Run:
+    """One chain and the steps that it has taken. A process can have only one."""
+
+    def __init__(self, one, root, detail=0):
+        self.steps = []
+        self._depth = 0
+        self._scenario, self._folder = one, f"{root}/run"
+        self.story = _Story(self._folder, detail)
+        _enter(one.seed // scenario.SEEDS_PER_CHAIN, self._folder, self.story)
+        self.world = world.World(one.chain, one.branches, self.story.tell)
+
+    def begin(self, one):
+        """Begin a scenario on the chain, which has been founded."""
+        self._scenario = one
+        KERNEL.random.seed(one.seed)
+        if one.bug:
+            planted.BUGS[one.bug]()
+
+    def take(self, step):
+        """Take a step, and return whether it had an effect."""
+        chain = self.world
+        self.steps.append(step)
+        chain.tell(f"step: {step}")
+        effects, number = chain.effects, chain.number
+        site, server = step.arguments.get("site"), step.arguments.get("server")
+        if (not site or site in chain.document["sites"]) and (
+            not server or server in chain.document["servers"]
+        ):
+            registry.STEPS[step.name].function(chain, **step.arguments)
+        if requests := chain.records.requests[number:]:
+            return not all(request.is_refused for request in requests)
+        return chain.effects > effects
+
+    def in_copy(self, main):
+        """Call a function in a child process that has its own copy of the files. Return whether it has finished."""
+        kept = f"{self._folder}-{self._depth}-kept"
+        pathlib.Path(self._folder).rename(kept)
+
+        def in_own_files():
+            self._depth += 1
+            folders.take_copy(kept, self._folder)
+            main()
+
+        has_finished = in_child(in_own_files)
+        folders.remove(self._folder)
+        pathlib.Path(kept).rename(self._folder)
+        return has_finished
+
+    def __str__(self):
+        return str(msgspec.structs.replace(self._scenario, steps=tuple(self.steps)))
+
+
+def temporary_folder():
+    return tempfile.mkdtemp(prefix="chain-", dir="/dev/shm" if os.access("/dev/shm", os.W_OK) else None)
+
+
+def in_child(main):
+    return os.waitpid(_fork(main), 0)[1] == 0
 
 
 def _fork(main):
@@ -85,57 +143,45 @@ def _fork(main):
         os._exit(status)
 
 
-def _serve(key, root, detail, requests, answers):
+def _serve(run, requests, answers):
     """Set up a chain, and then answer each scenario with its outcome."""
-    folder, original = f"{root}/run", f"{root}/original"
-    story = _Story(folder, detail)
-    _enter(key[0], folder, story)
-    chain = world.World(*key[1:], story.tell)
-    founding = _outcome(chain.found, story)
-    pathlib.Path(folder).rename(original)
+    founding = attempt(run.world.found, run)
 
     def play(one):
-        folders.take_copy(original, folder)
-        KERNEL.random.seed(one.seed)
-        outcome = founding if founding.promise else _outcome(lambda: _live(chain, one, story), story)
+        outcome = founding if founding.promise else attempt(lambda: _live(run, one), run)
         outcome.cpu_s += 0.0 if founding.promise else founding.cpu_s
         os.write(answers, msgspec.json.encode(outcome) + b"\n")
 
     for line in requests:
-        one = msgspec.json.decode(line, type=scenario.Scenario)
-        if os.waitpid(_fork(functools.partial(play, one)), 0)[1]:
+        if not run.in_copy(functools.partial(play, msgspec.json.decode(line, type=scenario.Scenario))):
             os.write(answers, msgspec.json.encode(records.Outcome("error", "the run did not finish")) + b"\n")
-        folders.remove(folder)
         founding.cpu_s = 0.0
 
 
-def _outcome(act, story):
+def attempt(act, run):
+    """Call a function that takes steps, and return the outcome of the run."""
     outcome = records.Outcome()
     try:
         act()
     except records.BrokenPromiseError as broken:
-        outcome = records.Outcome(broken.promise, f"{story.clock} {broken}"[:4000])
+        outcome = records.Outcome(broken.promise, f"{run.story.clock} {broken}"[:4000])
     except Exception:  # noqa: BLE001 a fault of the simulation is reported like any other
         outcome = records.Outcome("error", traceback.format_exc()[-4000:])
-    outcome.digest, outcome.cpu_s = story.digest.hexdigest(), time.process_time()
-    outcome.steps, outcome.simulated_s = story.steps, KERNEL.now - kernel.BOOTED_AT
+    outcome.digest, outcome.cpu_s = run.story.digest.hexdigest(), time.process_time()
+    outcome.steps, outcome.simulated_s = len(run.steps), KERNEL.now - kernel.BOOTED_AT
+    outcome.scenario, outcome.exemptions = str(run), dict(run.world.records.exemptions)
     return outcome
 
 
-def _live(chain, one, story):
-    if one.bug:
-        planted.BUGS[one.bug]()
+def _live(run, one):
+    run.begin(one)
     for step in one.steps:
-        story.steps += 1
-        _take(chain, step)
-    ending.finish(chain)
-
-
-def _take(chain, step):
-    chain.tell(f"step: {step}")
-    site, server = step.arguments.get("site"), step.arguments.get("server")
-    if (not site or site in chain.document["sites"]) and (not server or server in chain.document["servers"]):
-        registry.STEPS[step.name].function(chain, **step.arguments)
+        run.take(step)
+    if one.favoured is not None:
+        generator.play_seed(
+            generator.Generator(run, random.Random(one.seed), generator.Coverage(), one.favoured)
+        )
+    ending.finish(run.world)
 
 
 def _enter(seed, folder, story):
@@ -157,7 +203,6 @@ def _enter(seed, folder, story):
 class _Story:
     def __init__(self, folder, detail):
         self.digest = hashlib.blake2b(digest_size=8)
-        self.steps = 0
         self._folder, self._detail = folder, detail
 
     @property

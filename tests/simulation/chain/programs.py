@@ -8,6 +8,7 @@ import socket
 from tests.simulation.chain import document, records
 from tests.simulation.linux import launcher
 from tests.simulation.linux.kernel import KERNEL
+from tests.simulation.linux.network import NETWORK
 
 RELEASE_BYTES = 60_000
 SHOP_START_S = (1.0, 4.0)
@@ -27,7 +28,7 @@ def begin(world, process, stop_s=0.2):
     """Record the start of a program, and later its stop and its exit."""
     environment, server = process.environment, world.servers[process.machine.name]
     names = (*document.SETTINGS[process.name], "password")
-    role = environment["TIERCAST_ROLE"]
+    role = world.role_of(process)
     earlier = (run for run in reversed(world.records.runs) if (run.role, run.disk) == (role, server.disk))
     run = process.run = records.Run(
         role=role,
@@ -42,6 +43,9 @@ def begin(world, process, stop_s=0.2):
         started_wall=KERNEL.wall,
         previous=next(earlier, None),
     )
+    if "DB" in environment:
+        target, _ = NETWORK.find(process.machine, environment["DB"])
+        run.database = "" if target is None else target.name
 
     def stop():
         if run.stopped_at > KERNEL.now and process.parent.is_alive:

@@ -2,6 +2,7 @@
 experienced. Times are the kernel's seconds, and `wall` is the time of day.
 """
 
+import collections
 import copy
 import math
 
@@ -28,6 +29,9 @@ class Outcome(msgspec.Struct):
     """How many steps had begun."""
     simulated_s: float = 0.0
     cpu_s: float = 0.0
+    scenario: str = ""
+    """The chain and the steps that had begun, as text."""
+    exemptions: dict[str, int] = {}
 
 
 class Request(msgspec.Struct, eq=False, kw_only=True):
@@ -45,6 +49,7 @@ class Request(msgspec.Struct, eq=False, kw_only=True):
     is_certain: bool = False
     """Whether the command has reported that the change was made."""
     confirmed_at: float = math.inf
+    output: str = ""
 
     def option(self, name):
         """Return the value of an option, or else its default from the document's `rollout` section."""
@@ -77,6 +82,9 @@ class Run(msgspec.Struct, eq=False, kw_only=True):
     ended_at: float = math.inf
     is_active: bool = False
     """For a database, whether this instance accepts writes."""
+    activated_at: float = math.inf
+    database: str | None = None
+    """For a program that uses the database, the server to which its address for the database leads."""
 
     def serves(self, now):
         return self.ready_at <= now < min(self.stopped_at, self.ended_at)
@@ -93,6 +101,13 @@ class Disturbance(msgspec.Struct, eq=False):
     """`line` concerns the connection of a whole site. Every other kind concerns one server."""
     site: str
     server: str
+    began_at: float
+    ended_at: float = math.inf
+
+
+class Freeze(msgspec.Struct, eq=False):
+    site: str
+    """Empty for the whole system."""
     began_at: float
     ended_at: float = math.inf
 
@@ -115,6 +130,13 @@ class Records:
         """The site, the start and the end of each period in which the shops are busy."""
         self.postponed = []
         """The role and the time of each `restart_when` check that has failed."""
+        self.freezes = []
+        self.exemptions = collections.Counter()
+
+    def excuse(self, limit):
+        """Count a case that a check has passed over because of a limit of its promise, and return True."""
+        self.exemptions[limit] += 1
+        return True
 
     def accepted(self):
         """Return the requests that may have taken effect."""

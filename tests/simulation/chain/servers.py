@@ -21,6 +21,9 @@ class Server:
         self.machine.site = site
         self.disk = KERNEL.number()
         self.directory = pathlib.Path(f"{name}.{next(_SERIALS)}").absolute()
+        self.data_disk = pathlib.Path("disks", name).absolute()
+        shutil.rmtree(self.data_disk, ignore_errors=True)  # of the machine that had the name before
+        self.data_disk.mkdir(parents=True)
         self.agent = None
         self.is_enabled = False
         """Whether the service manager starts the server agent."""
@@ -70,7 +73,9 @@ class Server:
         self.power_off()
         if self.machine in NETWORK.machines:
             NETWORK.machines.remove(self.machine)
-        self._world.repair(self.site, self.name, {"power", "pause", "stop"})  # they end with the machine
+        self._world.repair(
+            self.site, self.name, {"power", "pause", "stop", "disk", "clock"}
+        )  # they end with the machine
 
     def delete(self, folder):
         shutil.rmtree(self.directory / folder, ignore_errors=True)

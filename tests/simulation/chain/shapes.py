@@ -1,5 +1,7 @@
 """The shape of a generated chain. The default of each field is its simplest value, towards which a failure shrinks."""
 
+import random
+
 import msgspec
 
 ZONES = ("UTC", "Europe/Berlin", "Asia/Tokyo", "America/New_York")
@@ -35,32 +37,52 @@ class Chain(msgspec.Struct, frozen=True):
     coordinators: int = 1
     stages: str = ""
     """The document's default stages."""
+    clients: int = 0
+    """Whether the shops get the address of their site's database."""
+    directory: int = 0
+    """Whether the databases keep their data on a separate disk instead of in `{state}`."""
+    example: int = 0
+    """Whether the document is written with the site templates of examples/chain.yaml."""
 
 
-def draw_chain(rng):
-    window = rng.choice(("", "", "", "22:00-05:00"))
-    secrets, artifacts, share = rng.randrange(2), rng.randrange(2), rng.random()
-    is_public = 0.2 < share < 0.5
-    coordinators = 3 if share < 0.02 or share > 0.96 else 1  # their store makes a run five times as costly
-    stages = "1,rest" if 0.65 < share < 0.8 else ""
-    return Chain(secrets, artifacts, int(share < 0.3), window, int(is_public), coordinators, stages)
+def draw(number):
+    """Return a chain and its branches. Every fourth chain has three coordinators, and every third is the example."""
+    rng = random.Random(f"chain {number}")
+    coordinators, is_example = 3 if number % 4 == 3 else 1, number % 3 == 1
+
+    def sometimes(chance):
+        return int(rng.random() < chance)
+
+    chain = Chain(
+        secrets=sometimes(0.3),
+        artifacts=sometimes(0.3),
+        keys=sometimes(0.2),
+        window="22:00-05:00" * sometimes(0.25),
+        public=sometimes(0.2 if coordinators == 1 else 0),
+        coordinators=coordinators,
+        stages="1,rest" * sometimes(0.15),
+        clients=int(is_example) or sometimes(0.7),
+        directory=sometimes(0.3),
+        example=int(is_example),
+    )
+    branches = [_draw_branch(rng, one) for one in range(1, rng.choices((1, 2, 3), (6, 13, 1))[0] + 1)]
+    if is_example:
+        servers = rng.choice((2, 3))
+        branches[0] = Branch("b1", servers, shops=servers, databases=2, jobs=1)
+        branches = [msgspec.structs.replace(one, private=1, zone="Europe/Berlin") for one in branches]
+    return chain, tuple(branches)
 
 
-def draw_branches(rng):
-    """Most chains are small, because the cost of a run grows with its servers and most faults need few of them."""
-    branches = []
-    for number in range(1, rng.choices((1, 2, 3), (10, 9, 1))[0] + 1):
-        servers = rng.choices((1, 2, 3, 4, 5), (3, 12, 5, 1, 1) if number == 1 else (10, 8, 1, 0, 0))[0]
-        branches.append(
-            Branch(
-                f"b{number}",
-                servers,
-                private=rng.randrange(2),
-                relays=min(servers, rng.choice((1, 1, 2))),
-                zone=rng.choice(ZONES),
-                shops=min(servers, rng.choice((1, 2, 2, 2, 3))),
-                databases=min(servers, rng.choice((0, 0, 0, 1, 2, 2, 3) if number == 1 else (0, 0, 0, 1))),
-                jobs=int(rng.random() < 0.25),
-            )
-        )
-    return tuple(branches)
+def _draw_branch(rng, number):
+    """Most branches are small, because the cost of a run grows with its servers and most faults need few of them."""
+    servers = rng.choices((1, 2, 3, 4, 5), (1, 16, 10, 1, 1) if number == 1 else (12, 6, 1, 0, 0))[0]
+    return Branch(
+        f"b{number}",
+        servers,
+        private=rng.randrange(2),
+        relays=min(servers, rng.choice((1, 1, 2))),
+        zone=rng.choice(ZONES),
+        shops=min(servers, rng.choice((1, 2, 2, 3, 3))),
+        databases=min(servers, rng.choice((0, 0, 1, 1, 1, 2, 2, 3) if number == 1 else (0, 0, 0, 1))),
+        jobs=int(rng.random() < 0.25),
+    )

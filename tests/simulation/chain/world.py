@@ -10,7 +10,7 @@ import shlex
 import msgspec
 
 from coordinator.cli import main, session
-from tests.simulation.chain import database, document, programs, promises, records, registry, servers
+from tests.simulation.chain import database, document, naming, programs, promises, records, registry, servers
 from tests.simulation.linux import kernel, standard_library
 from tests.simulation.linux.kernel import KERNEL
 from tests.simulation.linux.network import NETWORK
@@ -32,12 +32,21 @@ class Result(msgspec.Struct):
         return json.loads(self.output)
 
 
+class Sight(msgspec.Struct):
+    """What the operator saw at the last `settle`. Both parts are empty if the coordinator did not respond."""
+
+    servers: list = []
+    rollout: dict = {}
+
+
 class World:
     def __init__(self, chain, branches, tell):
         self.chain, self.tell = chain, tell
         self.branches = {branch.name: branch for branch in branches}
         self.document = document.first(chain, branches)
         """The operator's file, which has every change that was accepted."""
+        self.first_names = {}
+        """For each other name that a site, a role or a group has had, the name that steps and the checker use."""
         self.secrets = {}
         """The number of the change that has last set each secret."""
         self.releases = []
@@ -45,6 +54,9 @@ class World:
         self.records = records.Records()
         self.checker = promises.Checker(self.records)
         self.databases = database.Databases(self)
+        self.effects = 0
+        """Counts the commands that were not rejected, the faults and the moves of the calendar."""
+        self.sight = Sight()
         self.notes = {}
         """What a family of actions remembers between its steps, under a key of its choice."""
         self.desk = kernel.Machine("desk", "10.0.0.99")
@@ -71,12 +83,16 @@ class World:
         machine = on or self.desk
         if not machine.is_on:
             return Result(8, "", "the machine is off")
-        line = shlex.join(map(str, words))
+        names = naming.current(self.document)
+        words = [naming.translate(str(word), names) for word in words]
+        line = shlex.join(words)
         self.tell(f"{machine.name}$ tiercast {line}")
         process = self.start(words, machine, given=given.encode())
         if not KERNEL.run(COMMAND_S, lambda: not process.is_alive):
             raise records.BrokenPromiseError("P7", f"`tiercast {line}` does not end")
-        result = Result(process.status, process.streams.output, process.streams.errors)
+        texts = (process.streams.output, process.streams.errors)
+        result = Result(process.status, *(naming.translate(text, self.first_names) for text in texts))
+        self.effects += result.status not in REFUSED
         self.tell(
             f"exit {result.status}\n{result.errors}{'' if quiet or 'json' in words else result.output}".strip()
         )
@@ -110,6 +126,7 @@ class World:
         self.records.requests.append(request)
         result = how.pop("run", self.tiercast)(*words, **how)
         request.is_refused, request.is_certain = result.status in REFUSED, result.status == 0
+        request.output = result.output + result.errors
         if not request.is_refused:
             self.document, self.secrets = wanted, secrets
         if moved := re.search(
@@ -121,15 +138,25 @@ class World:
     def apply(self, edit, options="", kind="apply", **how):
         """Apply the operator's document after the function `edit` has changed it. Do not wait for the rollout."""
         wanted = document.edited(self.document, edit)
+        document.connect(wanted, self.chain)
         for name in document.secret_names(wanted):
             if (
                 name not in self.secrets
                 and not self.tiercast("secret", "put", name, given="password 0").status
             ):
                 self.secrets[name] = 0
-        pathlib.Path("chain.json").write_text(json.dumps(wanted))
-        words = ("apply", "chain.json", "--yes", "--wait", "none", *shlex.split(options))
+        words = ("apply", self.write(wanted), "--yes", "--wait", "none", *shlex.split(options))
         return self.request(kind, words, wanted, **how)
+
+    def write(self, wanted, file="chain.json"):
+        """Write a document as the operator's file, and return the file's name."""
+        self.first_names |= {name: first for first, name in naming.current(wanted).items()}
+        pathlib.Path(file).write_text(document.written(wanted))
+        return file
+
+    def role_of(self, process):
+        role = process.environment["TIERCAST_ROLE"]
+        return self.first_names.get(role, role)
 
     def upload(self, version):
         """Upload a release of the shop, if the chain uses artifacts."""
@@ -203,12 +230,14 @@ class World:
         """Move the calendar of all machines forward, as if nothing had happened in that time."""
         self.records.walls.append((KERNEL.now, KERNEL.wall))
         KERNEL.skipped_s += duration_s
+        self.effects += 1
 
     def disturb(self, kind, place, duration_s=0.0, repair=lambda: None):
         """Tell the checker about a fault of a server or a site. `repair` is called after the time, or at the end."""
         site, server = (place, "") if isinstance(place, str) else (place.site, place.name)
         disturbance = records.Disturbance(kind, site, server, KERNEL.now)
         self.records.disturbances.append(disturbance)
+        self.effects += 1
 
         def end():
             if disturbance.ended_at == math.inf:

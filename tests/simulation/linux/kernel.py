@@ -52,6 +52,7 @@ class Machine:
         self.boots = 1
         self.booted_at = 0.0
         self.clock_error_s = 0.0
+        self.full_folder = ""
         self.processes = {}
         self.last_pid = 100
 

@@ -17,7 +17,7 @@ import time
 
 import anyio._backends._asyncio as anyio_backend
 
-from tests.simulation.linux import kernel, loop, sockets
+from tests.simulation.linux import disks, kernel, loop, sockets
 from tests.simulation.linux.kernel import KERNEL
 
 FLOCK = fcntl.flock
@@ -55,6 +55,7 @@ class _OwnStream:
 
 def install():
     _install_clocks()
+    disks.install()
     _install_files()
     socket.socket, socket.getaddrinfo = sockets.Socket, sockets.getaddrinfo
     ssl.SSLContext.wrap_socket = sockets.mark_as_tls

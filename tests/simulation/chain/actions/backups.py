@@ -1,6 +1,5 @@
 """The operator takes backups, loses the head office's server, and restores it on a new machine."""
 
-import json
 import pathlib
 import re
 
@@ -22,7 +21,9 @@ def back_up(world):
 
 
 @registry.action(
-    weight=3,
+    weight=5,
+    part=registry.FAULT,
+    often=lambda draw: float(registry.has_changed(draw.world)),
     needs=lambda draw: draw.chain.coordinators == 1,
     place=("same", "elsewhere"),
     listen=("20s", "2s"),
@@ -76,7 +77,7 @@ def plan_with_former_address(world):
     old = document.edited(
         world.document, lambda one: one["servers"]["hq1"]["interfaces"].update(lan="10.0.0.11")
     )
-    pathlib.Path("old.json").write_text(json.dumps(old))
+    world.write(old, "old.json")
     result = world.tiercast("plan", "old.json", "--window", "22:00-05:00")
     assert "the address in your file is outdated" in result.output + result.errors, result
     result = world.tiercast("plan", "old.json")

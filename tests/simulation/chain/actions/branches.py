@@ -1,31 +1,72 @@
 """The operator opens and closes branches, and replaces, stops and readdresses their servers."""
 
+import re
+
 from tests.simulation.chain import document, registry, shapes
+from tests.simulation.chain.actions import changes
+from tests.simulation.chain.records import BrokenPromiseError
+from tests.simulation.linux.kernel import KERNEL
 
 NEW_BRANCH = "b9"
+STOP_S = 20.0
 
 
-@registry.action(weight=1, servers=(1, 2), private=(0, 1), databases=(0, 2), options=registry.options)
-def open_branch(world, servers, private, databases, options):
+@registry.action(
+    weight=4,
+    when=lambda world, **_: NEW_BRANCH not in world.branches,
+    servers=(1, 1, 2),
+    private=(0, 1),
+    databases=(0, 0, 2),
+    options=registry.options,
+    release=(0, 1),
+)
+def open_branch(world, servers, private, databases, options, release):
     if NEW_BRANCH not in world.branches:
-        branch = shapes.Branch(NEW_BRANCH, servers, private, shops=servers, databases=min(databases, servers))
-        world.apply(lambda wanted: document.add_branch(wanted, branch), options)
+        private, zone = (1, "Europe/Berlin") if world.chain.example else (private, "UTC")
+        branch = shapes.Branch(
+            NEW_BRANCH, servers, private, zone=zone, shops=servers, databases=min(databases, servers)
+        )
+        changes.apply(world, lambda wanted: document.add_branch(wanted, branch), options, release)
         if NEW_BRANCH in world.document["sites"]:
             world.open(branch)
 
 
 @registry.action(
-    weight=1, needs=lambda draw: len(draw.branches) > 1, site=registry.site, options=registry.options
+    weight=4,
+    needs=lambda draw: len(draw.branches) > 1,
+    site=registry.site,
+    options=registry.options,
+    expel=(0, 1, 1),
 )
-def close_branch(world, site, options):
+def close_branch(world, site, options, expel):
+    """With `expel`, the operator also revokes the servers, as the manual says."""
     if len(world.document["sites"]) > 2:
-        removals = len(world.document["structure"][site])
-        world.apply(
-            lambda wanted: document.remove_branch(wanted, site), f"--allow-removals {removals} {options}"
-        )
+        servers = list(world.document["structure"][site])
+        words = f"--allow-removals {len(servers)} {options}"
+        if world.apply(lambda wanted: document.remove_branch(wanted, site), words).status == 0 and expel:
+            world.wait(3.0)
+            for server in servers:
+                _expel(world, world.servers[server])
 
 
-@registry.action(weight=3, server=registry.server, way=("enroll", "join"))
+def _expel(world, server):
+    """P4: a revoked server that still runs programs is no longer in the status, so the command must say so."""
+    result = world.tiercast("server", "expel", server.name, "--yes", "-m", "branch closed")
+    if result.status in {0, 6, 8}:
+        world.disturb("expel", server)
+    if result.status or re.search(r"still run|keeps? running|not stopped", result.output + result.errors):
+        return
+
+    def serving():
+        return [
+            run for run in world.records.running() if run.server == server.name and run.serves(KERNEL.now)
+        ]
+
+    if not world.wait_for(STOP_S, lambda: not serving()):
+        raise BrokenPromiseError("P4", f"{serving()[0]} still serves, and `server expel` did not say so")
+
+
+@registry.action(weight=2, part=registry.FAULT, server=registry.server, way=("enroll", "join"))
 def replace_machine(world, server, way):
     """A machine is lost, and a new one gets its name and its addresses."""
     old = world.servers[server]
@@ -76,7 +117,7 @@ def _join(world, server, **how):
     return True
 
 
-@registry.action(server=registry.server, seconds=(2, 20, 1000))
+@registry.action(part=registry.FAULT, server=registry.server, seconds=(2, 20, 1000))
 def stop_server(world, server, seconds):
     stopped = world.servers[server]
     if stopped.is_enabled and stopped.machine.is_on:
@@ -87,10 +128,12 @@ def stop_server(world, server, seconds):
         world.disturb("stop", stopped, seconds, stopped.enable)
 
 
-@registry.action(weight=1, server=registry.server, program=("shop", "db"), where=("desk", "server"))
+@registry.action(
+    weight=1, part=registry.FAULT, server=registry.server, program=("shop", "db"), where=("desk", "server")
+)
 def restart(world, server, program, where):
     role = f"{program}-{server}"
-    if role in world.document["roles"]:
+    if role in world.document["structure"][world.servers[server].site][server]:
         has_ended = world.disturb("handover", world.servers[server], 1000)
         if where == "desk":
             world.tiercast("restart", role, "--timeout", "15s")

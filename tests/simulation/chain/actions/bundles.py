@@ -4,7 +4,7 @@ from tests.simulation.chain import registry
 from tests.simulation.linux.kernel import KERNEL
 
 
-@registry.action(weight=3, site=registry.site)
+@registry.action(weight=2, part=registry.UNDO, when=registry.is_waiting, site=registry.site)
 def carry_bundle(world, site):
     carry_to(world, world.servers_of(site)[0])
 

@@ -3,6 +3,8 @@
 import re
 
 from tests.simulation.chain import document, registry
+from tests.simulation.chain.actions import looking
+from tests.simulation.chain.promises import changes
 from tests.simulation.chain.records import BrokenPromiseError
 from tests.simulation.linux.kernel import KERNEL
 
@@ -16,7 +18,13 @@ def _set_version(world):
     return lambda wanted: wanted["variables"].update(version=str(number))
 
 
-@registry.action(weight=3, often=lambda _draw: 0.7, options=registry.options)
+def apply(world, edit, options, release=0):
+    """Apply an edit, and with `release` a new release together with it."""
+    edits = (edit, _set_version(world)) if release else (edit,)
+    return world.apply(lambda wanted: [one(wanted) for one in edits], options)
+
+
+@registry.action(weight=5, often=lambda _draw: 0.7, options=registry.options)
 def release(world, options):
     world.apply(_set_version(world), options)
 
@@ -56,16 +64,40 @@ def prepare(world, options, seconds, then):
         world.request("apply" if words else "prepare", ("apply", then, "--yes", *words))
 
 
-@registry.action(weight=2, often=lambda _draw: 0.15)
+@registry.action(weight=4, part=registry.UNDO, when=registry.has_changed)
 def rollback(world):
     words = ("rollback", "--yes", "--replace", "--wait", "none", "--allow-removals", len(world.servers))
     result = world.request("rollback", words)
     if hint := re.search(r"an endpoint that remains: (--server \S+)", result.errors):
         result = world.request("rollback", (*words, *hint[1].split()))
     check_possible(result)
+    check_rollback_target(world)
 
 
-@registry.action(weight=3)
+def check_rollback_target(world):
+    """P3: if nothing has failed, a rollback undoes the last change and no earlier one."""
+    *earlier, undo = world.records.accepted()
+    if undo is not world.records.requests[-1] or len(earlier) < 3 or not undo.is_certain:
+        return
+    has_failures = world.records.broken_versions or world.records.disturbed(0, ignoring={"handover"})
+    are_plain = all(
+        one.kind == "apply" and one.is_certain and "upgrade" not in one.words and "migration" not in one.output
+        and not (changes.can_undo(one) or one.option("stages") or one.option("by"))
+        for one in earlier[1:]
+    )  # fmt: skip
+    before, last = earlier[-2:]
+    if has_failures or not are_plain or "unchanged:" in last.output or last.at - before.at < looking.REST_S:
+        return
+    shown = looking.shown_document(world, "active")
+    older = [one.number for one in earlier[:-2] if looking.is_shown_as(world, one.document, shown)]
+    if older and not looking.is_shown_as(world, before.document, shown):
+        raise BrokenPromiseError(
+            "P3",
+            f"the rollback went back to change {older[-1]}, although change {before.number} has not failed",
+        )
+
+
+@registry.action(weight=3, part=registry.UNDO, when=registry.has_open_rollout)
 def abort(world):
     check_possible(world.request("abort", ("rollout", "abort")))
 
@@ -79,7 +111,9 @@ def check_possible(result):
         raise BrokenPromiseError("P7", f"rule {rule[0]} prevents the way back: {result.errors}")
 
 
-@registry.action(weight=1)
+@registry.action(
+    weight=1, part=registry.UNDO, when=lambda world: world.records.accepted()[-1].option("confirm")
+)
 def confirm(world):
     if world.tiercast("rollout", "confirm").status != 4:
         for request in (
@@ -89,17 +123,19 @@ def confirm(world):
             request.confirmed_at = KERNEL.now
 
 
-@registry.action(weight=1, how=("pause", "resume", "retry"))
+@registry.action(
+    weight=1, part=registry.UNDO, when=registry.has_open_rollout, how=("pause", "resume", "retry")
+)
 def steer(world, how):
     world.tiercast("rollout", how)
 
 
-@registry.action(weight=1, how=("resume --now", "skip"))
+@registry.action(weight=1, part=registry.UNDO, when=registry.is_waiting, how=("resume --now", "skip"))
 def hurry(world, how):
     world.request("release", ("rollout", *how.split()))
 
 
-@registry.action(weight=1, often=lambda _draw: 0.15)
+@registry.action(weight=1, when=registry.has_open_rollout)
 def be_patient(world):
     """After the faults, the operator lets the last rollout run to its end instead of aborting it."""
     world.notes["patient"] = True

@@ -1,18 +1,10 @@
 """The operator applies a document that leaves the domains, the site types and the core roles to the defaults."""
 
-import json
-import pathlib
-
 from tests.simulation.chain import document, registry
 from tests.simulation.chain.actions import looking
 from tests.simulation.chain.records import BrokenPromiseError
 
 CORE_TYPES = {"mic", "ic", "dc", "ws"}
-
-
-def _written(source, name):
-    pathlib.Path(name).write_text(json.dumps(source))
-    return name
 
 
 def _shorten(source):
@@ -25,10 +17,12 @@ def _shorten(source):
 
 
 def _plan_status(world, source):
-    return world.tiercast("plan", _written(source, "planned.json"), "--detailed-exitcode").status
+    return world.tiercast("plan", world.write(source, "planned.json"), "--detailed-exitcode").status
 
 
-@registry.action(weight=2, site=registry.site, options=registry.options)
+@registry.action(
+    weight=2, needs=lambda draw: not draw.chain.example, site=registry.site, options=registry.options
+)
 def change_tax_with_defaults(world, site, options):
     """The short form of the active document must describe the same system, wherever its core roles run."""
     if _plan_status(world, world.document) != 0 or looking.is_migrating(world):
@@ -39,5 +33,5 @@ def change_tax_with_defaults(world, site, options):
     wanted = document.edited(
         world.document, lambda one: one["sites"][site]["variables"].update(tax=str(number))
     )
-    file = _written(document.edited(wanted, _shorten), "chain.json")
+    file = world.write(document.edited(wanted, _shorten))
     world.request("apply", ("apply", file, "--yes", "--wait", "none", *options.split()), wanted)

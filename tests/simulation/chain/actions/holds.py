@@ -1,19 +1,34 @@
 """The operator freezes changes, and puts servers into maintenance."""
 
-from tests.simulation.chain import registry
+import math
+
+from tests.simulation.chain import records, registry
+from tests.simulation.chain.world import REFUSED
+from tests.simulation.linux.kernel import KERNEL
 
 
 @registry.action(site=registry.site, scope=("site", "site", "all"))
 def freeze(world, site, scope):
     where = ("--site", site) if scope == "site" else ()
-    world.tiercast("freeze", *where, "--until", "480h", "-m", "stocktaking")
-    world.at_end(lambda: world.tiercast("thaw", *where))
+    if world.tiercast("freeze", *where, "--until", "480h", "-m", "stocktaking").status == 0:
+        world.records.freezes.append(records.Freeze(site if where else "", KERNEL.now))
+    world.at_end(lambda: _thaw(world, site if where else ""))
 
 
-@registry.action(weight=1, site=registry.site)
+def _thaw(world, site):
+    """Servers may restart before the command has returned, so the freeze is over unless the command is rejected."""
+    ended = [one for one in world.records.freezes if one.site == site and one.ended_at == math.inf]
+    for one in ended:
+        one.ended_at = KERNEL.now
+    if world.tiercast("thaw", *(("--site", site) if site else ())).status in REFUSED:
+        for one in ended:
+            one.ended_at = math.inf
+
+
+@registry.action(weight=2, part=registry.UNDO, when=registry.is_frozen, site=registry.site)
 def thaw(world, site):
-    world.tiercast("thaw")
-    world.tiercast("thaw", "--site", site)
+    _thaw(world, "")
+    _thaw(world, site)
 
 
 @registry.action(weight=1, server=registry.server)

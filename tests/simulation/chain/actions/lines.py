@@ -1,5 +1,7 @@
 """Faults of the network."""
 
+import math
+
 from tests.simulation.chain import registry
 from tests.simulation.linux import network
 from tests.simulation.linux.network import NETWORK
@@ -51,7 +53,13 @@ def restart_router(world, site):
     world.disturb("line", site, 10)
 
 
-@registry.fault(weight=1, often=lambda _draw: 0.15, site=registry.site, bytes_per_s=(0, 0, 1000))
+@registry.fault(
+    weight=4,
+    part=registry.UNDO,
+    when=lambda world, site, **_: world.records.disturbed(math.inf, site=site, only={"line"}),
+    site=registry.site,
+    bytes_per_s=(0, 0, 1000),
+)
 def repair_line(world, site, bytes_per_s):
     """The line works again, but it may be slow."""
     world.repair(site)

@@ -4,11 +4,12 @@ import datetime as dt
 import json
 import zoneinfo
 
-from tests.simulation.chain import document, registry
-from tests.simulation.chain.promises import status
+from tests.simulation.chain import document, naming, registry
+from tests.simulation.chain.promises import addresses, service, status
 from tests.simulation.linux.kernel import KERNEL
 
 LOOK_AFTER_S = 15
+REST_S = 4.0  # longer than the stage time and the pause before a crashed program starts again
 
 
 @registry.action(weight=0, seconds=(1,))
@@ -18,9 +19,33 @@ def wait(world, seconds):
         servers(world)
 
 
+@registry.action(weight=0, least=(0,), most=(70,))
+def settle(world, least, most):
+    """Wait until nothing starts or stops any more, and look at the status."""
+    began_at = KERNEL.now
+    world.wait(least)
+    world.wait_for(most, lambda: _is_at_rest(world.records, began_at, KERNEL.now))
+    world.sight.servers = servers(world) or []
+    rollout = world.tiercast("rollout", "-o", "json") if world.sight.servers else None
+    world.sight.rollout = {} if rollout is None or rollout.status else rollout.json()
+
+
+def _is_at_rest(records, since, now):
+    runs = [run for run in records.runs if run.program != "report"]
+    moments = [at for run in runs for at in (run.started_at, run.stopped_at, run.ended_at) if at <= now]
+    failing = [run for run in runs if run.settings.get("version") in records.broken_versions]
+    if failing and now - max(since, failing[0].started_at) > LOOK_AFTER_S:
+        moments = []  # a program without good settings crashes for ever
+    if now - max([since, *moments]) < REST_S:
+        return False
+    is_taking_over = service.without_active(records, now) and len(records.disturbed(now)) == 1
+    return not is_taking_over and not any(addresses.misdirected(records, now))
+
+
 @registry.action(
-    weight=1,
-    often=lambda draw: 0.7 * registry.has_windows(draw),
+    weight=4,
+    part=registry.UNDO,
+    when=registry.is_waiting,
     site=registry.site,
     hour=(23, 23, 12),
     seconds=(20, 80),
@@ -32,7 +57,7 @@ def wait_until(world, site, hour, seconds):
     wait(world, seconds)
 
 
-@registry.action(weight=1)
+@registry.action(weight=0)
 def servers(world):
     """Check `tiercast servers` against the truth, and return its rows, or None without a current answer."""
     result = world.tiercast("servers", "-o", "json")
@@ -42,7 +67,7 @@ def servers(world):
     rows = result.json()
     for row in rows:
         if row["sync"] == "converged":
-            status.check_server(world.records, row, _programs(world, row["revision"]), now)
+            status.check_server(world.records, row, _programs(world, row["revision"], row["server"]), now)
     if world.records.replicated_at:
         result = world.tiercast("status", "-o", "json")
         if not (result.status or result.errors):
@@ -50,18 +75,34 @@ def servers(world):
     return rows
 
 
-def _programs(world, revision):
-    """Return the programs of the document that the operator is shown for a revision."""
+def _programs(world, revision, server):
+    """Return the programs of a server in the document that the operator is shown for a revision."""
     known = world.notes.setdefault("revisions", {})
     if revision not in known:
-        shown = world.tiercast("show", revision.rpartition("r")[2], "--document", quiet=True)
-        if shown.status:
-            return {}
-        is_own = '"variables"' in shown.output  # a step of a migration is not a document of the operator
-        if is_own and is_migrating(world):
+        shown = shown_document(world, revision.rpartition("r")[2])
+        if shown is None or ("variables" in shown and is_migrating(world)):
             return {}  # the active revision is shown with the migration's final document
-        known[revision] = document.programs(json.loads(shown.output), {}) if is_own else {}
-    return known[revision]
+        if "site_templates" in shown:
+            documents = [one.document for one in world.records.requests]
+            shown = next((one for one in documents if is_shown_as(world, one, shown)), {})
+        known[revision] = shown
+    if "variables" not in known[revision]:  # a step of a migration is not a document of the operator
+        return {}
+    placed = document.places(known[revision])
+    return {
+        role: one for role, one in document.programs(known[revision], {}).items() if placed[role][1] == server
+    }
+
+
+def shown_document(world, revision):
+    shown = world.tiercast("show", revision, "--document", quiet=True)
+    if shown.status:
+        return None
+    return json.loads(shown.output) if '"variables"' in shown.output else {}
+
+
+def is_shown_as(world, wanted, shown):
+    return json.loads(naming.translate(document.written(wanted), world.first_names)) == shown
 
 
 def is_migrating(world):

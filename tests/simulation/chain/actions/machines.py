@@ -55,6 +55,24 @@ def kill_program(world, server, program):
         KERNEL.end(process)
 
 
+@registry.fault(weight=4, server=registry.any_server, seconds=(1000, 1000, 12, 45))
+def fill_disk(world, server, seconds):
+    """The disk with the server's directory is full. The programs can still write."""
+    machine = world.servers[server].machine
+    if not machine.full_folder:
+        machine.full_folder = str(world.servers[server].directory)
+        world.disturb("disk", world.servers[server], seconds, lambda: setattr(machine, "full_folder", ""))
+
+
+@registry.fault(server=registry.any_server, error=("+5", "-5", "+840", "-840"), seconds=(1000, 12, 45))
+def set_clock(world, server, error, seconds):
+    """The server's time of day is wrong by `error` minutes."""
+    machine = world.servers[server].machine
+    if not machine.clock_error_s:
+        machine.clock_error_s = 60.0 * int(error)
+        world.disturb("clock", world.servers[server], seconds, lambda: setattr(machine, "clock_error_s", 0.0))
+
+
 @registry.fault(server=registry.server, folder=("state", "ledger"))
 def wipe(world, server, folder):
     """A server comes back without the data of its roles, or without its copy of the configuration."""

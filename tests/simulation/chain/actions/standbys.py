@@ -5,13 +5,27 @@ from tests.simulation.chain import document, registry
 FOR_DATABASES = {"needs": registry.has_databases}
 
 
+def _free_servers(world, site, **_arguments):
+    placed = world.document["structure"][site]
+    return [
+        server
+        for server, roles in placed.items()
+        if f"db-{server}" not in world.document["roles"] and not any(role.startswith("db-") for role in roles)
+    ]
+
+
 @registry.action(
-    weight=4, **FOR_DATABASES, site=registry.database_site, order=("last", "first"), options=registry.options
+    weight=4,
+    when=_free_servers,
+    **FOR_DATABASES,
+    site=registry.database_site,
+    order=("last", "first"),
+    options=registry.options,
 )
 def add_standby(world, site, order, options):
     roles = world.document["roles"]
     orders = [roles[role]["order"] for role in document.roles_like(world.document, "db", site)]
-    free = [server for server in world.document["structure"][site] if f"db-{server}" not in roles]
+    free = _free_servers(world, site)
     if orders and free:
         wanted_order = max(orders) + 1 if order == "last" else min(orders) - 1
         world.apply(lambda wanted: document.add_database(wanted, free[-1], wanted_order), options)
@@ -26,7 +40,9 @@ def remove_standby(world, server, options):
         world.apply(lambda wanted: document.remove_role(wanted, f"db-{server}"), options)
 
 
-@registry.action(weight=4, **FOR_DATABASES, site=registry.database_site)
+@registry.action(
+    weight=10, part=registry.FAULT, when=registry.has_standby, **FOR_DATABASES, site=registry.database_site
+)
 def switch_over(world, site):
     has_ended = world.disturb("handover", site, 1000)
     world.tiercast("switchover", f"db-{site}", "--yes")
@@ -47,7 +63,9 @@ def change_lease(world, seconds, options):
     )
 
 
-@registry.fault(weight=3, **FOR_DATABASES, site=registry.database_site, seconds=(1000, 8, 30))
+@registry.fault(
+    weight=5, when=registry.has_standby, **FOR_DATABASES, site=registry.database_site, seconds=(1000, 8, 30)
+)
 def break_replication(world, site, seconds):
     """The instances cannot reach each other, but their servers can."""
     world.databases.unreachable.append(site)

@@ -95,7 +95,7 @@ def upgrade(world, quality, options):
         world.request("apply", words)
 
 
-@registry.action(weight=1, often=registry.beside("upgrade", chance=0.5))
+@registry.action(weight=4, part=registry.UNDO, when=lambda world: "releases of Tiercast" in world.notes)
 def roll_back_upgrade(world):
     if (status := _status(world)) is not None and (status["revision"] or status["previous"]):
         world.request(

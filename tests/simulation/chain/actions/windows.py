@@ -12,7 +12,7 @@ from tests.simulation.linux import launcher
 from tests.simulation.linux.kernel import KERNEL
 from tests.simulation.linux.network import NETWORK
 
-registry.OPTIONS += ["--urgent", "--urgent", "--skip-frozen", "--skip-frozen --window 22:00-05:00"]
+registry.OPTIONS += ["--urgent", "--urgent"]
 WINDOWS = ("Mon-Sun 01:00-03:00", "Mon-Thu 22:00-05:00, Fri-Sun 10:00-20:00", "Sun 02:00-06:00", "")
 
 
@@ -21,10 +21,16 @@ def set_site_window(world, site, window):
     world.apply(lambda wanted: wanted["sites"][site].update(window=window.split(", ") if window else []))
 
 
-@registry.action(weight=2, options=("--urgent", "--keep 1", "--window 22:00-05:00", "--now"))
+@registry.action(
+    weight=3,
+    part=registry.UNDO,
+    when=registry.has_changed,
+    options=("--urgent", "--keep 1", "--window 22:00-05:00", "--now"),
+)
 def rollback_with(world, options):
     words = ("rollback", "--yes", "--wait", "none", "--allow-removals", len(world.servers), *options.split())
     changes.check_possible(world.request("rollback", words))
+    changes.check_rollback_target(world)
 
 
 @registry.fault(
@@ -48,7 +54,7 @@ def expect_an_untouched_replica(world, site):
         raise BrokenPromiseError("P2", f"the broken release was started by {sorted(tried)}")
 
 
-@registry.action(weight=1, server=registry.server)
+@registry.action(weight=1, part=registry.UNDO, when=registry.is_waiting, server=registry.server)
 def open_window_on_site(world, server):
     world.records.overrides.append((server, KERNEL.now))
     world.servers[server].tiercast("server", "open-window")
@@ -78,5 +84,5 @@ def _idle(world, process, _command):
     places = {process.machine.name, world.servers[process.machine.name].site}
     is_busy = any(one in places and began <= KERNEL.now < ends for one, began, ends in world.records.sales)
     if is_busy:
-        world.records.postponed.append((process.environment["TIERCAST_ROLE"], KERNEL.now))
+        world.records.postponed.append((world.role_of(process), KERNEL.now))
     KERNEL.after(0.05, KERNEL.end, process, int(is_busy), process=process)

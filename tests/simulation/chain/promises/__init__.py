@@ -1,9 +1,19 @@
 """Checks the promises of docs/reference/promises.md against the records.
 
-The checker imports nothing from the product. It may excuse a case only if that page names the case as a limit.
+The checker imports nothing from the product. It may excuse a case only if that page names the case as a limit, and
+calls `Records.excuse` to count the case.
 """
 
-from tests.simulation.chain.promises import data, deadlines, restarts, service, windows
+from tests.simulation.chain.promises import (
+    addresses,
+    data,
+    deadlines,
+    freezes,
+    restarts,
+    service,
+    stages,
+    windows,
+)
 
 
 class Checker:
@@ -13,6 +23,8 @@ class Checker:
     def started(self, run):
         restarts.check_start(self._records, run)
         windows.check_start(self._records, run)
+        freezes.check_start(self._records, run)
+        stages.check_start(self._records, run)
 
     def stopped(self, run):
         restarts.check_stop(self._records, run)
@@ -23,6 +35,8 @@ class Checker:
     def look(self, now):
         deadlines.check(self._records, now)
         service.check(self._records, now)
+        service.check_failover(self._records, now)
+        addresses.check(self._records, now)
 
     def everything_serves(self, now):
         return not service.missing(self._records, self._records.accepted()[-1], now)

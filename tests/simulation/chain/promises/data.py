@@ -3,12 +3,13 @@
 from tests.simulation.chain.records import BrokenPromiseError
 
 SYNCED_S = 15.0  # a standby notices within 3 s that replication has stopped, and counts as synced for about 10 s more
-FAILURES = {"power", "crash", "cut", "pause", "agent", "wipe", "line", "replication"}
+FAILURES = {"power", "crash", "cut", "pause", "agent", "wipe", "line", "replication", "disk"}
 
 
 def check_activation(records, run, writes, now):
     if records.disturbed(run.started_at - 600, site=run.site, only={"force"}):
-        return  # the operator has accepted the loss, and has promised that the old instance is off
+        records.excuse("P1: the operator has forced a switchover")
+        return
     for other in records.running():
         if other is not run and other.site == run.site and other.is_active and other.serves(now):
             raise BrokenPromiseError("P1", f"{run.role} became active while {other.role} is active")
@@ -26,23 +27,24 @@ def check_activation(records, run, writes, now):
 def _is_documented(records, run, writer, lost):
     requests = records.accepted()
     if not all(writer.role in request.programs for request in requests if request.at > writer.started_at):
-        return True  # the operator has removed the instance
+        return records.excuse("P1: the operator has removed the instance")
     if records.disturbed(lost[0], site=run.site, only={"image"}):
-        return True  # an old image of a disk cannot always be detected
+        return records.excuse("P1: an old image of a disk cannot always be detected")
     was_alone = any("group" not in request.document["roles"].get(run.role, {}) for request in requests)
     if (
         was_alone
         and writer.server == run.server
         and records.disturbed(lost[0], server=run.server, only={"wipe"})
     ):
-        return True  # a database without a standby has only one copy
+        return records.excuse("P1: a database without a standby has only one copy")
     failures = records.disturbed(lost[0] - SYNCED_S, site=run.site, only=FAILURES)
     if not failures or writer.role == run.role or _was_planned(records, writer, failures):
         return False
     is_isolated = any(one.kind in {"cut", "pause", "agent"} for one in failures) or _has_lost_its_voters(
         records, writer, lost[0]
     )
-    return lost[-1] - lost[0] <= SYNCED_S + (_longest_lease_s(requests) if is_isolated else 0)
+    is_bounded = lost[-1] - lost[0] <= SYNCED_S + (longest_lease_s(requests) if is_isolated else 0)
+    return is_bounded and records.excuse("P1: a failover loses the last writes")
 
 
 def _has_lost_its_voters(records, writer, since):
@@ -69,6 +71,8 @@ def _was_planned(records, writer, failures):
     )
 
 
-def _longest_lease_s(requests):
-    timeouts = (request.document["templates"]["db"]["params"]["stop"]["timeout"] for request in requests)
-    return max(30, *(int(timeout.removesuffix("s")) + 20 for timeout in timeouts))
+def longest_lease_s(requests):
+    templates = [request.document["templates"]["db"]["params"] for request in requests]
+    timeouts = [int(one.get("stop", {}).get("timeout", "10s").removesuffix("s")) for one in templates]
+    leases = [int(one.get("lease", "30s").removesuffix("s")) for one in templates]
+    return max(30, *leases, *(timeout + 20 for timeout in timeouts))

@@ -14,8 +14,12 @@ def check(records, now):
             one for one in records.runs if one.disk == run.disk and request.number in one.settings.values()
         ]
         age_s, timeout = now - own[0].started_at, request.option("confirm")
-        is_disturbed = records.disturbed(now - LATE_S, server=run.server, ignoring={"cut", "maintenance"})
-        if age_s > int(timeout.removesuffix("s")) + LATE_S and not is_disturbed:
+        is_disturbed = records.disturbed(
+            now - LATE_S, server=run.server, ignoring={"cut", "maintenance", "clock"}
+        )
+        if age_s > int(timeout.removesuffix("s")) + LATE_S:
+            if is_disturbed and records.excuse("P6: the agent was not running at the deadline"):
+                continue
             raise BrokenPromiseError(
                 "P6", f"{run} still runs {age_s:.0f} s after an unconfirmed change with --confirm {timeout}"
             )

@@ -1,6 +1,6 @@
 """P3: a program restarts only if a change or a failure says so."""
 
-from tests.simulation.chain.promises import changes
+from tests.simulation.chain.promises import addresses, changes
 from tests.simulation.chain.records import BrokenPromiseError
 
 CAUSE_S = 100.0  # the longest lease, and the time to stop
@@ -13,8 +13,13 @@ def check_start(records, run):
         return
     for setting, old, new in changes.changed(run):
         question = (records, run.role, setting, old, new)
-        falls_back = changes.has_failed(records, run.previous) or _awaits_later_change(records, run)
-        if not (falls_back or changes.asking(*question) or changes.undoing(*question)):
+        if changes.asking(*question) or changes.undoing(*question):
+            continue
+        if changes.has_failed(records, run.previous):
+            records.excuse("P3: a failed program falls back")
+        elif _awaits_later_change(records, run):
+            records.excuse("P3: an interrupted program falls back during a download")
+        else:
             raise BrokenPromiseError(
                 "P3", f"{run.role} went from {setting} {old} to {new}, which nobody asked for"
             )
@@ -39,12 +44,17 @@ def _awaits_later_change(records, run):
 def check_stop(records, run):
     """Tiercast stops a program only if the operator has changed it, or if something has failed."""
     if run.program == "db" and not run.is_active:
-        return  # a standby restarts whenever it has to follow another instance
+        records.excuse("P3: a standby restarts to follow another instance")
+        return
     if changes.has_failed(records, run) or _may_have_changed(records, run):
+        return
+    if run.database is not None and addresses.may_have_moved(records, run):
         return
     since = run.stopped_at - CAUSE_S
     if run.program == "db" and _is_in_group(records, run):
-        faults = records.disturbed(since, site=run.site, ignoring={"line", "maintenance", "replication"})
+        faults = records.disturbed(
+            since, site=run.site, ignoring={"line", "maintenance", "replication", "clock"}
+        )
         causes = [
             one for one in faults if one.kind not in {"stop", "handover"} or one.server in {"", run.server}
         ]

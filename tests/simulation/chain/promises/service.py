@@ -1,8 +1,10 @@
 """P5, as the programs experience it: a server that has run a program can start it again, even while its site is offline."""
 
+from tests.simulation.chain.promises import data
 from tests.simulation.chain.records import BrokenPromiseError
 
 DOWN_S = 70.0  # a lease, or the longest pause between two starts of a program that has crashed
+TAKEOVER_S = 15.0  # after the end of the lease
 
 
 def missing(records, request, now):
@@ -30,8 +32,44 @@ def check(records, now):
     for role, run in last.items():
         if run.ended_at > now - DOWN_S or run.settings["version"] in records.broken_versions:
             continue
-        if not all(role in request.programs for request in requests):
+        if not all(role in _roles_on(request, run) for request in requests):
             continue
         is_new = any(one.kind == "wipe" for one in records.disturbed(run.started_at, server=run.server))
-        if not is_new and not records.disturbed(now - DOWN_S, server=run.server, ignoring={"cut"}):
+        if not is_new and not records.disturbed(now - DOWN_S, server=run.server, ignoring={"cut", "clock"}):
             raise BrokenPromiseError("P5", f"{run} has not started again for {now - run.ended_at:.0f} s")
+
+
+def _roles_on(request, run):
+    return request.document["structure"].get(run.site, {}).get(run.server, ())
+
+
+def check_failover(records, now):
+    """P1: if nothing but the server of the active instance fails, a synced standby takes over after the lease."""
+    requests = records.accepted()
+    for site, (writer, _) in records.acknowledged.items():
+        down_at = min(writer.stopped_at, writer.ended_at)
+        if now < down_at + data.longest_lease_s(requests) + TAKEOVER_S:
+            continue
+        instances = [run for run in records.running() if (run.site, run.program) == (site, "db")]
+        standbys = [run for run in instances if run.ready_at < down_at - data.SYNCED_S]
+        faults = [
+            one
+            for one in records.disturbed(down_at - DOWN_S, ignoring={"handover"})
+            if one.site in {site, "hq"}
+        ]
+        if not standbys or any(run.is_active for run in instances) or len(faults) != 1:
+            continue
+        fault = faults[0]
+        has_failed = fault.server == writer.server and fault.kind in {"power", "cut", "disk"}
+        was_synced = records.replicated_at.get(site, 0.0) >= min(down_at, fault.began_at) - 2.0
+        can_tell = all(
+            "synced" in one.document["roles"].get(standbys[0].role, {}).get("params", {})
+            for one in requests
+            if one is requests[-1] or one.at > standbys[0].started_at - DOWN_S
+        )
+        if has_failed and was_synced and can_tell and requests[-1].at < fault.began_at:
+            raise BrokenPromiseError(
+                "P1",
+                f"{standbys[0].role} has not taken over {now - down_at:.0f} s after {writer.role} "
+                f"stopped ({fault.kind})",
+            )

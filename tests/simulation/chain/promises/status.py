@@ -6,9 +6,13 @@ from tests.simulation.chain.records import BrokenPromiseError
 STALE_S = 15.0  # each hop notices silence within about five seconds
 
 
+def _is_paused(records, now):
+    return records.disturbed(now - STALE_S, only={"pause"}) and records.excuse("P4: a process is paused")
+
+
 def check_server(records, row, programs, now):
-    """`row` is a server as `tiercast servers` shows it, and `programs` are those of the revision that it names."""
-    if row["sync"] != "converged" or records.disturbed(now - STALE_S, only={"pause"}):
+    """`row` is a server as `tiercast servers` shows it, and `programs` are its programs in the revision that it names."""
+    if row["sync"] != "converged" or _is_paused(records, now):
         return
     server = row["server"]
     for fault in records.disturbed(now, server=server, only={"power"}):
@@ -17,7 +21,7 @@ def check_server(records, row, programs, now):
                 "P4", f"{server} counts as converged, and has been off for {now - fault.began_at:.0f} s"
             )
     for role, (settings, _) in programs.items():
-        if not role.endswith(server) or role.startswith("report"):
+        if role.startswith("report"):
             continue
         runs = [run for run in records.runs if run.role == role and run.started_at <= now]
         recent = [
@@ -33,7 +37,7 @@ def check_server(records, row, programs, now):
 
 def check_groups(records, groups, now):
     """`groups` are the standby groups as `tiercast status` shows them."""
-    if records.disturbed(now - STALE_S, only={"pause"}):
+    if _is_paused(records, now):
         return
     for group in groups:
         site, state = group["group"].removeprefix("db-"), group["state"]  # a closed site is no longer named

@@ -53,32 +53,33 @@ def _is_in_time(stopped, records, role, setting, old, new):
         not one.option("window") or one.kind != "rollback"
         for one in changes.undoing(records, role, setting, old, new)
     ):
-        return True
+        return records.excuse("P2: an undo does not wait for a window")
     asking = changes.asking(records, role, setting, old, new) or changes.undoing(
         records, role, setting, old, new
     )
-    if not asking or not _window(asking[0], stopped.site):
+    if not asking or not window_of(asking[0], stopped.site):
         return True
     if records.disturbed(asking[0].at, server=stopped.server, only={"ledger"}):
-        return True  # the server no longer has the revision that it was running
+        return records.excuse("P2: the server has lost its ledger")
     if any(
         server == stopped.server and asking[0].at <= at <= stopped.stopped_at
         for server, at in records.overrides
     ):
-        return True
+        return records.excuse("P2: a technician has opened the window")
     later = [one for one in records.accepted() if one.number >= asking[0].number]
-    windows = [(one, _window(one, stopped.site)) for one in later]
+    windows = [(one, window_of(one, stopped.site)) for one in later]
     if any(
         "--window" not in one.words and window for one, window in windows
     ):  # it follows the active document
         undone = records.accepted() if any(map(changes.can_undo, later)) else later
         windows += [(asking[0], _document_window(one.document, stopped.site)) for one in undone]
-    return any(_releases(records, one, stopped) for one in later) or any(
-        _is_open(records, one, window, stopped) for one, window in windows
-    )
+    if any(_is_open(records, one, window, stopped) for one, window in windows):
+        return True
+    is_released = any(_releases(records, one, stopped) for one in later)
+    return is_released and records.excuse("P2: a later command has started the waiting change")
 
 
-def _window(request, site):
+def window_of(request, site):
     if "--window" in request.words:
         return request.option("window")
     is_planned = request.kind in {"apply", "rotate"} and not {"--now", "--urgent"} & set(request.words)
@@ -98,7 +99,7 @@ def _releases(records, request, stopped):
         return True
     if request.kind == "apply" and any(site.get("window") for site in request.document["sites"].values()):
         return False
-    return request.kind not in {"abort", "prepare", "restore", "rotate"} and not _window(
+    return request.kind not in {"abort", "prepare", "restore", "rotate"} and not window_of(
         request, stopped.site
     )
 
@@ -235,7 +236,8 @@ def _check_keep(records, stopped):
     if stopped.ready_at > now - NOTICED_S or any(run.serves(now) for run in others):
         return
     if records.disturbed(now - RELAY_SILENT_S, site=stopped.site, ignoring={"line"}):
-        return  # a replica that is offline is not counted, and nothing is checked without a relay
+        records.excuse("P2: `keep` does not count an offline replica, and needs a relay")
+        return
     for role in {run.role for run in others}:
         served = [run for run in others if run.role == role and run.ready_at <= now]
         is_wanted = (

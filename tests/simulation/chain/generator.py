@@ -1,0 +1,207 @@
+"""Chooses each step among those that can have an effect now, and prefers what has not been tried in this situation.
+
+The generator only reads the world. Whatever it needs from Tiercast comes from the step `settle`, so the steps that it
+has chosen replay without it.
+"""
+
+import msgspec
+
+from tests.simulation.chain import document, registry, scenario
+from tests.simulation.linux.kernel import KERNEL
+
+PARTS = (registry.CHANGE, registry.FAULT, registry.UNDO)
+"""The order of the steps in a short sequence."""
+ATTEMPTS = 6
+"""How often a step may be rejected, or have no effect, before the generator gives up."""
+CHEAP_S = 20.0
+"""A kind of step that simulates more time than this on average is chosen less often."""
+LEASE_S = 35
+
+
+class Coverage(msgspec.Struct):
+    tried: dict[str, dict[str, int]] = {}
+    """For each situation, how often each step was chosen in it."""
+    costs: dict[str, tuple[int, float]] = {}
+    """For each kind of step, how often it was taken and how many seconds it has simulated."""
+
+    def count(self, situation, label):
+        counts = self.tried.setdefault(situation, {})
+        counts[label] = counts.get(label, 0) + 1
+        return counts[label]
+
+    def appeal(self, situation, step):
+        times, total_s = self.costs.get(step.name, (1, 0.0))
+        return (
+            1
+            / (1 + self.tried.get(situation, {}).get(_label(step), 0)) ** 2
+            / max(1, total_s / times / CHEAP_S)
+        )
+
+
+def _label(step):
+    return f"{step.name} {step.arguments.get('what', '')}".strip()
+
+
+def situation(world):
+    """Return the phase of the rollout and the state of the first branch's database."""
+    return f"{_phase(world)}, {_group_state(world)}"
+
+
+def _phase(world):
+    states, rollout = {row["sync"] for row in world.sight.servers}, world.sight.rollout
+    if not rollout:
+        return "no coordinator"
+    if "failed" in states:
+        return "failed"
+    if registry.is_frozen(world):
+        return "frozen"
+    if rollout["state"] == "paused":
+        return "paused"
+    if "held" in states:
+        return "waiting"
+    if rollout["state"] not in {"done", "aborted"}:
+        return "in progress"
+    return "offline" if states & {"lost", "pending", "unknown"} else "quiet"
+
+
+def _group_state(world):
+    instances = world.databases.running("b1")
+    ever_active = [run.role for run in world.records.runs if run.site == "b1" and run.is_active]
+    active = [one.process.run.role for one in instances if one.process.run.is_active]
+    if not ever_active:
+        return "no database"
+    if not active:
+        return "down"
+    if active[0] != ever_active[0]:
+        return "failed over"
+    if len(document.roles_like(world.document, "db", "b1")) < 2:
+        return "single"
+    return "protected" if any(one.is_synced for one in instances) else "unprotected"
+
+
+class Generator:
+    def __init__(self, run, rng, coverage, favoured=()):
+        self.rng, self.coverage = rng, coverage
+        self._run, self._world, self._favoured = run, run.world, favoured
+
+    def advance(self, part):
+        """Take one step of this part that has an effect. Return whether it was new in its situation, or None."""
+        here = situation(self._world)
+        for _ in range(ATTEMPTS):
+            steps, weights = self._candidates(part, here)
+            if not steps:
+                break
+            (step,), began_at = self.rng.choices(steps, weights), KERNEL.now
+            is_new = self.coverage.count(here, _label(step)) == 1
+            if self._run.take(step):
+                self._pause()
+                times, total_s = self.coverage.costs.get(step.name, (0, 0.0))
+                self.coverage.costs[step.name] = (times + 1, total_s + KERNEL.now - began_at)
+                return is_new
+        return None
+
+    def _candidates(self, part, here):
+        draw, steps, weights = self._draw(), [], []
+        for name, kind in sorted(registry.STEPS.items()):
+            if kind.part != part or not kind.weight or not kind.needs(draw):
+                continue
+            for _ in range(ATTEMPTS):
+                step = _drawn(name, draw)
+                if kind.when(self._world, **step.arguments):
+                    weight = kind.weight * (1 + 2 * kind.often(draw)) * (20 if name in self._favoured else 1)
+                    steps.append(step)
+                    weights.append(weight * self.coverage.appeal(here, step))
+                    break
+        return steps, weights
+
+    def _draw(self):
+        world, taken = self._world, self._run.steps
+        branches = [
+            msgspec.structs.replace(branch, databases=len(document.roles_like(world.document, "db", name)))
+            for name, branch in world.branches.items()
+            if name in world.document["sites"]
+        ]
+        options = [str(step.arguments.get("options", "")) for step in taken]
+        return registry.Draw(self.rng, world.chain, branches, options, [step.name for step in taken], world)
+
+    def _pause(self):
+        """Usually let the chain come to rest. A lasting fault beside a database may only show when the lease ends."""
+        world = self._world
+        lasting = world.records.disturbed(KERNEL.now + 1, ignoring={"line", "maintenance", "clock"})
+        is_fresh = any(KERNEL.now - one.began_at < 1 and world.databases.running(one.site) for one in lasting)
+        if self.rng.random() < 0.15:
+            self._take("settle", most=self.rng.choice((0, 1, 3)))
+        else:
+            self._take("settle", least=LEASE_S if is_fresh and self.rng.random() < 0.7 else 0)
+
+    def _take(self, name, **arguments):
+        return self._run.take(scenario.step(name, arguments))
+
+    # --- starting states ------------------------------------------------------------------------------------------
+
+    def starts(self):
+        """Return the starting states that this chain can reach."""
+        branch = self._world.branches["b1"]
+        can_fail_over = branch.databases > 0 and branch.servers > 1
+        return [*("failed over",) * can_fail_over, "waiting", "paused", "offline", "quiet"]
+
+    def reach(self, start):
+        """Draw the document's settings, and reach a starting state. Real chains are often in several at once."""
+        for name, chance in (("set_rollout", 0.5), ("omit", 0.3)):
+            if self.rng.random() < chance:
+                self._run.take(_drawn(name, self._draw(), options="", release=0))
+                self._take("settle")
+        ways = {
+            "failed over": self._fail_over,
+            "waiting": self._hold_release,
+            "paused": self._pause_release,
+            "offline": lambda: self._take("cut_line", site=registry.site(self._draw())),
+        }
+        for name, way in ways.items():
+            if name == start or (name in self.starts() and start != "quiet" and self.rng.random() < 0.2):
+                way()
+                self._take("settle", least=8 if name == "offline" else 0)
+        if not self._world.sight.rollout:
+            self._take("settle", most=0)
+
+    def _fail_over(self):
+        if len(document.roles_like(self._world.document, "db", "b1")) < 2:
+            self._take("add_standby", site="b1", options="--now")
+            self._take("settle", least=10)
+        self._take("switch_over", site="b1")
+
+    def _hold_release(self):
+        world = self._world
+        if self.rng.random() < 0.3:
+            self._take("freeze", site="b1")
+            self._take("release", options="--skip-frozen")
+        elif "window" in world.document.get("rollout", {}) or world.document["sites"]["b1"].get("window"):
+            self._take("release")
+        elif self.rng.random() < 0.5:
+            self._take("set_site_window", site="b1")
+            self._take("release")
+        else:
+            self._take("release", options="--window 22:00-05:00")
+
+    def _pause_release(self):
+        """The operator pauses a rollout, or its failure stops it."""
+        if self.rng.random() < 0.5:
+            self._take("release_broken", options=self.rng.choice(("--now", "--now --stages 1,rest")))
+        else:
+            self._take("release", options="--now --stages 1,rest --stage-time 20s")
+            self._take("wait", seconds=3)
+            self._take("steer", how="pause")
+
+
+def _drawn(name, draw, **fixed):
+    choices = registry.STEPS[name].arguments
+    arguments = {key: one(draw) if callable(one) else draw.rng.choice(one) for key, one in choices.items()}
+    return scenario.Step(name, {key: fixed.get(key, value) for key, value in arguments.items()})
+
+
+def play_seed(generator):
+    """Reach a starting state, and take a few short sequences one after another."""
+    generator.reach(generator.rng.choice(generator.starts()))
+    for part in PARTS * generator.rng.randint(1, 3):
+        for _ in range(generator.rng.choice((1, 1, 2) if part == registry.CHANGE else (0, 1, 1))):
+            generator.advance(part)

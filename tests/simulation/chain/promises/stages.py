@@ -1,0 +1,59 @@
+"""P2: a change with stages reaches the other servers only after a program of its first stage has become ready."""
+
+import re
+
+from tests.simulation.chain.promises import changes, windows
+from tests.simulation.chain.records import BrokenPromiseError
+
+
+def check_start(records, run):
+    stopped = run.previous
+    if stopped is None or run.program == "report" or stopped.stopped_at > stopped.ended_at:
+        return
+    *earlier, request = records.before(stopped.stopped_at).accepted()
+    if {new for _, _, new in changes.changed(run)} != {request.number}:
+        return
+    stages = request.option("stages") or ()
+    first, *others = (stages.split(",") if isinstance(stages, str) else stages) or [""]
+    is_certain = all(one.is_certain and not changes.can_undo(one) for one in earlier[1:])
+    if not others or not is_certain or records.disturbed(request.at - windows.RELAY_SILENT_S):
+        return
+    changed = [
+        one
+        for one in records.runs
+        if one.previous is not None and one.program != "report" and request.number in one.settings.values()
+    ]
+    if any(one.ready_at <= stopped.stopped_at for one in changed):
+        return
+    if first == "1":
+        unit = "site" if request.option("by") == "site" else "server"
+        is_early = len({getattr(one, unit) for one in changed}) > 1
+    else:
+        canaries = _affected_sites(earlier[-1], request) & _sites_of(first, request.document)
+        is_early = canaries and run.site not in canaries
+    if not is_early:
+        return
+    if re.search(r"^(warning|note):.*stage", request.output, re.MULTILINE):
+        records.excuse("P2: the command has warned about the stages")
+        return
+    raise BrokenPromiseError("P2", f"{run.role} was restarted before the stage `{first}` had passed")
+
+
+def _sites_of(stage, document):
+    kind, _, value = stage.partition(":")
+    if kind == "label":
+        key, _, value = value.partition("=")
+        return {name for name, site in document["sites"].items() if site.get("labels", {}).get(key) == value}
+    return {value} if kind == "site" else set()
+
+
+def _affected_sites(before, request):
+    return {
+        site
+        for site, servers in request.document["structure"].items()
+        for roles in servers.values()
+        for role in roles
+        if role in before.programs
+        and role in request.programs
+        and request.number in request.programs[role][0].values()
+    }
