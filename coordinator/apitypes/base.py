@@ -12,6 +12,7 @@ import msgspec
 
 from coordinator import names
 from coordinator.apitypes import holds as apitypes_holds
+from coordinator.apitypes import problems as apitypes_problems
 from coordinator.apitypes import stages as apitypes_stages
 from coordinator.apitypes import steps as change_steps
 from coordinator.apitypes import verbs
@@ -505,6 +506,9 @@ class StatusView(msgspec.Struct, frozen=True):
     low_disks: tuple[LowDisk, ...] = ()
     """The 50 file systems with the least free space, among those that are nearly full."""
     low_disks_count: int = 0
+    problems: tuple[apitypes_problems.OpenProblem, ...] | None = None
+    """The open problems, worst first. At most 1,000 are listed. The field is null for a coordinator before 0.5.0."""
+    problems_count: int = 0
 
 
 class Describe(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -566,9 +566,13 @@ class Convergence:
         if not facts.links:
             return ""
         text = facts.ack.detail if facts.ack is not None and _is_warning(facts.ack) else ""
-        duplicate = children.TWINS if server in self._duplicates else ""
-        parts = (facts.remark, "" if duplicate in facts.remark else duplicate, text)
-        return "; ".join(dict.fromkeys(part for part in parts if part))
+        return "; ".join(dict.fromkeys(filter(None, (self.identity_remark(server), text))))
+
+    def identity_remark(self, server: names.ServerId) -> str:
+        """Return the warnings of the parent and of the coordinator about a server's connection."""
+        remark = self.facts[server].remark
+        is_duplicate = server in self._duplicates and children.TWINS not in remark
+        return "; ".join(filter(None, (remark, children.TWINS if is_duplicate else "")))
 
     def is_good(self, server: names.ServerId) -> bool:
         """Return whether the server has converged and has no warning. This method must be fast, because it runs for

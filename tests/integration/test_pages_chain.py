@@ -26,8 +26,9 @@ async def downloaded(page, button):
 
 async def follow_the_failure(person):
     page = person.page
-    await page.get_by_role("link", name="Inspect the server").click()
-    await page.get_by_role("link", name="Open the log of shop-b003-a").click()
+    problems = page.get_by_role("table", name="Open problems")
+    await expect(problems.get_by_role("row").filter(has_text="b005")).to_have_count(1)
+    await problems.get_by_role("link", name="shop-b003-a on b003-a has failed").click()
     await expect(page.get_by_role("log").locator(".bad")).to_have_text("FATAL")
     await expect(page.get_by_text("python3 releases/1/shop.py")).to_be_visible()
     await expect(page.get_by_role("row").filter(has_text="DB_PASSWORD")).to_contain_text("[hidden]")

@@ -208,14 +208,10 @@ def test_without_a_confirmation_the_old_word_comes_back(town: towns.Town) -> Non
     assert "was not confirmed within" in town.run("history", "--limit", "1").out
 
 
-MEMBERS_ONLY = {"tiercast_store_lag_entries", "tiercast_store_silence_seconds"}
+MEMBERS_ONLY = {"tiercast_store_lag_entries"}
 """Metrics of a store with several members; this one has a single one."""
-JOBS_ONLY = {"tiercast_job_failed", "tiercast_job_last_success_timestamp_seconds"}
+JOBS_ONLY = {"tiercast_job_last_success_timestamp_seconds"}
 """Metrics of scheduled jobs; this system has none."""
-GROUPS_ONLY = {"tiercast_group_state"}
-"""Metrics of standby groups; this system has none."""
-LOW_DISKS_ONLY = {"tiercast_low_disk_free_bytes"}
-"""Whether this metric has a value depends on the disks of the machine that runs the test."""
 
 
 def empty(scraper: prometheus_server.Prometheus, panels: Mapping[str, list[str]]) -> list[str]:
@@ -240,10 +236,7 @@ def test_prometheus_reads_all_that_the_example_alerts_and_the_dashboard_ask_for(
         for expression in asked:
             scraper.ask("query", query=expression)
         known = set(scraper.ask("label/__name__/values"))
-        assert (
-            prometheus_server.metrics(asked) - known - LOW_DISKS_ONLY
-            == MEMBERS_ONLY | JOBS_ONLY | GROUPS_ONLY
-        )
+        assert prometheus_server.metrics(asked) - known == MEMBERS_ONLY | JOBS_ONLY
         panels = prometheus_server.panels()
         towns.until(
             lambda: not empty(scraper, panels),

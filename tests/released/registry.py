@@ -30,6 +30,7 @@ from coordinator.domains import accounts, login_limits, sso
 from coordinator.hop import courier, ledger
 from coordinator.host import backup_archive, contexts, settings
 from coordinator.mic.artifacts import catalogue
+from coordinator.mic.problems import register as problem_register
 from coordinator.mic.servers import ws_certificate
 from coordinator.mic.sso import provider, tickets
 from coordinator.mic.state import (
@@ -179,6 +180,7 @@ _MSGPACK: dict[str, Any] = {
     "receipt": bundles.Receipt,
     "job order": orders.JobOrder,
     "value job reports": job_table.Jobs,
+    "value open problem": problem_register.Entry,
     "value machine facts": machine_facts.Reading,
     "value job history": job_history.Runs,
     "value queued runs": job_table.Queued,

@@ -1,12 +1,11 @@
-// The facts about a server's machine: a card for the server's page, and the warning about disks that are nearly full.
+// The facts about a server's machine, as a card for the server's page.
 
-import { banner, card, facts, link } from "./components.js";
+import { card, facts, link } from "./components.js";
 import { h } from "./dom.js";
 import { table } from "./table.js";
 import { age, count, size } from "./words.js";
 
 const FRESH_S = 15;
-const NAMED = 5;
 
 const free = (disk) => `${size(disk.free_bytes)} of ${size(disk.size_bytes)} free on ${disk.mount}${disk.free_inodes_percent < 10 ? `, and ${disk.free_inodes_percent}% of the inodes` : ""}`;
 
@@ -26,9 +25,4 @@ export function machineCard(machine) {
       ["Disks", machine.disks.map((disk) => h("div", {}, free(disk), disk.state && ` (${disk.state.replace("read_only", "read-only").replaceAll("_", " ")})`))], ["Clock", clock(machine)],
     ]),
     programs.length > 0 && table("Programs", ["Program", "CPU time", "Memory"], programs));
-}
-
-export function diskBanner({ low_disks: disks = [], low_disks_count: total = 0 }) {
-  return total > 0 && banner("warn", `${count(total, "disk")} nearly full`,
-    disks.slice(0, NAMED).map(({ server, disk, online, age_s: seconds }) => [link("server", server), `: ${free(disk)}`, !online && ` (${age(seconds)} ago; the server is offline)`]));
 }

@@ -1,17 +1,16 @@
-// The Overview page: whether all servers run the active revision and, if not, which ones are behind and why.
+// The Overview page: the open problems, and whether all servers run the active revision.
 
 import { banner, bar, card, empty, heading, link, linkButton } from "./components.js";
 import { watchRollout } from "./current_rollout.js";
 import { h, perFrame, poll, refresh, show } from "./dom.js";
 import { eventList } from "./events.js";
-import { failureBanner } from "./failures.js";
 import { holdList } from "./holds.js";
 import { everyone, live } from "./live.js";
-import { diskBanner } from "./machine.js";
+import { problemCard } from "./problems.js";
 import { staffPrograms } from "./staff.js";
 import { compareNames, table } from "./table.js";
 import { ORDER } from "./tables.js";
-import { badge, count, countedStates, lasting, listing, look, readyAt, serverState, severity, sum, time, worst } from "./words.js";
+import { badge, count, countedStates, lasting, look, readyAt, serverState, severity, sum, time, worst } from "./words.js";
 
 const SITES = 10;
 const SERVERS = 20;
@@ -85,20 +84,10 @@ function siteCard({ sites }) {
   sites.length > SITES && h("p", {}, h("a", { href: "#/sites" }, `Show all ${count(sites.length, "site")}`)));
 }
 
-function groupBanner({ groups = [], group_counts: counts = {} }, state, tone, problem) {
-  const lines = groups.filter((group) => group.state === state).slice(0, 5).map(({ group, reason }) => `${group}: ${reason}`);
-  return lines.length > 0 && banner(tone, `${count(counts[state], "standby group")} ${problem}`, lines, linkButton("List the groups", "#/roles"));
-}
-
-function notices(state, isStaff) {
+function notices(state) {
   return [
     live.coordinator !== "active" && banner("warn", "The coordinator is unreachable", [["Servers keep running their current configuration. This page shows the last known state", live.since && [", from ", time(live.since / 1000)], "."]]),
     state.coordinator !== "active" && banner("bad", `The coordinator ${state.coordinator}`, [["Changes are rejected while the coordinator is in this state. To see what to do, run ", h("code", {}, "tiercast status"), "."]]),
-    !isStaff && failureBanner(unconverged(state), failedCount(state)),
-    groupBanner(state, "no_active", "bad", "without an active instance"),
-    groupBanner(state, "unprotected", "warn", "without a standby that could take over"),
-    !isStaff && state.failed_jobs_count > 0 && banner("bad", `The last run of ${count(state.failed_jobs_count, "job")} failed`, [listing(state.failed_jobs, state.failed_jobs_count)], linkButton("List the jobs", "#/jobs", "main")),
-    diskBanner(state),
     state.remarked_count > 0 && banner("warn", `${count(state.remarked_count, "server")} with warnings`, state.remarked.map(({ server, reason }) => [link("server", server), `: ${reason}`])),
     state.parked.length > 0 && banner("busy", `${count(state.parked.length, "unassigned server")}`, ["A server runs no roles until the document assigns it to a site."], linkButton("Review", "#/join")),
   ];
@@ -107,10 +96,12 @@ function notices(state, isStaff) {
 export function overview(main, { who }) {
   const [content, columns, alert] = [h("div", {}), h("div", { class: "columns" }), h("div", { role: "alert" })];
   const programs = who.central ? null : staffPrograms(who);
+  let isExpanded = false;
+  const expand = () => { isExpanded = true; draw(); };
   const draw = perFrame(() => {
     const { state } = live;
     if (!state) return refresh(content, heading("Waiting for the coordinator", { about: "The state of the system appears as soon as the coordinator responds." }));
-    refresh(content, headline(state, !who.central), notices(state, !who.central), figures(state), current?.inProgress() && current.card(true), holdList(who, alert), unconvergedCard(state));
+    refresh(content, headline(state, !who.central), notices(state), problemCard(state, isExpanded, expand), figures(state), current?.inProgress() && current.card(true), holdList(who, alert), unconvergedCard(state));
     refresh(columns, siteCard(state), who.central && card("Recent events", eventList()));
   });
   const current = who.central ? watchRollout(who, alert, draw) : null;

@@ -8,7 +8,7 @@ import click
 from coordinator import errors
 from coordinator.apitypes import base
 from coordinator.cli import completion, exits, options, polling, rollout_wait, session
-from coordinator.cli.output import condition_text, printing, rollouts, status_summary
+from coordinator.cli.output import condition_text, printing, problem_text, rollouts, status_summary
 from coordinator.client import api_client
 from coordinator.host import durations
 from coordinator.support import states
@@ -55,7 +55,7 @@ NOT_CONVERGED = click.option(
 def status(
     rollout: str | None, site: str, form: str, *, not_converged: bool, exit_code: bool, watch: bool
 ) -> int:
-    """Show whether all servers run the active revision.
+    """Show the open problems, and whether all servers run the active revision.
 
     By default, the command shows the state of the whole system, site by site. To show a single rollout instead,
     give its ID as ROLLOUT.
@@ -191,13 +191,14 @@ def _print_status(
     elif form == "name":
         console.say("\n".join(site.site for site in view.sites))
     elif form == "tree":
-        console.say_coloured(list(_tree(console, view)))
+        console.say_coloured([*problem_text.table(console, view, every=False), *_tree(console, view)])
     else:
         every = form == "wide"
         server_lines = _servers(console, view) if details else _delayed_servers_table(console, view)
         notes = [session.clean(line) for line in status_summary.remarks(view, every=every)]
+        problems = problem_text.table(console, view, every=every or details)
         console.say_coloured(
-            [_headline(console, view), *_sites(console, view, every=every), *server_lines, *notes]
+            [*problems, _headline(console, view), *_sites(console, view, every=every), *server_lines, *notes]
         )
 
 

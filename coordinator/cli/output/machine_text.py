@@ -67,10 +67,12 @@ def _clock(machine: machine_facts.Reading) -> str:
 
 
 def low_disks(view: base.StatusView) -> Iterator[str]:
-    """Yield a warning for each of the fullest disks."""
-    for low in view.low_disks[:NAMED]:
+    """Yield a warning for each of the fullest disks that the list of problems lacks, as it does for offline servers."""
+    disks = [low for low in view.low_disks if view.problems is None or not low.online]
+    more = len(disks[NAMED:]) + (view.low_disks_count - len(view.low_disks) if view.problems is None else 0)
+    for low in disks[:NAMED]:
         age = f"{durations.written(low.age_s)} ago"
         suffix = f" ({age})" if low.online else f" ({age}; the server is offline)"
         yield f"disk nearly full: {low.server} has {low.disk.summary}{'' if low.age_s < FRESH_S else suffix}"
-    if view.low_disks_count > NAMED:
-        yield f"{wording.and_more(view.low_disks_count - NAMED, 'disk')} nearly full; see `tiercast servers -o wide`"
+    if more:
+        yield f"{wording.and_more(more, 'disk')} nearly full; see `tiercast servers -o wide`"

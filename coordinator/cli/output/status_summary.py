@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator, Mapping
 import msgspec
 
 from coordinator.apitypes import base, holds
-from coordinator.cli.output import condition_text, machine_text, printing, rollouts
+from coordinator.cli.output import condition_text, machine_text, printing, problem_text, rollouts
 from coordinator.host import durations
 from coordinator.support import conditions, group_states, states, wording
 
@@ -91,22 +91,28 @@ def _site_row(site: base.SiteView) -> tuple[str, ...]:
 
 def server_rows(view: base.StatusView) -> list[tuple[str, str, str, str, str]]:
     """Return table rows for the servers that need attention. A server is included if it is not ready, if it has a
-    warning, or if it is offline while the rest of its site is reachable.
+    warning, or if it is offline while the rest of its site is reachable, unless a problem already explains its state.
     """
+    explained = problem_text.explained_servers(view)
     late = [
         (
             blocking.server,
-            states.label(blocking.sync),
+            _state_of(blocking),
             blocking.site,
             durations.written(blocking.since_s),
             blocking.reason,
         )
-        for blocking in _blocking_servers(view)[:NAMED]
-    ]
+        for blocking in _blocking_servers(view)
+        if blocking.server not in explained
+    ][:NAMED]
     with_warnings = view.remarked[: NAMED - len(late)]
     return late + [
         (server.server, server.sync, server.site, _span(server), server.reason) for server in with_warnings
     ]
+
+
+def _state_of(server: base.Blocking) -> str:
+    return conditions.SCHEDULED if server.sync == "held" else states.label(server.sync)
 
 
 def _blocking_servers(view: base.StatusView) -> list[base.Blocking]:
@@ -156,8 +162,10 @@ def remarks(view: base.StatusView, *, every: bool) -> Iterator[str]:
         until, number = printing.moment(view.trial.until), view.trial.version.revision
         yield f"revision {number} by {view.trial.author} will be reverted at {until} unless you run `tiercast confirm`"
     yield from _after_recovery(view)
-    yield from _failed_jobs(view)
+    if view.problems is None:  # an older coordinator
+        yield from _failed_jobs(view)
     yield from machine_text.low_disks(view)
+    yield from problem_text.notes(view)
     yield from hold_lines(view.holds)
     yield from _compatibility(view)
     yield from _groups(view, every=every)
@@ -294,7 +302,8 @@ def unnamed(view: base.StatusView) -> str:
     counted = [one for one in (view.rollout, view.next_revision) if one is not None]
     late = sum(one.asked - one.ready for one in counted) if view.rollout else 0
     offline_count = sum(sum(site.counts.values()) for site in view.sites if away(site)) if late else 0
-    more = late - offline_count + view.remarked_count - len(server_rows(view))
+    explained = len(problem_text.explained_servers(view))
+    more = late - offline_count - explained + view.remarked_count - len(server_rows(view))
     return f"{wording.and_more(more)}; see `tiercast status --not-converged`" if more > 0 else ""
 
 

@@ -1,7 +1,7 @@
 """Builds the system's metrics from the state in memory, and fetches a single server's metrics from that server.
 
 No system metric has a label per server, so the number of series grows only with the sites, the role types,
-the standby groups, the scheduled jobs and the disks that are nearly full.
+the standby groups, the scheduled jobs, the disks that are nearly full and the open problems.
 """
 
 from collections import Counter
@@ -12,6 +12,7 @@ from coordinator.apitypes import views
 from coordinator.mic.backup import export
 from coordinator.mic.config import plan
 from coordinator.mic.jobs import listing
+from coordinator.mic.problems import tracking
 from coordinator.mic.programs import places
 from coordinator.mic.request import context, server_requests
 from coordinator.mic.request import rollout as request_rollout
@@ -58,6 +59,7 @@ async def metrics(
     return views.MetricsView(
         (
             *_of_mic(ctx),
+            _of_problems(ctx),
             *_of_servers(ctx),
             *_of_rollout(ctx),
             _of_roles(roles),
@@ -170,6 +172,17 @@ def _of_servers(ctx: context.RequestContext) -> Iterator[measurements.Family]:
     yield _values("site_servers_ready", "Number of converged servers in a site", "site", ready)
     text = "Time since the coordinator last heard from a site; 0 while one of its servers is connected or in maintenance"
     yield _values("site_contact_age_seconds", text, "site", contact)
+
+
+def _of_problems(ctx: context.RequestContext) -> measurements.Family:
+    """Export the problems without their causes, because a cause changes often and may quote a program's output."""
+    fields = ("id", "kind", "severity", "site", "server", "role", "summary", "command")
+    samples = [
+        ({field: getattr(problem, field) for field in fields}, 1)
+        for problem in tracking.current(ctx)
+        if not problem.silenced
+    ]
+    return _labelled("problem", "1 for each open problem that is not silenced by maintenance", samples)
 
 
 def _of_low_disks(ctx: context.RequestContext) -> measurements.Family:

@@ -17,6 +17,7 @@ from coordinator.mic.artifacts import usage
 from coordinator.mic.backup import export, losses
 from coordinator.mic.config import revision_traces
 from coordinator.mic.holds import verbs
+from coordinator.mic.problems import tracking
 from coordinator.mic.request import context, long_poll, other_names, server_requests
 from coordinator.mic.request import rollout as request_rollout
 from coordinator.mic.restarts import outlook, pending
@@ -232,9 +233,7 @@ async def status(
     only: frozenset[names.SiteName] | None = None,
 ) -> base.StatusView:
     """Return the status of the system, or of the sites in `only`, after waiting up to `wait_s` seconds for the
-    coordinator's state to change since the `index` in the request.
-
-    Raises `NotFoundError` for an unknown site.
+    coordinator's state to change since the `index` in the request. Raises `NotFoundError` for an unknown site.
     """
     await long_poll.until_above(ctx, request.index, request.wait_s)
     current = ctx.state
@@ -249,7 +248,7 @@ async def status(
     failed_jobs = ctx.component(job_table.Table).failed(current.expanded, frozenset(wanted))
     old_workers, low_disks = _with_old_workers(ctx, wanted, sites), machines.low_disks(ctx, frozenset(wanted))
     board, shown_sites = ctx.component(failover.Board), wanted if only is not None or request.site else None
-    groups = board.states(shown_sites)
+    groups, problems = board.states(shown_sites), tracking.current(ctx, shown_sites)
     return base.StatusView(
         version=current.version,
         digest=current.content.digest,
@@ -280,6 +279,8 @@ async def status(
         compatibility=ctx.mode(),
         old_workers=tuple(old_workers[:NAMED]),
         old_workers_count=len(old_workers),
+        problems=tuple(problems[:DETAILED]),
+        problems_count=len(problems),
         staged=0 if following is None else following.version.revision,
         next_revision=following,
         migration=record.id if record is not None and record.migration is not None else "",

@@ -8,6 +8,7 @@ certificate is issued locally. Otherwise the coordinator issues it.
 Invariant: the coordinator checks every token itself and never trusts a `ws` role.
 """
 
+import datetime as dt
 import functools
 import ssl
 
@@ -27,6 +28,7 @@ from coordinator.support import endpoints
 from coordinator.trust import tls
 
 AGAIN_S = 1.0  # without a certificate no client can connect
+EXPIRY_WARNING_S = 14 * 86400.0  # ACME clients renew a certificate 30 days before its end
 LOOK_S = 60.0  # interval of the check for renewal
 
 _LOG = logs.Log("ws")
@@ -51,7 +53,7 @@ class WsRole:
             "Expiry time of the cluster-issued and the operator-supplied HTTPS certificate",
             ("certificate",),
         )
-        self._unusable = ""
+        self._unusable = self._expiry = ""
         """Why the operator-supplied certificate cannot be used, or an empty string."""
         self._look = anyio.Event()
         """An event that triggers an immediate check of whether the HTTPS certificate must be replaced."""
@@ -161,6 +163,14 @@ class WsRole:
             self._ends.remove("own")
         else:
             self._ends.labels("own").set(self._own_certificate.until)
+        until, expiry = self._own_certificate.until, ""
+        if until is not None and until < self._context.clock.wall() + EXPIRY_WARNING_S:
+            expiry = (
+                f"its HTTPS certificate is valid until {dt.datetime.fromtimestamp(until, dt.UTC):%Y-%m-%d}"
+            )
+        if expiry != self._expiry:
+            self._expiry = expiry
+            self._context.changed()
         if reason != self._unusable:
             self._unusable = reason
             if reason:
@@ -212,6 +222,8 @@ class WsRole:
             return self._waits
         if self._unusable:
             return role.Report(role.Health.DEGRADED, "certificate", self._unusable)
+        if self._expiry:
+            return role.Report(role.Health.HEALTHY, role.CERTIFICATE_EXPIRES, self._expiry)
         if self._link is not None and not self._link.linked:
             return role.Report(role.Health.HEALTHY, "no_coordinator", "no coordinator is responding")
         return role.Report(role.Health.HEALTHY)

@@ -14,7 +14,6 @@ from tests.tidy import test_commands_are_written as commands
 from tests.tidy import tree
 
 RULES = tree.ROOT / "examples" / "prometheus_alerts.yaml"
-DAY_S = 86400
 
 
 class Case(NamedTuple):
@@ -32,7 +31,22 @@ def of(metric: str, value: str, quiet: str) -> tuple[dict[str, str], dict[str, s
     return {metric: value}, {metric: quiet}
 
 
+PROBLEM = {
+    "id": "role/b1-a/shop", "kind": "role", "severity": "critical", "site": "b1", "server": "b1-a", "role": "shop",
+    "summary": "shop on b1-a has failed", "command": "tiercast describe shop",
+}  # fmt: skip
+
+
+def problem(**changes: str) -> dict[str, str]:
+    labels = ",".join(f'{name}="{value}"' for name, value in (PROBLEM | changes).items())
+    return {f"tiercast_problem{{{labels}}}": "1x60"}
+
+
 CASES: dict[str, Case] = {
+    "TiercastProblem": Case(
+        problem(instance="a") | problem(instance="b"), problem(severity="info"), 6, PROBLEM,
+        "b1: shop on b1-a has failed", "tiercast describe shop",
+    ),
     "TiercastNotMeasured": Case(
         {"tiercast_server_ready": "1x60"}, {"tiercast_system_up": "0x60"}, 6, {"severity": "critical"},
         "Prometheus is not receiving metrics from Tiercast", "tiercast status",
@@ -41,109 +55,19 @@ CASES: dict[str, Case] = {
         *of("tiercast_system_up", "1 0x60", "0 1x60"), 4, {"severity": "critical"},
         "The web roles cannot reach a coordinator", "tiercast store status",
     ),
-    "TiercastNeedsRecovery": Case(
-        *of("tiercast_mic_needs_recovery", "1x60", "0x60"), 1, {"severity": "critical"},
-        "The store has lost a revision that servers are running", "tiercast store status",
-    ),
     "TiercastCoordinatorChanges": Case(
         *of("tiercast_mic_term", "1+1x4 5x60", "1 2x60"), 10, {"severity": "warning"},
         "The coordinator failed over 4 times in 30 minutes", "tiercast store status",
-    ),
-    "TiercastServersFailed": Case(
-        *of('tiercast_servers{state="failed"}', "2x60", "0x60"), 6, {"severity": "critical", "state": "failed"},
-        "Servers in the state failed: 2", "tiercast status --not-converged",
-    ),
-    "TiercastSiteAway": Case(
-        *of('tiercast_site_contact_age_seconds{site="north"}', "0+60x60", "0x60"), 10,
-        {"severity": "critical", "site": "north"},
-        "Site north has been offline for 10m 0s", "tiercast status --site north",
-    ),
-    "TiercastServersAway": Case(
-        *of('tiercast_servers{state="pending"}', "3x90", "0x90"), 61, {"severity": "warning", "state": "pending"},
-        "Offline servers in the state pending: 3", "tiercast status --not-converged",
-    ),
-    "TiercastRolloutFailed": Case(
-        *of('tiercast_rollout_state{state="failed"}', "1x60", "0x60"), 3, {"severity": "critical"},
-        "The rollout of the active revision has failed", "tiercast rollout status",
-    ),
-    "TiercastRolloutSlow": Case(
-        {'tiercast_rollout_state{state="running"}': "1x60", "tiercast_rollout_waiting_for_window": "0x60"},
-        {'tiercast_rollout_state{state="running"}': "1x40 0x20", "tiercast_rollout_waiting_for_window": "0x10 1x20 0x30"},
-        16, {"severity": "warning"},
-        "The rollout of the active revision has been in progress for 15 minutes", "tiercast rollout status",
-    ),
-    "TiercastRolesUnhealthy": Case(
-        *of('tiercast_roles{type="process",state="failed"}', "1x60", "0x60"), 6,
-        {"severity": "warning", "state": "failed", "type": "process"},
-        "Roles of type process that are failed: 1", "tiercast roles --type process",
-    ),
-    "TiercastGroupInactive": Case(
-        *of('tiercast_group_state{site="north",group="db",state="no_active"}', "1x60", "1 0x60"), 3,
-        {"severity": "critical", "site": "north", "group": "db"},
-        "The standby group db has no active instance", "tiercast status",
-    ),
-    "TiercastGroupUnprotected": Case(
-        *of('tiercast_group_state{site="north",group="db",state="unprotected"}', "1x60", "1x5 0x60"), 11,
-        {"severity": "warning", "site": "north", "group": "db"},
-        "No standby of the group db could take over", "tiercast status",
-    ),
-    "TiercastJobFailed": Case(
-        *of('tiercast_job_failed{site="north",role="backup"}', "1x60", "0x60"), 1,
-        {"severity": "warning", "site": "north", "role": "backup"},
-        "The last run of the job backup did not succeed", "tiercast logs backup",
     ),
     "TiercastJobNotSucceeding": Case(
         *of('tiercast_job_last_success_timestamp_seconds{site="north",role="backup"}', "1x2900", "9000x2900"), 2882,
         {"severity": "warning", "site": "north", "role": "backup"},
         "The job backup has had no known success for two days", "tiercast jobs backup",
     ),
-    "TiercastProgramsRestart": Case(
-        *of('tiercast_program_restarts_total{reason="crash"}', "0+1x60", "0 1x60"), 20,
-        {"severity": "warning", "reason": "crash"},
-        "Programs were restarted 15 times in 15 minutes, reason: crash", "tiercast events --since 1h",
-    ),
     "TiercastRoleRestarts": Case(
         *of('tiercast_role_restarts_total{instance="n1",role="web1",reason="probe"}', "0+1x60", "0 1x60"), 20,
         {"severity": "warning", "reason": "probe", "role": "web1", "instance": "n1"},
         "web1 on n1 was restarted 15 times in 15 minutes", "tiercast logs web1 --previous",
-    ),
-    "TiercastCertificateEnds": Case(
-        *of('tiercast_certificate_end_timestamp_seconds{certificate="server"}', f"{30 * DAY_S}x90", f"{90 * DAY_S}x90"),
-        61, {"severity": "warning", "certificate": "server"},
-        "The server certificate expires in 29d 22h 59m 0s", "tiercast server rotation",
-    ),
-    "TiercastWebCertificateEnds": Case(
-        *of('tiercast_https_certificate_end_timestamp_seconds{instance="a:1",certificate="own"}', f"{DAY_S}x90",
-            f"{30 * DAY_S}x90"),
-        61, {"severity": "warning", "certificate": "own", "instance": "a:1"},
-        "The HTTPS certificate (own) of a:1 expires in 22h 59m 0s", "tiercast roles --type ws",
-    ),
-    "TiercastStoreBehind": Case(
-        *of("tiercast_store_silence_seconds", "0+60x60", "1x60"), 10, {"severity": "warning"},
-        "A store member is lagging or not responding", "tiercast store status",
-    ),
-    "TiercastStoreAlarms": Case(
-        *of("tiercast_store_alarms", "1x60", "0x60"), 1, {"severity": "critical"},
-        "Active store alarms: 1", "tiercast store status",
-    ),
-    "TiercastKeysFull": Case(
-        {"tiercast_kv_size_bytes": "95x60", "tiercast_kv_quota_bytes": "100x60"},
-        {"tiercast_kv_size_bytes": "50x60", "tiercast_kv_quota_bytes": "100x60"}, 6, {"severity": "warning"},
-        "The key-value store is using 95% of its quota", "tiercast kv usage",
-    ),
-    "TiercastRequestsWait": Case(
-        *of('tiercast_queue_length{queue="changes"}', "30x60", "3x60"), 6, {"severity": "warning", "queue": "changes"},
-        "Requests waiting in the coordinator's changes queue: 30", "tiercast audit --since 10m",
-    ),
-    "TiercastDiskLow": Case(
-        *of('tiercast_low_disk_free_bytes{site="north",server="n1",mount="/srv"}', "2147483648x60", "2147483648 stale"), 7,
-        {"severity": "warning", "site": "north", "server": "n1", "mount": "/srv"},
-        "/srv on n1 is nearly full, with 2GiB free", "tiercast describe n1",
-    ),
-    "TiercastDiskFull": Case(
-        *of('tiercast_server_disk_free_bytes{instance="n1"}', "524288000x60", "2e9x60"), 6,
-        {"severity": "warning", "instance": "n1"},
-        "n1 has 500MiB of free disk space", "tiercast describe n1",
     ),
 }  # fmt: skip
 

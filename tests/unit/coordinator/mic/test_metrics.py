@@ -78,7 +78,8 @@ async def test_the_system_is_measured_without_a_label_for_servers() -> None:
     away = await scraped(world, served)
     assert away['tiercast_site_contact_age_seconds{site="north"}'] == 100
     assert away['tiercast_site_contact_age_seconds{site="central"}'] == 0
-    assert sick.keys() == away.keys(), "series do not come and go"
+    changing = {name.partition("{")[0] for name in sick.keys() ^ away.keys()}
+    assert changing == {"tiercast_problem"}, "no other series comes and goes"
 
 
 @pytest.mark.anyio

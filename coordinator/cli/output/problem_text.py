@@ -1,0 +1,50 @@
+"""Formats the open problems for `tiercast status`."""
+
+from collections.abc import Iterator
+
+from coordinator.apitypes import base, problems
+from coordinator.cli import session
+from coordinator.cli.output import printing
+from coordinator.host import durations
+from coordinator.support import wording
+
+SHOWN = 10
+HEAD = ("SEVERITY", "SITE", "FOR", "PROBLEM")
+
+
+def table(console: session.Session, view: base.StatusView, *, every: bool) -> list[str]:
+    """Return the table with which the status begins, followed by an empty line, or nothing if all is well."""
+    listed = [one for one in view.problems or () if one.severity != problems.INFO]
+    if not listed:
+        return []
+    shown, wall = listed if every else listed[:SHOWN], console.clock.wall()
+    rows = [
+        (
+            "silenced" if one.silenced else one.severity,
+            one.site,
+            durations.written(max(1, round(wall - one.since))),
+            f"{one.summary}: {one.cause}; run `{one.command}`",
+        )
+        for one in shown
+    ]
+    more = wording.and_more(
+        len(listed) - len(shown) + view.problems_count - len(view.problems or ()), "problem"
+    )
+    hint = "tiercast status --site SITE" if every else "tiercast status -o wide"
+    return [
+        *printing.painted(console, printing.table(HEAD, rows), 0),
+        *([f"{more}; see `{hint}`"] if more else ()),
+        "",
+    ]
+
+
+def notes(view: base.StatusView) -> Iterator[str]:
+    """Yield a line for each of the first problems that can wait."""
+    for one in [one for one in view.problems or () if one.severity == problems.INFO][:SHOWN]:
+        yield f"{one.summary}; run `{one.command}`"
+
+
+def explained_servers(view: base.StatusView) -> set[str]:
+    """Return the servers that have not converged because of a listed problem."""
+    kinds = {problems.ROLE, problems.SERVER_OFFLINE}
+    return {one.server for one in view.problems or () if one.kind in kinds and one.severity != problems.INFO}

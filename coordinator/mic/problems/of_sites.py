@@ -1,0 +1,295 @@
+"""Finds the problems of the sites: offline servers, failed roles and jobs, standby groups, disks, clocks and the servers'
+certificates. Everything comes from the state in memory.
+
+Invariant: an offline site has exactly one problem, and a server that is not installed has none.
+"""
+
+import datetime as dt
+import shlex
+from collections.abc import Iterator, Sequence
+
+import msgspec
+
+from coordinator import names, role
+from coordinator.apitypes import problems
+from coordinator.config import references
+from coordinator.mic.request import context
+from coordinator.mic.state import failover, job_table, machine_table, membership
+from coordinator.mic.views import health
+from coordinator.propagation import convergence, role_states
+from coordinator.propagation.protocol import messages
+from coordinator.support import conditions, group_states, machine_facts, wording
+
+STUCK_S = 900.0  # a change that takes longer is worth a look, even if it only waits for a download
+CLOCK_S = 60.0  # maintenance windows and schedules are given in minutes
+REPORTED_CLOCK_S = 150.0  # from this difference on, a server reports its clock in its ack
+CERTIFICATE_S = 60 * 86400.0  # a server renews its certificate when six months remain
+URGENT_CERTIFICATE_S = 7 * 86400.0
+
+_WARNINGS = {
+    "the server's certificate has expired": messages.EXPIRED,
+    "the server's parent sends objects": messages.REFUSES,
+    "the server has received no recent heartbeat": messages.STALE,
+    "the server's clock is": messages.CLOCK,
+}
+"""The ack code of a waiting server names the wait, so its warnings are recognised by the beginning of the detail."""
+_OF_SERVERS = frozenset({messages.REFUSES, messages.STALE, messages.ARTIFACT_DAMAGED, "document_lost"})
+_Problem = problems.OpenProblem
+
+
+class Survey:
+    """One observation of all sites."""
+
+    def __init__(self, ctx: context.RequestContext) -> None:
+        self._ctx, self._observed = ctx, ctx.master.convergence
+        self._offline_sites: set[str] = set()
+        self._unreported: set[str] = set()
+        """The servers whose current state is unknown."""
+        self._unready: dict[str, frozenset[names.RoleName] | None] = {}
+        self._unknown_groups: set[str] = set()
+        self._excused = {
+            item.name for one in self._observed.excused if (item := self._observed.asked.get(one))
+        }
+        sites: dict[str, list[names.ServerId]] = {}
+        for server, item in self._observed.asked.items():
+            sites.setdefault(item.site, []).append(server)
+        self.found = [problem for site, servers in sites.items() for problem in self._of_site(site, servers)]
+        self.found += (*self._of_jobs(), *self._of_groups())
+
+    def is_unknown(self, problem: _Problem) -> bool:
+        """Return whether this observation cannot tell if an earlier problem has ended. A role that is starting again
+        has not recovered yet.
+        """
+        if problem.site in self._offline_sites or problem.id in self._unknown_groups:
+            return True
+        if problem.kind == problems.ROLE and problem.server in self._unready:
+            roles = self._unready[problem.server]
+            return roles is None or problem.role in roles
+        return problem.kind != problems.SERVER_OFFLINE and problem.server in self._unreported
+
+    def _of_site(self, site: str, servers: Sequence[names.ServerId]) -> Iterator[_Problem]:
+        facts = self._observed.facts
+        online = [server for server in servers if facts[server].links]
+        absent = [server for server in servers if not facts[server].links]
+        self._unreported.update(self._observed.asked[server].name for server in absent)
+        offline = [one for one in absent if health.of_server(self._ctx, one).presence == conditions.OFFLINE]
+        if not online and any(not self._observed.asked[server].leaving for server in offline):
+            self._offline_sites.add(site)
+            yield self._offline_site(site, offline)
+            return
+        yield from map(self._offline_server, offline)
+        for server in online:
+            item = self._observed.asked[server]
+            for problem in self._of_server(server, facts[server]):
+                yield self._at(problem, item.site, item.name)
+
+    def _at(self, problem: _Problem, site: str, server: str) -> _Problem:
+        return msgspec.structs.replace(problem, site=site, server=server, silenced=server in self._excused)
+
+    # --- presence -------------------------------------------------------------------------------------------------
+
+    def _last_heard(self, servers: Sequence[names.ServerId]) -> float:
+        clock, last = self._ctx.clock, max(self._observed.facts[server].since for server in servers)
+        return clock.wall() - max(0.0, clock.monotonic() - last)
+
+    def _why_offline(self, server: names.ServerId) -> str:
+        facts = self._observed.facts[server]
+        if not membership.enrolled(server):
+            return "it was revoked, and no machine has replaced it"
+        if facts.refused:
+            return f"its connection is refused: {facts.refused}"
+        return "it disconnected while applying a revision" if facts.sync is convergence.Sync.LOST else ""
+
+    def _offline_site(self, site: str, servers: Sequence[names.ServerId]) -> _Problem:
+        asked = self._observed.asked
+        causes = sorted(f"{asked[one].name}: {why}" for one in servers if (why := self._why_offline(one)))
+        return _Problem(
+            f"{problems.SITE_OFFLINE}/{site}",
+            problems.SITE_OFFLINE,
+            problems.CRITICAL,
+            f"site {site} is offline",
+            wording.listing(causes, separator="; ") or "no server of the site is connected",
+            f"tiercast status --site {site}",
+            site,
+            since=self._last_heard(servers),
+            silenced=self._observed.excused.issuperset(servers),
+        )
+
+    def _offline_server(self, server: names.ServerId) -> _Problem:
+        item = self._observed.asked[server]
+        cause = "it was removed from the document, and may still run its roles" if item.leaving else ""
+        problem = _Problem(
+            f"{problems.SERVER_OFFLINE}/{item.name}",
+            problems.SERVER_OFFLINE,
+            problems.INFO if item.leaving else problems.CRITICAL,
+            f"server {item.name} is offline",
+            cause or self._why_offline(server) or "it is not connected, although its site is online",
+            f"tiercast describe {item.name}",
+            since=self._last_heard((server,)),
+        )
+        return self._at(problem, item.site, item.name)
+
+    # --- a connected server ---------------------------------------------------------------------------------------
+
+    def _of_server(self, server: names.ServerId, facts: convergence.Facts) -> Iterator[_Problem]:
+        ack, name = facts.ack, self._observed.asked[server].name
+        if ack is None or not facts.heard or ack.epoch not in facts.links.values():
+            self._unreported.add(name)
+            return
+        code = ack.code
+        if code in messages.DEFERRING:
+            code = next((own for text, own in _WARNINGS.items() if ack.detail.startswith(text)), "")
+        if not self._observed.is_good(server):
+            self._unready[name] = role_states.not_ready(ack)
+            of_roles = [problem for listed in ack.roles if (problem := _of_role(name, listed))]
+            yield from of_roles
+            if fault := self._fault(
+                server, ack, code, is_explained=any(one.kind == problems.ROLE for one in of_roles)
+            ):
+                yield _on_machine(problems.SERVER, name, *fault)
+        reading = self._ctx.component(machine_table.Table).readings.get(server)
+        if code == messages.CLOCK:
+            yield _wrong_clock(name, ack.detail.partition("; ")[0])
+        elif reading is not None and (cause := _measured_clock(reading, is_masked=bool(code))):
+            yield _wrong_clock(name, cause)
+        if reading is not None:
+            yield from _of_disks(name, reading)
+        until, wall = 0.0 if reading is None else reading.certificate_until, self._ctx.clock.wall()
+        if code == messages.EXPIRED or 0 < until < wall + CERTIFICATE_S:
+            cause = f"it is valid until {day(until)}, and" if until else "it has expired, and"
+            summary = f"the certificate of {name} needs renewal"
+            yield _on_machine(
+                problems.CERTIFICATE,
+                name,
+                expiry_severity(until, wall),
+                summary,
+                f"{cause} the server has not renewed it",
+            )
+
+    def _fault(
+        self, server: names.ServerId, ack: messages.AckState, code: str, *, is_explained: bool
+    ) -> tuple[str, str, str] | None:
+        """Return the severity, the summary and the cause of a server's own problem. `is_explained` means that one of
+        its roles has a problem, which accounts for the server's state.
+        """
+        observed = self._observed
+        facts, name = observed.facts[server], observed.asked[server].name
+        has_failed = ack.outcome is not messages.Outcome.OK and not is_explained
+        if has_failed or code == messages.UPGRADE_FAILED:
+            is_down = role_states.server_health(ack) == conditions.FAILED
+            severity = problems.CRITICAL if is_down else problems.WARNING
+            return severity, f"{name} cannot run its revision", ack.detail or ack.code or str(ack.outcome)
+        if facts.sync in {convergence.Sync.STALE, convergence.Sync.REVERTED}:
+            return problems.WARNING, f"{name} does not run the active revision", observed.reason(server)
+        if cause := observed.identity_remark(server) or (ack.detail if code in _OF_SERVERS else ""):
+            return problems.WARNING, f"{name} needs attention", cause
+        is_slow = self._ctx.clock.monotonic() - max(facts.since, observed.activated) > STUCK_S
+        if (
+            is_slow
+            and not is_explained
+            and health.of_server(self._ctx, server).progress == conditions.CHANGING
+        ):
+            return problems.WARNING, f"{name} has not finished a change", observed.reason(server)
+        return None
+
+    # --- jobs and groups ------------------------------------------------------------------------------------------
+
+    def _of_jobs(self) -> Iterator[_Problem]:
+        table, by_type = self._ctx.component(job_table.Table), self._ctx.state.expanded.by_type
+        for job in (job for kind in references.JOBS for job in by_type.get(kind, ())):
+            if (
+                job.site
+                and job.server
+                and job.server not in self._unreported
+                and (run := table.failed_run(job.server, job.name))
+            ):
+                problem = _Problem(
+                    f"{problems.JOB}/{job.server}/{job.name}",
+                    problems.JOB,
+                    problems.WARNING,
+                    f"the last run of the job {job.name} on {job.server} did not succeed",
+                    run.detail or run.result,
+                    f"tiercast logs {job.name}",
+                    role=job.name,
+                )
+                yield self._at(problem, job.site, job.server)
+
+    def _of_groups(self) -> Iterator[_Problem]:
+        """Yield the groups that are not protected. Maintenance on one instance's server excuses only the missing
+        protection.
+        """
+        board = self._ctx.component(failover.Board)
+        for key, group in board.groups.items():
+            identifier = f"{problems.GROUP}/{group.group}"
+            if group.state == group_states.UNKNOWN:
+                self._unknown_groups.add(identifier)
+            elif group.state != group_states.PROTECTED and group.site not in self._offline_sites:
+                is_down = group.state == group_states.NO_ACTIVE
+                instances = board.sets[key][0].instances if key in board.sets else ()
+                excused = [one.server in self._excused for one in instances]
+                yield _Problem(
+                    identifier,
+                    problems.GROUP,
+                    problems.CRITICAL if is_down else problems.WARNING,
+                    f"the standby group {group.group} {'has no active instance' if is_down else 'is not protected'}",
+                    group.reason,
+                    f"tiercast describe {group.active}"
+                    if group.active
+                    else f"tiercast roles{group.site and f' --site {group.site}'}",
+                    group.site,
+                    silenced=any(excused) and (all(excused) or not is_down),
+                )
+
+
+def _of_role(server: str, ack: messages.RoleAck) -> _Problem | None:
+    kind, severity = problems.ROLE, problems.WARNING
+    if ack.code == role.CERTIFICATE_EXPIRES:
+        kind, state = problems.CERTIFICATE, "needs a new certificate"
+    elif not role_states.of(ack).is_problem:
+        return None
+    elif ack.serves:
+        state = "runs with earlier parameters"
+    elif ack.outcome is messages.Outcome.OK:
+        state = "is degraded"
+    else:
+        severity, state = problems.CRITICAL, "has failed"
+    summary, command = f"{ack.role} on {server} {state}", f"tiercast describe {shlex.quote(ack.role)}"
+    cause = ack.detail or ack.code or str(ack.outcome)
+    return _Problem(f"{kind}/{server}/{ack.role}", kind, severity, summary, cause, command, role=ack.role)
+
+
+def _on_machine(kind: str, server: str, severity: str, summary: str, cause: str, part: str = "") -> _Problem:
+    return _Problem(f"{kind}/{server}{part}", kind, severity, summary, cause, f"tiercast describe {server}")
+
+
+def _wrong_clock(server: str, cause: str) -> _Problem:
+    return _on_machine(problems.CLOCK, server, problems.WARNING, f"the clock of {server} is wrong", cause)
+
+
+def _measured_clock(reading: machine_facts.Reading, *, is_masked: bool) -> str:
+    """Describe a measured difference of the clocks that matters. The measurement may be old, so the server's ack
+    overrules it, unless another code in the ack masks the warning about the clock.
+    """
+    offset_s = abs(reading.clock_offset_s) - reading.clock_error_s
+    if offset_s < CLOCK_S or (offset_s >= REPORTED_CLOCK_S and not is_masked):
+        return ""
+    direction = "ahead of" if reading.clock_offset_s > 0 else "behind"
+    return f"the server's clock is about {wording.count(round(offset_s / 60), 'minute')} {direction} the coordinator's"
+
+
+def _of_disks(server: str, reading: machine_facts.Reading) -> Iterator[_Problem]:
+    for disk in reading.disks:
+        if disk.state in {machine_facts.NEARLY_FULL, machine_facts.READ_ONLY}:
+            is_read_only = disk.state == machine_facts.READ_ONLY
+            severity = problems.CRITICAL if is_read_only or not disk.free_bytes else problems.WARNING
+            cause = f"the file system rejects writes, with {disk.summary}" if is_read_only else disk.summary
+            summary = f"the disk {disk.mount} of {server} is {disk.label}"
+            yield _on_machine(problems.DISK, server, severity, summary, cause, f"/{disk.mount.lstrip('/')}")
+
+
+def expiry_severity(until: float, wall: float) -> str:
+    return problems.CRITICAL if until < wall + URGENT_CERTIFICATE_S else problems.WARNING
+
+
+def day(wall: float) -> str:
+    return f"{dt.datetime.fromtimestamp(wall, dt.UTC):%Y-%m-%d}"

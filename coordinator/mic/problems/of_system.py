@@ -1,0 +1,93 @@
+"""Finds the problems that concern the whole system: its rollout, its backups, its certificate authority and its store."""
+
+import functools
+from collections.abc import Iterator
+
+from coordinator import limits
+from coordinator.apitypes import problems
+from coordinator.mic.backup import export, losses
+from coordinator.mic.problems import of_sites
+from coordinator.mic.request import context
+from coordinator.mic.state import rollout_record
+from coordinator.store import port
+from coordinator.support import wording
+from coordinator.trust import certificates
+
+FIRST_BACKUP_S = 86400.0  # the time to set up a system
+BACKUP_S = 2 * 86400.0  # a nightly backup may fail once
+MEMBER_SILENT_S, MEMBER_LAG = 30.0, 1000
+QUOTA_RATIO = 0.9
+
+_Problem = problems.OpenProblem
+_validity = functools.lru_cache(maxsize=2)(certificates.validity)
+
+
+def found(ctx: context.RequestContext, store: port.StoreStatus | None) -> Iterator[_Problem]:
+    """Yield the problems. `store` is the store's last known status."""
+    record, wall = ctx.state.latest_rollout.in_progress, ctx.clock.wall()
+    if record is not None and record.state is rollout_record.State.STOPPED:
+        summary = f"the rollout of revision {record.version.revision} has stopped"
+        identifier = f"{problems.ROLLOUT}/{record.first_version.revision}"
+        yield _Problem(
+            identifier, problems.ROLLOUT, problems.CRITICAL, summary, record.reason, "tiercast rollout"
+        )
+    if (until := _validity(ctx.deps.authority.ca_pem)[1]) < wall + of_sites.CERTIFICATE_S:
+        yield _Problem(
+            problems.CERTIFICATE,
+            problems.CERTIFICATE,
+            of_sites.expiry_severity(until, wall),
+            "the certificate authority must be rotated",
+            f"its certificate is valid until {of_sites.day(until)}",
+            "tiercast server rotation",
+        )
+    yield from _of_backups(ctx, wall)
+    for part, severity, summary, cause, command in _of_store(ctx, store):
+        yield _Problem(f"{problems.STORE}/{part}", problems.STORE, severity, summary, cause, command)
+
+
+def _of_backups(ctx: context.RequestContext, wall: float) -> Iterator[_Problem]:
+    last, records = ctx.component(export.Backups).last, ctx.state.records
+    if last is None and records:
+        since = records[min(records)].issued
+        severity = problems.WARNING if wall - since > FIRST_BACKUP_S else problems.INFO
+        summary, cause = "the system has no backup", "no backup has been completed yet"
+    elif last is not None and wall > (since := last.created + BACKUP_S):
+        severity, summary = problems.WARNING, "the last backup is old"
+        cause = f"it was created on {of_sites.day(last.created)}"
+    else:
+        return
+    command = "tiercast backup create -o backup.tcb"
+    yield _Problem(problems.BACKUP, problems.BACKUP, severity, summary, cause, command, since=since)
+
+
+def _of_store(
+    ctx: context.RequestContext, store: port.StoreStatus | None
+) -> Iterator[tuple[str, str, str, str, str]]:
+    status = "tiercast store status"
+    if ctx.recovery:
+        yield "recovery", problems.CRITICAL, "the store needs recovery", ctx.recovery, status
+    if lost := ctx.component(losses.Losses).secrets:
+        cause = f"{wording.listing(lost)} must be set again"
+        yield (
+            "secrets",
+            problems.WARNING,
+            "the store has lost secrets",
+            cause,
+            f"tiercast secret put {lost[0]}",
+        )
+    if ctx.kv is not None and ctx.kv.usage.size_bytes > QUOTA_RATIO * limits.KV_QUOTA_BYTES:
+        cause = f"the keys use more than {QUOTA_RATIO:.0%} of their quota"
+        yield "quota", problems.WARNING, "the key-value store is nearly full", cause, "tiercast kv usage"
+    if store is None:
+        return
+    if store.alarms:
+        yield "alarms", problems.CRITICAL, "the store reports an alarm", "; ".join(store.alarms), status
+    behind = [
+        one.address or one.member
+        for one in store.members
+        if (one.silent_s or 0.0) > MEMBER_SILENT_S
+        or (one.matched is not None and store.committed - one.matched > MEMBER_LAG)
+    ]
+    if behind:
+        cause = f"members that lag or do not respond: {wording.listing(behind)}"
+        yield "members", problems.WARNING, "the store may not survive another failure", cause, status

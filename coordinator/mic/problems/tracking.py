@@ -1,0 +1,78 @@
+"""Keeps the list of open problems current, and stores it so that the next leader knows when each problem began.
+
+Problems are found without the store, so the list also works while the store is full or needs recovery.
+"""
+
+import contextlib
+from collections.abc import Container
+
+import anyio
+import msgspec
+
+from coordinator import errors
+from coordinator.apitypes import problems
+from coordinator.mic.problems import of_sites, of_system, register, saving
+from coordinator.mic.request import context
+from coordinator.store import port
+
+PREFIX = b"/private/problems/"
+TICK_S = 2.0
+SERVERS_PER_SECOND = 1000  # a larger system is observed less often
+WARM_UP_S = 15.0  # a new leader needs this time to load or collect the state of jobs, groups and machines
+STORE_STATUS_S = 30.0
+STORE_WITHIN_S = 1.0
+
+_OFFLINE = frozenset({problems.SITE_OFFLINE, problems.SERVER_OFFLINE})
+
+
+class Tracker:
+    """The open problems of the active coordinator."""
+
+    def __init__(self) -> None:
+        self.register = register.Register()
+        self.stored = saving.Records(PREFIX, register.Entry)
+        self.began: float | None = None
+        """When this leader loaded the stored problems, on the monotonic clock."""
+        self.store: port.StoreStatus | None = None
+        self.store_due = 0.0
+        self.announced: list[problems.OpenProblem] = []
+
+
+def current(ctx: context.RequestContext, sites: Container[str] | None = None) -> list[problems.OpenProblem]:
+    """Observe the system, and return its problems or those of some sites, worst first."""
+    tracker, survey = ctx.component(Tracker), of_sites.Survey(ctx)
+    known = tracker.register.entries
+    is_new = tracker.began is not None and ctx.clock.monotonic() - tracker.began < WARM_UP_S
+    found = [  # until the servers have had time to connect to a new leader, none of them becomes a problem
+        one
+        for one in (*survey.found, *of_system.found(ctx, tracker.store))
+        if ctx.settled or one.kind not in _OFFLINE or one.id in known
+    ]
+    tracker.register.observe(found, lambda problem: is_new or survey.is_unknown(problem), ctx.clock.wall())
+    return [one for one in tracker.register.listed() if sites is None or one.site in sites]
+
+
+async def reconcile(ctx: context.RequestContext) -> float:
+    """Observe the system, store the changes of the list, and return the seconds until the next pass."""
+    tracker, now = ctx.component(Tracker), ctx.clock.monotonic()
+    if tracker.began is None:
+        tracker.register.load((await tracker.stored.load(ctx)).values())
+        tracker.began = now
+    if now >= tracker.store_due:
+        tracker.store_due = now + STORE_STATUS_S
+        with anyio.move_on_after(STORE_WITHIN_S), contextlib.suppress(errors.TiercastError):
+            tracker.store = await ctx.store.status()
+    listed = [one for one in current(ctx) if one.severity != problems.INFO]
+    if listed != tracker.announced:
+        tracker.announced = listed
+        ctx.views_changed()
+    entries = tracker.register.entries.items()
+    await tracker.stored.save(
+        ctx,
+        {
+            key: msgspec.structs.replace(entry, is_listed=False)
+            for key, entry in entries
+            if entry.problem.severity != problems.INFO
+        },
+    )
+    return max(TICK_S, len(ctx.master.convergence.asked) / SERVERS_PER_SECOND)

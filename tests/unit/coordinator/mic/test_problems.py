@@ -1,0 +1,211 @@
+"""The list of open problems: what it contains, when a problem ends, and what survives a failover."""
+
+import types
+
+import msgspec
+import pytest
+
+from coordinator.apitypes import backups, base, holds
+from coordinator.cli.output import problem_text, status_summary
+from coordinator.mic.backup import export
+from coordinator.mic.problems import tracking
+from coordinator.mic.request import program_output
+from coordinator.mic.state import failover, job_table, machine_table
+from coordinator.mic.views import last_seen
+from coordinator.propagation.protocol import messages
+from coordinator.support import group_states, job_messages, machine_facts
+from nodeagent.servershell import acks
+from nodeagent.servershell.monitoring import status as agent_status
+from tests.support import branches
+from tests.unit.coordinator.mic.test_conditions import metric, status_of, waiting_chain
+
+pytestmark = pytest.mark.anyio
+DAY_S, GIB = 86400.0, 1024**3
+
+
+def back_up(chain, age_s=0.0):
+    last = backups.LastBackup(chain.world.clock.wall() - age_s, "ada", chain.ctx.state.version)
+    chain.ctx.component(export.Backups).last = last
+
+
+async def quiet_chain(**options):
+    chain = await waiting_chain(**options)
+    back_up(chain)
+    return chain
+
+
+async def listed(chain, **request):
+    return {one.id: one.severity for one in (await status_of(chain, **request)).problems}
+
+
+def measure(chain, server, **facts):
+    wall = chain.world.clock.wall()
+    measured = machine_facts.Facts(**{"now": wall} | facts)
+    chain.ctx.component(machine_table.Table).take(chain.agents[server].id, measured, wall, wall)
+
+
+def report(chain, server, **changes):
+    """Change fields of a server's ack."""
+    ack = chain.ctx.master.convergence.facts[chain.agents[server].id].ack
+    epoch = msgspec.structs.replace(ack.epoch, seq=ack.epoch.seq + 1)
+    chain.tree.say(chain.agents[server].id, msgspec.structs.replace(ack, epoch=epoch, **changes))
+    chain._acks = max(chain._acks, epoch.seq)
+
+
+async def test_a_waiting_release_and_planned_branches_are_no_problem_and_a_crash_is_exactly_one():
+    chain = await quiet_chain(planned=97)
+    assert await listed(chain) == {}
+    chain.agents["a1"].failing_roles = ("shopa1",)
+    await chain.run(2)
+    view, began = await status_of(chain), chain.world.clock.wall()
+    (problem,) = view.problems
+    assert (problem.id, problem.severity, problem.site, problem.since, problem.command) == (
+        "role/a1/shopa1", "critical", "a", began, "tiercast describe shopa1",
+    )  # fmt: skip
+    console = types.SimpleNamespace(clock=chain.world.clock, coloured=str)
+    assert problem_text.table(console, view, every=False)[1].split()[:2] == ["critical", "a"]
+    assert "a1" not in [row[0] for row in status_summary.server_rows(view)]
+    assert status_summary.unnamed(view) == ""
+    assert [labels[0] for labels in await metric(chain, "problem")] == [problem.id]
+    assert await listed(chain, site="b") == {}
+    chain.agents["a1"].failing_roles = ()
+    await chain.run(2)
+    assert await listed(chain) == {}
+
+
+async def test_an_offline_site_is_one_problem_and_its_earlier_problem_keeps_its_start_across_a_failover():
+    chain = await quiet_chain()
+    chain.agents["b1"].failing_roles = ("shopb1",)
+    await chain.run(2)
+    (crash,) = (await status_of(chain)).problems
+    await chain.set_line("b", is_up=False)
+    await tracking.reconcile(chain.ctx)
+    (offline,) = (await status_of(chain)).problems
+    assert (offline.id, offline.site) == ("site_offline/b", "b")
+
+    await last_seen.Watcher(chain.ctx).commit()
+    await chain.fail_over()
+    back_up(chain)
+    await tracking.reconcile(chain.ctx)
+    await chain.run(60, tick_s=20)
+    assert (await status_of(chain)).problems == (offline,)
+    await chain.set_line("b", is_up=True)
+    await chain.run(2)
+    assert (await status_of(chain)).problems == (crash,)
+    chain.agents["b1"].failing_roles = ()
+    await chain.run(2)
+    await tracking.reconcile(chain.ctx)
+    assert (await chain.world.store.scan(tracking.PREFIX)).items == ()
+
+
+async def test_servers_that_have_not_found_a_new_leader_yet_are_no_problem():
+    chain = await quiet_chain()
+    await last_seen.Watcher(chain.ctx).commit()
+    chain.mic, chain.tree = await chain.world.open()
+    back_up(chain)
+    assert await listed(chain) == {}
+    chain.ctx.settled = True
+    assert set(await listed(chain)) == {f"site_offline/{site}" for site in ("a", "b", "central", "d")}
+
+
+async def test_a_role_that_starts_again_has_not_recovered_yet():
+    chain = await quiet_chain()
+    chain.agents["a1"].failing_roles = ("shopa1",)
+    await chain.run(2)
+    before = (await status_of(chain)).problems
+    failing = chain.ctx.master.convergence.facts[chain.agents["a1"].id].ack
+    report(chain, "a1", level=messages.Level.APPLIED, outcome=messages.Outcome.OK, roles=())
+    assert await listed(chain) == {}
+    chain.world.clock.now += 30
+    report(chain, "a1", outcome=failing.outcome, roles=failing.roles)
+    assert (await status_of(chain)).problems == before
+
+
+async def test_maintenance_silences_an_offline_server():
+    chain = await quiet_chain()
+    chain.agents["a2"].line_is_up = False
+    await chain.run(2)
+    assert await listed(chain) == {"server_offline/a2": "critical"}
+    assert (await chain.ask(base.Verb.MAINTAIN, holds.Maintain(sites=("a",), seconds=600)))[0] == ""
+    assert [one.silenced for one in (await status_of(chain)).problems] == [True]
+    assert await metric(chain, "problem") == {}
+
+
+async def test_disks_clocks_and_certificates_are_problems_until_the_next_measurement():
+    chain = await quiet_chain()
+    wall = chain.world.clock.wall()
+    disks = (machine_facts.Disk("/", 20 * GIB, GIB), machine_facts.Disk("/srv", GIB, GIB, state="read_only"))
+    measure(chain, "a1", now=wall + 90, disks=disks, certificate_until=wall + 30 * DAY_S)
+    assert await listed(chain) == {
+        "disk/a1/srv": "critical",
+        **dict.fromkeys(("disk/a1/", "clock/a1", "certificate/a1"), "warning"),
+    }
+    measure(chain, "a1", certificate_until=wall + 300 * DAY_S)
+    assert await listed(chain) == {}
+
+
+@pytest.mark.parametrize(
+    ("papers", "distrust", "stale", "problem"),
+    [
+        ({"ahead_minutes": 120}, "", False, "clock/a1"),
+        ({"expired": True}, "", False, "certificate/a1"),
+        ({}, "a wrong signature", False, "server/a1"),
+        ({}, "", True, "server/a1"),
+    ],
+)
+async def test_a_waiting_release_does_not_hide_the_warnings_of_a_server(papers, distrust, stale, problem):
+    chain = await quiet_chain()
+    _code, warning = acks.remark(distrust, agent_status.Papers(**papers), stale=stale)
+    report(chain, "a1", detail=f"{warning}; {chain.agents['a1'].ack.detail}")
+    assert list(await listed(chain)) == [problem]
+
+
+async def test_a_failed_job_and_a_group_without_protection_are_problems():
+    def add_job(plain):
+        plain["schema"] = "tiercast/2"
+        plain["roles"]["export"] = {"type": "job", "params": {"command": ["x"]}}
+        plain["structure"]["a"]["a1"].append("export")
+
+    chain = await quiet_chain(change=add_job)
+    run = job_messages.Run("1", "schedule", 0.0, "failed", detail="exited with status 3")
+    chain.ctx.component(job_table.Table).reports["a1"] = {"export": job_messages.Status((run,))}
+    groups = chain.ctx.component(failover.Board).groups
+    groups["db"] = group_states.Group("db", group_states.UNPROTECTED, "db2 is not synced", "a")
+    assert await listed(chain) == {"job/a1/export": "warning", "group/db": "warning"}
+    groups["db"] = group_states.Group("db", group_states.NO_ACTIVE, "db1 keeps crashing", "a")
+    assert (await listed(chain))["group/db"] == "critical"
+    await chain.set_line("a", is_up=False)
+    assert await listed(chain) == {"site_offline/a": "critical"}
+
+
+async def test_a_stopped_rollout_is_a_problem_until_it_is_aborted():
+    chain = await branches.Chain().open()
+    back_up(chain)
+    await chain.change(branches.document(branches.BROKEN), 30, stages=("1", "rest"), stage_s=1.0)
+    assert (await listed(chain))["rollout/3"] == "critical"
+    await chain.steer("abort")
+    await chain.run(30)
+    assert await listed(chain) == {}
+
+
+async def test_a_missing_backup_becomes_a_warning_after_a_day_and_an_old_one_after_two():
+    chain = await branches.Chain().open()
+    assert await listed(chain) == {"backup": "info"}
+    chain.world.clock.ahead = 1.1 * DAY_S
+    assert await listed(chain) == {"backup": "warning"}
+    back_up(chain, 1.9 * DAY_S)
+    assert await listed(chain) == {}
+    back_up(chain, 2.1 * DAY_S)
+    assert await listed(chain) == {"backup": "warning"}
+
+
+async def test_a_cause_loses_the_output_of_a_program_for_a_caller_who_may_not_read_logs():
+    chain = await quiet_chain()
+    detail = "exited with status 1; its log ends with: password=1234"
+    role = messages.RoleAck("shopa1", messages.Level.ACCEPTED, messages.Outcome.FAILED, "ended", detail)
+    report(chain, "a1", outcome=messages.Outcome.FAILED, roles=(role,))
+    view = await status_of(chain)
+    assert (view.problems[0].cause, program_output.without_output(view).problems[0].cause) == (
+        detail,
+        "exited with status 1",
+    )
