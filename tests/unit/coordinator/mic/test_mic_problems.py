@@ -17,7 +17,7 @@ from coordinator.support import group_states, job_messages, machine_facts
 from nodeagent.servershell import acks
 from nodeagent.servershell.monitoring import status as agent_status
 from tests.support import branches
-from tests.unit.coordinator.mic.test_conditions import metric, status_of, waiting_chain
+from tests.unit.coordinator.mic.test_mic_health import metric, status_of, waiting_chain
 
 pytestmark = pytest.mark.anyio
 DAY_S, GIB = 86400.0, 1024**3
@@ -126,7 +126,7 @@ async def test_maintenance_silences_an_offline_server():
     chain.agents["a2"].line_is_up = False
     await chain.run(2)
     assert await listed(chain) == {"server_offline/a2": "critical"}
-    assert (await chain.ask(base.Verb.MAINTAIN, holds.Maintain(sites=("a",), seconds=600)))[0] == ""
+    assert (await chain.ask(base.Verb.MAINTAIN, holds.Maintain(names=("a",), seconds=600)))[0] == ""
     assert [one.silenced for one in (await status_of(chain)).problems] == [True]
     assert await metric(chain, "problem") == {}
 
