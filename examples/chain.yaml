@@ -73,7 +73,7 @@ templates:
           [ -e appendonlydir ] || [ -e appendonly.aof ] || [ ! -e dump.rdb ] ||
             { cp dump.rdb aof.tmp && sync aof.tmp && mv aof.tmp appendonly.aof; }
       ready: {tcp: 6379}
-      health: {exec: [redis-cli, -h, "{address}", ping], interval: 5s, timeout: 3s, restart_after: 3}
+      health: {exec: [redis-cli, -h, "{address}", ping], timeout: 3s, restart_after: 3}
       stop: {timeout: 20s}
   backup:                                # keeps one dump for each day of the week, even while the branch is offline
     type: job

@@ -411,6 +411,8 @@ class ProcessRole:
 
     def _restart(self) -> None:
         """Restart the program because its probe has failed."""
+        if self._activity is not None:
+            self._activity.hangs()
         self._request_stop(exits.PROBE)
         self._run_program()
 

@@ -99,21 +99,32 @@ class Data:
         if marked is not None and marked.marker.id:
             _write(self._state / MARKER, Marked(standby.Marker()))
 
-    def mark(self, marker: standby.Marker) -> None:
+    def mark(self, marker: standby.Marker, *, expects_files: bool = False) -> None:
         """Write the marker of a running program durably, unless it is already on disk. Raises `OSError` on failure,
         and if the state directory or `data_directory` does not exist.
+
+        A folder that has become empty is noted as empty, unless `expects_files` is set.
         """
+        stored = _read_marked(self._state / MARKER)
+        old = (
+            stored
+            if stored is not None and expects_files and stored.marker.id == marker.id
+            else Marked(marker)
+        )
         if self._data_directory:
             path = pathlib.Path(self._data_directory, data_files.MARKER_COPY)
             if _read_marked(path) != Marked(marker):
                 _write(path, Marked(marker))
-            is_filled = data_files.is_filled(path.parent)
+            is_filled = old.is_data_filled or data_files.is_filled(path.parent)
             marked = Marked(marker, self._directory, (False, False), self._data_directory, is_filled)
         else:
             directory = pathlib.Path(self._directory) if self._directory else None
-            filled = (data_files.is_filled(self._state), data_files.is_filled(directory))
+            filled = (
+                old.filled[0] or data_files.is_filled(self._state),
+                old.filled[1] or data_files.is_filled(directory),
+            )
             marked = Marked(marker, self._directory, filled)
-        if marked != _read_marked(self._state / MARKER):
+        if marked != stored:
             _write(self._state / MARKER, marked)
 
     def note_start(self) -> None:

@@ -70,6 +70,18 @@ def judge_holder(
     return next((one for one in (Verdict.OUTDATED, Verdict.PENDING) if one in verdicts), Verdict.CURRENT)
 
 
+def expects_files(
+    record: records.Record, instance: standby.Instance, states: Mapping[standby.Instance, activity.Told]
+) -> bool:
+    """Return whether another instance with the current data has files. If so, the files of `instance` may have been
+    deleted by someone other than its program.
+    """
+    return any(
+        one != instance and one in {record.holder, *record.synced} and told.size_bytes
+        for one, told in states.items()
+    )
+
+
 def outdated(own: activity.Told) -> activity.Told:
     """Return the state of an instance with the marker of an old image of its data."""
     return replace(own, marker=standby.Marker("" if own.marker is None else own.marker.id, 0))

@@ -286,6 +286,15 @@ class Participant:
         """
         return (self.me, *(server for server, received in self._heard.items() if now - received.at < FRESH_S))
 
+    def states(self, now: float) -> dict[standby.Instance, activity.Told]:
+        """Return the states of the local instances, and of those that have been reported recently."""
+        remote = ((server, report.instances) for server, report in self._recent_reports(now))
+        return {
+            standby.Instance(server, told.role): told
+            for server, instances in ((self.me, self._instances), *remote)
+            for told in instances
+        }
+
     def has_majority(self, now: float) -> bool:
         """Return whether this participant reaches a majority of the voters."""
         return self._is_majority(self.reachable(now))
@@ -536,12 +545,12 @@ class Participant:
             self._setback_since, self._is_cleared = math.inf, False
             return told
         self._setback_since = min(self._setback_since, now)
-        states = [
-            (self.me, self._instances),
-            *((name, one.instances) for name, one in self._recent_reports(now)),
-        ]
-        others = {standby.Instance(server, one.role): one for server, some in states for one in some}
-        verdict = comparison.judge_holder(record, told, others, now - self._setback_since)
+        silent_s = min(
+            (self.silent_s(one.server, now) for one in record.instances if one.server != self.me), default=0.0
+        )
+        verdict = comparison.judge_holder(
+            record, told, self.states(now), max(now - self._setback_since, silent_s)
+        )
         self._is_cleared = verdict is not comparison.Verdict.PENDING  # an outdated holder is told to stop
         return comparison.outdated(told) if verdict is comparison.Verdict.OUTDATED else told
 

@@ -114,7 +114,7 @@ class Told(msgspec.Struct, frozen=True, array_like=True):
     `stop_problem` and `position` describe that stop.
     """
     starting: bool = False
-    """Whether the active program has not been ready since its last start."""
+    """Whether the active program has not been ready since its last start, or is being stopped because it hangs."""
     failing: bool = False
     """Whether the active program keeps crashing, or cannot be started."""
     placement: str = ""

@@ -91,6 +91,7 @@ class Activity:
         """How far the files of the stopped program have gone back in time; infinite if its position has too."""
         self._blocked_s = 0.0
         """Since when the program cannot be started as the active instance, or 0."""
+        self._is_hanging = False
         self._is_starting = self._is_ending = False
         """Whether a start has begun but has no process yet, and whether a requested stop has yet to note the
         files that the program has left.
@@ -244,6 +245,12 @@ class Activity:
         if self._is_starting and self.present == ACTIVE:
             self._blocked_s = self._blocked_s or active_state.now_s()
 
+    def hangs(self) -> None:
+        """Record that the program is being stopped because of its probe. As during a start, its standbys cannot be
+        expected to sync, so they may still take over when the program has been killed.
+        """
+        self._is_hanging = True
+
     def exited(self, status: int | None, *, requested: bool, is_hung: bool = False) -> bool:
         """Record that the program has exited, and return whether its restart must wait. The restart waits if the
         active instance has crashed and a standby may take over. `is_hung` means that the program was stopped because
@@ -251,7 +258,7 @@ class Activity:
         """
         self._group, self._ready_s, self._position = 0, 0.0, duty.UNKNOWN_POSITION
         self._replication = duty.Replication(active_state.now_s())
-        self._is_ending = requested and not is_hung
+        self._is_ending, self._is_hanging = requested and not is_hung, False
         if self.present != ACTIVE:
             return False
         number = process_params.signal_number(self._hands.now().params.stop.signal)
@@ -459,8 +466,11 @@ class Activity:
         self._replication, self._position = duty.Replication(active_state.now_s()), duty.UNKNOWN_POSITION
         if part != STOPPED:
             self._stop_problem, self._is_interrupted = "", False
-        if part.mode is Mode.STANDBY:
+        if part.mode is Mode.STANDBY or (part == ACTIVE and math.isinf(self._setback_s)):
             self._forget_planned_stop()
+        if part == ACTIVE and self._setback_s:  # the instance was found current, or has been forced
+            self._setback_s = 0.0
+            self._files.accept(self._data())
 
     # --- the fencing number -----------------------------------------------------------------------------------------
 
@@ -580,7 +590,7 @@ class Activity:
             mode, self._process, self._replication.synced_s, (self.problem or self._detail)[:200],
             self.present.active, self._duty.has_crashed and self.present == STOPPED, stop.problem, stop.position,
             current.params.directory, planned=self._planned is not None,
-            starting=self.present == ACTIVE and not self._ready_s,
+            starting=self.present == ACTIVE and (not self._ready_s or self._is_hanging),
             failing=self._duty.keeps_crashing and not self._ready_s,
             data_directory=current.data_directory, is_idle=not self._group,
             setback_s=0.0 if math.isinf(self._setback_s) else self._setback_s,

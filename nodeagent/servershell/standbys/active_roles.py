@@ -57,15 +57,21 @@ class Storage(msgspec.Struct, frozen=True):
     is_stateful: bool = False
     is_unchecked: bool = False
     """Whether the role has no `synced` command."""
+    expects_files: bool = False
+    """Whether a folder that has contained data should still do so."""
 
 
-def storage(placed: expansion.PlacedRole | None) -> Storage:
+def storage(placed: expansion.PlacedRole | None, *, expects_files: bool) -> Storage:
     """Return what a role's parameters say about its data. Only the role host resolves `data_directory`."""
     if placed is None:
-        return Storage()
+        return Storage(expects_files=expects_files)
     params = placed.params
     return Storage(
-        str(params.get("directory", "")), None, bool(params.get("stateful")), not params.get("synced")
+        str(params.get("directory", "")),
+        None,
+        bool(params.get("stateful")),
+        not params.get("synced"),
+        expects_files,
     )
 
 
@@ -211,13 +217,14 @@ def state(
     )  # fmt: skip
     # Some programs must find their data directory empty when they first start.
     is_early = bool(kept.data_directory) and told.starting and not (told.marker and told.marker.id)
-    return _marked(data, told, due, may_write=is_running and not is_early)
+    return _marked(data, told, due, kept, may_write=is_running and not is_early)
 
 
 def _marked(
     data: instance_data.Data,
     told: activity.Told,
     due: Callable[[activity.Told], standby.Marker | None],
+    kept: Storage,
     *,
     may_write: bool,
 ) -> activity.Told:
@@ -232,7 +239,7 @@ def _marked(
         marker = standby.Marker(secrets.token_hex(8), 1)
     try:
         if marker is not None or told.marker.id:  # the file also notes whether the folders contain data
-            data.mark(marker or told.marker)
+            data.mark(marker or told.marker, expects_files=kept.expects_files)
     except OSError as error:
         return replace(told, synced_ago_s=-1.0, detail=f"cannot mark the data: {redaction.reason(error)}")
     return told if marker is None else replace(told, marker=marker)

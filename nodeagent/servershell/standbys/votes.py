@@ -11,7 +11,7 @@ Invariants:
   voters treat the server as offline, so they renew no lease that its instance cannot use.
 """
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 
 import anyio
 import anyio.to_thread
@@ -21,7 +21,7 @@ from msgspec.structs import replace
 from coordinator import names
 from coordinator.config import expansion, standby
 from coordinator.host import logs, settings
-from coordinator.propagation.failover import copies, placements, records, site, succession, voting
+from coordinator.propagation.failover import comparison, copies, placements, records, site, succession, voting
 from coordinator.propagation.protocol import activity
 from coordinator.support import redaction
 from nodeagent.servershell.standbys import active_roles
@@ -229,7 +229,7 @@ class Votes:
             self.released, self._roles = (self.released | self._roles) - local, local
             if not await self._store():
                 return
-            homes = self._homes()
+            homes, known = self._homes(), {name: one[0].states(now) for name, one in work.items()}
 
             def write() -> dict[str, tuple[activity.Told, ...]]:
                 # A holder whose lease has expired has no grant to write, but must not ask for a lease again.
@@ -238,7 +238,7 @@ class Votes:
                 )
                 return {
                     name: tuple(
-                        self._state(homes, record, one)
+                        self._state(homes, record, one, known[name])
                         for one in record.instances
                         if one.server == participant.me
                     )
@@ -269,7 +269,11 @@ class Votes:
                 del self.participants[name]
 
     def _state(
-        self, homes: Sequence[active_roles.Home], record: records.Record, instance: standby.Instance
+        self,
+        homes: Sequence[active_roles.Home],
+        record: records.Record,
+        instance: standby.Instance,
+        known: Mapping[standby.Instance, activity.Told],
     ) -> activity.Told:
         """Read the state of a local instance, and mark its data if that is due. This method blocks."""
         revision = self.revision
@@ -284,7 +288,9 @@ class Votes:
         def due(told: activity.Told) -> standby.Marker | None:
             return marking.due(record, instance, described(told), active_state.now_s())
 
-        storage = active_roles.storage(placed)
+        storage = active_roles.storage(
+            placed, expects_files=comparison.expects_files(record, instance, known)
+        )
         return described(active_roles.state(self._layout, homes, instance.role, storage, due))
 
     @property

@@ -312,6 +312,19 @@ async def test_a_program_that_is_killed_for_its_probe_has_crashed(world: World) 
     assert not last_state(world).planned
 
 
+async def test_the_standbys_of_a_hanging_program_are_excused_while_it_is_stopped(world: World) -> None:
+    world.decide(ACTIVE)
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(world.activity.run)
+        for is_excused in (False, True):
+            with anyio.fail_after(20):
+                while (await world.until(Mode.ACTIVE)).starting != is_excused:  # noqa: ASYNC110 a file sends no event
+                    await anyio.sleep(0.001)
+            world.activity.hangs()
+        tasks.cancel_scope.cancel()
+    assert last_state(world).starting
+
+
 async def test_the_role_host_does_not_start_an_instance_without_its_marker(world: World) -> None:
     world.decide(Grant(Mode.ACTIVE, boot_id=procfs.boot_id(), fence=7, marker=standby.Marker("a", 2)))
     data = instance_data.Data(world.node, "")
@@ -455,3 +468,14 @@ async def test_an_instance_that_cannot_start_reports_that_it_is_blocked(world: W
         state = await world.until(Mode.STOPPED if cause == "fence file" else Mode.ACTIVE)
         tasks.cancel_scope.cancel()
     assert state.blocked_s > 0
+
+
+async def test_a_forced_instance_stays_accepted_once_its_marker_is_recorded_again(apart: World) -> None:
+    apart.outcomes["position"] = [captured.Outcome(0, "42"), captured.Outcome(0, "7")]
+    run_with_data(apart)
+    apart.activity.exited(0, requested=True)
+    await apart.activity.ended()
+    apart.decide(replace(MARKED, marker=None))
+    assert await starts_again(apart)
+    apart.decide(MARKED)
+    assert await starts_again(apart)

@@ -22,6 +22,7 @@ class Instance:
     """r1, whose role host is too old to report its `directory`."""
 
     def __init__(self, root: pathlib.Path, *, is_named: bool = False) -> None:
+        self.expects_files = False
         self.is_named = is_named
         """Whether `directory` is also the role's `data_directory`."""
         self.layout, self.directory, self.marking = settings.Layout(root), root / "data", copies.Marking()
@@ -34,7 +35,11 @@ class Instance:
     def marker(self, record: records.Record, mode: Mode, now: float = 0.0, **more) -> standby.Marker:
         state = active_state.State(mode, active_state.own_process(), synced_s=active_state.now_s(), **more)
         active_state.write_state(self.layout.nodes / "node", "r1", state)
-        storage = active_roles.Storage(str(self.directory), str(self.directory) if self.is_named else "")
+        storage = active_roles.Storage(
+            str(self.directory),
+            str(self.directory) if self.is_named else "",
+            expects_files=self.expects_files,
+        )
         told = active_roles.state(
             self.layout, (), "r1", storage, lambda told: self.marking.due(record, R1, told, now)
         )
@@ -100,6 +105,15 @@ def test_a_folder_that_was_emptied_while_the_program_was_down_has_lost_its_data(
     empty(instance)
     assert instance.marker(record, Mode.STOPPED) == standby.Marker()
     assert instance.marker(record, Mode.ACTIVE, is_idle=True) == standby.Marker()
+
+
+@EMPTYING
+def test_an_empty_folder_beside_a_standby_with_files_counts_as_lost_after_a_crash(tmp_path, is_named, empty):
+    instance = Instance(tmp_path, is_named=is_named)
+    record, instance.expects_files = recorded(instance.marker(UNMARKED, Mode.ACTIVE)), True
+    empty(instance)
+    assert instance.marker(record, Mode.ACTIVE).id
+    assert instance.marker(record, Mode.STOPPED) == standby.Marker()
 
 
 @EMPTYING
