@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator
 import msgspec
 
 from coordinator import names
-from coordinator.config.changes import diff
+from coordinator.config.changes import as_written, diff
 from coordinator.support import name_lists, wording
 
 CHARACTERS = 200
@@ -38,7 +38,7 @@ def summary(difference: diff.Difference) -> Summary:
     for server, descriptions in sorted(_by_server(difference).items()):
         lines.setdefault(_joined(descriptions), []).append(server)
     return Summary(
-        _joined(_whole(difference)),
+        _joined(_whole(as_written.difference(difference))),
         tuple((line, tuple(server_names)) for line, server_names in lines.items()),
     )
 

@@ -11,7 +11,7 @@ from typing import Any, TypeVar
 import msgspec
 
 from coordinator import limits
-from coordinator.config.changes import diff, group_summary, rendering, text_changes, transition
+from coordinator.config.changes import as_written, diff, group_summary, rendering, text_changes, transition
 
 TEXTS_SHARE = 16  # part of the room that changed texts may take, so that roles are listed beside them
 GROUPS_SHARE = 16  # the same for the summaries of groups
@@ -79,11 +79,11 @@ def of_difference(difference: diff.Difference, room_bytes: int) -> msgspec.Raw:
 
 
 def _difference(difference: diff.Difference, budget: "_SizeBudget") -> _Difference:
-    fields = _fields(difference)
-    groups = budget.groups(group_summary.summaries(difference))
+    fields, written = _fields(difference), as_written.difference(difference)
+    groups = budget.groups(group_summary.summaries(written))
     for name in ("sites", "servers", "settings", "templates", "idle"):
         fields[name] = budget.first(name, getattr(difference, name))
-    texts = budget.texts(text_changes.found(difference))
+    texts = budget.texts(text_changes.found(written))
     for name in ("nodes", "roles"):
         fields[name] = budget.first(name, getattr(difference, name))
     return _Difference(**fields, texts=texts, groups=groups)

@@ -10,7 +10,7 @@ from typing import TypeVar
 import msgspec
 
 from coordinator.config import findings
-from coordinator.config.changes import diff, groups, text_changes, text_rendering, transition
+from coordinator.config.changes import as_written, diff, groups, text_changes, text_rendering, transition
 from coordinator.support import redaction, wording
 
 LINE_CHARACTERS = 120  # of a quoted line; JSON may be one line of megabytes
@@ -247,7 +247,8 @@ def _refusal(refusal: transition.Refusal) -> str:
     return "\n".join((f"refused {refusal.rule}: {refusal.message}", *steps))
 
 
-def _difference(difference: diff.Difference, page: _Page) -> Iterator[str]:
+def _difference(stored: diff.Difference, page: _Page) -> Iterator[str]:
+    difference = as_written.difference(stored)
     yield from page.items(difference.sites, "site")
     yield from page.items(difference.servers, "server")
     yield from page.first(difference.settings, lambda change: f"setting {_change(change)}", "settings")

@@ -16,6 +16,8 @@ from typing import Any
 
 import msgspec
 
+from coordinator.config.changes import as_written
+
 _SECTIONS = msgspec.json.Decoder(dict[str, msgspec.Raw])
 _LARGE = ("sites", "servers", "roles", "structure")
 
@@ -71,7 +73,7 @@ def _differing(old: Mapping[str, Any], new: Mapping[str, Any]) -> list[str]:
 
 def told(place: Place) -> str:
     """Format a path for a message."""
-    return ".".join(place)
+    return as_written.path(place)
 
 
 def places(before: bytes, after: bytes, active: bytes, target: bytes) -> Found:

@@ -1,8 +1,8 @@
 """Adds a warning to a plan if the new document would undo the changes of recent revisions.
 
 The check goes backwards from the active revision. It stops at the first revision whose changes are all present in
-the new document. If several revisions changed a setting and the document resets that setting, the warning names the
-newest of those revisions.
+the new document, unless that revision kept the files of its parent, as a secret rotation or an upgrade does. If several
+revisions changed a setting and the document resets that setting, the warning names the newest of those revisions.
 """
 
 import functools
@@ -11,12 +11,13 @@ from collections.abc import Mapping
 from coordinator import names
 from coordinator.config import release_labels
 from coordinator.config.changes import transition, undone
-from coordinator.mic.config import document_source, plan
+from coordinator.mic.config import document_source, kept_source, plan
 from coordinator.mic.request import context
 from coordinator.mic.request import rollout as request_rollout
 from coordinator.support import wording
 
 LOOKED_AT = 5  # each further revision is one more document to read
+PASSED = 20  # rotations and upgrades that the search looks past, in addition
 NAMED = 3
 RULE = "undoes"
 KEPT_BYTES = 1024 * 1024  # of a narrowed document; a change of that size is dominated by other work
@@ -53,7 +54,7 @@ async def _warnings(
     earlier = cache.bodies if cache.keys == change.keys else {}
     narrowed = {digest: change.active}
     cache.keys, cache.bodies = change.keys, narrowed if len(change.active) < KEPT_BYTES else {}
-    for _ in range(LOOKED_AT):
+    for _ in range(LOOKED_AT + PASSED):
         parent = request_rollout.parent(ctx, number)
         if (record := ctx.state.records.get(parent)) is None:
             break
@@ -64,7 +65,9 @@ async def _warnings(
         narrowed[record.digest] = before
         bodies = (before, after, change.active, change.target)
         by_revision = await plan.beside(larger, _add_revision, by_revision, number, bodies)
-        if number not in by_revision:
+        if len(by_revision) == LOOKED_AT or not (
+            number in by_revision or await _keeps_files(ctx, number, parent)
+        ):
             break
         number, after = parent, before
     return tuple(
@@ -72,6 +75,11 @@ async def _warnings(
         for number, changes in by_revision.items()
         if changes.undone
     )
+
+
+async def _keeps_files(ctx: context.RequestContext, number: int, parent: int) -> bool:
+    files = await kept_source.of_revision(ctx, number)
+    return bool(files) and not kept_source.differ(await kept_source.of_revision(ctx, parent), files)
 
 
 def _add_revision(

@@ -75,3 +75,16 @@ async def test_generate_keeps_an_existing_secret_and_finds_a_new_one_beside_it()
         assert (await system.world.apply(system.at, document))[0] == ""
         assert await system.get() == b"one"
         assert len(await system.get("db/second")) == 32
+
+
+async def test_a_rotation_does_not_hide_that_a_document_would_undo_a_hotfix():
+    async with secret_world.running(b"first") as system:
+        assert (await system.use(port=81))[0] == ""
+        system.obey()
+        hotfix = system.at.ctx.state.version.revision
+        assert (await system.put(b"second"))[0] == ""
+        system.obey()
+        source = base.Source(files=(mic_world.file(secret_world.document()),))
+        _, planned = await system.ask(base.Verb.PLAN, base.Plan(source=source))
+        undoing = [one["message"] for one in planned["plan"]["warnings"] if one["rule"] == "undoes"]
+        assert [f"revision {hotfix} " in message for message in undoing] == [True]

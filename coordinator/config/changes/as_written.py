@@ -1,0 +1,70 @@
+"""Shows the settings that the compiler stores in `tiercast.*` labels under the keys that the user has written.
+
+The result is only for display. The rules and the JSON of a plan use the difference between the stored documents.
+"""
+
+import contextlib
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
+
+import msgspec
+
+from coordinator.config import rollout_settings
+from coordinator.config.changes import diff
+
+_LABELS = "labels"
+_INTERNAL = f"{_LABELS}.tiercast."
+_ROLLOUT = rollout_settings.ROLLOUT_LABEL.removeprefix("tiercast.")
+
+
+def difference(stored: diff.Difference) -> diff.Difference:
+    """Return a difference without internal labels. A changed `rollout` section becomes a changed setting."""
+    sites, servers = _items(stored.sites), _items(stored.servers)
+    if (sites, servers) == (stored.sites, stored.servers):
+        return stored
+    sections = [change for site in sites for change in site.changes if change.path == _ROLLOUT]
+    settings = stored.settings
+    if sections:
+        sections += (change for change in settings if change.path == _ROLLOUT)
+        old, new = _section([one.old for one in sections]), _section([one.new for one in sections])
+        settings = (*(one for one in settings if one.path != _ROLLOUT), *diff.changed(old, new, _ROLLOUT))
+        sites = tuple(_without_section(sites))
+    return msgspec.structs.replace(stored, sites=sites, servers=servers, settings=settings)
+
+
+def path(keys: Sequence[str]) -> str:
+    """Return the dotted path of a value of the document, such as `sites.north.window`."""
+    if list(keys[2:]) == [_LABELS, rollout_settings.ROLLOUT_LABEL]:
+        return _ROLLOUT
+    return ".".join(keys).replace(f".{_INTERNAL}", ".", 1)
+
+
+def _items(items: Sequence[diff.ItemChange]) -> tuple[diff.ItemChange, ...]:
+    return tuple(
+        msgspec.structs.replace(item, changes=tuple(_changes(item.changes)))
+        if any(change.path.startswith(_LABELS) for change in item.changes)
+        else item
+        for item in items
+    )
+
+
+def _changes(changes: Sequence[diff.Change]) -> Iterator[diff.Change]:
+    for change in changes:
+        is_whole = change.path == _LABELS  # the first label was added, or the last one removed
+        for one in diff.changed(change.old or {}, change.new or {}, _LABELS) if is_whole else (change,):
+            yield diff.Change(one.path.removeprefix(_INTERNAL), one.old, one.new)
+
+
+def _section(values: Sequence[Any]) -> Mapping[str, Any]:
+    """Return the `rollout` section among these values, which hold it either as a map or as the JSON of a label."""
+    for value in filter(None, values):
+        with contextlib.suppress(msgspec.DecodeError):
+            return value if isinstance(value, Mapping) else msgspec.json.decode(value, type=dict[str, Any])
+    return {}
+
+
+def _without_section(sites: Sequence[diff.ItemChange]) -> Iterator[diff.ItemChange]:
+    for site in sites:
+        changes = tuple(change for change in site.changes if change.path != _ROLLOUT)
+        if changes or not site.changes:
+            yield msgspec.structs.replace(site, changes=changes)
