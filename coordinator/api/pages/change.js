@@ -8,11 +8,13 @@ import { busy, h, show, toRollout } from "./dom.js";
 import { Draft, conflictWarning, forget } from "./draft.js";
 import { loadEditor } from "./editor.js";
 import { live } from "./live.js";
+import { startChoice } from "./forecast.js";
 import { chosen } from "./text.js";
 
 const VERDICTS = {
   direct: ["good", "This change can be applied"], migration: ["busy", "This change is applied as a migration in several steps"],
-  source: ["good", "Only the source text changes; no role is affected"], unchanged: ["quiet", "Nothing would change"], refused: ["bad", "This change cannot be applied"],
+  source: ["good", "Only the source text changes; no role is affected"], unchanged: ["quiet", "Nothing would change"],
+  early: ["warn", "The document is unchanged, but the waiting changes would start now"], refused: ["bad", "This change cannot be applied"],
 };
 const UNKNOWN_OUTCOME = new Set(["unknown_outcome", "lost"]);
 
@@ -26,8 +28,9 @@ async function activeDocument() {
   }
 }
 
-function verdictOf({ verdict, steps = [], findings = [] }) {
+function verdictOf({ verdict, steps = [], findings = [], forecast }) {
   if (verdict === "refused" && steps.length) return "migration";
+  if (verdict === "unchanged" && forecast?.early) return "early";
   return verdict === "unchanged" && findings.some((finding) => finding.rule === "S01") ? "source" : verdict;
 }
 
@@ -42,20 +45,21 @@ function rolloutOptions(changed) {
   const by = select([["", "As in the document"], ["server", "Single servers"], ["site", "Whole sites"]]);
   const window = textInput({ placeholder: "22:00-05:00" });
   const minutes = h("input", { type: "number", min: "0", step: "any" });
-  const [autoRevert, atOnce, replace] = [0, 1, 2].map(() => h("input", { type: "checkbox" }));
+  const start = startChoice("schedule", changed);
+  const [autoRevert, replace] = [0, 1].map(() => h("input", { type: "checkbox" }));
   const toggle = (input, label) => h("label", { class: "field" }, input, ` ${label}`);
   const element = h("details", { oninput: changed }, h("summary", {}, "Rollout options"), h("div", { class: "fields" },
     field("Stages", stages, "The rollout stops at the first failure. Leave this empty to use the document's setting."),
     field("Stage unit", by),
     field("Maintenance window", window, "The times are in each site's local time zone."),
     field("Minutes to confirm", minutes, "Unless you confirm the change within this time, the previous revision is restored.")),
-  toggle(autoRevert, "Revert automatically if a server fails"), toggle(atOnce, "Ignore the rollout settings of the document"), toggle(replace, "Replace the rollout in progress"));
+  toggle(autoRevert, "Revert automatically if a server fails"), toggle(replace, "Replace the rollout in progress"));
   const values = () => {
     const list = stages.value.split(",").map((stage) => stage.trim()).filter(Boolean);
-    const all = { stages: list.length > 0 && list, by: by.value, window: window.value.trim(), confirm_s: minutes.valueAsNumber * 60, auto_revert: autoRevert.checked, at_once: atOnce.checked, replace: replace.checked };
+    const all = { stages: list.length > 0 && list, by: by.value, window: window.value.trim(), confirm_s: minutes.valueAsNumber * 60, auto_revert: autoRevert.checked, ...start.values(), replace: replace.checked };
     return Object.fromEntries(Object.entries(all).filter(([, value]) => value));
   };
-  return { element, values };
+  return { element: [start.element, element], values };
 }
 
 // The plan, with the buttons that carry out exactly what was planned.
@@ -71,7 +75,7 @@ function planning(draft, who, conflict) {
 
   const enableButtons = () => {
     const verdict = planned && who.role === "administrator" && verdictOf(planned);
-    apply.disabled = !["direct", "migration", "source"].includes(verdict);
+    apply.disabled = !["direct", "migration", "source", "early"].includes(verdict);
     prepare.disabled = verdict !== "direct";
   };
   const outdated = () => show(result, h("p", { class: "quiet" }, "Your input has changed. Click Plan again."));

@@ -2,6 +2,7 @@
 
 import { field, textInput } from "./components.js";
 import { h } from "./dom.js";
+import { early } from "./forecast.js";
 import { count, listing } from "./words.js";
 
 // Describes what a plan removes, as in `the site north, 5 servers and 2 roles`.
@@ -16,7 +17,7 @@ export function removed({ sites, servers, roles }) {
 // Asks the user to confirm a plan by typing its number of removals, which then becomes the limit. A plan without
 // removals is confirmed by `word`, if one is given. Resolves to additional request fields, or to null if the user cancels.
 export async function agreed(planned, { button = "Apply", what = "", word = "" } = {}) {
-  const { verdict, steps = [], plan, base } = planned;
+  const { verdict, steps = [], plan, base, forecast } = planned;
   const fields = { if_revision: base[1], ...(steps.length ? { steps: -1 } : {}) };
   if (verdict === "refused" && !steps.length) return fields; // the response will give the reason
   const gone = plan?.removals;
@@ -24,7 +25,9 @@ export async function agreed(planned, { button = "Apply", what = "", word = "" }
   const number = gone ? gone.count : stops;
   const loss = gone ? number && `This removes ${removed(gone)}.` : stops && `This stops ${count(stops, "role")}.`;
   const typed = number ? String(number) : word;
-  if (typed && !(await confirmed([what, loss].filter(Boolean).join(" "), button, typed))) return null;
+  const others = forecast?.early && `This also starts ${early(forecast.early)} now, ahead of their maintenance window.`;
+  const question = [what, loss, others].filter(Boolean).join(" ");
+  if (typed ? !(await confirmed(question, button, typed)) : others && !(await asked(question, button))) return null;
   return gone ? { ...fields, allow_removals: number } : fields;
 }
 

@@ -3,6 +3,7 @@
 import { banner, empty, withCode } from "./components.js";
 import { removed } from "./confirm.js";
 import { h } from "./dom.js";
+import { early, earlyWarning, forecastDetails } from "./forecast.js";
 import { table } from "./table.js";
 import { count, listing, sum } from "./words.js";
 
@@ -59,18 +60,19 @@ function changeTable({ groups, roles, left_out: omitted }) {
 }
 
 // `text` is the coordinator's own rendering. It starts expanded if it says more than the table does.
-export function difference(data, text, expanded = false) {
+export function difference(data, text, expanded = false, forecast = null) {
   const plain = h("details", { open: expanded || !data?.groups }, h("summary", {}, "Show as text"), h("pre", { tabindex: 0 }, text));
   if (!data?.groups) return plain;
-  return [changeTable(data), h("p", { class: "quiet" }, `${count(data.unchanged, "role")} unchanged`),
+  return [changeTable(data), h("p", { class: "quiet" }, `${count(data.unchanged, "role")} unchanged`, forecast?.early && `, but this starts ${early(forecast.early)}`), forecastDetails(forecast),
     data.texts.map(({ what, path, lines }, index) => h("details", { open: index < OPEN_TEXTS }, h("summary", {}, isSource(what, path) ? "Document" : [`${path} `, h("small", {}, what)]), sideBySide(lines))),
     data.left_out?.texts > 0 && h("p", { class: "quiet" }, `${count(data.left_out.texts, "more changed text")} cannot be displayed here.`), plain];
 }
 
-export function planDetails({ verdict, plan, text, steps = [], outdated = [] }) {
+export function planDetails({ verdict, plan, text, steps = [], outdated = [], forecast }) {
   const { refusals = [], warnings = [], absent = [], removals, left_out: omitted } = plan ?? {};
   const stranded = absent.filter(({ why }) => why);
   return [
+    earlyWarning(forecast),
     !steps.length && refusals.slice(0, 10).map(({ rule, message, steps: remedy }) => banner("bad", [`${rule}: `, withCode(message)], remedy.map(withCode))),
     warnings.length > 0 && banner("warn", count(warnings.length, "warning"), warnings.slice(0, 10).map(({ rule, message }) => [`${rule}: `, withCode(message)])),
     removals?.count > 0 && banner("warn", `This change removes ${removed(removals)}`),
@@ -78,6 +80,6 @@ export function planDetails({ verdict, plan, text, steps = [], outdated = [] }) 
       stranded.slice(0, 10).map(({ name, why }) => `${name} would be unable to reconnect: ${why}`)),
     steps.length > 0 && [h("h3", {}, "Steps of the migration"), h("ol", {}, steps.map((step) => h("li", {}, step.text, step.final && h("strong", { class: "warn" }, ` This step cannot be undone: ${step.final}`)))),
       outdated.map((line) => h("p", { class: "quiet" }, withCode(line)))],
-    difference(plan?.difference && { ...plan.difference, left_out: omitted }, text, verdict === "refused" && !refusals.length),
+    difference(plan?.difference && { ...plan.difference, left_out: omitted }, text, verdict === "refused" && !refusals.length, forecast),
   ];
 }

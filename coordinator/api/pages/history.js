@@ -6,6 +6,7 @@ import { agreed } from "./confirm.js";
 import { difference, planDetails } from "./difference.js";
 import { changeDetector, h, redrawn, refresh, show, toRollout } from "./dom.js";
 import { loadEditor } from "./editor.js";
+import { startChoice } from "./forecast.js";
 import { table } from "./table.js";
 import { badge, time } from "./words.js";
 
@@ -65,17 +66,27 @@ async function timing(number) {
       [site.site, `${site.ready} of ${site.servers}`, ms(site.first_ms), ms(site.last_ms), link("server", site.slowest)]))];
 }
 
+// A coordinator before version 0.4.0 cannot plan a rollback as such.
+function planRollback(number, options) {
+  const plan = (more) => send("POST", `${CFG}/plan`, { source: { revision: number }, ...options, ...more });
+  return plan({ rollback: true }).catch((problem) => (/unknown field.*rollback/i.test(problem.message) ? plan({}) : Promise.reject(problem)));
+}
+
 function rollback(number) {
-  const plan = () => send("POST", `${CFG}/plan`, { source: { revision: number } });
+  const preview = h("div", {});
+  const offerPreview = () => show(preview, onDemand("Preview the changes", async () => planDetails(await planRollback(number, start.values()))));
+  const start = startChoice("everywhere", offerPreview, { isRollback: true });
   const element = form(`Roll back to revision ${number}`, [], async () => {
-    const fields = await agreed(await plan(), { button: "Roll back", what: `All servers return to the configuration of revision ${number}.`, word: String(number) });
+    const options = start.values();
+    const fields = await agreed(await planRollback(number, options), { button: "Roll back", what: `All servers return to the configuration of revision ${number}.`, word: String(number) });
     if (!fields) return "";
     const leave = toRollout(element);
-    const { version } = await send("POST", `${CFG}/rollback`, { to: number, message: `roll back to revision ${number}`, ...fields });
+    const { version } = await send("POST", `${CFG}/rollback`, { to: number, message: `roll back to revision ${number}`, ...options, ...fields });
     leave();
     return `The rollback created revision ${version[1]}.`;
   }, "danger");
-  return card("Rollback", onDemand("Preview the changes", async () => planDetails(await plan())), element);
+  offerPreview();
+  return card("Rollback", start.element, preview, element);
 }
 
 export async function revision(main, { about: [name = ""], who }) {
