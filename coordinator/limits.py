@@ -24,6 +24,7 @@ PLAN_BYTES = (
     16 * 1024 * 1024
 )  # a plan as data: about 20,000 changed roles, which fit into a response with the text
 PLAN_TEXT_BYTES = 6 * 1024 * 1024  # a plan as text, with --full
+FORECAST_PROGRAMS = 5_000  # listed by name in a forecast, in about 1 MiB of JSON; the others are counted
 
 # Frames on a connection between two tiers.
 FRAME_BYTES_UNAUTHENTICATED = 4 * 1024  # a hello with its membership record is about 700 bytes

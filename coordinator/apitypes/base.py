@@ -11,6 +11,7 @@ from typing import Any
 import msgspec
 
 from coordinator import names
+from coordinator.apitypes import forecast as apitypes_forecast
 from coordinator.apitypes import holds as apitypes_holds
 from coordinator.apitypes import problems as apitypes_problems
 from coordinator.apitypes import stages as apitypes_stages
@@ -130,6 +131,8 @@ class Planned(msgspec.Struct, frozen=True):
     """The join tokens and CLI contexts whose address stops working after the migration's last step, each with the
     command to use instead.
     """
+    forecast: apitypes_forecast.Forecast | None = None
+    """Which programs will restart where, when and why. It is null if the change is impossible."""
 
 
 class Apply(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -266,6 +269,8 @@ class Applied(msgspec.Struct, frozen=True):
     """
     auto_revert: bool = False
     """Whether the coordinator watches the servers and reverts the change if one of them fails."""
+    forecast: apitypes_forecast.Forecast | None = None
+    """Which programs will restart where, when and why."""
 
 
 class WaitRollout(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -335,6 +340,10 @@ class RolloutView(msgspec.Struct, frozen=True):
     left_waiting: int = 0
     """How many reachable servers wait for the end of a freeze, or for an earlier change while this revision does not
     affect them.
+    """
+    scheduled: int | None = None
+    """How many reachable servers have stored this revision, and wait only for their maintenance window or for the end
+    of a freeze. An older coordinator does not report the number.
     """
 
 

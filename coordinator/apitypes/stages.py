@@ -7,6 +7,7 @@ from typing import Literal
 import msgspec
 
 from coordinator import names
+from coordinator.apitypes import forecast as forecast_types
 
 Action = Literal["pause", "resume", "abort", "retry", "skip"]
 By = Literal["", "server", "site"]
@@ -58,6 +59,8 @@ class Steering(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
     """Ignore the maintenance window for the rest of the rollout."""
     server: str = ""
     """With the action `skip`, the name of a server that may restart although too few replicas of its site are up."""
+    dry_run: bool = False
+    """With the action `abort`, only return the forecast."""
 
 
 class Steer(Steering, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -150,6 +153,8 @@ class StagesView(msgspec.Struct, frozen=True):
     """For each site, the download progress of the artifacts that its servers are waiting for."""
     first_revision: int = 0
     """The revision with which the rollout began, if an urgent change has since given the rollout a new revision."""
+    forecast: forecast_types.Forecast | msgspec.UnsetType = msgspec.UNSET
+    """The restarts that follow. Only the response to an abort, or to a request with `now`, has this field."""
 
 
 class Confirm(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

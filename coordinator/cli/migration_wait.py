@@ -24,10 +24,14 @@ class Waited(msgspec.Struct, frozen=True):
     """The last state of the migration, as the JSON that the API sent."""
     rollout: rollout_wait.Waited | None = None
     """The rollout of the last step."""
+    is_scheduled: bool = False
+    """Whether the wait has ended because the current step waits only for maintenance windows."""
 
     def line(self, wall_s: float) -> str:
         """Describe the last known state of the migration in one line. `wall_s` is the current Unix time."""
-        return migration_text.NOT_REPORTED if self.view is None else migration_text.line(self.view, wall_s)
+        if self.view is None:
+            return migration_text.NOT_REPORTED
+        return f"{'scheduled: ' if self.is_scheduled else ''}{migration_text.line(self.view, wall_s)}"
 
 
 class Waiter:
@@ -57,6 +61,8 @@ class Waiter:
         try:
             for latest in self._migration.views(deadline):
                 self._report(latest)
+                if level is rollout_wait.Level.SCHEDULED and latest.waiting_for == "window":
+                    return Waited(latest, exits.Exit.OK, self._poller.body, is_scheduled=True)
         except KeyboardInterrupt:
             self._console.message(f"detached; {CONTINUES}")
             return Waited(self._migration.view, exits.Exit.INTERRUPTED, self._poller.body)

@@ -14,6 +14,7 @@ import msgspec
 
 from coordinator import errors, limits, names
 from coordinator.apitypes import base as apitypes_base
+from coordinator.apitypes import forecast
 from coordinator.cli import sources
 from coordinator.host import disk
 from coordinator.support import decoding, format_number, redaction
@@ -47,13 +48,22 @@ class Saved(msgspec.Struct, frozen=True, kw_only=True):
     source: sources.Named
     rollout: dict[str, Any] = {}
     """The rollout options of the plan, as fields of the request."""
+    early: forecast.Early | None = None
+    """The waiting changes that the plan starts on other servers."""
 
     @property
     def planned(self) -> apitypes_base.Planned:
         """Return the plan as the coordinator sent it."""
         version = names.Version(*self.base)
+        predicted = None if self.early is None else forecast.Forecast(revision=0, early=self.early)
         return apitypes_base.Planned(
-            self.verdict, version, self.base_digest, self.digest, self.text, msgspec.Raw(b"null")
+            self.verdict,
+            version,
+            self.base_digest,
+            self.digest,
+            self.text,
+            msgspec.Raw(b"null"),
+            forecast=predicted,
         )
 
 
@@ -63,6 +73,7 @@ def saved(
     """Build the content of a plan file from the coordinator's plan, the document that was planned (`named`) and the
     rollout options.
     """
+    early = None if planned.forecast is None else planned.forecast.early
     return Saved(
         tiercast_plan=WITH_OPTIONS if rollout else FORMAT,
         rollout=rollout or {},
@@ -72,6 +83,7 @@ def saved(
         digest=planned.digest,
         text=planned.text,
         source=named,
+        early=early and msgspec.structs.replace(early, instead=""),  # other options need another plan
     )
 
 

@@ -20,6 +20,8 @@ class Level(enum.StrEnum):
     """The value of `--wait`, which selects the servers that a command waits for."""
 
     NONE = "none"
+    SCHEDULED = "scheduled"
+    """Like `REACHABLE`, but a server that has stored the revision for its maintenance window counts as done."""
     REACHABLE = "reachable"
     ALL = "all"
 
@@ -83,10 +85,15 @@ class Waiter:
         ):
             self._view = view
             self._report(view, clock.monotonic() - started)
-            if self._is_complete(view, level) or (not self._for_window and rollouts.waits_for_windows(view)):
+            gives_up = (
+                level is not Level.SCHEDULED and not self._for_window and rollouts.waits_for_windows(view)
+            )
+            if gives_up or self._is_complete(view, level):
                 return
 
     def _is_complete(self, view: base.RolloutView, level: Level) -> bool:
+        if level is Level.SCHEDULED and waiting.is_scheduled(view):
+            return True
         is_rest_waiting = view.state == "running" and 0 < view.left_waiting == view.reachable - view.ready
         return self._leaves_waiting and is_rest_waiting and level is not Level.ALL
 

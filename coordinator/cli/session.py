@@ -9,7 +9,7 @@ import os
 import re
 import sys
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import BinaryIO, TextIO
 
 import click
@@ -68,6 +68,8 @@ class Session:
         self.named = ""
         """The value of `--server` if it could be either a server's name or the system's address."""
         self.context = ""
+        self.arguments: Sequence[str] = ()
+        """The command line, from which a hint can build a variant of the command."""
         self.mode = compatibility.OFF
         """The compatibility mode, which the environment or a response turns on."""
         self._out = out

@@ -1,7 +1,7 @@
 """Waits until a rollout has passed through all its stages, or until the rollout needs an operator's attention."""
 
 from coordinator.apitypes import stages
-from coordinator.cli import exits, polling, session
+from coordinator.cli import exits, polling, rollout_wait, session
 from coordinator.cli.output import stages as stages_text
 from coordinator.client import api_client, waiting
 
@@ -27,26 +27,35 @@ class Waiter:
         """The wall-clock time at which the rollout started, once the coordinator has reported it."""
         self._any_kind = any_kind
 
-    def wait(self, timeout_s: float, *, for_window: bool) -> tuple[exits.Exit, str]:
+    def wait(
+        self, timeout_s: float, *, for_window: bool, level: rollout_wait.Level = rollout_wait.Level.REACHABLE
+    ) -> tuple[exits.Exit, str]:
         """Wait for the rollout, and return an exit code and the rollout's ID. The ID is empty unless the revision
         has become active.
 
         If the rollout is waiting only for its maintenance window to open, keep waiting if `for_window` is set, and
-        return otherwise.
+        return otherwise. At the level `SCHEDULED`, that state is a success.
         """
         try:
-            return self._until(self._console.clock.monotonic() + timeout_s, for_window=for_window)
+            return self._until(self._console.clock.monotonic() + timeout_s, level, for_window=for_window)
         except KeyboardInterrupt:
             self._console.message("detached; the rollout continues; follow it with `tiercast rollout`")
             return exits.Exit.INTERRUPTED, ""
 
-    def _until(self, deadline: float, *, for_window: bool) -> tuple[exits.Exit, str]:
+    def _until(
+        self, deadline: float, level: rollout_wait.Level, *, for_window: bool
+    ) -> tuple[exits.Exit, str]:
         last: stages.StagesView | None = None
         for view in waiting.stage_views(self._poller, self._revision, deadline, any_kind=self._any_kind):
             self.started = view.started
             if waiting.has_passed_stages(view):
                 return exits.Exit.OK, view.rollout
-            if view.state in _HALTED or (view.waiting_for == "window" and not for_window):
+            only_windows = view.waiting_for == "window"
+            if only_windows and level is rollout_wait.Level.SCHEDULED:
+                if view.rollout or waiting.is_distributed(self._poller):
+                    self._console.message(stages_text.progress(view))
+                    return exits.Exit.OK, view.rollout
+            elif view.state in _HALTED or (only_windows and not for_window):
                 self._explain(view)
                 return _HALTED.get(view.state, exits.Exit.TIMED_OUT), ""
             self._poller.report(stages_text.progress(view))

@@ -10,11 +10,12 @@ from collections.abc import Callable, Iterator
 import msgspec
 
 from coordinator import errors, names
-from coordinator.apitypes import base, migration, stages
+from coordinator.apitypes import base, migration, prepare, stages
 from coordinator.client import api_client, polling
 from coordinator.host import contexts
 
 STAGES = f"{api_client.CFG}/stages"
+PREPARED = f"{api_client.CFG}/prepared"
 MIGRATION = f"{api_client.CFG}/migration"
 POLL_S = 20.0
 MIGRATION_POLL_S = 10.0
@@ -39,6 +40,26 @@ def rollout_views(
         yield view
         if view.state in _ENDED or (view.state == "reached" and not for_offline):
             return
+
+
+def is_scheduled(view: base.RolloutView) -> bool:
+    """Return whether the reachable servers that do not run the revision yet have all stored it for their window."""
+    scheduled = view.waiting_for_window if view.scheduled is None else view.scheduled
+    return view.state == "running" and 0 < scheduled == view.reachable - view.ready
+
+
+def is_distributed(poller: polling.Poller) -> bool:
+    """Return whether every reachable server has stored the prepared revision. Artifacts may still be downloading."""
+    try:
+        answer = poller.get(PREPARED)
+    except errors.TiercastError as error:
+        if api_client.code_of(error) != errors.NotFoundError.code:
+            raise
+        return False  # the rollout has moved on
+    return answer is not None and all(
+        server.state in {"held", "absent"} or (server.state == "coming" and server.reason)
+        for server in answer.as_(prepare.PreparedView).servers
+    )
 
 
 def current_stages(client: api_client.Client) -> api_client.Answer:

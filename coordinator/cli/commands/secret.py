@@ -17,7 +17,7 @@ import click
 import msgspec
 
 from coordinator import errors, limits
-from coordinator.apitypes import base, secrets
+from coordinator.apitypes import base, forecast, forecast_text, secrets
 from coordinator.cli import completion, exits, options, password_prompt, session, sources
 from coordinator.cli.commands.configuration import change, review, rollout_options
 from coordinator.cli.output import printing
@@ -101,7 +101,7 @@ def put(
     console.message(
         f"{name} {verb} version {stored.version}" + ("" if stored.applied else "; no role uses it yet")
     )
-    return _follow(console, sender, answer, stored.applied, choice, is_urgent=bool(rollout.get("urgent")))
+    return _follow(console, sender, answer, stored.applied, choice)
 
 
 @secret.command(
@@ -128,10 +128,11 @@ def rotate(patterns: tuple[str, ...], **option_values: Any) -> int:  # noqa: ANN
     console, rollout = session.current(), rollout_options.fields(option_values)
     choice = msgspec.convert({**option_values, "if_revision": None, "allow_removals": None}, review.Choice)
     request = {"patterns": patterns, "message": choice.message, "dry_run": choice.dry_run, **rollout}
-    if console.terminal and not (choice.yes or choice.dry_run):
+    if is_reviewed := console.terminal and not (choice.yes or choice.dry_run):
         preview = _post(console, "rotate", {**request, "dry_run": True}).as_(secrets.Rotated)
-        if not console.confirmed(f"rotate {_listed(preview.secrets)}?"):
-            console.message("nothing was changed")
+        predicted = None if preview.applied is None else preview.applied.forecast
+        _tell_forecast(console, predicted)
+        if not review.confirmed(console, f"rotate {_listed(preview.secrets)}", predicted):
             return exits.Exit.OK
     sender = change.Change(
         console, console.client(), msgspec.structs.replace(choice, yes=False), change.SINCE
@@ -142,7 +143,7 @@ def rotate(patterns: tuple[str, ...], **option_values: Any) -> int:  # noqa: ANN
     console.message(f"{'would rotate' if choice.dry_run else 'new values for'} {_listed(rotated.secrets)}")
     if unused := [row.name for row in rotated.secrets if not row.in_use]:
         console.message(f"no role uses {wording.listing(unused)}")
-    return _follow(console, sender, answer, rotated.applied, choice, is_urgent=bool(rollout.get("urgent")))
+    return _follow(console, sender, answer, rotated.applied, choice, is_reviewed=is_reviewed)
 
 
 def _listed(rows: Sequence[secrets.NewVersion]) -> str:
@@ -156,14 +157,14 @@ def _follow(
     applied: base.Applied | None,
     choice: review.Choice,
     *,
-    is_urgent: bool,
+    is_reviewed: bool = False,
 ) -> int:
     """Wait for the rollout of new values, if there is one, and return the exit code."""
     if applied is None:
         _print_structured(console, choice.form, answer)
         return exits.Exit.OK
-    if is_urgent and applied.plan_text and not choice.dry_run:
-        console.message(applied.plan_text.rstrip())  # the servers may take waiting changes along
+    if not (is_reviewed or choice.dry_run):  # a dry run prints the whole plan
+        _tell_forecast(console, applied.forecast)
     try:
         return sender.follow(answer, applied)
     except api_client.ProblemError as problem:
@@ -172,6 +173,11 @@ def _follow(
         console.message("cannot wait for the rollout, because this token lacks the scope cfg:r")
         _print_structured(console, choice.form, answer)
         return exits.Exit.OK
+
+
+def _tell_forecast(console: session.Session, predicted: forecast.Forecast | None) -> None:
+    if text := forecast_text.after("", predicted).strip():
+        console.message(text)
 
 
 def _generate_value() -> bytes:

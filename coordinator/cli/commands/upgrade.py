@@ -72,8 +72,13 @@ class _Change(change.Change):
 
 
 def _carry_out(
-    console: session.Session, client: api_client.Client, request: dict[str, Any], given: dict[str, Any]
+    console: session.Session,
+    client: api_client.Client,
+    request: dict[str, Any],
+    given: dict[str, Any],
+    as_scheduled: str,
 ) -> int:
+    """Send an upgrade or its rollback. `as_scheduled` is the version, if the request ignores the document's windows."""
     choice = _choice(given)
     request |= {
         name: given[name]
@@ -85,10 +90,13 @@ def _carry_out(
     if not (choice.yes or choice.dry_run):
         planned = sender.send(PATH, request | {"dry_run": True}, sources.Named()).as_(base.Applied)
         plan_text.tell(console, planned.plan_text, planned.left_out, "")
-        if not planned.unchanged and not console.confirmed(
-            "change the version of Tiercast on these servers?"
-        ):
-            console.message("nothing was changed")
+        early = planned.forecast and planned.forecast.early
+        if early and not early.instead and as_scheduled:
+            console.message(
+                f"  hint: to follow the document's windows, run `tiercast upgrade {as_scheduled}`"
+            )
+        action = "change the version of Tiercast on these servers"
+        if (early or not planned.unchanged) and not review.confirmed(console, action, planned.forecast):
             return exits.Exit.OK
     answer = sender.send(PATH, request | {"dry_run": choice.dry_run}, sources.Named())
     return sender.follow(answer, answer.as_(base.Applied))
@@ -129,7 +137,12 @@ def _upload(
     )
 )
 @click.argument("source", metavar="FILE|VERSION")
-@click.option("--now", "at_once", is_flag=True, help="Ignore the maintenance window and the default stages.")
+@click.option(
+    "--now",
+    "at_once",
+    is_flag=True,
+    help="Start now, everywhere. Changes that wait for a maintenance window start too.",
+)
 @_ROLLOUT
 def start(source: str, *, at_once: bool, **given: Any) -> int:  # noqa: ANN401 click's options, each typed where it is declared
     """Roll out a release, and wait until all reachable servers run it.
@@ -151,7 +164,9 @@ def start(source: str, *, at_once: bool, **given: Any) -> int:  # noqa: ANN401 c
     client = console.client()
     view(client)  # an older coordinator fails here, before a long upload
     version = source if is_version else _upload(console, client, path)[0]
-    return _carry_out(console, client, {"version": version, "at_once": at_once}, given)
+    return _carry_out(
+        console, client, {"version": version, "at_once": at_once}, given, version if at_once else ""
+    )
 
 
 @upgrade.command(epilog=options.examples("tiercast upgrade rollback", "tiercast upgrade rollback --by site"))
@@ -168,8 +183,10 @@ def rollback(**given: Any) -> int:  # noqa: ANN401 as above
     if not current.revision:
         if current.previous:
             console.message(f"rolling back from Tiercast {current.version} to {current.previous}")
-        return _carry_out(console, client, {"rollback": True}, given)
+        return _carry_out(console, client, {"rollback": True}, given, current.previous)
     question = f"abort the upgrade to {current.version}, and return its servers to their previous version"
+    if choice.dry_run or not choice.yes:
+        rollout.preview_abort(console, client, current.revision)
     if choice.dry_run or not (choice.yes or console.confirmed(f"{question}?")):
         console.message(f"dry run: would {question}" if choice.dry_run else "nothing was changed")
         return exits.Exit.OK

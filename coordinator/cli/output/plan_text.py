@@ -1,7 +1,9 @@
 """Prints a plan or a diff in colour. If the text was shortened, also prints the command that shows all of it."""
 
 import re
+import shlex
 
+from coordinator.apitypes import forecast
 from coordinator.cli import session
 
 _RED, _GREEN, _YELLOW, _CYAN = "31", "32", "33", "36"
@@ -34,6 +36,14 @@ def tell(console: session.Session, text: str, left_out: int = 0, whole: str = ""
     """
     console.message(text, paint=_painted)
     _hint(console, left_out, whole)
+
+
+def offer_instead(console: session.Session, predicted: forecast.Forecast | None) -> None:
+    """If a change would start waiting changes on other servers, print the user's command in a form that would not."""
+    if predicted is not None and predicted.early is not None and predicted.early.instead:
+        words = (word for word in console.arguments if word != "--now")
+        command = f"tiercast {shlex.join(words)} {predicted.early.instead}"
+        console.message(f"  hint: to leave the other servers waiting, run `{command}`")
 
 
 def _hint(console: session.Session, left_out: int, whole: str) -> None:

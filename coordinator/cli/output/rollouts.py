@@ -59,7 +59,10 @@ def ways_on(view: base.RolloutView, undo: str = "tiercast rollback") -> str:
     Otherwise return an empty string.
     """
     if waits_for_windows(view):
-        return "to restart the waiting servers now, run `tiercast rollout resume --now`"
+        return (
+            "the servers restart as scheduled; to start all waiting changes now, everywhere, run `tiercast rollout resume --now`; "
+            "to start a change now, only where it applies, apply it with --urgent"
+        )
     if view.state != "failed" or not view.blocking:
         return ""
     return (

@@ -84,6 +84,13 @@ def _by_server(changes: Iterable[Owed]) -> dict[names.ServerName, list[objects.P
     return result
 
 
+def by_server(
+    target: objects.Target, active: model.Document
+) -> Mapping[names.ServerName, Sequence[objects.Pending]]:
+    """Return the pending changes of each server under a target whose active revision has this document."""
+    return _by_server(_decode(target, active))
+
+
 def of(ctx: context.RequestContext, state: mic_state.State) -> tuple[Owed, ...]:
     """Return the pending changes in the target of `state`."""
     return _decoded(ctx, state).changes

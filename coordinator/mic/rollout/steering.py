@@ -3,12 +3,14 @@
 import msgspec
 
 from coordinator import errors, names
+from coordinator.apitypes import forecast as forecast_types
 from coordinator.apitypes import migration, prepare, stages
 from coordinator.mic.request import context, idempotency
 from coordinator.mic.rollout import (
     controller,
     decide,
     engine,
+    forecast,
     guards,
     observation,
     transaction,
@@ -38,6 +40,8 @@ async def steer(
     """Apply an action to the current rollout. Raises `NotFoundError` if there is no such rollout, `ConflictError`
     if its revision or state does not allow the action, and `RefusedError` if a rule forbids the action.
     """
+    if request.dry_run and (request.action != "abort" or request.now):
+        raise errors.UsageError("only the action abort has a dry run")
     async with ctx.write_lock:
         ctx.may_change()
         record = views.selected(ctx, any_kind=request.any_kind)
@@ -54,15 +58,18 @@ async def steer(
         if request.action == "abort" and request.any_kind and views.is_unfinished(ctx, record):
             record = rollout_record.with_state(record, State.RUNNING)
         is_blocked = not record.in_progress and windows.short_of_replicas(ctx)
+        predicted = None
         if request.action == "skip" and (request.server or is_blocked):
             await _exempt(ctx, caller, request.server)
         elif record.in_progress or not request.now:
-            await _act(ctx, caller, record, request.action)
+            predicted = await _act(ctx, caller, record, request.action, dry_run=request.dry_run)
         if request.now:
             txn = transaction.Transaction(ctx, caller)
             engine.open_window(txn)
+            predicted = await forecast.of(ctx, txn.state)
             await txn.commit()
-        return views.view(ctx, views.selected(ctx, any_kind=request.any_kind), any_kind=request.any_kind)
+        view = views.view(ctx, views.selected(ctx, any_kind=request.any_kind), any_kind=request.any_kind)
+        return msgspec.structs.replace(view, forecast=predicted or msgspec.UNSET)
 
 
 async def steer_migration(
@@ -85,15 +92,18 @@ async def steer_migration(
     return await views.migration_view(ctx)
 
 
-async def _act(ctx: context.RequestContext, caller: context.Caller, record: Record, action: str) -> None:
+async def _act(
+    ctx: context.RequestContext, caller: context.Caller, record: Record, action: str, *, dry_run: bool = False
+) -> forecast_types.Forecast | None:
+    """Carry out an action. For an abort, return its forecast."""
     allowed, result = _TRANSITIONS[action]
     if record.state is result:
-        return  # a repeated request, or two operators at the same time
+        return None  # a repeated request, or two operators at the same time
     if record.state not in allowed:
         raise _nothing_to_do(ctx, record, action)
     if result is None:
         await _skip(ctx, caller, record)
-        return
+        return None
     txn, reason = transaction.Transaction(ctx, caller), f"{_PAST_TENSE[action]} by {caller.name}"
     txn.detail = f"{guards.describe(record)}: {action}"
     if result is State.ABORTED:
@@ -105,7 +115,10 @@ async def _act(ctx: context.RequestContext, caller: context.Caller, record: Reco
             ctx.component(failover.Board).retry_failed_moves()
         txn.announce(record, result, reason)
     txn.save(record)
-    await txn.commit()
+    predicted = await forecast.of(ctx, txn.state) if result is State.ABORTED else None
+    if not dry_run:
+        await txn.commit()
+    return predicted
 
 
 def _nothing_to_do(ctx: context.RequestContext, record: Record, action: str) -> errors.ConflictError:

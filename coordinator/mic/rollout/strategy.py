@@ -1,6 +1,6 @@
 """Computes the steps of a rollout from its options (the policy) and from the plan for one document."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 
 import msgspec
 
@@ -10,24 +10,20 @@ from coordinator.config import (
     core_params,
     model,
     release_labels,
-    rollout_settings,
     topology,
 )
 from coordinator.config.changes import diff, transition
-from coordinator.host import durations
 from coordinator.mic.config import document_source, known_versions
 from coordinator.mic.holds import freezes
 from coordinator.mic.request import context
-from coordinator.mic.restarts import outlook, pending
 from coordinator.mic.rollout import cohorts, conditions, replicas, windows
 from coordinator.mic.state import failover, membership, records, rollout_record
 from coordinator.mic.state import state as mic_state
 from coordinator.mic.state.rollout_record import OnFailure, Precondition, Record
-from coordinator.propagation.protocol import activity, restarts
+from coordinator.propagation.protocol import activity
 from coordinator.support import wording
 
 ROLLOUT_ID_BYTES = 3
-LISTED = 3  # servers of one stage in a plan
 
 
 def rollout_id(ctx: context.RequestContext, revision: int) -> names.RolloutId:
@@ -276,92 +272,3 @@ def _with_active_instance(ctx: context.RequestContext, difference: diff.Differen
 def _labels(document: model.Document, server: names.ServerName, site: names.SiteName) -> dict[str, str]:
     entries = (document.sites.get(site), document.servers.get(server))
     return {key: value for entry in entries if entry is not None for key, value in entry.labels.items()}
-
-
-def describe(
-    ctx: context.RequestContext, record: Record, document: model.Document, difference: diff.Difference
-) -> str:
-    """Return the lines that a plan adds to explain how the change will be rolled out."""
-    lines = (*_stage_lines(ctx, record), *_policy_lines(ctx, record, document))
-    return "\n".join(
-        (
-            *lines,
-            *_next_restarts(ctx, record, document, difference),
-            *_restart_lines(ctx, record.policy, difference),
-        )
-    )
-
-
-def _next_restarts(
-    ctx: context.RequestContext, record: Record, document: model.Document, difference: diff.Difference
-) -> Iterator[str]:
-    policy, view = record.policy, ctx.master.convergence
-    if not policy.forced and (postponing := conditions.postponing_servers(ctx, difference)):
-        yield f"programs on these servers can postpone their restart (restart_when): {wording.listing(sorted(postponing))}"
-    if policy.kind or not (policy.window or (policy.respects_windows and pending.of(ctx, ctx.state))):
-        return
-    changed = conditions.changed_servers(difference)
-    by_site: dict[names.SiteName, set[str]] = {}
-    sites = {entry.site for entry in view.asked.values() if entry.name in changed}
-    periods = {site: conditions.window_of(ctx, policy, document, site) for site in sites}
-    for server, entry in view.asked.items():
-        own = periods[entry.site] if entry.name in changed else ""
-        earlier = None if own else pending.restart_of(ctx, server)
-        if entry.name in changed or earlier is not None:
-            by_site.setdefault(entry.site, set()).add(
-                own or ("" if earlier is None else earlier.conditions.period)
-            )
-    yield from outlook.next_restarts(ctx, by_site, document, is_staged=len(record.steps) > 1)
-
-
-def _restart_lines(
-    ctx: context.RequestContext, policy: rollout_record.Policy, difference: diff.Difference
-) -> Iterator[str]:
-    is_urgent = policy.kind == restarts.URGENT and policy.respects_windows
-    if not (is_urgent or policy.skip_frozen):
-        return
-    changed, view = conditions.changed_servers(difference), ctx.master.convergence
-    servers = [server for server, entry in view.asked.items() if entry.name in changed]
-    frozen = freezes.frozen_sites(ctx) if policy.skip_frozen else frozenset()
-    if skipped := sorted(frozen & {view.asked[server].site for server in servers}):
-        yield f"these frozen sites start the change after the thaw: {', '.join(skipped)}"
-    if is_urgent:
-        yield from outlook.urgent(
-            ctx, [server for server in servers if view.asked[server].site not in frozen]
-        )
-
-
-def _stage_lines(ctx: context.RequestContext, record: Record) -> Iterator[str]:
-    policy, known = record.policy, ctx.master.convergence.asked
-    if record.migration is not None:
-        if policy.stages:
-            yield f"each step is rolled out in stages if its changes allow that: {', '.join(policy.stages)}"
-    elif any(step.is_gradual for step in record.steps):
-        for step in record.steps:
-            entries = [known[server] for server in step.servers]
-            units: Sequence[str] = [entry.name for entry in entries]
-            if policy.by_site:
-                units = list(dict.fromkeys(f"site {entry.site}" for entry in entries))
-            yield f"stage {step.stage}: {wording.listing(units, LISTED) or 'no server'}"
-        if dropped := [stage for stage in policy.stages if all(step.stage != stage for step in record.steps)]:
-            yield f"omitted because they would add no server: stage {', stage '.join(dropped)}"
-
-
-def _policy_lines(ctx: context.RequestContext, record: Record, document: model.Document) -> Iterator[str]:
-    policy, targets = record.policy, ctx.master.convergence.asked
-    if policy.window and (record.servers or record.migration):
-        sites = {targets[server].site for server in record.servers} or document.sites.keys()
-        zones = sorted({rollout_settings.zone_name(document, site) for site in sites})
-        yield f"maintenance window: {policy.window} ({wording.listing(zones, LISTED)}); --now overrides it"
-    digests = {step.digest for step in record.steps}
-    if conditions.opens_all_windows(policy) and (waiting := outlook.waiting_for_windows(ctx, digests)):
-        listed = outlook.named(ctx, waiting)
-        yield f"this change has no maintenance window, so the servers that are waiting for a window will restart now: {listed}"
-    if policy.keep and not (policy.window or any(step.is_gradual for step in record.steps)):
-        yield f"healthy replicas restart in turn (--keep {policy.keep}), and failed replicas restart immediately"
-    if policy.auto_revert:
-        healthy_time = durations.written(policy.healthy_s)
-        yield f"auto-revert: the change is reverted if a server fails before it has been healthy for {healthy_time}"
-    if policy.confirm_s:
-        confirm_time = durations.written(policy.confirm_s)
-        yield f"confirmation: the change is reverted unless it is confirmed within {confirm_time} of its start"

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 import msgspec
 
 from coordinator import errors
-from coordinator.apitypes import base, stages
+from coordinator.apitypes import base, forecast_text, stages
 from coordinator.apitypes import prepare as prepare_types
 from coordinator.config import topology
 from coordinator.config.changes import excerpt, rendering, transition
@@ -22,10 +22,11 @@ from coordinator.mic.config import plan as planning
 from coordinator.mic.migration import merging, plan_pages
 from coordinator.mic.request import context, idempotency
 from coordinator.mic.request import rollout as history
-from coordinator.mic.restarts import outlook, pending
+from coordinator.mic.restarts import pending
 from coordinator.mic.rollout import (
     conditions,
     engine,
+    forecast,
     guards,
     policy,
     request,
@@ -177,7 +178,9 @@ async def plan(ctx: context.RequestContext, caller: context.Caller, arguments: b
     warnings = (*change_plan.warnings, *rejections, *exposures)
     change_plan = msgspec.structs.replace(change_plan, warnings=warnings, refusals=proposal.refusals)
     is_possible = proposal.migration_steps or not proposal.plan.refusals
-    lines = _describe(ctx, proposal, await build(ctx, proposal)) if is_possible else ""
+    predicted = (
+        await forecast.of(ctx, (await build(ctx, proposal)).txn.state, proposal) if is_possible else None
+    )
     content = await planning.beside(
         planning.larger(ctx, document), excerpt.plan, change_plan, full=arguments.full
     )
@@ -190,13 +193,15 @@ async def plan(ctx: context.RequestContext, caller: context.Caller, arguments: b
         plan=content.data,
         findings=proposal.document.warnings,
         left_out=content.left_out,
+        forecast=predicted,
     )
     if migration is not None and proposal.migration_steps:
         planned = await plan_pages.with_steps(ctx, planned, migration, full=arguments.full)
-        lines = "\n".join(
-            filter(None, (lines, *(f"warning {one.rule}: {one.message}" for one in rejections)))
-        )
-    return msgspec.structs.replace(planned, text=_joined(planned.text, lines))
+        lines = (f"warning {one.rule}: {one.message}" for one in rejections)
+        planned = msgspec.structs.replace(planned, text="\n".join((planned.text.rstrip(), *lines)))
+    return msgspec.structs.replace(
+        planned, text=forecast_text.after(planned.text, predicted, full=arguments.full)
+    )
 
 
 def _opens_window(ctx: context.RequestContext, proposal: request.Proposal) -> bool:
@@ -425,26 +430,18 @@ async def build(ctx: context.RequestContext, proposal: request.Proposal) -> Buil
     return Built(txn, _response(proposal.caller, record, txn.state.rollout), record)
 
 
-def _describe(ctx: context.RequestContext, proposal: request.Proposal, built: Built) -> str:
-    """Return the lines of a plan that explain how the change is rolled out."""
-    if _opens_window(ctx, proposal):
-        return "".join(outlook.opening(ctx))
-    if built.record is None:
-        return ""
-    return strategy.describe(ctx, built.record, proposal.document.document, proposal.plan.difference)
-
-
 async def _with_plan(ctx: context.RequestContext, proposal: request.Proposal, built: Built) -> base.Applied:
     """Return the response to a change, with the text of its plan and its warnings."""
     txn, response, document = built.txn, built.response, proposal.document
-    lines = _describe(ctx, proposal, built)
+    predicted = None if proposal.request.prepare_only else await forecast.of(ctx, txn.state, proposal)
     if proposal.way is not None:
         page, _ = await plan_pages.page(ctx, proposal.way, full=False)
     else:
         page = await planning.beside(planning.larger(ctx, document), rendering.plan_page, proposal.plan)
     return msgspec.structs.replace(
         response,
-        plan_text=SOURCE_ONLY if proposal.stores_only_source else _joined(page.text, lines),
+        plan_text=forecast_text.after(SOURCE_ONLY if proposal.stores_only_source else page.text, predicted),
+        forecast=predicted,
         left_out=page.left_out,
         warnings=(*_warnings(txn, proposal), *response.warnings),
     )
@@ -529,9 +526,10 @@ async def _abort_migration(
     txn.detail = f"migration {record.id}: cancel"
     txn.save(await engine.revert(txn, record, f"aborted by {txn.caller.name}", engine.ABORTED))
     state, warning = txn.state, f"{guards.describe(record)} is returning to revision {start}"
-    return base.Applied(
-        state.version, state.content.digest, state.rollout, False, warnings=(warning,), migration=record.id
-    )
+    predicted = await forecast.of(txn.ctx, state)
+    response = base.Applied(state.version, state.content.digest, state.rollout, False, warnings=(warning,))
+    text = forecast_text.after("", predicted).lstrip()
+    return msgspec.structs.replace(response, plan_text=text, migration=record.id, forecast=predicted)
 
 
 def _response(caller: context.Caller, record: rollout_record.Record, active_rollout: str) -> base.Applied:
@@ -544,10 +542,6 @@ def _response(caller: context.Caller, record: rollout_record.Record, active_roll
         return response(version, record.migration.goal, active_rollout, migration=record.id)
     rollout = record.rollout if record.activated else ""
     return response(record.version, record.steps[0].digest, rollout, staged=record.is_staged)
-
-
-def _joined(page: str, lines: str) -> str:
-    return f"{page.rstrip()}\n{lines}\n" if lines else page
 
 
 def _warnings(txn: transaction.Transaction, proposal: request.Proposal) -> Iterator[str]:

@@ -102,6 +102,7 @@ def view(ctx: context.RequestContext, held: records.Rollout) -> base.RolloutView
         absent=absent,
         index=long_poll.index(ctx),
         outcome=request_rollout.outcome(ctx, now.version.revision),
+        scheduled=outlook.scheduled(ctx) if blocking else 0,
         left_waiting=outlook.left_waiting(ctx) if blocking else 0,
         waiting_for_window=_waiting_for_window(ctx)
         if blocking and blocking[0].sync in {"held", "failed"}

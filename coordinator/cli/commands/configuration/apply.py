@@ -14,6 +14,7 @@ from coordinator.cli import (
     options,
     plan_file,
     session,
+    short_help,
     sources,
 )
 from coordinator.cli.commands.configuration import change, in_steps, plan, prepared, review, rollout_options
@@ -22,15 +23,19 @@ from coordinator.client import api_client
 from coordinator.config.changes import removal_guard
 from coordinator.host import revision_number
 
+_COMMON = (*rollout_options.COMMON, "--wait", "--message", "--yes", "--dry-run", "--output")
+
 
 @click.command(
+    cls=short_help.Command,
+    common=(*_COMMON, "--if-revision"),
     epilog=options.examples(
         "tiercast apply system.yaml sites/ -m 'two more web servers'",
-        "tiercast apply change.plan --yes --wait all --timeout 5m",
-        "tiercast apply system.yaml --if-revision 41",
+        "tiercast apply system.yaml --urgent -m 'correct the tax rate of b002'",
+        "tiercast apply system.yaml --yes --wait scheduled",
         "tiercast apply system.yaml --stages 1,10%,rest --auto-revert",
-        "tiercast apply system.yaml --by site --stages label:ring=pilot,rest",
-    )
+        "tiercast apply change.plan --yes --wait all",
+    ),
 )
 @click.argument("source", nargs=-1, metavar="FILES..., PLAN or ID")
 @options.selector("--draft", single=True, metavar="ID", help="Apply a draft from `tiercast upload`.")
@@ -52,6 +57,9 @@ def apply(source: tuple[str, ...], draft: str, **given: Any) -> int:  # noqa: AN
     FILES are one or more files, a directory, or - for standard input. PLAN is a file that `tiercast plan --out`
     wrote. If the planned changes cannot be made exactly, nothing is changed. ID is a draft (d-7f3a) or an earlier
     revision (42).
+
+    By default, the change starts as scheduled, in the stages and the maintenance windows of the document. Use --urgent
+    to start it now, only where it applies, or --now to start it and all waiting changes now, everywhere.
     """
     console = session.current()
     modes = {mode: bool(given.pop(mode)) for mode in ("prepare", "prepared", "withdrawn")}
@@ -95,22 +103,21 @@ def apply(source: tuple[str, ...], draft: str, **given: Any) -> int:  # noqa: AN
         request |= in_steps.fields(reviewed_plan, choice.step, choice.strand)
     if saved is not None and saved.verdict == plan_file.STEPS:
         request.setdefault("steps", in_steps.ALL)
-    sender = change.Change(
-        console,
-        client,
-        choice,
-        full_plan_command if choice.dry_run or modes["prepare"] else change.SINCE,
-        reviewed_plan,
-    )
+    whole = full_plan_command if choice.dry_run or modes["prepare"] else change.SINCE
+    sender = change.Change(console, client, choice, whole, reviewed_plan)
     if modes["prepare"]:
         return sender.prepare(request, document_source)
     return sender.carry_out(f"{api_client.CFG}/apply", request, document_source)
 
 
 @click.command(
+    cls=short_help.Command,
+    common=(*_COMMON, "--to", "--window"),
     epilog=options.examples(
-        "tiercast rollback --dry-run", "tiercast rollback --to 41 -m 'the new one is slow'"
-    )
+        "tiercast rollback --dry-run",
+        "tiercast rollback --urgent",
+        "tiercast rollback --to 41 -m 'the new one is slow'",
+    ),
 )
 @click.option(
     "--to",
@@ -134,11 +141,15 @@ def apply(source: tuple[str, ...], draft: str, **given: Any) -> int:  # noqa: AN
 def rollback(to: int | None, **given: Any) -> int:  # noqa: ANN401 click's options, each typed where it is declared
     """Restore the document of an earlier revision, as a new revision.
 
-    A rollback ignores the stages and the maintenance window of the document. Failed replicas restart immediately.
-    Healthy replicas restart in turn if the document or the undone change has stages, a window or a value for --keep.
+    A rollback ignores the stages and the maintenance window of the document. By default, it starts now, everywhere,
+    together with the changes that wait at other sites. Use --urgent to start it now, only where it applies, or --window
+    to schedule it.
+
+    Failed replicas restart immediately. Healthy replicas restart in turn if the document or the undone change has
+    stages, a window or a value for --keep.
     """
     console = session.current()
-    rollout = rollout_options.fields(given, is_rollback=True)
+    rollout = rollout_options.fields(given)
     choice = msgspec.convert(given, review.Choice)
     review.must_be_able_to_ask(console, choice)
     client = console.client()

@@ -20,7 +20,7 @@ from coordinator.cli import (
 )
 from coordinator.cli.commands.configuration import in_steps, plan, prepared, review, rollout_options
 from coordinator.cli.output import findings, plan_text, printing, rollouts
-from coordinator.client import api_client
+from coordinator.client import api_client, waiting
 from coordinator.config.changes import removal_guard
 from coordinator.host import durations
 from coordinator.support import trace_context
@@ -115,11 +115,26 @@ class Change:
         """Send a request, and repeat it if the response is lost."""
         self._confirm_s = request.get("confirm_s", 0.0)
         self._leaves_waiting = bool(request.get("urgent") or request.get("skip_frozen"))
+        if "to" not in request and rollout_options.keeps_alone(request):
+            self._check_keep(path, request, named)
         if request.get("urgent") and self.undo == Change.undo:  # a plain rollback would end every window
             self.undo += " --urgent"
         return self._send_with_retries(
             api_client.post(path, msgspec.json.encode(request), self._console.random.token(16)), named
         )
+
+    def _check_keep(self, path: str, request: dict[str, Any], named: sources.Named) -> None:
+        """Raise `UsageError` if the coordinator would ignore `--keep`. Such a coordinator has no forecasts either."""
+        ask = api_client.post(
+            path, msgspec.json.encode(request | {"dry_run": True}), self._console.random.token(16)
+        )
+        response = msgspec.json.decode(self._send_with_retries(ask, named).body)
+        applied = response.get("applied", response)  # the response for a secret contains that of its change
+        if applied is not None and applied.get("forecast") is None:
+            raise errors.UsageError(
+                "this coordinator observes --keep only with --stages",
+                hint=f"add stages, for example `--stages 1,10%,rest`, or {api_client.OLDER}",
+            )
 
     def follow(self, answer: api_client.Answer, applied: base.Applied) -> int:
         """Print the warnings and the plan of an accepted change, wait for it, and return the exit code."""
@@ -129,6 +144,8 @@ class Change:
                 self._console.message(f"warning: {warning}")
         if page:
             plan_text.tell(self._console, page, applied.left_out, self._whole)
+        if self._choice.dry_run:
+            plan_text.offer_instead(self._console, applied.forecast)
         if not self._confirm_s or applied.unchanged or self._choice.dry_run:
             return self._wait_for_change(answer, applied)
         confirm_time = durations.written(self._confirm_s)
@@ -204,9 +221,11 @@ class Change:
         self._began = clock.monotonic()
         deadline = self._began + choice.timeout
         waiter = stages_wait.Waiter(self._console, self._client, revision, any_kind=applied.auto_revert)
-        code, rollout = waiter.wait(choice.timeout, for_window=_has_timeout())
+        code, rollout = waiter.wait(choice.timeout, for_window=_has_timeout(), level=choice.level)
         if not rollout:
-            self._print(answer.body, b"null", f"the rollout of revision {revision} is not complete")
+            scheduled = f"scheduled: revision {revision}; its rollout continues in the maintenance windows"
+            incomplete = f"the rollout of revision {revision} is not complete"
+            self._print(answer.body, b"null", scheduled if code is exits.Exit.OK else incomplete)
             return code
         if applied.unchanged:  # the command has joined a rollout that began earlier
             self._began = min(self._began, clock.monotonic() - (clock.wall() - waiter.started))
@@ -302,7 +321,10 @@ class Change:
             else f"timed out before the coordinator reported the state of rollout {applied.rollout}"
         )
         self._print(answer.body, waited.body, before + line)
-        if waited.view and waited.exit is exits.Exit.OK and waited.view.state == "running":
+        if waited.view and self._is_scheduled(waited.view):
+            servers = printing.count(waited.view.reachable - waited.view.ready, "server")
+            self._console.message(f"{servers} will restart later, as `tiercast status` shows")
+        elif waited.view and waited.exit is exits.Exit.OK and waited.view.state == "running":
             others = printing.count(waited.view.left_waiting, "other server")
             self._console.message(
                 f"the change is complete; {others} will restart later, as `tiercast status` shows"
@@ -315,7 +337,11 @@ class Change:
             )
         return waited.exit
 
+    def _is_scheduled(self, view: base.RolloutView) -> bool:
+        return self._choice.level is rollout_wait.Level.SCHEDULED and waiting.is_scheduled(view)
+
     def _closing(self, view: base.RolloutView) -> str:
+        view = msgspec.structs.replace(view, state="scheduled") if self._is_scheduled(view) else view
         return rollouts.closing(
             view, None if self._began is None else self._console.clock.monotonic() - self._began
         )

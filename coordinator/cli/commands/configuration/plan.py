@@ -66,6 +66,7 @@ def plan(source: tuple[str, ...], offline: tuple[str, ...], out: str, **given: A
         plan_text.say(console, planned.text, planned.left_out, "" if wanted.full else whole(source))
     if planned.findings:
         console.message(findings.lines(planned.findings, document_source.texts))
+    plan_text.offer_instead(console, planned.forecast)
     if out:
         plan_file.write(out, plan_file.saved(planned, document_source, rollout_options.to_save(rollout)))
     if planned.steps or planned.verdict not in {"unchanged", "refused"}:

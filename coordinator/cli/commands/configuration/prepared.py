@@ -12,11 +12,11 @@ from coordinator.apitypes import prepare as apitypes_prepare
 from coordinator.cli import exits, polling, rollout_wait, session
 from coordinator.cli import options as shared_options
 from coordinator.cli.output import printing
-from coordinator.client import api_client
+from coordinator.client import api_client, waiting
 from coordinator.support import wording
 
 LOOK_S = 1.0
-PREPARED = f"{api_client.CFG}/prepared"
+PREPARED = waiting.PREPARED
 TOLD = 10  # servers with problems that are listed, one line each
 _STATES = {
     "refused": "cannot run it",

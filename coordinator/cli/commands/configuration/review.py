@@ -5,7 +5,7 @@ from typing import Any
 import msgspec
 
 from coordinator import errors
-from coordinator.apitypes import base
+from coordinator.apitypes import base, forecast, forecast_text
 from coordinator.cli import (
     rollout_wait,
     session,
@@ -94,7 +94,7 @@ def agrees(
     plan_text.tell(console, planned.text, planned.left_out, whole)
     if planned.findings:
         console.message(findings.lines(planned.findings, {}))
-    if planned.verdict == "unchanged":
+    if planned.verdict == "unchanged" and not (planned.forecast and planned.forecast.early):
         return True
     if planned.verdict == "refused" and not planned.steps:
         raise errors.RefusedError(
@@ -106,7 +106,14 @@ def agrees(
     if bytes(planned.plan) != b"null":  # a saved plan has no data, and the coordinator checks it again
         removals = msgspec.json.decode(planned.plan, type=_Removing).removals
         removal_guard.check(removals, choice.removing)
-    if not console.confirmed(f"{verb} on top of revision {planned.base.revision}?"):
+    return confirmed(console, f"{verb} on top of revision {planned.base.revision}", planned.forecast)
+
+
+def confirmed(console: session.Session, action: str, predicted: forecast.Forecast | None) -> bool:
+    """Ask whether to carry out an action. If the action starts waiting changes elsewhere, the question says so."""
+    plan_text.offer_instead(console, predicted)
+    early = f", and start {forecast_text.early(predicted.early)}" if predicted and predicted.early else ""
+    if not console.confirmed(f"{action}{early}?"):
         console.message("nothing was changed")
         return False
     return True

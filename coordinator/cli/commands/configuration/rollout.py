@@ -7,9 +7,9 @@ import click
 import msgspec
 
 from coordinator import errors
+from coordinator.apitypes import forecast_text, traces
 from coordinator.apitypes import migration as apitypes_migration
 from coordinator.apitypes import stages as apitypes_stages
-from coordinator.apitypes import traces
 from coordinator.cli import completion, exits, migration_wait, options, session, stages_wait
 from coordinator.cli.commands import status
 from coordinator.cli.commands.configuration import confirm, migration
@@ -116,13 +116,14 @@ def _action_command(action: apitypes_stages.Action, text: str) -> click.Command:
         response = client.call(api_client.post(f"{stages_wait.PATH}/{action}", body, key))
         if on:
             console.message(f"{on} may now restart, even if that leaves its site without a replica")
+        _tell_forecast(console, response)
         return _print(console, response, form)
 
     if action == "resume":
         steer = click.option(
             "--now",
             is_flag=True,
-            help="Let waiting servers restart their roles now, outside their maintenance window.",
+            help="Start the waiting changes now, everywhere, outside their maintenance windows.",
         )(steer)
     if action == "skip":
         steer = options.selector(
@@ -139,11 +140,27 @@ def _action_command(action: apitypes_stages.Action, text: str) -> click.Command:
 def abort(console: session.Session, client: api_client.Client, revision: int, form: str) -> int:
     """Abort the rollout of a revision, and print the result."""
     body = msgspec.json.encode({"revision": revision, "any_kind": True})
-    return _print(
-        console,
-        client.call(api_client.post(f"{stages_wait.PATH}/abort", body, console.random.token(16))),
-        form,
-    )
+    response = client.call(api_client.post(f"{stages_wait.PATH}/abort", body, console.random.token(16)))
+    _tell_forecast(console, response)
+    return _print(console, response, form)
+
+
+def preview_abort(console: session.Session, client: api_client.Client, revision: int) -> None:
+    """Print the restarts that aborting the rollout of a revision would cause. An older coordinator cannot say."""
+    body = msgspec.json.encode({"revision": revision, "any_kind": True, "dry_run": True})
+    try:
+        _tell_forecast(
+            console, client.call(api_client.post(f"{stages_wait.PATH}/abort", body, console.random.token(16)))
+        )
+    except errors.TiercastError as error:
+        if api_client.unknown_field(error) is None:
+            raise
+
+
+def _tell_forecast(console: session.Session, response: api_client.Answer) -> None:
+    predicted = response.as_(apitypes_stages.StagesView).forecast
+    if predicted and (text := "\n".join(forecast_text.restart_lines(predicted))):
+        console.message(text)
 
 
 _ACTIONS: tuple[tuple[apitypes_stages.Action, str], ...] = (

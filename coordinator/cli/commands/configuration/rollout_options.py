@@ -30,28 +30,33 @@ _shared = options.together(
                  help="Revert the change unless `tiercast rollout confirm` is run within this time."),
     click.option("--window", default=None, metavar="22:00-05:00",
                  help="Apply the change at each site only during this daily period, in the site's local time."),
-    click.option("--urgent", is_flag=True,
-                 help="Start the change now, with --keep in force, on the servers that it affects. All other servers keep "
-                      "their maintenance windows, and a rollout in progress continues."),
     click.option("--skip-frozen", is_flag=True,
                  help="Change the other sites although a site is frozen. The frozen site follows after the thaw."),
 )
+_urgent = click.option("--urgent", is_flag=True,
+                       help="Start now, only where this change applies. Replicas restart in turn, other servers keep "
+                            "waiting for their windows, and a rollout in progress continues.")
 given = options.together(
+    _urgent,
+    click.option("--now", "at_once", is_flag=True,
+                 help="Start now, everywhere. Windows and default stages are ignored, replicas restart together, and "
+                      "the changes that wait at other sites start too."),
     click.option("--stages", default="", metavar="1,10%,rest", envvar=VARIABLE,
                  help=f"Roll out in stages, and stop at the first failure ({VARIABLE}). {_STAGE_HELP}"),
     _shared,
-    click.option("--now", "at_once", is_flag=True,
-                 help=f"Ignore the maintenance window and any default stages from the document or {VARIABLE}."),
     replace,
 )
 for_rollback = options.together(
+    _urgent,
+    click.option("--now", "at_once", is_flag=True, help="Roll back now, everywhere, and restart replicas together."),
     click.option("--stages", default="", metavar="1,10%,rest",
                  help=f"Roll back in stages, and stop at the first failure. {_STAGE_HELP}"),
     _shared,
-    click.option("--now", "at_once", is_flag=True, help="Restart all affected replicas simultaneously."),
     replace,
 )
 # fmt: on
+COMMON = ("--urgent", "--now", "--stages", "--auto-revert", "--confirm")
+"""The rollout options that `--help` lists. `--help-all` lists the others."""
 _FIELDS = (
     "by",
     "stage_s",
@@ -67,7 +72,7 @@ _FIELDS = (
 )
 
 
-def fields(values: dict[str, Any], *, runs: bool = True, is_rollback: bool = False) -> dict[str, Any]:
+def fields(values: dict[str, Any], *, runs: bool = True) -> dict[str, Any]:
     """Remove the rollout options from `values`, and return the fields of the request. Raises `UsageError` if the
     options are invalid or contradict each other.
 
@@ -85,11 +90,11 @@ def fields(values: dict[str, Any], *, runs: bool = True, is_rollback: bool = Fal
         request |= {"stages_default": True} if is_default else {}
     if not runs:
         request.pop("at_once", None)
-    _check(request, runs=runs, is_rollback=is_rollback)
+    _check(request, runs=runs)
     return request
 
 
-def _check(request: dict[str, Any], *, runs: bool, is_rollback: bool = False) -> None:
+def _check(request: dict[str, Any], *, runs: bool) -> None:
     if not runs and request.keys() - {"replace"}:
         raise errors.UsageError(
             "rollout options cannot be used here, because preparing or withdrawing a revision does not roll it out",
@@ -102,12 +107,11 @@ def _check(request: dict[str, Any], *, runs: bool, is_rollback: bool = False) ->
         )
     if request.keys() >= {"window", "at_once"}:
         raise errors.UsageError("--window and --now cannot be combined")
-    is_gradual = not request.keys().isdisjoint({"stages", "by", "window", "confirm_s", "urgent"})
-    needs_stages = "keep" in request and not is_rollback
-    if not is_gradual and (needs_stages or ("stage_s" in request and "auto_revert" not in request)):
-        raise errors.UsageError(
-            "--stage-time and --keep need --stages", hint="add stages, for example `--stages 1,10%,rest`"
-        )
+
+
+def keeps_alone(request: dict[str, Any]) -> bool:
+    """Return whether a request sets `keep` without an option that coordinators before version 0.5.0 need for it."""
+    return "keep" in request and request.keys().isdisjoint({"stages", "by", "window", "urgent"})
 
 
 def of_request(request: dict[str, Any]) -> dict[str, Any]:

@@ -201,6 +201,24 @@ def test_a_closed_window_ends_the_wait_unless_a_timeout_is_given(driven):
     assert applied(driven, "--timeout", "12h").exit == 0
 
 
+@pytest.mark.parametrize(
+    ("numbers", "code", "closing"),
+    [
+        ({"scheduled": 2}, 0, "scheduled: revision 42"),
+        ({"scheduled": None}, 0, "scheduled: revision 42"),
+        ({"scheduled": 1}, 6, "running: revision 42"),
+        ({"scheduled": 1, "state": "failed"}, 5, "failed: revision 42"),
+    ],
+    ids=["stored", "older coordinator", "waits with the previous revision", "failed"],
+)
+def test_wait_scheduled_succeeds_once_the_waiting_servers_have_stored_the_revision(
+    driven, numbers, code, closing
+):
+    driven.system.answers[ROLLOUT] = [msgspec.structs.replace(RUNNING, waiting_for_window=2, **numbers)]
+    done = applied(driven, "--wait", "scheduled", "--timeout", "5s")
+    assert (done.exit, done.out.startswith(closing)) == (code, True)
+
+
 @pytest.mark.parametrize(("state", "code"), [("running", 6), ("paused", 6), ("stopped", 5)])
 def test_an_unfinished_staged_rollout_is_not_converged(driven, state, code):
     canaries = base.NextRevision(names.Version(1, 43), state, "converged", 1, 1, 1)

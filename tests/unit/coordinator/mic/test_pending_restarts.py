@@ -56,7 +56,8 @@ async def test_status_plan_and_bundle_say_what_an_offline_branch_owes(chain):
     assert {site["site"]: site["owes"] for site in sites if site["owes"]} == {"b": owes}
     assert (await chain.ask(Verb.BUNDLE, bundles.CreateBundle("b")))[1]["owes"] == owes
     rehearsal = await chain.change(document("v2", change=with_shops(a="v3")), dry_run=True)
-    assert "restart now: a1, a2, d1, d2; b1, b2 (offline" in rehearsal["plan_text"]
+    early = [one for one in rehearsal["forecast"]["restarts"] if one["cause"] == "early"]
+    assert [(one["sites"], one["offline"]) for one in early] == [(["d"], False), (["b"], True)]
 
 
 @pytest.mark.parametrize("undo", ["rollback", "abort", "abort a stage", "no confirmation"])

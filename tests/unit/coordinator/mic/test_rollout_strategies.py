@@ -154,7 +154,8 @@ async def test_a_change_follows_one_that_waits_for_the_window(chain):
     await chain.change(document("v3"), 10, window="22:00-05:00")
     assert chain.versions() == OLD
     response = await chain.change(document("v4"), dry_run=True)
-    assert "the servers that are waiting for a window will restart now: a1, a2, b1" in response["plan_text"]
+    (group,) = response["forecast"]["restarts"]
+    assert (group["when"], group["server_count"], bool(group["waiting_revisions"])) == ("now", 6, True)
     await chain.at_utc(13)
     assert chain.versions() == "v1 v1 v1 v1 v3 v3"
     outcomes, back = await chain.outcomes()
@@ -283,7 +284,7 @@ async def test_now_overrides_the_window(chain, is_repeated):
     nightly = document("v2", rollout={"window": "22:00-05:00"})
     await chain.change(nightly, 10)
     rehearsal = await chain.change(nightly, 4, at_once=True, dry_run=True)
-    assert ("restart now, in turn: a1, a2" in rehearsal["plan_text"], chain.versions()) == (True, OLD)
+    assert (rehearsal["forecast"]["early"]["servers"], chain.versions()) == (6, OLD)
     await (chain.apply(nightly, at_once=True) if is_repeated else chain.steer("resume", now=True))
     assert await chain.dark_sites(30) == set()
     assert (chain.versions(), chain.record.state) == (NEW, "done")

@@ -27,7 +27,7 @@ async def test_only_the_affected_servers_start_an_urgent_change(chain, is_paused
     if is_paused:
         await chain.steer("pause")
     response = await chain.change(document("v2", change=FIX), urgent=True)
-    assert "up to revision 3 (tonight): b1, b2" in response["plan_text"]
+    assert "shopb2 on b2; in turn; takes along the waiting revision 3 (tonight)" in response["plan_text"]
     assert (await chain.dark_sites(20), chain.versions()) == (set(), "v1 v1 fix fix v1 v1")
     view = (await chain.ask(Verb.ROLLOUT, base.WaitRollout(rollout="active")))[1]
     assert (view["left_waiting"], chain.record.state) == (4, "paused" if is_paused else "running")

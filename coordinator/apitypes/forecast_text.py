@@ -1,0 +1,155 @@
+"""Formats a forecast as the lines that end a plan. The text stays short however many sites restart."""
+
+from collections.abc import Iterator, Sequence
+
+from coordinator.apitypes import forecast
+from coordinator.support import wording
+
+GROUPS = 12  # with two lines each
+NAMES = 10
+PROGRAMS = 4
+SCHEDULED_GROUPS = 2  # more groups that the change leaves alone share one line
+NOTES = 8
+_UNCHANGED = "unchanged:"
+_ORIGINS = {"kind": "implied"}
+_WARNINGS = frozenset({"last_replica", "older_agent"})
+_UNINTERRUPTED = frozenset({forecast.START, forecast.RELOAD})
+
+
+def after(page: str, prediction: forecast.Forecast | None, *, full: bool = False) -> str:
+    """Append a forecast to the text of a plan. If the change starts waiting changes, the plan's summary says so."""
+    if prediction is None:
+        return page
+    summary = page.rstrip().rpartition("\n")[2]
+    if prediction.early is not None and (summary.startswith(_UNCHANGED) or summary.endswith(" unchanged")):
+        page = f"{page.rstrip()}; starts {early(prediction.early)}"
+    elif summary.startswith(_UNCHANGED) and all(one.cause == forecast.WAITING for one in prediction.restarts):
+        return page
+    text = "\n".join(_lines(prediction, full=full))
+    return f"{page.rstrip()}\n{text}\n" if text else page
+
+
+def _lines(prediction: forecast.Forecast, *, full: bool) -> Iterator[str]:
+    if policy := _policy(prediction.policy):
+        yield f"policy: {policy}"
+    yield from restart_lines(prediction, full=full)
+    if (started := prediction.early) is not None:
+        instead = f"; {started.instead} would leave them waiting" if started.instead else ""
+        yield f"warning early: {early(started)} start ahead of their maintenance window{instead}"
+
+
+def restart_lines(prediction: forecast.Forecast, *, full: bool = False) -> Iterator[str]:
+    """Yield two lines for each group of restarts, and then the notes. With `full`, no list is shortened."""
+    groups = [group for group in prediction.restarts if _is_news(group)]
+    scheduled = [group for group in groups if group.cause == forecast.WAITING]
+    if full or len(scheduled) <= SCHEDULED_GROUPS:
+        scheduled = []
+    groups = [group for group in groups if not (scheduled and group.cause == forecast.WAITING)]
+    by_site = any(one.name == "by" and one.value == "site" for one in prediction.policy)
+    for group in groups if full else groups[:GROUPS]:
+        yield f"{_when(group)}: {_where(group, by_site=by_site, full=full)}"
+        yield f"    {_programs(group, full=full)}; {_how(group)}{_why(group, prediction)}"
+    if not full and (rest := groups[GROUPS:]):
+        yield f"later restarts: {_sites(rest)}; `-o json` lists them all"
+    if scheduled:
+        numbers = sorted({number for group in scheduled for number in group.waiting_revisions})
+        yield f"still waiting as scheduled{(numbers and f' for {_revisions(numbers, prediction)}') or ''}: {_sites(scheduled)}"
+    for note in prediction.notes if full else prediction.notes[:NOTES]:
+        yield f"warning {note.kind}: {note.message}" if note.kind in _WARNINGS else note.message
+    if not full and len(prediction.notes) > NOTES:
+        yield wording.and_more(len(prediction.notes) - NOTES, "note")
+
+
+def early(started: forecast.Early) -> str:
+    """Return a phrase such as `waiting changes at 2 other sites (4 servers)`."""
+    if not started.sites:
+        return f"waiting changes on {wording.count(started.servers, 'other server')}"
+    return f"waiting changes at {wording.count(started.sites, 'other site')} ({wording.count(started.servers, 'server')})"
+
+
+def _policy(settings: Sequence[forecast.Setting]) -> str:
+    """List the settings that somebody has chosen, and the defaults that are in force because of them."""
+    values = {one.name: one.value for one in settings}
+    is_watched = bool(values.get("stages")) or values.get("auto_revert") == "true"
+    in_force = {
+        "stages": bool(values.get("stages")),
+        "stage_time": is_watched,
+        "keep": values.get("keep") != "0",
+    }
+    return ", ".join(
+        f"{one.name} {one.value or 'none'} ({_ORIGINS.get(one.origin, one.origin)})"
+        for one in settings
+        if in_force.get(one.name) or (one.origin != "default" and one.name != "stage_time")
+    )
+
+
+def _is_news(group: forecast.Restarts) -> bool:
+    """Return whether a group says more than the list of changed roles and the list of offline servers do."""
+    if group.when != forecast.NOW or group.cause in {forecast.EARLY, forecast.RESCHEDULED}:
+        return True
+    actions = {program.action for server in group.servers for program in server.programs}
+    return group.cause == forecast.CHANGE and not actions <= _UNINTERRUPTED
+
+
+def _when(group: forecast.Restarts) -> str:
+    parts = (
+        "after the freeze," if group.when == forecast.FREEZE else "",
+        group.local_time,
+        f"in step {group.step}" if group.step else "",
+        f"in stage {group.stage}" if group.stage else "",
+        "once the rollout continues" if group.when == forecast.ROLLOUT else "",
+    )
+    text = " ".join(filter(None, parts)) or ("on reconnecting" if group.offline else "now")
+    is_exact = group.when in {forecast.WINDOW, forecast.FREEZE} and not group.offline
+    return f"{'earliest' if group.local_time and not is_exact else 'next'} restart {text}"
+
+
+def _where(group: forecast.Restarts, *, by_site: bool, full: bool) -> str:
+    if group.stage and not by_site:
+        places, total = [one.server for one in group.servers], group.server_count
+    else:
+        places, total = [f"site {site}" if group.stage else site for site in group.sites], len(group.sites)
+    return wording.listing(places, total if full else NAMES, total=total) + (" (offline)" * group.offline)
+
+
+def _programs(group: forecast.Restarts, *, full: bool) -> str:
+    listed = [(program, server.server) for server in group.servers for program in server.programs]
+    doubt = "" if any(program.certain for program, _ in listed) else "possibly "
+    if full or group.program_count <= PROGRAMS:
+        by_action: dict[str, list[str]] = {}
+        for program, server in listed:
+            by_action.setdefault(program.action, []).append(f"{program.role} on {server}")
+        return doubt + "; ".join(f"{action} {', '.join(items)}" for action, items in by_action.items())
+    servers = wording.listing((one.server for one in group.servers), PROGRAMS, total=group.server_count)
+    is_upgrade = all(program.action == forecast.UPGRADE for program, _ in listed)
+    return f"{doubt}{'upgrade tiercast' if is_upgrade else wording.count(group.program_count, 'program')} on {servers}"
+
+
+def _how(group: forecast.Restarts) -> str:
+    actions = {program.action for server in group.servers for program in server.programs}
+    if actions <= {*_UNINTERRUPTED, forecast.UPGRADE}:
+        return "no program stops"
+    if not group.keep:
+        return "all replicas together"
+    return "in turn" if group.keep == 1 else f"in turn, keeping {group.keep} replicas up"
+
+
+def _why(group: forecast.Restarts, prediction: forecast.Forecast) -> str:
+    waiting = _revisions(group.waiting_revisions, prediction) if group.waiting_revisions else ""
+    return {
+        forecast.CHANGE: waiting and f"; takes along the waiting {waiting}",
+        forecast.EARLY: f"; starts the waiting {waiting} ahead of the window",
+        forecast.RESCHEDULED: f"; the waiting {waiting} moves to the window {group.window}",
+    }.get(group.cause, f"; already scheduled{waiting and f' for {waiting}'}")
+
+
+def _revisions(numbers: Sequence[int], prediction: forecast.Forecast) -> str:
+    known = prediction.messages
+    named = (
+        f"{number} ({known[number][:60]})" if number in known else str(number) for number in reversed(numbers)
+    )
+    return f"{'revision' if len(numbers) == 1 else 'revisions'} {wording.listing(named, 2)}"
+
+
+def _sites(groups: Sequence[forecast.Restarts]) -> str:
+    return wording.listing(sorted({site for group in groups for site in group.sites}), NAMES)

@@ -1,0 +1,398 @@
+"""Projects the restarts of each server from the signed targets before and after a change. The module is pure.
+
+A server's programs come from comparing the document that it runs with the one that it will run. Its time comes from
+the pending changes in the target, through the functions that the server agent uses: `protocol.restarts` and
+`restart_gate.may_restart`.
+"""
+
+import datetime as dt
+import math
+from collections.abc import Iterator, Mapping, Sequence
+
+import msgspec
+
+from coordinator import features, names, role
+from coordinator.apitypes import forecast
+from coordinator.config import model, release_labels, rollout_settings, topology
+from coordinator.config.changes import diff
+from coordinator.mic.restarts import pending
+from coordinator.mic.state import rollout_record
+from coordinator.propagation import restart_gate
+from coordinator.propagation.protocol import effective, objects, restarts
+
+Programs = tuple[forecast.Program, ...]
+_Pair = tuple[names.Digest, names.Digest]
+_UPGRADE = forecast.Program("tiercast", forecast.UPGRADE)
+
+
+class Server(msgspec.Struct, frozen=True, gc=False):
+    """What the coordinator knows about a server."""
+
+    id: names.ServerId
+    name: names.ServerName
+    site: names.SiteName
+    online: bool
+    runs: int
+    """A revision with the document that the server last reported as running."""
+    since: int
+    """The revision from which the server counts the changes that it owes. It is 0 after a recovery."""
+    is_waiting: bool
+    """Whether the server has reported that it waits to start a newer revision."""
+    protocol: int
+
+
+class Timing(msgspec.Struct, frozen=True, gc=False):
+    """When and how a server restarts. `forecast.Restarts` describes the fields."""
+
+    when: str = forecast.NOW
+    at: float = 0.0
+    local_time: str = ""
+    window: str = ""
+    keep: int = 0
+    step: int = 0
+    stage: str = ""
+    stage_number: int = 0
+
+    @property
+    def order(self) -> tuple[object, ...]:
+        return (
+            self.when == forecast.ROLLOUT,
+            self.step,
+            self.stage_number,
+            self.at,
+            self.local_time,
+            self.keep,
+        )
+
+
+_IMMEDIATELY = Timing()
+
+
+class Restart(msgspec.Struct, frozen=True, gc=False):
+    """One restart of the programs of one server."""
+
+    server: Server
+    programs: Programs
+    timing: Timing
+    cause: str
+    owed: objects.Conditions | None
+    """The conditions that the server observes."""
+    ignored: objects.Conditions | None
+    """The conditions that the server would observe if its agent were not too old for them."""
+    is_changed: bool
+    """Whether the change itself alters a role of the server."""
+    waiting_revisions: tuple[int, ...] = ()
+    earlier_window: str = ""
+    """The window for which the server was waiting before the change."""
+
+    @property
+    def stopped(self) -> list[names.RoleName]:
+        """The roles whose programs are interrupted."""
+        return [
+            names.RoleName(one.role)
+            for one in self.programs
+            if one.action in {forecast.RESTART, forecast.STOP}
+        ]
+
+    @property
+    def conditions(self) -> objects.Conditions:
+        """The conditions without the window, and with the `keep` that the coordinator enforces in a stage."""
+        if self.owed is None:
+            return objects.Conditions(keep=self.timing.keep, ignores_offline=True)
+        return msgspec.structs.replace(self.owed, period="", keep=self.timing.keep)
+
+    @property
+    def asks_programs(self) -> bool:
+        """Whether programs with `restart_when` can postpone the restart."""
+        return self.owed is not None and not self.owed.forced
+
+
+def programs_of(difference: diff.Difference) -> dict[names.ServerName, Programs]:
+    """Return what a difference does to the programs of each server."""
+    result: dict[names.ServerName, list[forecast.Program]] = {}
+    for change in difference.roles:
+        old, new = change.old and change.old.server, change.new and change.new.server
+        if old and old == new:
+            action = forecast.RELOAD if change.action is diff.Action.HOT else forecast.RESTART
+            result.setdefault(old, []).append(forecast.Program(change.role, action))
+            continue
+        for server, action in ((old, forecast.STOP), (new, forecast.START)):
+            if server:
+                result.setdefault(server, []).append(forecast.Program(change.role, action))
+    return {server: tuple(programs) for server, programs in result.items()}
+
+
+class Revisions:
+    """The documents of the revisions that servers run or will run. Each pair of documents is compared only once."""
+
+    def __init__(self, catalogue: role.Catalogue) -> None:
+        self._catalogue = catalogue
+        self.digests: dict[int, names.Digest] = {}
+        self.documents: dict[names.Digest, model.Document] = {}
+        self.differences: dict[_Pair, diff.Difference] = {}
+        self._programs: dict[_Pair, Mapping[names.ServerName, Programs]] = {}
+
+    def document(self, revision: int) -> model.Document:
+        return self.documents[self.digests[revision]]
+
+    def difference(self, old: int, new: int) -> diff.Difference:
+        key = self.digests[old], self.digests[new]
+        if key not in self.differences:
+            self.differences[key] = diff.difference(self.document(old), self.document(new), self._catalogue)
+        return self.differences[key]
+
+    def programs(self, server: Server, old: int, new: int) -> Programs:
+        """Return what happens to the programs of a server that switches from the revision `old` to `new`."""
+        key = self.digests[old], self.digests[new]
+        if key[0] == key[1]:
+            return ()
+        if key not in self._programs:
+            before, after, found = (
+                self.document(old),
+                self.document(new),
+                programs_of(self.difference(old, new)),
+            )
+            if release_labels.current(before) != release_labels.current(after):
+                found |= {name: (*found.get(name, ()), _UPGRADE) for name in topology.places(after)}
+            self._programs[key] = found
+        return self._programs[key].get(server.name, ())
+
+
+class Instructions:
+    """A signed target, as the servers read it at the Unix time `wall`. `active` is the document of its active
+    revision, and `former` supplies the time zone of a site that has been removed.
+    """
+
+    def __init__(
+        self, target: objects.Target, active: model.Document, former: model.Document, wall: float
+    ) -> None:
+        self.target, self._active, self._former, self._wall = target, active, former, wall
+        self._changes = pending.by_server(target, active)
+        self._timings: dict[tuple[names.SiteName, objects.Conditions, int], Timing] = {}
+
+    def revision(self, server: Server) -> int:
+        """Return the revision that the server must run."""
+        return effective.running(self.target, server.id, server.site).revision
+
+    def changes(self, server: Server, wanted: int) -> Sequence[objects.Pending]:
+        """Return the pending changes whose conditions apply to the server's switch to the revision `wanted`."""
+        changes = self._changes.get(server.name, ())
+        return [change for change in changes if restarts.applying(change, server.since, wanted)]
+
+    def conditions(
+        self, server: Server, wanted: int
+    ) -> tuple[objects.Conditions | None, objects.Conditions | None]:
+        """Return the conditions that the server's agent observes, and those that it is too old to read."""
+        window = self.target.window
+        if window is None:
+            return None, None
+        owed = restarts.combined(change.conditions for change in self.changes(server, wanted))
+        if server.protocol >= features.PENDING_RESTARTS.since:
+            return owed, None
+        if server.protocol < features.WINDOW.since:
+            return None, owed
+        only_window = msgspec.structs.replace(window, pending=None)
+        return restarts.conditions(only_window, (), server.name, server.since, wanted), owed
+
+    def timing(self, server: Server, wanted: int, document: model.Document) -> Timing:
+        """Return when the server switches to the revision `wanted`, which has this document."""
+        if (owed := self.conditions(server, wanted)[0]) is None:
+            return _IMMEDIATELY
+        key = server.site, owed, wanted
+        if key not in self._timings:
+            self._timings[key] = self._timing(server, owed, document)
+        return self._timings[key]
+
+    def _timing(self, server: Server, owed: objects.Conditions, document: model.Document) -> Timing:
+        """Follow the gate's answers from one wait to the next, as the server will."""
+        window, site = self.target.window, server.site
+        assert window is not None
+        owed = msgspec.structs.replace(owed, period=restarts.period(owed, site, document, self._active))
+        known = next((one for one in (document, self._active) if site in one.sites), self._former)
+        situation = restart_gate.Situation(
+            wall=self._wall,
+            zone=rollout_settings.zone_name(known, site),
+            frozen_until=restarts.frozen_until(window, owed, site),
+            is_halted=window.hold.everyone and not window.hold.for_replicas,
+        )
+        restart, when, at = restart_gate.Restart(server.name, site, owed), str(forecast.NOW), 0.0
+        while isinstance(wait := restart_gate.may_restart(restart, situation), restart_gate.Wait):
+            when = wait.reason.value if when == forecast.NOW or not wait.until else when
+            if not at < wait.until < math.inf:
+                break
+            at, situation = wait.until, msgspec.structs.replace(situation, wall=wait.until)
+        local = dt.datetime.fromtimestamp(at, rollout_settings.timezone(known, site))
+        return Timing(
+            when, at, f"{local:%a %Y-%m-%d %H:%M} {situation.zone}" if at else "", owed.period, owed.keep
+        )
+
+
+class Staged(msgspec.Struct, frozen=True):
+    """A rollout whose revision becomes active later."""
+
+    record: rollout_record.Record
+    activation: Instructions
+    """The target that will activate the revision."""
+    is_new: bool
+    """Whether the change starts this rollout, as opposed to passing or joining it."""
+
+
+class Step(msgspec.Struct, frozen=True):
+    """A step of a migration that has not begun yet."""
+
+    number: int
+    document: model.Document
+    difference: diff.Difference
+    activation: Instructions
+    is_own: bool
+    """Whether the change starts or reverses this migration, as opposed to joining it."""
+    is_paused: bool
+
+
+class Projection:
+    """Compares the instructions that the servers have now with those that a change gives them."""
+
+    def __init__(
+        self, revisions: Revisions, before: Instructions, after: Instructions, staged: Staged | None
+    ) -> None:
+        self._revisions, self._before, self._after, self._staged = revisions, before, after, staged
+        steps = () if staged is None else staged.record.steps
+        self._stages = {server: index for index, step in enumerate(steps) for server in step.servers}
+
+    def restarts(self, server: Server) -> Iterator[Restart]:
+        """Yield a server's restart under the committed target, and its restart for a revision that follows in a stage."""
+        wanted, staged = self._after.revision(server), self._staged
+        own = self._revisions.programs(server, self._before.revision(server), wanted)
+        first = self._restart(server, self._after, wanted, own)
+        if staged is None or wanted == staged.record.version.revision:
+            yield from filter(None, (first,))
+            return
+        final = staged.record.version.revision
+        staged_programs = self._revisions.programs(server, wanted, final)
+        if own and first is not None and first.timing.when == forecast.NOW:
+            yield first  # an urgent change passes the rollout, or a canary leaves the rollout that is replaced
+            server = msgspec.structs.replace(server, runs=wanted, since=min(wanted, final))
+            second = self._switch(server, staged.activation, final, staged_programs, is_own=staged.is_new)
+            yield from (self._in_stage(second, staged),) if staged_programs else ()
+            return
+        later = self._restart(server, staged.activation, final, staged_programs if staged.is_new else ())
+        if first is not None and not staged_programs and (later is None or later.timing == first.timing):
+            yield first
+            return
+        if first is not None and len(staged.record.steps) > 1:  # its time may come before the stage does
+            yield msgspec.structs.replace(first, programs=_uncertain(first.programs))
+        if later is not None:
+            yield self._in_stage(later, staged)
+
+    def _restart(self, server: Server, target: Instructions, wanted: int, own: Programs) -> Restart | None:
+        """Return a server's switch to the revision `wanted`. `own` is the part that the change itself causes."""
+        revisions, expected = self._revisions, self._before.revision(server)
+        programs = revisions.programs(server, server.runs, wanted)
+        if not revisions.programs(server, server.runs, expected):
+            return self._switch(server, target, wanted, programs, is_own=bool(own)) if programs else None
+        earlier = self._before.timing(server, expected, revisions.document(expected))
+        if not self._stays_put(server, earlier, target):
+            programs = _either(programs, revisions.programs(server, expected, wanted), server)
+        if not programs:
+            return None
+        restart = self._switch(server, target, wanted, programs, is_own=bool(own))
+        numbers = {change.revision for change in self._before.changes(server, expected)} or {expected}
+        return msgspec.structs.replace(
+            restart,
+            cause=_cause(server, own, earlier, restart.timing),
+            is_changed=_changes_roles(own),
+            waiting_revisions=tuple(sorted(numbers)),
+            earlier_window=earlier.window,
+        )
+
+    def _switch(
+        self, server: Server, target: Instructions, wanted: int, programs: Programs, *, is_own: bool
+    ) -> Restart:
+        timing = target.timing(server, wanted, self._revisions.document(wanted))
+        cause, is_changed = (
+            forecast.CHANGE if is_own else forecast.WAITING,
+            is_own and _changes_roles(programs),
+        )
+        return Restart(server, programs, timing, cause, *target.conditions(server, wanted), is_changed)
+
+    def _stays_put(self, server: Server, earlier: Timing, target: Instructions) -> bool:
+        """Return whether a server is sure to receive `target` before it starts the change that it waits for."""
+        is_prompt = target is self._after or (
+            self._staged is not None and len(self._staged.record.steps) == 1
+        )
+        return is_prompt and server.online and server.is_waiting and earlier.when != forecast.NOW
+
+    def _in_stage(self, restart: Restart, staged: Staged) -> Restart:
+        record, timing = staged.record, restart.timing
+        index = self._stages.get(restart.server.id, len(record.steps) - 1)
+        step = record.steps[index]
+        if step.is_gradual and restart.server.id in self._stages and not timing.window:
+            timing = msgspec.structs.replace(timing, keep=max(timing.keep, record.policy.keep))
+        if len(record.steps) > 1:
+            timing = msgspec.structs.replace(
+                timing, when=forecast.STAGE, stage=step.stage, stage_number=index
+            )
+        needs_approval = any(
+            rollout_record.Precondition.APPROVAL in one.preconditions
+            for one in record.steps[record.step + 1 : index + 1]
+        )
+        if needs_approval or record.state is not rollout_record.State.RUNNING:
+            timing = msgspec.structs.replace(timing, when=forecast.ROLLOUT)
+        return msgspec.structs.replace(restart, timing=timing)
+
+
+def in_first_step(restart: Restart) -> Restart:
+    """Mark a restart as part of the first step of a new migration, unless the server owed it anyway."""
+    timing = (
+        restart.timing
+        if restart.cause == forecast.WAITING
+        else msgspec.structs.replace(restart.timing, step=1)
+    )
+    return msgspec.structs.replace(restart, timing=timing)
+
+
+def in_step(step: Step, servers: Sequence[Server]) -> Iterator[Restart]:
+    """Yield the restarts of a later step of a migration."""
+    by_server, wanted = programs_of(step.difference), step.activation.target.active.revision
+    when = forecast.ROLLOUT if step.is_paused else forecast.STEP
+    cause = forecast.CHANGE if step.is_own else forecast.WAITING
+    for server in servers:
+        if programs := by_server.get(server.name):
+            current = msgspec.structs.replace(server, since=wanted - 1)
+            timing = step.activation.timing(current, wanted, step.document)
+            timing = msgspec.structs.replace(timing, when=when, step=step.number)
+            yield Restart(
+                server, programs, timing, cause, *step.activation.conditions(current, wanted), step.is_own
+            )
+
+
+def _changes_roles(programs: Programs) -> bool:
+    return any(program.action != forecast.UPGRADE for program in programs)
+
+
+def _cause(server: Server, own: Programs, earlier: Timing, timing: Timing) -> str:
+    """Return why a server restarts. `earlier` is the time of the restart that it owed before the change."""
+    if _changes_roles(own):
+        return forecast.CHANGE
+    if earlier.window and not timing.window and (earlier.at or not server.online):
+        return forecast.EARLY
+    if own:
+        return forecast.CHANGE
+    is_moved = timing.window and (earlier.window, earlier.at) != (timing.window, timing.at)
+    return forecast.RESCHEDULED if is_moved else forecast.WAITING
+
+
+def _either(reported: Programs, expected: Programs, server: Server) -> Programs:
+    """Combine the programs for a server that runs either the revision that it has reported, or the one that it should
+    run. A connected server has not started the latter yet, so only an offline server's reported programs are in doubt.
+    """
+    result = {program.role: program for program in _uncertain(expected)}
+    for program in reported:
+        result[program.role] = msgspec.structs.replace(
+            program, certain=server.online or program.role in result
+        )
+    return tuple(result[name] for name in sorted(result))
+
+
+def _uncertain(programs: Programs) -> Programs:
+    return tuple(msgspec.structs.replace(program, certain=False) for program in programs)

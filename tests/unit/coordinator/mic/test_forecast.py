@@ -1,0 +1,231 @@
+"""The forecast of a change says which programs restart where, when and why."""
+
+import datetime as dt
+
+import msgspec
+import pytest
+
+from coordinator import limits
+from coordinator.apitypes import base, forecast, forecast_text, holds
+from tests.support import branches, mic_world, secret_world
+from tests.support.branches import document, with_shops
+
+pytestmark = pytest.mark.anyio
+Verb = base.Verb
+NIGHT = {"window": "22:00-05:00"}
+
+
+@pytest.fixture
+async def chain():
+    opened = await branches.Chain().open()
+    await opened.at_utc(11, 0)  # noon in Berlin, 20:00 in Tokyo
+    return opened
+
+
+@pytest.fixture
+async def waiting(chain):
+    """Revision 3 waits for the night at every branch."""
+    await chain.change(document("v2", rollout=NIGHT), 10, message="new prices")
+    return chain
+
+
+async def plan(chain, wanted, **options):
+    source = (
+        base.Source(revision=wanted)
+        if isinstance(wanted, int)
+        else base.Source(files=(mic_world.file(wanted),))
+    )
+    code, planned = await chain.ask(Verb.PLAN, base.Plan(source=source, **options))
+    assert code == "", planned
+    return planned
+
+
+def rows(response):
+    """Return the cause, the wait, the hour in UTC and the servers of each group."""
+    return [
+        (
+            group["cause"],
+            group["stage"] or group["when"],
+            dt.datetime.fromtimestamp(group["at"], dt.UTC).hour if group["at"] else None,
+            " ".join(server["server"] for server in group["servers"]),
+        )
+        for group in response["forecast"]["restarts"]
+    ]
+
+
+def notes(response, kind):
+    return [note["servers"] for note in response["forecast"]["notes"] if note["kind"] == kind]
+
+
+def hotfix(rollout=NIGHT):
+    return document("v2", rollout=rollout, change=with_shops(a="v3"))
+
+
+async def test_a_plan_a_dry_run_and_an_apply_have_the_same_forecast(waiting):
+    planned = await plan(waiting, hotfix(), keep=2)
+    rehearsed, applied = [await waiting.change(hotfix(), keep=2, dry_run=dry) for dry in (True, False)]
+    assert planned["forecast"] == rehearsed["forecast"] == applied["forecast"]
+    assert rows(planned) == [
+        ("waiting", "window", 13, "d1 d2"),
+        ("waiting", "window", 21, "b1 b2"),
+        ("change", "window", 21, "a1 a2"),
+    ]
+    origins = {one["name"]: (one["value"], one["origin"]) for one in planned["forecast"]["policy"]}
+    assert (origins["keep"], origins["window"]) == (("2", "option"), ("22:00-05:00", "document"))
+
+
+async def test_now_counts_the_other_sites_and_offers_urgent(waiting):
+    await waiting.set_line("b", is_up=False)
+    planned = await plan(waiting, hotfix(), at_once=True)
+    assert rows(planned) == [
+        ("change", "now", None, "a1 a2"),
+        ("early", "now", None, "d1 d2"),
+        ("early", "now", None, "b1 b2"),
+    ]
+    assert [group["offline"] for group in planned["forecast"]["restarts"]] == [False, False, True]
+    assert planned["forecast"]["early"] == {"sites": 2, "servers": 4, "instead": "--urgent"}
+    assert "unchanged; starts waiting changes at 2 other sites (4 servers)\n" in planned["text"]
+    urgent = await plan(waiting, hotfix(), urgent=True)
+    assert (urgent["forecast"]["early"], rows(urgent)[0]) == (None, ("change", "now", None, "a1 a2"))
+    assert urgent["forecast"]["restarts"][0]["waiting_revisions"] == [3]
+    assert "takes along the waiting revision 3 (new prices)" in urgent["text"]
+
+
+async def test_a_plain_rollback_of_a_hotfix_counts_the_other_sites(waiting):
+    await waiting.change(hotfix(), 20, urgent=True)
+    assert (await plan(waiting, 3, rollback=True))["forecast"]["early"] == {
+        "sites": 2,
+        "servers": 4,
+        "instead": "--urgent",
+    }
+    assert (await plan(waiting, 3, rollback=True, urgent=True))["forecast"]["early"] is None
+
+
+async def test_withdrawing_a_waiting_change_restarts_only_a_branch_that_may_have_started_it(waiting):
+    await waiting.set_line("b", is_up=False)
+    (group,) = (await plan(waiting, 2, rollback=True))["forecast"]["restarts"]
+    assert group["servers"][0] == {
+        "server": "b1",
+        "site": "b",
+        "programs": [{"role": "shopb1", "action": "restart", "certain": False}],
+    }
+    assert group["sites"] == ["b"]
+
+
+async def test_an_edit_of_the_window_alone_names_the_new_window(waiting):
+    planned = await plan(waiting, document("v2", rollout={"window": "15:00-16:00"}))
+    assert rows(planned) == [
+        ("rescheduled", "window", 14, "a1 a2 b1 b2"),
+        ("rescheduled", "window", 6, "d1 d2"),
+    ]
+    assert "22:00 Europe" not in planned["text"]
+
+
+async def test_stages_say_when_they_end_the_wait_of_other_sites(chain):
+    await chain.change(document("v2"), 10, **NIGHT)
+    planned = await plan(chain, hotfix(rollout=None), stages=("server:a2", "rest"))
+    assert [row for row in rows(planned) if row[0] != "waiting"] == [
+        ("change", "server:a2", None, "a2"),
+        ("change", "rest", None, "a1"),
+        ("early", "rest", None, "b1 b2 d1 d2"),
+    ]
+    assert planned["forecast"]["early"]["instead"] == "--window 22:00-05:00"
+
+
+async def test_servers_after_the_last_listed_stage_wait_for_an_operator(chain):
+    planned = await plan(chain, document("v2"), stages=("site:a",))
+    assert [(group["when"], group["keep"]) for group in planned["forecast"]["restarts"]] == [
+        ("stage", 1),
+        ("rollout", 1),
+    ]
+
+
+async def test_a_frozen_site_restarts_in_the_first_window_after_the_thaw(chain):
+    await chain.ask(Verb.FREEZE, holds.Freeze(seconds=20 * 3600, site="b", message="stocktaking"))
+    *_, open_site, frozen = (await plan(chain, document("v2", rollout=NIGHT), skip_frozen=True))["forecast"][
+        "restarts"
+    ]
+    assert (frozen["sites"], frozen["when"], frozen["at"] - open_site["at"]) == (["b"], "freeze", 86400)
+
+
+@pytest.mark.parametrize("options", [{}, {"urgent": True}, NIGHT], ids=["plain", "urgent", "window"])
+async def test_the_last_working_replica_of_a_branch_is_named(chain, options):
+    chain.agents["a2"].line_is_up = False
+    await chain.run(2 * limits.SILENT_S, tick_s=limits.SILENT_S)
+    planned = await plan(chain, document("v2"), **options)
+    assert notes(planned, "last_replica") + notes(planned, "keep") == [["a1"]]
+
+
+async def test_programs_that_can_postpone_their_restart_are_named():
+    def ask_first(plain):
+        plain["schema"] = "tiercast/2"
+        plain["roles"]["shopa1"]["params"] = {"restart_when": {"exec": ["/bin/idle"]}}
+
+    chain = branches.Chain()
+    chain.world = secret_world.World()
+    await chain.open(document(change=ask_first))
+    assert notes(await plan(chain, document("v2", change=ask_first)), "busy") == [["a1"]]
+    assert notes(await plan(chain, document("v2", change=ask_first), at_once=True), "busy") == []
+
+
+async def test_an_older_agent_that_cannot_take_turns_is_named(chain):
+    chain.agents["b1"].speaks = 4
+    await chain.run(2)
+    planned = await plan(chain, document("v2"), keep=1)
+    assert notes(planned, "older_agent") == [["b1"]]
+    assert [(group["keep"], group["server_count"]) for group in planned["forecast"]["restarts"]] == [
+        (0, 1),
+        (1, 5),
+    ]
+
+
+async def test_a_migration_lists_the_restarts_of_each_step(chain):
+    planned = await plan(chain, document(hosts={"a1": 21}))
+    listed = {
+        (group["step"], one["role"])
+        for group in planned["forecast"]["restarts"]
+        for server in group["servers"]
+        for one in server["programs"]
+    }
+    steps = enumerate(planned["steps"], 1)
+    assert listed == {
+        (number, one["role"]) for number, step in steps for one in step["plan"]["difference"]["roles"]
+    }
+    assert len(planned["steps"]) == 2
+    assert listed
+
+
+async def test_an_abort_has_a_forecast_and_a_dry_run(chain):
+    await chain.change(document("v2"), 20, stages=("site:a",), stage_s=1.0)
+    _, rehearsed = await chain.steer("abort", dry_run=True)
+    assert (rows(rehearsed), chain.record.state) == ([("change", "now", None, "a1 a2")], "paused")
+    assert rows((await chain.steer("abort"))[1]) == rows(rehearsed)
+    assert (await chain.steer("pause", dry_run=True))[0] == "usage"
+
+
+async def test_a_large_forecast_counts_the_servers_that_it_does_not_list(chain, monkeypatch):
+    monkeypatch.setattr(limits, "FORECAST_PROGRAMS", 4)
+    predicted = (await plan(chain, document("v2")))["forecast"]
+    (group,) = predicted["restarts"]
+    assert (len(group["servers"]), group["server_count"], group["sites"], predicted["left_out"]) == (
+        4,
+        6,
+        ["a", "b", "d"],
+        2,
+    )
+
+
+def test_the_text_for_100_branches_with_their_own_windows_fits_on_a_screen():
+    def group(number, cause):
+        server = forecast.Server(f"b{number}a", f"b{number}", (forecast.Program("shop", "restart"),))
+        return forecast.Restarts(
+            cause=cause, when="window", local_time=f"Mon 2027-01-04 01:{number % 60:02} UTC",
+            sites=(server.site,), server_count=1, program_count=1, servers=(server,),
+        )  # fmt: skip
+
+    release = forecast.Forecast(revision=9, restarts=tuple(group(number, "change") for number in range(100)))
+    assert len(forecast_text.after("", release).splitlines()) < 30
+    assert "b99" in forecast_text.after("", release, full=True)
+    others = (*(group(number, "waiting") for number in range(99)), group(99, "change"))
+    lines = forecast_text.after("", msgspec.structs.replace(release, restarts=others)).strip().splitlines()
+    assert (len(lines), lines[0]) == (3, "next restart Mon 2027-01-04 01:39 UTC: b99")
