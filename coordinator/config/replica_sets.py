@@ -113,7 +113,7 @@ def turns(
     If an instance runs on one of the `promoted` servers, that instance is assumed to be active. Otherwise, the
     first instance by `order` is assumed to be active.
     """
-    standbys = _standbys(expanded, frozenset(promoted)) if keep else {}
+    standbys = standby_servers(expanded, frozenset(promoted)) if keep else {}
     on_server = {
         server: Counter(
             key
@@ -142,7 +142,7 @@ def turns(
     return result
 
 
-def _standbys(
+def standby_servers(
     expanded: expansion.Expanded, promoted: Collection[names.ServerName]
 ) -> dict[names.ServerName, set[names.ServerName]]:
     """Return, for each server with an active instance, the servers that run the standbys of that instance."""
@@ -152,3 +152,31 @@ def _standbys(
         active = next((server for server in servers[1:] if server in promoted), servers[0])
         by_active.setdefault(active, set()).update(server for server in servers if server != active)
     return by_active
+
+
+class Layout:
+    """Knows at which sites the replicas of each set run, and therefore who can tell when a server's turn has come."""
+
+    def __init__(self, expanded: expansion.Expanded, promoted: Collection[names.ServerName]) -> None:
+        self._expanded = expanded
+        self.standbys = standby_servers(expanded, frozenset(promoted))
+        self._sizes: dict[str, Counter[str]] = {}
+        for role in expanded.roles.values():
+            if role.running:
+                self._sizes.setdefault(name_of(expanded, role), Counter())[role.site or ""] += 1
+
+    def is_local(self, server: names.ServerName, sets: Collection[str], keep: int, keep_per: str) -> bool:
+        """Return whether the site relay sees everything that must precede a server's restart of these replica sets."""
+        others = {other for name in sets for other, _ in others_at_site(self._expanded, server, name)}
+        return (
+            bool(not others or topology.ics(self._expanded, server))
+            and others.issuperset(self.standbys.get(server, ()))
+            and all(self._sites_keep_enough(name, keep, keep_per) for name in sets)
+        )
+
+    def _sites_keep_enough(self, name: str, keep: int, keep_per: str) -> bool:
+        """Return whether the whole system keeps enough replicas up as long as every site does."""
+        sizes = list(self._sizes.get(name, {}).values())
+        if keep_per:
+            return keep_per == SITE or len(sizes) <= 1
+        return sum(size > 1 for size in sizes) >= min(keep, sum(sizes) - 1)

@@ -126,7 +126,7 @@ class Budget:
         for role, name in restart.stops:
             unknown = Replica(role, name, restart.server, restart.site, Health.RESTARTING)
             replica = self._replicas.get((role, name), unknown)
-            if replica.health in {Health.READY, Health.RESTARTING}:
+            if replica.health is not Health.DOWN:
                 yield replica
 
     def spend(self, restart: Restart) -> None:
@@ -179,7 +179,7 @@ def may_restart(restart: Restart, situation: Situation) -> Go | Wait:
         return Wait(Reason.DOWNLOAD, situation.lacks)
     if situation.is_halted and not restarts.passes(owed):
         return Wait(Reason.ROLLOUT)
-    if situation.ahead and owed.keep:
+    if situation.ahead:
         return Wait(Reason.TURN, situation.ahead)
     if situation.busy and not owed.forced:
         return Wait(Reason.BUSY, situation.busy)

@@ -452,8 +452,8 @@ class Shell:
         match event:
             case events.Stocked():
                 return self._route_outputs(self._scheduler.stocked(event), now)
-            case events.PeersAsked(number, request):
-                return self._route_outputs(self._scheduler.ask_relay(number, request, now), now)
+            case events.PeersAsked():
+                return self._route_outputs(self._scheduler.peers_answered(event, now), now)
             case events.Upgrading():
                 return []  # only the ack changes
             case events.WallClock(wall):
@@ -587,7 +587,7 @@ class Shell:
             code, detail = messages.REVERTED, revert_reason[: limits.DETAIL_CHARACTERS]
         elif refused is None and (wait := self.running.remark)[0]:
             code, detail = wait[0], "; ".join(filter(None, (detail, wait[1])))[: limits.DETAIL_CHARACTERS]
-        awaited, reason = (0, "") if code not in messages.DEFERRING else self.running.deferral.awaited
+        awaited, reason = (0, "") if code not in messages.DEFERRING else self.running.awaited
         return msgspec.structs.replace(
             verdict,
             code=code,

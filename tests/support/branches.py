@@ -16,7 +16,7 @@ from coordinator.mic.rollout import controller
 from coordinator.propagation import operations
 from coordinator.propagation.parent import restart_permits
 from coordinator.propagation.protocol import effective, messages, objects, restarts
-from nodeagent.servershell.restarts import deferral, trial
+from nodeagent.servershell.restarts import deferral, planning, trial
 from tests.support import builders, mic_world
 
 ZONES = {"a": "Europe/Berlin", "b": "Europe/Berlin", "d": "Asia/Tokyo"}
@@ -84,6 +84,7 @@ class Agent:
     def __init__(self, name, server_id):
         self.name, self.id, self.site = name, server_id, "central" if name == "c1" else name[0]
         self.line_is_up = True
+        self.is_switched_off = False
         self.target = self.pointer = self.shop = self.reported = self.ack = None
         self.trial = trial.Trial(None)
         self.deferral = deferral.Deferral()
@@ -94,7 +95,7 @@ class Agent:
 
     @property
     def is_cut_off(self):
-        return self.shop is not None and self.shop[1].endswith(f".{UNROUTABLE}")
+        return self.is_switched_off or (self.shop is not None and self.shop[1].endswith(f".{UNROUTABLE}"))
 
     def is_up(self, now):
         return now >= self.ready_at and self.shop[0] != BROKEN
@@ -233,6 +234,9 @@ class Chain:
 
     async def step_servers(self):
         for agent in self.agents.values():
+            if agent.is_switched_off:
+                self._report(agent)
+                continue
             if agent.line_is_up and not agent.is_cut_off and agent.target is not self.target:
                 agent.target = self.target
                 agent.trial.follow(agent.target, self.now)
@@ -262,8 +266,8 @@ class Chain:
             own = self.ctx.state.content.admissions[agent.id].content
             old, new = self.documents[agent.pointer.digest], self.documents[pointer.digest]
             owed = msgspec.structs.replace(owed, period=restarts.period(owed, own.site, new.document, active))
-            switch = deferral.Switch(own, pointer, old, new)
-            schedule = deferral.schedule(window, owed, switch, is_cut_off=not agent.line_is_up)
+            switch = planning.Switch(own, pointer, old, new)
+            schedule = planning.schedule(window, owed, switch, is_cut_off=not agent.line_is_up)
         agent.deferral.follow(schedule, self.now)
         failed = (
             [role.role for role in agent.ack.roles if role.outcome == self.role_outcome] if agent.ack else []

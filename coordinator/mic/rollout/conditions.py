@@ -38,6 +38,8 @@ class Change(msgspec.Struct, frozen=True):
     """Whether an operator has overridden the window of the rollout."""
     is_gradual: bool = False
     """Whether the coordinator releases the revision to the servers in batches."""
+    last_replicas: tuple[names.ServerId, ...] = ()
+    """The servers that do not wait for the offline replicas of their site."""
 
 
 def kind_of(policy: Policy) -> str:
@@ -139,7 +141,7 @@ def _entries(
         ):
             forced = policy.forced or change.is_opened or entry.name in simultaneous
             result[entry.name] = objects.Conditions(
-                period, keep, policy.keep_per, kind, together, forced, overdue
+                period, keep, policy.keep_per, kind, together, forced, overdue, server in change.last_replicas
             )
     return pending.grouped(change.revision, result)
 
@@ -244,7 +246,7 @@ def _for_change(
     exempt = before.exempt if is_urgent or not is_new else ()
     hold = before.hold if change.policy.window or is_urgent else objects.Hold()
     return objects.Window(
-        period, keep, keep_per, hold, promoted, exempt, listed, before.queued, before.frozen
+        period, keep, keep_per, hold, promoted, exempt, listed, before.queued, before.frozen, before.cleared
     )
 
 

@@ -5,18 +5,18 @@ docs/design/rollouts.md explains the rules.
 """
 
 import enum
-from collections import Counter
 from collections.abc import Mapping, Sequence
 
 import msgspec
 
 from coordinator import limits, names
-from coordinator.config import maintenance_windows, replica_sets
+from coordinator.config import maintenance_windows
 from coordinator.config.migration import kinds, steps
 from coordinator.host import durations
 from coordinator.mic.rollout import cohorts
 from coordinator.mic.state import rollout_record
 from coordinator.mic.state.rollout_record import OnFailure, Record, State
+from coordinator.propagation import restart_gate
 from coordinator.propagation.protocol import messages, objects
 from coordinator.support import wording
 
@@ -25,8 +25,6 @@ RETRY_GRACE_S = 60.0  # after a retry, a failed program may need this long to st
 OFFLINE_GRACE_S = 120.0  # a longer outage of one healthy server does not delay a stage that others can prove
 SKIP = "to stop waiting, run `tiercast rollout skip`"
 ABORT = "to undo the change, run `tiercast rollout abort`"
-
-ReplicaSet = replica_sets.Key
 
 
 class Health(enum.StrEnum):
@@ -57,12 +55,14 @@ class Server(msgspec.Struct, frozen=True):
     """Whether the server has been told to run the new revision."""
     healthy_s: float | None = None
     """The longest time for which the server was healthy on the new revision without a break, or None if it never was."""
-    restarts: tuple[ReplicaSet, ...] = ()
-    """The replica sets that lose a running replica while this server restarts its roles, with one entry per role."""
+    stops: tuple[tuple[names.RoleName, str], ...] = ()
+    """The ready replicas that this server stops when it restarts, each with its replica set."""
     has_started: bool = False
     """Whether the server has reported that it runs the new revision."""
-    turn: int = 0
-    """The position of the server in the order in which servers restart during a maintenance window."""
+    is_queued: bool = False
+    """Whether the server has the revision, and `turns` makes it wait for other replicas."""
+    needs_hold: bool = False
+    """Whether its agent is too old to read the queue, so that only a hold makes it wait."""
     code: str = ""
     """The code in the server's ack, which explains why a waiting server has not started the new revision."""
 
@@ -140,9 +140,7 @@ class Observed(msgspec.Struct, frozen=True):
     """The state of the servers and the timers, which `decide` needs in addition to the rollout record."""
 
     servers: Mapping[names.ServerId, Server] = {}
-    replicas_up: Mapping[ReplicaSet, int] = {}
-    replicas: Mapping[ReplicaSet, int] = {}
-    """The size of each replica set, not counting the replicas on servers that are offline or in maintenance."""
+    replicas: Sequence[restart_gate.Replica] = ()
     settled: bool = True
     """Whether the servers have had time to connect to this coordinator."""
     since: float = 0.0
@@ -184,7 +182,7 @@ def _hold(record: Record, observed: Observed) -> objects.Hold:
 
     Each server chooses the time of its own restart, so the coordinator can only hold a server back. Servers are
     held back during a pause, after a failure and during a freeze. However, a paused rollout by site may finish the
-    sites that it has begun. At other times, a server is held back only if its restart would violate `--keep`.
+    sites that it has begun. At other times, only the queued servers that run release 0.3.0 are held back.
     """
     stage = frozenset(_stage(record))
     due = [
@@ -195,19 +193,14 @@ def _hold(record: Record, observed: Observed) -> objects.Hold:
         and (server.released or server.id in stage or server.health is Health.WAITING)
     ]
     is_frozen = isinstance(observed.blocked, Wait) and observed.blocked.code == "freeze"
-    allowed = due
     is_halted = record.state is not State.RUNNING or is_frozen
+    blocked_ids = {server.id for server in due if server.is_queued and server.needs_hold}
     if is_halted:
         may_finish = record.policy.by_site and record.state is State.PAUSED and not is_frozen
         begun = {server.site for server in observed.servers.values() if server.has_started and may_finish}
-        allowed = [server for server in due if server.site in begun]
-        if not allowed:
+        if not any(server.site in begun for server in due):
             return objects.Hold(everyone=True)
-    blocked_ids = {server.id for server in due}
-    for turn in {server.turn for server in allowed}:
-        together = [server for server in allowed if server.turn == turn]
-        blocked_ids -= {server.id for server in _allowed_by_keep(record, observed, together)}
-    blocked_ids -= set(() if is_halted else record.exempt)
+        blocked_ids |= {server.id for server in due if server.site not in begun}
     if len(blocked_ids) > limits.EARLY_SERVERS:
         return objects.Hold(everyone=True, for_replicas=not is_halted)
     return objects.Hold(servers=tuple(sorted(blocked_ids)), for_replicas=bool(blocked_ids) and not is_halted)
@@ -318,12 +311,12 @@ def _progress(record: Record, step: rollout_record.Step, observed: Observed, now
     if updating := [server for server in released if server.health is Health.UPDATING]:
         return _wait_for("servers", updating, "to become ready")
     # If a target cannot address the remaining servers of an early stage, they follow in the last one.
-    if ready and (is_last or _short_of(record, observed, observed.replicas_up, ready[0])):
+    if ready and (is_last or not _satisfies_keep(record, observed, ready[:1])):
         return _wait_for_replicas(record, observed, ready, Activate() if is_last else Advance())
     if is_last and not record.activated:
         return Activate()
     if waiting := [server for server in stage if server.health is Health.WAITING]:
-        return _wait_for_window(record, observed, waiting)
+        return _wait_for_window(record, waiting)
     return _watch(step, stage, now, needs_proof=not is_last)
 
 
@@ -367,27 +360,24 @@ def _allowed_by_keep(record: Record, observed: Observed, candidates: Sequence[Se
     """Return as many of the candidate servers as can restart together while at least `keep` replicas of each
     replica set stay up.
     """
-    up, chosen = Counter(observed.replicas_up), []
+    budget, chosen = restart_gate.Budget(observed.replicas), []
     for server in candidates:
-        if not _short_of(record, observed, up, server):
-            up.subtract(server.restarts)
+        if _short_of(record, budget, server) is None:
+            budget.spend(_restart(record, server))
             chosen.append(server)
     return chosen
 
 
-def _short_of(
-    record: Record, observed: Observed, up: Mapping[ReplicaSet, int], server: Server
-) -> list[ReplicaSet]:
-    """Return the replica sets in which too few replicas would stay up if this server restarted now."""
-    return [
-        key
-        for key, restarting in Counter(server.restarts).items()
-        if up.get(key, 0)
-        < min(
-            replica_sets.to_keep(key, record.policy.keep, record.policy.keep_per) + restarting,
-            observed.replicas.get(key, 0),
-        )
-    ]
+def _restart(record: Record, server: Server) -> restart_gate.Restart:
+    policy, is_announced = record.policy, server.id in record.last_replicas
+    owed = objects.Conditions("", policy.keep, policy.keep_per, policy.kind, ignores_offline=is_announced)
+    return restart_gate.Restart(server.name, server.site, owed, server.stops)
+
+
+def _short_of(record: Record, budget: restart_gate.Budget, server: Server) -> restart_gate.Wait | None:
+    """Return the replicas for which a server must wait, or None if it may restart."""
+    verdict = restart_gate.may_restart(_restart(record, server), restart_gate.Situation(budget=budget))
+    return verdict if isinstance(verdict, restart_gate.Wait) else None
 
 
 def _batch(record: Record, observed: Observed, candidates: Sequence[Server]) -> tuple[names.ServerId, ...]:
@@ -437,14 +427,11 @@ def _wait_for(code: str, servers: Sequence[Server], purpose: str) -> Wait:
     return Wait(code, f"waiting for {listed} {purpose}", SKIP, Skip(tuple(server.id for server in servers)))
 
 
-def _wait_for_window(record: Record, observed: Observed, waiting: Sequence[Server]) -> Wait:
+def _wait_for_window(record: Record, waiting: Sequence[Server]) -> Wait:
     due = [server for server in waiting if server.code != messages.WINDOW_CLOSED]
     for server in due:
-        override = Skip((server.id,), overrides_keep=True)
-        if short := _short_of(record, observed, observed.replicas_up, server):
-            return Wait("keep", _shortage(record, observed, server, short[0]), SKIP, override)
-        if server.code == messages.REPLICAS_DOWN:
-            return Wait("keep", str(server), SKIP, override)
+        if server.is_queued or server.code == messages.REPLICAS_DOWN:
+            return Wait("keep", str(server), SKIP, Skip((server.id,), overrides_keep=True))
     if due:
         return _wait_for("turn", due, "to restart in turn")
     sites = wording.listing(dict.fromkeys(server.site for server in waiting), 3)
@@ -462,8 +449,8 @@ def _wait_for_replicas(
     record: Record, observed: Observed, blocked: Sequence[Server], fallback: Activate | Advance
 ) -> Wait:
     server = blocked[0]
-    short = _short_of(record, observed, observed.replicas_up, server)
-    if not short:
+    short = _short_of(record, restart_gate.Budget(observed.replicas), server)
+    if short is None or short.shortfall is None:
         return Wait(
             "capacity",
             "the stage has too many servers to list them individually in the signed target",
@@ -471,14 +458,9 @@ def _wait_for_replicas(
             fallback,
         )
     batch = _addressable(record, observed, blocked)
-    return Wait(
-        "keep", _shortage(record, observed, server, short[0]), SKIP, Release(batch) if batch else fallback
-    )
-
-
-def _shortage(record: Record, observed: Observed, server: Server, key: ReplicaSet) -> str:
-    name, site = key
-    return (
+    name, site = short.shortfall.replica_set, short.shortfall.site
+    text = (
         f"waiting for more replicas of {name}{site and f' at {site}'} before {server.name} restarts: "
-        f"{observed.replicas_up.get(key, 0)}/{observed.replicas[key]} are up, and --keep is {record.policy.keep}"
+        f"{short.subject} must be ready, because --keep is {record.policy.keep}"
     )
+    return Wait("keep", text, SKIP, Release(batch) if batch else fallback)

@@ -18,7 +18,7 @@ from coordinator.mic.migration import observe
 from coordinator.mic.request import context
 from coordinator.mic.request import rollout as history
 from coordinator.mic.restarts import pending
-from coordinator.mic.rollout import conditions, request, situation, strategy, transaction, urgent
+from coordinator.mic.rollout import conditions, replicas, request, situation, strategy, transaction, urgent
 from coordinator.mic.rollout import policy as policies
 from coordinator.mic.state import migrations, rollout_record
 from coordinator.mic.state.rollout_record import OnFailure, Record, State
@@ -151,6 +151,7 @@ def change_of(record: Record, revision: transaction.Revision) -> conditions.Chan
         together,
         record.ignores_window,
         record.steps[-1].is_gradual,
+        record.last_replicas,
     )
 
 
@@ -166,7 +167,9 @@ async def activate_alone(
     and `staged`.
     """
     number = txn.next_version(revision.document.digest).revision
-    change = conditions.Change(number, revision.document.document, revision.difference, policy)
+    document, difference = revision.document.document, revision.difference
+    announced = replicas.announced(txn.ctx, document, difference, policy)
+    change = conditions.Change(number, document, difference, policy, last_replicas=announced)
     await txn.activate(
         revision, window=conditions.activated(txn.ctx, txn.state, change, undone=undone, staged=staged)
     )

@@ -7,7 +7,6 @@ from collections.abc import Awaitable, Callable, Iterable
 import msgspec
 
 from coordinator import names
-from coordinator.config import replica_sets
 from coordinator.config.migration import kinds, steps, ways_in
 from coordinator.mic.artifacts import usage
 from coordinator.mic.config import plan, prepare_status, returning
@@ -15,10 +14,10 @@ from coordinator.mic.holds import freezes
 from coordinator.mic.migration import observe
 from coordinator.mic.migration import ways_in as admin_access
 from coordinator.mic.request import context
-from coordinator.mic.rollout import decide, replicas, windows
+from coordinator.mic.rollout import decide, replicas, turns
 from coordinator.mic.state import holds, rollout_record
 from coordinator.mic.state.rollout_record import Record
-from coordinator.propagation import convergence
+from coordinator.propagation import convergence, restart_gate
 from coordinator.propagation.protocol import effective, messages
 from coordinator.support import wording
 
@@ -50,12 +49,11 @@ def is_released(ctx: context.RequestContext, record: Record, server: names.Serve
 
 class Observer:
     """Collects the state of the servers for rollout decisions. The observer remembers how long each server has been
-    healthy, and caches the restart order and the migration planner's last result.
+    healthy, and caches the migration planner's last result.
     """
 
     def __init__(self) -> None:
         self._version = names.NO_VERSION
-        self._turns: dict[names.ServerName, int] = {}
         self._healthy_since: dict[names.ServerId, float] = {}
         self._healthy_s: dict[names.ServerId, float] = {}
         self._downloading_at: dict[names.ServerId, float] = {}
@@ -75,7 +73,7 @@ class Observer:
         if not ctx.settled:
             return observed
         if record.current is not None:
-            observed = await self._with_servers(ctx, record, observed)
+            observed = self._with_servers(ctx, record, observed)
         elif record.state is rollout_record.State.RUNNING:
             observed = msgspec.structs.replace(observed, next_step=await self._next_step(ctx, record))
         is_out = record.activated and record.current is not None and not record.policy.window
@@ -84,15 +82,21 @@ class Observer:
                 return msgspec.structs.replace(observed, blocked=blocked)
         return observed
 
-    async def _with_servers(
+    def _with_servers(
         self, ctx: context.RequestContext, record: Record, observed: decide.Observed
     ) -> decide.Observed:
         if record.version != self._version:
-            self._turns = await windows.turns(ctx, record)
             self._version, self._healthy_since, self._healthy_s = record.version, {}, {}
         view, skipped = ctx.master.convergence, frozenset(record.skipped)
         frozen = freezes.frozen_sites(ctx) if record.policy.skip_frozen and record.migration is None else ()
-        up, total, up_by_server = _count_replicas(ctx, record)
+        counted = _replicas(ctx, record)
+        ready: dict[names.ServerName, list[restart_gate.Replica]] = {}
+        for replica in counted:
+            if replica.health is restart_gate.Health.READY:
+                ready.setdefault(replica.server, []).append(replica)
+        target = ctx.state.content.target
+        window = None if target is None else target.content.window
+        queued = frozenset(window.queued if window else ())
         ignored, servers = frozenset(record.already_failing), {}
         on_trial = frozenset(record.steps[record.step].servers).difference(record.released_offline)
         for server in filter(view.asked.__contains__, record.servers):
@@ -104,26 +108,23 @@ class Observer:
             is_exposed = released and server in on_trial and not view.defers(server)
             if is_exposed and health is _Health.OFFLINE and _never_ready(facts, record):
                 health = _Health.LOST  # the previous coordinator saw it disconnect
-            restarting = Counter(record.restarts.get(server, ())) & up_by_server.get(server, Counter())
+            reasons = () if health is _Health.HEALTHY else (view.reason(server), turns.remark(ctx, server))
             servers[server] = decide.Server(
                 server,
                 entry.name,
                 entry.site,
                 health,
-                "" if health is _Health.HEALTHY else view.reason(server),
+                "; ".join(filter(None, reasons)),
                 self._updating_since(server, facts, ctx.clock.monotonic()),
                 released,
                 self._time_healthy(server, actual, facts, ctx.clock.monotonic()) if released else None,
-                tuple(
-                    key
-                    for name in restarting.elements()
-                    for key in replica_sets.keys(name, entry.site, record.policy.keep_per)
-                ),
+                _stops(record.restarts.get(server, ()), ready.get(entry.name, ())),
                 _has_started(facts, record),
-                self._turns.get(entry.name, 0),
+                server in queued,
+                facts.ack is not None and facts.ack.speaks < turns.QUEUED_SINCE,
                 "" if facts.ack is None else facts.ack.code,
             )
-        return msgspec.structs.replace(observed, servers=servers, replicas_up=up, replicas=total)
+        return msgspec.structs.replace(observed, servers=servers, replicas=counted)
 
     def _updating_since(self, server: names.ServerId, facts: convergence.Facts, now: float) -> float:
         """Return the time from which the server's deadline for becoming ready is measured. Time that the server
@@ -226,36 +227,33 @@ def _never_ready(facts: convergence.Facts, record: Record) -> bool:
     return not (was_ready or facts.silent)
 
 
-def _count_replicas(
-    ctx: context.RequestContext, record: Record
-) -> tuple[Counter[decide.ReplicaSet], Counter[decide.ReplicaSet], dict[names.ServerId, Counter[str]]]:
-    """Count the replicas of each replica set for `--keep`. Return three counts: the replicas that are up, all
-    replicas on reachable servers, and the replicas that are up on each server.
+def _replicas(ctx: context.RequestContext, record: Record) -> tuple[restart_gate.Replica, ...]:
+    """Return the replicas that matter while the rollout releases its revision in batches. With a window, the servers
+    get the revision together, and `turns` watches their replicas.
     """
-    up, total, by_server = Counter[decide.ReplicaSet](), Counter[decide.ReplicaSet](), {}
+    if not record.policy.keep or record.policy.window or record.activated:
+        return ()
     view = ctx.master.convergence
+
+    def not_ready(server: names.ServerId) -> frozenset[names.RoleName] | None:
+        facts, released = view.facts[server], is_released(ctx, record, server)
+        if released and view.defers(server):
+            return None  # it is about to restart
+        is_untouched = facts.sync is _Sync.FAILED and not released and not _has_started(facts, record)
+        return replicas.down(facts, is_untouched=is_untouched)
+
     sets = {name for restarted in record.restarts.values() for name in restarted}
-    servers: Iterable[names.ServerId] = (
-        view.asked if sets and record.policy.keep and (record.policy.window or not record.activated) else ()
-    )
-    for server in servers:
-        entry, facts = view.asked[server], view.facts[server]
-        is_expected = facts.links or (facts.reachable and is_released(ctx, record, server))
-        if is_expected and server not in view.excused and server not in record.skipped:
-            waits = record.policy.window or (
-                facts.sync is _Sync.FAILED and not is_released(ctx, record, server)
-            )
-            is_untouched = bool(waits and facts.links) and not _has_started(facts, record)
-            is_about_to_restart = (
-                not record.policy.window and view.defers(server) and is_released(ctx, record, server)
-            )
-            not_ready = None if is_about_to_restart else replicas.down(facts, is_untouched=is_untouched)
-            by_server[server], placed = replicas.on_server(ctx.state.expanded, entry.name, not_ready, sets)
-            for name, count in placed.items():
-                for key in replica_sets.keys(name, entry.site, record.policy.keep_per):
-                    up[key] += by_server[server][name]
-                    total[key] += count
-    return up, total, by_server
+    return replicas.census(ctx, sets, ctx.state.expanded, not_ready)
+
+
+def _stops(sets: Iterable[str], ready: Iterable[restart_gate.Replica]) -> replicas.Stops:
+    """Choose one of a server's `ready` replicas for each entry of `sets`. The record does not name the roles."""
+    remaining, stops = Counter(sets), []
+    for replica in ready:
+        if remaining[replica.replica_set]:
+            remaining[replica.replica_set] -= 1
+            stops.append((replica.role, replica.replica_set))
+    return tuple(stops)
 
 
 # --- preconditions of a whole step ------------------------------------------------------------------------------------

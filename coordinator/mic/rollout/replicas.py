@@ -1,16 +1,19 @@
 """Finds out which replicas a change restarts, and which replicas are up. `config.replica_sets` defines the sets."""
 
-from collections import Counter
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
+
+import msgspec
 
 from coordinator import names
-from coordinator.config import expansion, replica_sets
+from coordinator.config import expansion, model, replica_sets, topology
 from coordinator.config.changes import diff
 from coordinator.mic.config import document_source, kept_source
 from coordinator.mic.request import context
-from coordinator.mic.state import membership
+from coordinator.mic.state import membership, rollout_record
 from coordinator.propagation import convergence, restart_gate, role_states
 from coordinator.propagation.protocol import objects
+
+_Health = restart_gate.Health
 
 Stops = tuple[tuple[names.RoleName, str], ...]
 """The roles that a restart stops on one server, each with the name of its replica set."""
@@ -60,34 +63,57 @@ def down(facts: convergence.Facts, *, is_untouched: bool = False) -> frozenset[n
     return role_states.not_ready(ack, is_untouched=is_untouched)
 
 
+def census(
+    ctx: context.RequestContext,
+    sets: Collection[str],
+    expanded: expansion.Expanded,
+    not_ready: Callable[[names.ServerId], Collection[str] | None],
+) -> tuple[restart_gate.Replica, ...]:
+    """Return the replicas that a document places in `sets`. `not_ready` returns the roles that are not ready on a
+    connected server, or None if no role is ready. Servers that the rollout has skipped are left out.
+    """
+    view, record = ctx.master.convergence, ctx.state.latest_rollout.in_progress
+    ids = {entry.name: server for server, entry in view.asked.items()} if sets else {}
+    skipped, result = frozenset(record.skipped if record else ()), list[restart_gate.Replica]()
+    for name, roles in expanded.by_server.items() if sets else ():
+        if (server := ids.get(name)) in skipped:
+            continue
+        is_missing = server is None or is_offline(view, server)
+        down = not_ready(server) if server is not None and view.facts[server].links else None
+        for role in roles:
+            health = _Health.DOWN if down is None or role.name in down else _Health.READY
+            result += (
+                restart_gate.Replica(
+                    role.name,
+                    one,
+                    name,
+                    names.SiteName(role.site or ""),
+                    _Health.OFFLINE if is_missing else health,
+                )
+                for one in _counted_in(expanded, role)
+                if one in sets and role.running
+            )
+    return tuple(result)
+
+
+def is_offline(view: convergence.Convergence, server: names.ServerId) -> bool:
+    """Return whether a server is in maintenance, or is disconnected for another reason than its own restart."""
+    facts = view.facts[server]
+    return server in view.excused or not (facts.links or facts.sync is convergence.Sync.APPLYING)
+
+
 def budget(
     ctx: context.RequestContext, sets: Collection[str], expanded: expansion.Expanded | None = None
 ) -> restart_gate.Budget:
     """Return the state of the replicas in `sets`, according to the latest acks. The replicas are those of the
     document `expanded`, or else those of the active document.
     """
-    expanded, view = expanded or ctx.state.expanded, ctx.master.convergence
-    ids = {entry.name: server for server, entry in view.asked.items()}
 
-    def health(role: expansion.PlacedRole) -> restart_gate.Health:
-        server = ids.get(names.ServerName(role.server or ""))
-        if server is None or server in view.excused:
-            return restart_gate.Health.OFFLINE
-        facts = view.facts[server]
-        if not facts.links:  # a server may disconnect while it restarts
-            is_expected = facts.sync is convergence.Sync.APPLYING
-            return restart_gate.Health.DOWN if is_expected else restart_gate.Health.OFFLINE
-        not_ready = None if facts.ack is None else role_states.not_ready(facts.ack)
-        is_ready = not_ready is not None and role.name not in not_ready
-        return restart_gate.Health.READY if is_ready else restart_gate.Health.DOWN
+    def not_ready(server: names.ServerId) -> Collection[str] | None:
+        ack = ctx.master.convergence.facts[server].ack
+        return None if ack is None else role_states.not_ready(ack)
 
-    return restart_gate.Budget(
-        restart_gate.Replica(role.name, name, server, names.SiteName(role.site or ""), health(role))
-        for server, roles in (expanded.by_server.items() if sets else ())
-        for role in roles
-        for name in _counted_in(expanded, role)
-        if name in sets and role.running
-    )
+    return restart_gate.Budget(census(ctx, sets, expanded or ctx.state.expanded, not_ready))
 
 
 def last_replicas(
@@ -108,34 +134,53 @@ def last_replicas(
         shortfalls = tuple(
             shortfall
             for shortfall in (known.shortfalls(restart) if view.facts[server].links else ())
-            if any(
-                one.health is restart_gate.Health.OFFLINE and one.site == entry.site
-                for one in shortfall.missing
-            )
+            if any(one.health is _Health.OFFLINE and one.site == entry.site for one in shortfall.missing)
         )
         if shortfalls:
             result[server] = shortfalls
     return result
 
 
-def on_server(
-    expanded: expansion.Expanded,
-    server: names.ServerName,
-    not_ready: Collection[str] | None,
-    sets: Collection[str],
-) -> tuple[Counter[str], Counter[str]]:
-    """Count the replicas on one server for each replica set in `sets`. Return two counters: the replicas that are
-    up, and all replicas.
+def announced(
+    ctx: context.RequestContext,
+    wanted: model.Document,
+    difference: diff.Difference | None,
+    policy: rollout_record.Policy,
+) -> tuple[names.ServerId, ...]:
+    """Return the `last_replicas` of a change. Without a `difference`, as in a migration, any role may restart."""
+    view, active = ctx.master.convergence, ctx.state.expanded
+    sites = {entry.site for server, entry in view.asked.items() if is_offline(view, server)}
+    sites.update(
+        site for name, site in topology.places(wanted).items() if name not in active.document.servers
+    )
+    if not (policy.keep and sites):
+        return ()
+    changed = active.roles if difference is None else {change.role for change in difference.roles}
+    stops = {
+        server: tuple(
+            (role.name, replica_sets.name_of(active, role))
+            for role in active.by_server.get(entry.name, ())
+            if role.name in changed and role.running
+        )
+        for server, entry in view.asked.items()
+        if entry.site in sites
+    }
+    documents = (active, expansion.expand(wanted))  # the change may add or remove the offline replica
+    found = (last_replicas(ctx, stops, policy.keep, policy.keep_per, document) for document in documents)
+    return tuple(sorted(set[names.ServerId]().union(*found)))
 
-    `not_ready` lists the server's roles that are not ready. If `not_ready` is None, no role is ready.
-    """
-    up, total = Counter[str](), Counter[str]()
-    for role in expanded.by_server.get(server, ()):
-        for name in _counted_in(expanded, role):
-            if name in sets and role.running:
-                total[name] += 1
-                up[name] += not_ready is not None and role.name not in not_ready
-    return up, total
+
+def with_announced(
+    ctx: context.RequestContext,
+    record: rollout_record.Record,
+    wanted: model.Document,
+    difference: diff.Difference,
+) -> rollout_record.Record:
+    """Add the `last_replicas` to a new rollout. The later steps of a migration have no plan that could announce any."""
+    if record.steps:
+        return record
+    servers = announced(ctx, wanted, None if record.migration else difference, record.policy)
+    return msgspec.structs.replace(record, last_replicas=servers)
 
 
 def _counted_in(expanded: expansion.Expanded, role: expansion.PlacedRole) -> Iterator[str]:

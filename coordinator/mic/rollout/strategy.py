@@ -60,17 +60,16 @@ def with_steps(
     record = msgspec.structs.replace(
         record, id=record.id or rollout, rollout=rollout, previous=ctx.state.version, step=0, activated=False
     )
+    record = replicas.with_announced(ctx, record, document.document, difference)
     last = rollout_record.Step(version, document.digest, cohorts.REST)
     needs_download = waits_for_downloads and _needs_download(difference)
     is_upgrade = record.migration is None and _is_upgrade(ctx, document.document)
     if policy.is_plain and not needs_download and not is_upgrade:
         return msgspec.structs.replace(record, steps=(last,))
     members = _without_frozen(ctx, policy, affected(ctx, document.document, difference))
-    obstacle = "it affects no server"
+    is_migration, obstacle = bool(record.migration), "it affects no server"
     if members:
-        obstacle = _obstacle_to_stages(
-            ctx, document.document, difference, is_migration=bool(record.migration)
-        )
+        obstacle = _obstacle_to_stages(ctx, document.document, difference, is_migration=is_migration)
     is_strict = bool(policy.stages) and not policy.lenient and record.migration is None
     if obstacle and is_strict:
         message = f"the change cannot be rolled out in stages: {obstacle}"

@@ -119,8 +119,7 @@ class Transaction:
     async def delay_restarts(self) -> None:
         """Update the servers and sites whose pending restarts wait for other replicas or for the end of a freeze."""
         if (window := self.target.window) is not None and window.pending:
-            queued, frozen = await turns.delays(self.ctx, self.state, window)
-            self.change_window(queued=queued, frozen=frozen)
+            self.set_window(await turns.updated(self.ctx, self.state, window))
 
     def next_version(self, digest: names.Digest) -> names.Version:
         """Return the version that the document with this digest gets in this transaction."""

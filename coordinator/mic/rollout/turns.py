@@ -1,26 +1,31 @@
-"""Delays the pending restarts that a site cannot judge on its own, whether or not a rollout is in progress.
+"""Applies `restart_gate` to the pending restarts that a site cannot judge on its own, whether or not a rollout is in
+progress.
 
-A site relay enforces `keep` among the servers that are connected to it. The coordinator queues the servers that depend
-on replicas at other sites or behind another relay, and tells the sites about freezes.
+A site relay sees only the servers that are connected to it. The coordinator judges the replicas at other sites, behind
+another relay, or at a site without a relay. It publishes its verdicts in the target: a *queued* server must wait, and
+the turn of a *cleared* server has come. It also tells the sites about freezes.
 """
 
-from collections import Counter
 from collections.abc import Collection, Mapping
 
+import msgspec
+
 from coordinator import limits, names
-from coordinator.config import expansion, replica_sets
+from coordinator.config import expansion, replica_sets, rollout_settings, topology
 from coordinator.mic.config import plan
 from coordinator.mic.request import context
 from coordinator.mic.restarts import pending
 from coordinator.mic.rollout import replicas
 from coordinator.mic.state import failover, holds
 from coordinator.mic.state import state as mic_state
-from coordinator.propagation import convergence, role_states
+from coordinator.propagation import convergence, restart_gate
 from coordinator.propagation.protocol import activity, messages, objects, restarts
 
+SKEW_S = 60.0  # a server whose window opens this soon may already be restarting by its own clock
+QUEUED_SINCE, CLEARED_SINCE = 5, 6  # the first protocols in which agents read these lists
 DOCUMENTS_KEPT = 4  # the servers that restart at one time run few different revisions
 
-_Due = Mapping[names.ServerId, pending.Restart]
+_Reason = restart_gate.Reason
 
 
 class _Documents(dict[names.Digest, expansion.Expanded]):
@@ -31,25 +36,37 @@ class _GaveWay(dict[names.ServerId, int]):
     """The servers that have given up their turn because of `restart_when`, each with the revision that it awaited."""
 
 
-async def delays(
+class _Remarks(dict[names.ServerId, str]):
+    """What the latest pass has found out about the replicas on which each server's restart depends."""
+
+
+def remark(ctx: context.RequestContext, server: names.ServerId) -> str:
+    """Return which replicas a connected server's pending restart waits for or does without, or an empty string."""
+    text = ctx.component(_Remarks).get(server, "")
+    return text if text and ctx.master.convergence.defers(server) else ""
+
+
+async def updated(
     ctx: context.RequestContext, state: mic_state.State, window: objects.Window
-) -> tuple[tuple[names.ServerId, ...], tuple[objects.Freeze, ...]]:
-    """Return the queued servers and the freezes for the window settings of `state`."""
+) -> objects.Window:
+    """Return the window settings of `state` with the current freezes, and with the queued and the cleared servers."""
     owing, view = pending.owing(ctx, state), ctx.master.convergence
     frozen = _frozen(ctx, {view.asked[server].site for server in owing})
+    window = msgspec.structs.replace(window, frozen=frozen, cleared=window.cleared or ())
     if not ctx.settled:
-        return window.queued, frozen
-    current = objects.Window("", hold=window.hold, exempt=window.exempt, frozen=frozen)
-    record = state.latest_rollout.in_progress
-    governed = frozenset(
-        record.servers if record is not None and record.policy.window and not record.restarts_together else ()
-    )
-    due = {
-        server: restart
-        for server, restart in owing.items()
-        if not (restart.conditions.period and server in governed) and _is_due(ctx, current, server, restart)
-    }
-    return await _queued(ctx, state, due, window.queued) if due else (), frozen
+        return window
+    gate = _Round(ctx, state, window, owing)
+    await gate.prepare()
+    queued = gate.queue()
+    cleared = gate.clear(queued)
+    remarks = ctx.component(_Remarks)
+    remarks.clear()
+    remarks.update(gate.remarks)
+    return msgspec.structs.replace(window, queued=_listed(queued), cleared=_listed(cleared))
+
+
+def _listed(servers: Collection[names.ServerId]) -> tuple[names.ServerId, ...]:
+    return tuple(sorted(servers)[: limits.EARLY_SERVERS])
 
 
 def _frozen(ctx: context.RequestContext, owing: Collection[names.SiteName]) -> tuple[objects.Freeze, ...]:
@@ -63,91 +80,170 @@ def _frozen(ctx: context.RequestContext, owing: Collection[names.SiteName]) -> t
     )
 
 
-def _is_due(
-    ctx: context.RequestContext, window: objects.Window, server: names.ServerId, restart: pending.Restart
-) -> bool:
-    """Return whether a connected server waits for nothing but other replicas."""
-    view, owed = ctx.master.convergence, restart.conditions
-    facts = view.facts[server]
-    if not owed.keep or not facts.links or facts.ack is None or server in window.exempt:
-        return False
-    if owed.period and facts.ack.code not in {messages.TURN_PENDING, messages.REPLICAS_DOWN}:
-        return False
-    is_held = (window.hold.everyone or server in window.hold.servers) and not restarts.passes(owed)
-    return not is_held and not restarts.frozen_until(window, owed, view.asked[server].site)
+class _Round:
+    """One pass over the connected servers that owe a restart with `keep`."""
 
-
-async def _queued(
-    ctx: context.RequestContext, state: mic_state.State, due: _Due, before: Collection[names.ServerId]
-) -> tuple[names.ServerId, ...]:
-    """Let as many servers restart as `keep` allows, and return the others. Standbys go before active instances.
-
-    A server whose program postpones the restart goes to the end of the queue, once for each revision. Its turn passes
-    to another server only after it has acknowledged that, because the program may agree at any moment.
-    """
-    view = ctx.master.convergence
-    changing = {server: await _changing(ctx, state, server, restart) for server, restart in due.items()}
-    up, total = _count(ctx, state, {name for roles in changing.values() for _, name in roles})
-    instances = ctx.component(failover.Board).instances
-    active = {server for (server, _), status in instances.items() if status == activity.ACTIVE}
-    divided, queued = _divided_sites(view), list[names.ServerId]()
-    postponing = {one for one in due if (ack := view.facts[one].ack) and restarts.is_postponed(ack)}
-    waiting, gave_way = due.keys() & set(before), ctx.component(_GaveWay)
-
-    def position(one: names.ServerId) -> tuple[bool, bool, bool, str]:
-        name, is_last = view.asked[one].name, gave_way.get(one) == due[one].revision
-        return one in waiting and one not in postponing, name in active, is_last, name
-
-    for server in sorted(due, key=position):
-        owed, ack = due[server].conditions, view.facts[server].ack
-        down = None if ack is None else role_states.not_ready(ack)
-        restarting = Counter(
-            key
-            for role, name in changing[server]
-            if down is not None and role not in down
-            for key in replica_sets.keys(name, view.asked[server].site, owed.keep_per)
-            if not key[1] or key[1] in divided
-        )
-        needed = {
-            key: replica_sets.to_keep(key, owed.keep, owed.keep_per) + count
-            for key, count in restarting.items()
+    def __init__(
+        self,
+        ctx: context.RequestContext,
+        state: mic_state.State,
+        window: objects.Window,
+        owing: Mapping[names.ServerId, pending.Restart],
+    ) -> None:
+        self._ctx, self._state, self._window, self._view = ctx, state, window, ctx.master.convergence
+        acks = {server: self._view.facts[server].ack for server in owing if self._view.facts[server].links}
+        self._acks = {server: ack for server, ack in acks.items() if ack is not None}
+        self._owing = {
+            server: owing[server]
+            for server in self._acks
+            if owing[server].conditions.keep and server not in window.exempt
         }
-        if any(up[key] < min(count, total[key]) for key, count in needed.items()):
-            queued.append(server)
-            continue
-        up.subtract(restarting)
-        may_give_way = bool(waiting and restarting) and gave_way.get(server) != due[server].revision
-        if server in postponing and (server in waiting or may_give_way):
-            gave_way[server] = due[server].revision
-            queued.append(server)
-    return tuple(sorted(queued[: limits.EARLY_SERVERS]))
+        self._reasons = {server: restarts.wait_reason(self._acks[server]) for server in self._owing}
+        self._due = {server for server in self._owing if self._is_due(server)}
+        self._degraded = _degraded_sites(self._view) if self._owing else set()
+        self._unseen = _unseen_sites(self._view, state.expanded) | self._degraded if self._owing else set()
+        self._restarts: dict[names.ServerId, restart_gate.Restart] = {}
+        self._budget = restart_gate.Budget()
+        self.remarks: dict[names.ServerId, str] = {}
+
+    def _is_open(self, server: names.ServerId, wall: float | None = None) -> bool:
+        """Return whether neither a freeze, a halted rollout nor, at the time `wall`, a window delays a server."""
+        entry, owed, hold = self._view.asked[server], self._owing[server].conditions, self._window.hold
+        situation = restart_gate.Situation(
+            wall=wall,
+            zone=rollout_settings.zone_name(self._state.document, entry.site),
+            is_halted=(hold.everyone or server in hold.servers) and not hold.for_replicas,
+        )
+        verdict = restart_gate.may_restart(restart_gate.Restart(entry.name, entry.site, owed), situation)
+        return isinstance(verdict, restart_gate.Go) and not restarts.frozen_until(
+            self._window, owed, entry.site
+        )
+
+    def _is_due(self, server: names.ServerId) -> bool:
+        """Return whether a server waits for nothing but other replicas. Only the server knows if its window is open."""
+        is_in_window = self._acks[server].code in {messages.TURN_PENDING, messages.REPLICAS_DOWN}
+        return (is_in_window or not self._owing[server].conditions.period) and self._is_open(server)
+
+    async def prepare(self) -> None:
+        """Look up what each restart stops. While no server is due, only sites with an offline server matter."""
+        for server, owed in self._owing.items():
+            entry = self._view.asked[server]
+            if self._due or entry.site in self._degraded:
+                stops = await _changing(self._ctx, self._state, server, owed)
+                self._restarts[server] = restart_gate.Restart(entry.name, entry.site, owed.conditions, stops)
+        sets = {name for restart in self._restarts.values() for _, name in restart.stops}
+        self._budget = replicas.budget(self._ctx, sets, self._state.expanded)
+
+    def _verdict(self, server: names.ServerId) -> restart_gate.Go | restart_gate.Wait:
+        """Judge a restart, but leave the count within a site to a relay that sees the whole site."""
+        restart = self._restarts[server]
+        if restart.site not in self._unseen:
+            if restart.conditions.keep_per == replica_sets.SITE:
+                return restart_gate.Go()
+            system_wide = msgspec.structs.replace(restart.conditions, keep_per=replica_sets.SYSTEM)
+            restart = msgspec.structs.replace(restart, conditions=system_wide)
+        return restart_gate.may_restart(restart, restart_gate.Situation(budget=self._budget))
+
+    def _must_wait(self, server: names.ServerId) -> bool:
+        match self._verdict(server):
+            case restart_gate.Wait(subject=subject):
+                self.remarks[server] = f"its restart waits for {subject}"
+                return True
+            case restart_gate.Go(shortfalls):
+                if shortfalls:
+                    self.remarks[server] = f"its restart {shortfalls[0]}"
+                return False
+
+    def queue(self) -> set[names.ServerId]:
+        """Let as many servers restart as `keep` allows, and return the others. Standbys go before active instances.
+
+        A server that would wait for an offline replica is queued before its window opens. A server whose program
+        postpones the restart goes to the end of the queue, once for each revision. Its turn passes to another server
+        only after it has acknowledged that, because the program may agree at any moment.
+        """
+        queued = {
+            server
+            for server, restart in self._restarts.items()
+            if server not in self._due and restart.site in self._degraded and self._must_wait(server)
+        }
+        instances = self._ctx.component(failover.Board).instances
+        active = {server for (server, _), status in instances.items() if status == activity.ACTIVE}
+        waiting, gave_way = self._due.intersection(self._window.queued), self._ctx.component(_GaveWay)
+
+        def position(one: names.ServerId) -> tuple[bool, bool, bool, str]:
+            name, is_last = self._view.asked[one].name, gave_way.get(one) == self._owing[one].revision
+            return one in waiting and self._reasons[one] is not _Reason.BUSY, name in active, is_last, name
+
+        for server in sorted(self._due, key=position):
+            restart, revision = self._restarts[server], self._owing[server].revision
+            if self._must_wait(server):
+                queued.add(server)
+                continue
+            self._budget.spend(restart)
+            may_give_way = bool(waiting and restart.stops) and gave_way.get(server) != revision
+            if self._reasons[server] is _Reason.BUSY and (server in waiting or may_give_way):
+                gave_way[server] = revision
+                queued.add(server)
+        return queued
+
+    def clear(self, queued: Collection[names.ServerId]) -> set[names.ServerId]:
+        """Return the servers that may restart, and that wait for a turn or for replicas which their site cannot see."""
+        granted = self._due.difference(queued)
+        cleared = granted.intersection(self._window.cleared or ())
+        asking = [one for one in granted - cleared if self._reasons[one] in {_Reason.TURN, _Reason.KEEP}]
+        asking = [one for one in asking if self._acks[one].speaks >= CLEARED_SINCE]
+        if not asking:
+            return cleared
+        wall = self._ctx.clock.wall()
+        opening = {
+            server
+            for server in self._restarts.keys() - self._due - set(queued)
+            if self._is_open(server, wall) or self._is_open(server, wall + SKEW_S)
+        }
+        for server in opening:  # their reports may still be on the way
+            self._budget.spend(self._restarts[server])
+        layout = replica_sets.Layout(self._state.expanded, self._window.promoted)
+        unfinished = {
+            self._view.asked[server].name
+            for server in self._due | opening
+            if self._reasons[server] is not _Reason.BUSY and server not in self._ctx.component(_GaveWay)
+        }
+        unfinished.update(
+            entry.name
+            for server, entry in self._view.asked.items()
+            if self._view.facts[server].sync is convergence.Sync.APPLYING
+        )
+        return cleared | {
+            server
+            for server in asking
+            if self._needs_clearance(self._restarts[server], layout)
+            and unfinished.isdisjoint(layout.standbys.get(self._restarts[server].server, ()))
+            and isinstance(self._verdict(server), restart_gate.Go)
+        }
+
+    def _needs_clearance(self, restart: restart_gate.Restart, layout: replica_sets.Layout) -> bool:
+        owed, sets = restart.conditions, {name for _, name in restart.stops}
+        return restart.site in self._unseen or bool(
+            owed.period and not layout.is_local(restart.server, sets, owed.keep, owed.keep_per)
+        )
 
 
-def _divided_sites(view: convergence.Convergence) -> set[str]:
-    """Return the sites whose servers are not all connected through the same relay."""
+def _degraded_sites(view: convergence.Convergence) -> set[str]:
+    """Return the sites that have a server which is offline or in maintenance."""
+    return {entry.site for server, entry in view.asked.items() if replicas.is_offline(view, server)}
+
+
+def _unseen_sites(view: convergence.Convergence, expanded: expansion.Expanded) -> set[str]:
+    """Return the sites whose servers are not all connected through the same relay, or that run an older release."""
     links: dict[str, set[names.LinkId]] = {}
-    for server, entry in view.asked.items():
-        links.setdefault(entry.site, set()).update(view.facts[server].links)
-    return {site for site, used in links.items() if len(used) > 1}
-
-
-def _count(
-    ctx: context.RequestContext, state: mic_state.State, sets: Collection[str]
-) -> tuple[Counter[replica_sets.Key], Counter[replica_sets.Key]]:
-    """Count the replicas that are up, and all replicas on reachable servers, for each site and for the system."""
-    view, record = ctx.master.convergence, state.latest_rollout.in_progress
-    up, total = Counter[replica_sets.Key](), Counter[replica_sets.Key]()
-    ignored = view.excused.union(() if record is None else record.skipped)
+    unseen = set[str]()
     for server, entry in view.asked.items():
         facts = view.facts[server]
-        if (facts.links or facts.sync is convergence.Sync.APPLYING) and server not in ignored:
-            down = role_states.not_ready(facts.ack) if facts.links and facts.ack else None
-            ready, placed = replicas.on_server(state.expanded, entry.name, down, sets)
-            for name, count in placed.items():
-                for key in replica_sets.keys(name, entry.site, ""):
-                    up[key] += ready[name]
-                    total[key] += count
-    return up, total
+        is_older = facts.ack is not None and facts.ack.speaks < QUEUED_SINCE
+        if is_older or (entry.site not in links and not topology.ics(expanded, entry.name)):
+            unseen.add(entry.site)
+        links.setdefault(entry.site, set()).update(facts.links)
+    return unseen | {site for site, used in links.items() if len(used) > 1}
 
 
 async def _changing(

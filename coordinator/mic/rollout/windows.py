@@ -13,17 +13,14 @@ from coordinator.config import (
     expansion,
     maintenance_windows,
     model,
-    replica_sets,
     rollout_settings,
     standby,
 )
 from coordinator.config.changes import diff
-from coordinator.mic.config import plan
 from coordinator.mic.request import context
 from coordinator.mic.restarts import outlook, pending
 from coordinator.mic.rollout import request
 from coordinator.mic.state import failover
-from coordinator.mic.state.rollout_record import Record
 from coordinator.propagation import convergence
 from coordinator.propagation.protocol import activity, messages
 from coordinator.support import wording
@@ -97,22 +94,6 @@ def awaited(ctx: context.RequestContext) -> str:
     view = ctx.master.convergence
     waiting = (restart for server, restart in pending.owing(ctx).items() if view.facts[server].links)
     return next((restart.conditions.period for restart in waiting if restart.conditions.period), "")
-
-
-async def turns(ctx: context.RequestContext, record: Record) -> dict[names.ServerName, int]:
-    """Return the order in which the servers restart during the maintenance window. Each server computes the same
-    order on its own.
-    """
-    policy, target = record.policy, ctx.state.content.target
-    document = await ctx.document(record.version.revision) if policy.window else None
-    if document is None:
-        return {}
-    keep = 0 if record.restarts_together else policy.keep
-    promoted_servers = target.content.window.promoted if target and target.content.window else record.promoted
-    return await plan.beside(
-        ctx.state,
-        lambda: replica_sets.turns(expansion.expand(document), keep, policy.keep_per, promoted_servers),
-    )
 
 
 def check(ctx: context.RequestContext, proposal: request.Proposal) -> None:

@@ -196,6 +196,8 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
     """The revision with which the rollout began, if an urgent change has since given the rollout a new revision."""
     activated_as: int = 0
     """The revision that the rollout activated, if an urgent change has since replaced that revision."""
+    last_replicas: tuple[names.ServerId, ...] = ()
+    """The servers that do not wait for the offline replicas of their site, as the plan has announced."""
 
     @property
     def in_progress(self) -> bool:

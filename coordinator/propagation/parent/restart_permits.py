@@ -2,19 +2,18 @@
 coordinator is not involved, and this module does no I/O.
 
 Before a server agent restarts a replica, it asks its site relay for a permit. The relay knows the latest ack of
-each connected server, and grants the permit only if enough other replicas of the site are up. The relay handles one
-request at a time and remembers the permits, so two servers cannot each restart on the assumption that the other
-stays up.
+each connected server, and passes that knowledge to `restart_gate`. The relay handles one request at a time and
+remembers the permits, so two servers cannot each restart on the assumption that the other stays up.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 
 import msgspec
 
 from coordinator import limits, names
 from coordinator.config import expansion, replica_sets, topology
-from coordinator.propagation import role_states
-from coordinator.propagation.protocol import messages
+from coordinator.propagation import restart_gate, role_states
+from coordinator.propagation.protocol import messages, objects, restarts
 from coordinator.support import wording
 
 RESTART_S = (
@@ -24,6 +23,8 @@ UNUSED_S = 30.0  # a server that is idle this long after its permit no longer ne
 CONNECT_S = (
     2 * limits.SILENT_S
 )  # after a relay has started, the servers of its site need this long to connect
+
+_Health, _Reason = restart_gate.Health, restart_gate.Reason
 
 
 class Request(msgspec.Struct, frozen=True, array_like=True):
@@ -44,6 +45,49 @@ class Request(msgspec.Struct, frozen=True, array_like=True):
     """Whether the replicas on other servers are up, according to those servers. The relay uses this for the servers
     that are not connected to it.
     """
+    after: tuple[names.ServerName, ...] = ()
+    """The servers whose turn comes first."""
+    awaits_offline: bool = False
+    """Whether the server also waits for replicas that are offline."""
+
+    def verdict(
+        self,
+        server: names.ServerName,
+        others: Sequence[restart_gate.Replica],
+        own_down: Collection[names.RoleName],
+        ahead: str = "",
+    ) -> str:
+        """Return what a server must wait for, or an empty string if it may restart. `others` are the replicas on the
+        other servers of its site, and `own_down` are its own roles that are not ready.
+        """
+        owed = objects.Conditions("", self.keep, replica_sets.SITE, ignores_offline=not self.awaits_offline)
+        stops = tuple(stopped for stopped in self.restarts if stopped[0] not in own_down)
+        site, budget = others[0].site if others else names.SiteName(""), restart_gate.Budget(others)
+        situation = restart_gate.Situation(ahead=ahead if stops else "", budget=budget)
+        verdict = restart_gate.may_restart(restart_gate.Restart(server, site, owed, stops), situation)
+        return verdict.subject if isinstance(verdict, restart_gate.Wait) else ""
+
+
+def other_replicas(
+    expanded: expansion.Expanded, server: names.ServerName, request: Request
+) -> tuple[restart_gate.Replica, ...]:
+    """Return the replicas on the other servers of the site that matter to a request, all marked as offline."""
+    place = topology.place(expanded.document, server)
+    return tuple(
+        restart_gate.Replica(role, name, other, place.site, _Health.OFFLINE)
+        for name in sorted({name for _, name in request.restarts})
+        for other, role in replica_sets.others_at_site(expanded, server, name)
+        if place is not None
+    )
+
+
+def as_reported(
+    replica: restart_gate.Replica, reported: Mapping[names.RoleName, bool]
+) -> restart_gate.Replica:
+    """Return a replica in the state that its own server has reported, if that server has responded."""
+    if replica.role not in reported:
+        return replica
+    return msgspec.structs.replace(replica, health=_Health.READY if reported[replica.role] else _Health.DOWN)
 
 
 class Peer(msgspec.Struct, frozen=True):
@@ -73,7 +117,7 @@ class Permits:
         """Decide whether a server may restart its replicas now. Return an empty string if it may, and otherwise a
         text that lists the replicas for which the server must wait.
 
-        Replicas on offline servers are not counted. A replica that is already down may always restart.
+        A replica that is already down may always restart.
         """
         if self._first_request_at is None:
             self._first_request_at = now
@@ -82,42 +126,46 @@ class Permits:
         own_down = (
             None if own is None or own.ack is None else role_states.not_ready(own.ack, is_untouched=True)
         )
-        for name in sorted({name for role, name in request.restarts if role not in (own_down or ())}):
-            up, down = 0, []
-            for other, role in replica_sets.others_at_site(expanded, server, name):
-                row = rows(other)
-                is_up = self._is_up(other, role, row, now)
-                if role in request.reported and not (row is not None and row.linked):
-                    is_up = request.reported[role]
-                if is_up is False or (is_up is None and is_unsure):
-                    down.append(f"{role} on {other}")
-                up += bool(is_up)
-                if up >= request.keep:
-                    break
-            if down and up < request.keep:
-                return wording.listing(down, 2)
+        others = []
+        for replica in other_replicas(expanded, server, request):
+            row = rows(replica.server)
+            health = self._health(replica, row, now)
+            if is_unsure and health is _Health.OFFLINE:
+                health = _Health.DOWN  # its server may be restarting behind another relay
+            seen = msgspec.structs.replace(replica, health=health)
+            others.append(seen if row is not None and row.linked else as_reported(seen, request.reported))
+        ahead = [
+            other for other in request.after if not request.has_waited and _is_about_to_start(rows(other))
+        ]
+        if awaited := request.verdict(server, others, own_down or (), wording.listing(ahead, 2)):
+            return awaited
         runs = 0 if own is None or own.ack is None else own.ack.version.revision
         self._granted[server] = request.revision, runs, now
         return ""
 
-    def _is_up(
-        self, server: names.ServerName, role: names.RoleName, row: messages.Row | None, now: float
-    ) -> bool | None:
-        """Return whether a replica is up and is not about to restart, or None if its server is offline."""
+    def _health(
+        self, replica: restart_gate.Replica, row: messages.Row | None, now: float
+    ) -> restart_gate.Health:
         if row is None or row.ack is None:
             assert self._first_request_at is not None
-            return False if now - self._first_request_at < CONNECT_S else None
-        if server in self._granted:
-            revision, ran, granted_at = self._granted[server]
+            return _Health.DOWN if now - self._first_request_at < CONNECT_S else _Health.OFFLINE
+        if replica.server in self._granted:
+            revision, ran, granted_at = self._granted[replica.server]
             runs = row.ack.version.revision
             has_started = row.linked and (runs == revision or runs > max(revision, ran))
             is_idle = row.linked and _is_idle(row.ack)
             if not has_started and now - granted_at < (UNUSED_S if is_idle else RESTART_S):
-                return False
+                return _Health.RESTARTING
         if not row.linked:
-            return None
+            return _Health.OFFLINE
         down = role_states.not_ready(row.ack)
-        return down is not None and role not in down
+        return _Health.DOWN if down is None or replica.role in down else _Health.READY
+
+
+def _is_about_to_start(row: messages.Row | None) -> bool:
+    """Return whether a server is going to use its turn. A busy program or a halted rollout passes the turn on."""
+    reason = None if row is None or row.ack is None or not row.linked else restarts.wait_reason(row.ack)
+    return reason not in {None, _Reason.BUSY, _Reason.ROLLOUT}
 
 
 def _is_idle(ack: messages.AckState) -> bool:

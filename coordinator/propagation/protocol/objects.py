@@ -153,6 +153,10 @@ class Window(msgspec.Struct, frozen=True, array_like=True):
     queued: tuple[names.ServerId, ...] = ()
     """The connected servers that wait for replicas which their site relay cannot see."""
     frozen: tuple[Freeze, ...] = ()
+    cleared: tuple[names.ServerId, ...] | None = None
+    """The servers whose turn has come according to the coordinator, because their site cannot see that. The value is
+    None if a coordinator before protocol 6 signed the target.
+    """
 
 
 class Target(msgspec.Struct, frozen=True, array_like=True):

@@ -46,12 +46,6 @@ class Reason(enum.StrEnum):
     BUSY = "busy"
     KEEP = "keep"
 
-    @property
-    def code(self) -> str:
-        """The ack code of a server that waits for this reason."""
-        codes = {Reason.WINDOW: messages.WINDOW_CLOSED, Reason.KEEP: messages.REPLICAS_DOWN}
-        return codes.get(self, messages.TURN_PENDING)
-
 
 _REASONS = {reason.value: reason for reason in Reason}
 _OLDER_WORDING = {
@@ -80,7 +74,7 @@ def _followed_by(older: objects.Conditions, newer: objects.Conditions) -> object
         newer.together or (older.together and not newer.keep),
         newer.forced,
         newer.overdue and not older.period,
-        newer.ignores_offline if newer.keep else older.ignores_offline,
+        newer.ignores_offline or older.ignores_offline,
     )
 
 

@@ -2,6 +2,7 @@
 
 A site relay sees only the servers that are connected to it, and the coordinator normally watches the others. While a
 site with several relays is offline, a server therefore asks its peers itself and passes their responses to its relay.
+A server that cannot reach any relay decides from those responses alone.
 """
 
 import contextlib

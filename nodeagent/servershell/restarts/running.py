@@ -21,7 +21,7 @@ from coordinator.config import expansion, model
 from coordinator.propagation import mirror, needs, site_reader
 from coordinator.propagation.child import intake, prepared_body
 from coordinator.propagation.protocol import effective, messages, objects, restarts
-from nodeagent.servershell.restarts import deferral, trial
+from nodeagent.servershell.restarts import deferral, planning, trial
 
 
 class Running:
@@ -193,6 +193,12 @@ class Running:
             f"waiting for {self.lacks_to_revert}, which the server needs to revert the unconfirmed revision"
         )
 
+    @property
+    def awaited(self) -> tuple[int, str]:
+        """The revision that waits for the conditions of its restart and the reason, or 0 and an empty string."""
+        waiting, wait = self.deferral.schedule, self.deferral.wait
+        return (0, "") if waiting is None or wait is None else (waiting.revision, wait.reason.value)
+
     def _awaits_document(self, own: objects.Admission | None) -> bool:
         """Return whether this server is a canary whose rollout has got a new revision that has not arrived yet. The
         server must not return to the active revision in the meantime.
@@ -204,7 +210,7 @@ class Running:
         is_early = effective.is_early(target.content, self._server, own.site)
         return is_early and prepared is not None and prepared.digest not in self._intake.shelf
 
-    def _schedule(self, own: objects.Admission | None, wanted: mirror.Content) -> deferral.Schedule | None:
+    def _schedule(self, own: objects.Admission | None, wanted: mirror.Content) -> planning.Schedule | None:
         """Return when the `wanted` revision may start, or None if the revision may start now."""
         if wanted.target is None or own is None or own.state is not objects.AdmissionState.PLACED:
             return None
@@ -218,18 +224,18 @@ class Running:
         old, active, new = (
             site_reader.read(body, own.name, own.site) for body in (old_body, active_body, new_body)
         )
-        if not deferral.affects(old, new, own.name):
+        if not planning.affects(old, new, own.name):
             return None
         if (owed := self._conditions(target, own, active_body, wanted.version)) is None:
             return None
         period = restarts.period(owed, own.site, new.document, active.document)
         if self.opened == (target.generation, wanted.version.revision):
-            owed, period = msgspec.structs.replace(owed, forced=True), ""
+            owed, period = msgspec.structs.replace(owed, forced=True, ignores_offline=True), ""
         pointer = objects.Pointer(wanted.version.revision, wanted.digest)
-        return deferral.schedule(
+        return planning.schedule(
             target.window or objects.Window(""),
             msgspec.structs.replace(owed, period=period),
-            deferral.Switch(own, pointer, old, new, functools.partial(self._read_whole, new_body)),
+            planning.Switch(own, pointer, old, new, functools.partial(self._read_whole, new_body)),
             is_cut_off=self.is_cut_off,
             stock=self._stock,
         )

@@ -5,7 +5,7 @@ The scheduler's requests have negative ids, so that the agent does not pass thei
 to a program has an odd id, and a request for a permit has an even one.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 
 import msgspec
 
@@ -38,6 +38,8 @@ class Scheduler:
         """`worker_link` returns the connection to the worker process of a role."""
         self._running, self._deferral = revisions, revisions.deferral
         self._parent, self._asks, self._worker_link = parent, asks, worker_link
+        self._reported: Mapping[names.RoleName, bool] | None = None
+        """What the other servers have reported for the latest request, or None if they were not asked."""
 
     def check_line(self, now: float) -> list[Output]:
         """Note whether the server has lost or regained contact with the coordinator."""
@@ -72,7 +74,7 @@ class Scheduler:
             reason = "its worker process does not respond" if is_silent else text
             self._deferral.program_answered(number, reason, now)
         else:
-            self._deferral.answered(number, None if answer.code else text, now)
+            self._deferral.answered(number, None if answer.code else text, now, self._reported)
         return self._advance(now)
 
     def _advance(self, now: float) -> list[Output]:
@@ -92,9 +94,17 @@ class Scheduler:
         waiting = self._deferral.schedule
         if waiting is None or not (due := self._deferral.next_request(now)):
             return []
-        return [events.AskPeers(*due, waiting.peers)] if waiting.peers else self.ask_relay(*due, now)
+        self._reported = None
+        if self._deferral.asks_peers(now):
+            return [events.AskPeers(*due, waiting.peers)]
+        return self._ask_relay(*due, now)
 
-    def ask_relay(self, number: int, request: restart_permits.Request, now: float) -> list[Output]:
+    def peers_answered(self, event: events.PeersAsked, now: float) -> list[Output]:
+        """Pass the responses of the other servers on to the site relay."""
+        self._reported = event.request.reported
+        return self._ask_relay(event.number, event.request, now)
+
+    def _ask_relay(self, number: int, request: restart_permits.Request, now: float) -> list[Output]:
         """Ask the site relay for permission to restart the server's replicas."""
         waiting, parent = self._deferral.schedule, self._parent.parent
         is_relay = waiting and parent and (parent.address, parent.port) in waiting.relays

@@ -25,7 +25,7 @@ from nodeagent.basedrole import follower, role_state
 from nodeagent.roles import process_params
 from nodeagent.roles.jobs import job_role
 from nodeagent.servershell.downloads import secret_needs
-from nodeagent.servershell.restarts import deferral, running, trial
+from nodeagent.servershell.restarts import planning, running, trial
 
 BUGS = {}
 STORIES = {}
@@ -183,8 +183,8 @@ def undo_restarts_all_replicas():
     "wait_until site=b1 hour=12 seconds=80"
 )
 def slow_download_outlasts_the_window():
-    schedule = deferral.schedule
-    replace(deferral, "schedule", lambda *given, **named: schedule(*given, **named | {"stock": None}))
+    schedule = planning.schedule
+    replace(planning, "schedule", lambda *given, **named: schedule(*given, **named | {"stock": None}))
 
 
 @bug(
@@ -196,7 +196,7 @@ def agent_forgets_its_revision():
 
 @bug("branch name=b1; branch name=b2; release options='--stages rest --stage-time 3s'; wait seconds=15")
 def coordinator_ignores_keep():
-    replace(decide, "_short_of", returning([]))
+    replace(decide, "_short_of", returning(None))
 
 
 @bug(
@@ -233,7 +233,7 @@ def replica_that_fell_back_counts_as_down():
 @bug(stored("upgrade_waits_for_the_window"))
 def upgrade_ignores_the_window():
     replace(
-        deferral,
+        planning,
         "affects",
         lambda old, new, server: topology.nodes(old, server) != topology.nodes(new, server),
     )

@@ -10,7 +10,7 @@ from coordinator import limits
 from coordinator.apitypes import base, bundles, holds
 from coordinator.config import maintenance_windows
 from coordinator.mic.restarts import outlook, pending
-from coordinator.mic.rollout import transaction
+from coordinator.mic.rollout import transaction, turns
 from coordinator.propagation.protocol import objects, restarts
 from tests.support import branches
 from tests.support.branches import BROKEN, document, with_shops
@@ -122,7 +122,44 @@ async def test_the_window_of_a_0_3_0_coordinator_is_taken_over(chain):
     await chain.change(document("v2", change=with_shops(a="v3")), 10, window="11:00-13:00")
     await chain.set_line("b", is_up=True)
     await chain.run(10)
-    assert chain.versions() == "v3 v1 v1 v1 v1 v1"
+    assert chain.versions() == "v3 v3 v1 v1 v1 v1"
+
+
+async def test_each_turn_follows_as_soon_as_the_previous_one_is_ready(chain):
+    await chain.change(document("v2"), window="11:00-13:00")
+    assert (await chain.dark_sites(14), chain.versions()) == (set(), "v2 v2 v2 v2 v1 v1")
+
+
+async def test_turns_across_sites_follow_each_other_and_keep_enough_replicas_up(chain):
+    await chain.change(document("v2"), window="12:30-14:00,20:30-22:00", keep=5, keep_per="system")
+    chain.world.clock.now += 1790
+    fewest = 6
+    for _ in range(60):
+        await chain.run(2)
+        fewest = min(fewest, sum(chain.agents[name].is_up(chain.now) for name in branches.SERVERS))
+    assert (fewest, chain.versions()) == (5, NEW)
+
+
+async def test_a_replica_that_goes_offline_after_the_plan_is_waited_for(chain):
+    await chain.change(document("v2"), 10, window=NIGHT)
+    chain.agents["a2"].is_switched_off = True
+    await chain.run(2 * limits.SILENT_S)
+    assert "waits for shopa2 on a2 (offline)" in turns.remark(chain.ctx, chain.agents["a1"].id)
+    await chain.at_utc(21)
+    assert (chain.versions()[:11], chain.waiting) == ("v1 v1 v2 v2", "keep")
+    assert (await chain.steer("skip", server="a1"))[0] == ""
+    await chain.run(6)
+    assert chain.versions().startswith("v2 v1")
+
+
+@pytest.mark.parametrize(
+    "options", [{"window": "11:00-13:00"}, {"urgent": True}, {"by": "site", "stage_s": 1.0}], ids=str
+)
+async def test_a_replica_that_is_offline_at_the_plan_is_not_waited_for(chain, options):
+    chain.agents["a2"].is_switched_off = True
+    await chain.run(2 * limits.SILENT_S)
+    await chain.change(document("v2"), 50, **options)
+    assert chain.versions().startswith("v2 v1 v2 v2")
 
 
 async def test_a_site_restarts_in_its_own_window(chain):

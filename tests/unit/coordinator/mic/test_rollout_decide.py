@@ -13,6 +13,7 @@ from coordinator.mic.rollout import cohorts, decide
 from coordinator.mic.rollout.decide import Health
 from coordinator.mic.state import rollout_record
 from coordinator.mic.state.rollout_record import OnFailure, Policy, Precondition, State
+from coordinator.propagation import restart_gate
 from coordinator.propagation.protocol import effective, objects
 
 NEW = names.Version(1, 43)
@@ -143,6 +144,9 @@ class Fleet:
             )
             for member in servers
         }
+        degraded = {member.site for member in servers if not member.online}
+        announced = tuple(member.id for member in servers if member.online and member.site in degraded)
+        self.record = replace(self.record, last_replicas=announced)
         self.first, self.now, self.blocked = steps[0].servers, 0.0, None
         self.fewest_up = self.up()
 
@@ -159,13 +163,17 @@ class Fleet:
 
     def decide(self, now=None):
         servers = {
-            server.id: replace(server, restarts=(self.key(server),) * (server.health is Health.HEALTHY))
+            server.id: replace(server, stops=((f"web-{server.name}", "web"),))
             for server in self.servers.values()
         }
-        total = Counter(
-            self.key(server) for server in servers.values() if server.health is not Health.OFFLINE
-        )
-        observed = decide.Observed(servers, self.up(), total, blocked=self.blocked)
+        health = {Health.HEALTHY: "ready", Health.OFFLINE: "offline"}
+        replicas = [
+            restart_gate.Replica(
+                *one.stops[0], one.name, one.site, restart_gate.Health(health.get(one.health, "down"))
+            )
+            for one in servers.values()
+        ]
+        observed = decide.Observed(servers, replicas, blocked=self.blocked)
         return decide.decide(self.record, observed, self.now if now is None else now)
 
     def play(self, ticks=200):
@@ -288,8 +296,16 @@ def test_a_wait_for_replicas_names_them_and_can_be_skipped():
     fleet.set("id-1", health=Health.FAILED)
     wait = fleet.decide()
     assert (wait.code, wait.override) == ("keep", decide.Release(("id-0",)))
-    assert "web before n0 restarts: 1/2 are up" in wait.text
+    assert "web before n0 restarts: web-n1 on n1 must be ready" in wait.text
     fleet.set("id-1", health=Health.OFFLINE)
+    assert fleet.decide() == decide.Release(("id-0",))
+
+
+def test_a_replica_that_goes_offline_after_the_plan_is_waited_for():
+    fleet = Fleet(["server:n0", "rest"], members(2, sites=1), keep_per="site")
+    fleet.set("id-1", health=Health.OFFLINE)
+    assert (fleet.decide().code, fleet.decide().override) == ("keep", decide.Release(("id-0",)))
+    fleet.record = replace(fleet.record, last_replicas=("id-0",))
     assert fleet.decide() == decide.Release(("id-0",))
 
 

@@ -209,10 +209,7 @@ async def test_a_fix_that_waits_for_the_window_has_not_failed_and_reaches_a_bran
     await chain.at_utc(11)
     chain.agents["a2"].failing_roles = ("shopa2",)
     await chain.change(document("v2"), 10, window="22:00-05:00")
-    assert ((await chain.outcomes())[0][3], chain.target.window.hold.servers) == (
-        "running",
-        (chain.agents["a1"].id,),
-    )
+    assert (await chain.outcomes())[0][3] == "running"
     for name in ("a1", "a2"):
         chain.agents[name].line_is_up = False
     await chain.at_utc(21)

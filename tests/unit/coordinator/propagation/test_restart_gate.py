@@ -55,7 +55,7 @@ def test_a_closed_window_says_when_it_opens(zone, until):
         ({"period": "22:00-05:00"}, Situation(wall=NOON, zone="Asia/Tokyo", is_overtime=True)),
         ({"kind": restarts.URGENT}, Situation(is_halted=True)),
         ({"forced": True}, Situation(busy="till")),
-        ({"keep": 0}, Situation(ahead="a2", budget=budget(a1="ready", a2="down"))),
+        ({"keep": 0}, Situation(budget=budget(a1="ready", a2="down"))),
     ],
 )
 def test_a_change_passes_the_conditions_that_it_overrides(conditions, situation):

@@ -1,6 +1,7 @@
 """The site relay's permits for restarting replicas during a maintenance window."""
 
 import pytest
+from msgspec.structs import replace
 
 from coordinator import names
 from coordinator.config import expansion
@@ -56,6 +57,25 @@ def test_a_permit_keeps_the_other_replica_from_restarting_for_a_limited_time(fir
     assert is_permitted(permits, "a1", 0.0, a1=row(), a2=row())
     assert not is_permitted(permits, "a2", blocks_s - 1, a1=first, a2=row())
     assert is_permitted(permits, "a2", blocks_s, a1=first, a2=row())
+
+
+def test_an_offline_replica_is_waited_for_if_the_server_asks_for_that():
+    request = restart_permits.Request(5, "", 1, (("shopa2", "shop"),), awaits_offline=True)
+    rows = {"a1": row(linked=False), "a2": row()}
+    assert (
+        restart_permits.Permits().decide("a2", request, EXPANDED, rows.get, 0.0) == "shopa1 on a1 (offline)"
+    )
+
+
+@pytest.mark.parametrize(
+    ("revision", "reason", "has_waited", "awaited"),
+    [(4, "download", False, "a1"), (4, "download", True, ""), (4, "busy", False, ""), (5, "", False, "")],
+)
+def test_a_server_waits_for_the_earlier_turn_only_while_it_is_expected(revision, reason, has_waited, awaited):
+    request = restart_permits.Request(5, "", 1, (("shopa2", "shop"),), has_waited, after=("a1",))
+    first = row(revision)
+    rows = {"a1": replace(first, ack=replace(first.ack, wait_reason=reason)), "a2": row()}
+    assert restart_permits.Permits().decide("a2", request, EXPANDED, rows.get, 0.0) == awaited
 
 
 def test_a_relay_that_has_just_started_waits_for_the_other_servers_to_connect():

@@ -6,12 +6,13 @@ import pytest
 from msgspec.structs import replace
 
 from coordinator.config import expansion, replica_sets
+from coordinator.propagation import restart_gate
 from coordinator.propagation.parent import restart_permits
 from coordinator.propagation.protocol import objects
-from nodeagent.servershell.restarts import deferral
+from nodeagent.servershell.restarts import deferral, planning
 from tests.support import branches
 
-NIGHTLY = deferral.Schedule(5, "22:00-05:00", "Europe/Berlin")
+NIGHTLY = planning.Schedule(5, "22:00-05:00", "Europe/Berlin")
 
 
 def utc(text):
@@ -34,8 +35,13 @@ def start_time(schedule, arrival, step_s=60):
         ({}, "2026-03-28 11:00", "03-28 21:00"),
         ({}, "2026-03-29 11:00", "03-29 20:00"),  # summer time has begun
         ({}, "2026-03-28 23:30", "03-28 23:30"),
-        ({"turn": 2}, "2026-03-28 11:00", "03-28 21:02"),
-        ({"turn": 30}, "2026-01-10 03:59", "01-10 04:29"),  # the turns finish after the window has closed
+        ({"turn": 2, "needs_clearance": True}, "2026-03-28 11:00", "03-28 21:02"),
+        ({"turn": 2, "needs_clearance": True, "is_cleared": True}, "2026-03-28 11:00", "03-28 21:00"),
+        (
+            {"turn": 30, "needs_clearance": True},
+            "2026-01-10 03:59",
+            "01-10 04:29",
+        ),  # the turns finish after the window has closed
         (
             {"period": "02:00-03:00"},
             "2026-03-28 11:00",
@@ -94,14 +100,29 @@ def test_a_standby_takes_its_turn_before_the_active_instance(keep, keep_per, pro
     assert (found["a1"], found["a2"]) == turns
 
 
-def answers(*responses):
+WITH_PEER = replace(
+    NIGHTLY,
+    server="a2",
+    permit=restart_permits.Request(5, "", 1, (("shopa2", "shop"),), awaits_offline=True),
+    relays=(("10.0.0.1", 1),),
+    peers=(restart_permits.Peer("10.0.0.1", ("shopa1",), True),),
+    replicas=(restart_gate.Replica("shopa1", "shop", "a1", "a", restart_gate.Health.OFFLINE),),
+)
+
+
+def answers(*responses, reported=None):
     """Respond to a server's requests for a permit, repeating the last response, and return when it may start."""
     machine, remaining = deferral.Deferral(), list(responses)
-    machine.follow(replace(NIGHTLY, permit=restart_permits.Request(5, "", 1, ())), 0.0)
+    machine.follow(WITH_PEER, 0.0)
     for now in range(0, 3600, 2):
         machine.read(utc("2026-01-10 03:59") + now, now)
         if due := machine.next_request(now):
-            machine.answered(due[0], remaining.pop(0) if len(remaining) > 1 else remaining[0], now)
+            machine.answered(
+                due[0],
+                remaining.pop(0) if len(remaining) > 1 else remaining[0],
+                now,
+                reported if machine.asks_peers(now) else None,
+            )
         if machine.is_due:
             return now
     return machine.remark[0]
@@ -112,13 +133,38 @@ def answers(*responses):
     [
         (("",), 0),
         (("shop on a1", None, ""), 4),
-        ((None,), deferral.TURN_S),  # no relay
         (("shop on a1", None), "window_closed"),  # a lost relay does not lift its denial
         (("shop on a1",) * 600 + ("",), "window_closed"),  # the replica recovers in the morning
     ],
 )
 def test_a_replica_restarts_with_a_permit_from_its_relay(responses, result):
     assert answers(*responses) == result
+
+
+@pytest.mark.parametrize(
+    ("reported", "result"),
+    [({"shopa1": True}, deferral.TURN_S), ({"shopa1": False}, "window_closed"), ({}, "window_closed")],
+    ids=["ready", "down", "offline"],
+)
+def test_without_a_relay_a_server_asks_the_other_replica(reported, result):
+    assert answers(None, reported=reported) == result
+
+
+def test_a_revision_passes_through_the_states_in_order():
+    machine, night = deferral.Deferral(), utc("2026-01-10 01:00")
+    schedule, states = replace(WITH_PEER, turn=1, checks=(("till", 60.0),)), []
+    for step in (
+        lambda: machine.follow(replace(schedule, is_held=True), 0.0),
+        lambda: machine.read(utc("2026-01-09 12:00"), 0.0),
+        lambda: machine.read(night, 1.0),
+        lambda: (machine.follow(schedule, 2.0), machine.read(night, 2.0)),
+        lambda: machine.read(night, 2.0 + deferral.QUICK_TURN_S),
+        lambda: machine.program_answered(machine.next_question(6.0)[0], "", 6.0),
+        lambda: machine.answered(machine.next_request(6.0)[0], "", 6.0),
+    ):
+        states.append(machine.state)
+        step()
+    assert [*states, machine.state] == list(deferral.State)
 
 
 def test_a_permit_for_an_earlier_schedule_is_ignored():
@@ -150,7 +196,7 @@ def test_a_freeze_ends_by_the_clock_of_the_server():
 @pytest.mark.parametrize(("replicas_down", "start_s"), [("shop on a1", deferral.TURN_S), (None, 0)])
 def test_an_unconfirmed_revision_does_not_wait_long_for_other_replicas(replicas_down, start_s):
     machine, permit = deferral.Deferral(), restart_permits.Request(4, "", 1, ())
-    machine.follow(deferral.Schedule(4, "", "UTC", permit=permit, is_overdue=True), 0.0)
+    machine.follow(planning.Schedule(4, "", "UTC", permit=permit, is_overdue=True), 0.0)
     for now in range(0, 100, 2):
         machine.read(0.0, now)
         if not machine.is_due and (due := machine.next_request(now)):
@@ -184,8 +230,8 @@ def test_only_a_hold_for_replicas_ends_when_the_branch_loses_its_line(for_replic
     own = objects.Admission(1, 1, "id-a1", "", objects.AdmissionState.PLACED, "a1", "a", ())
     old, new = (expansion.expand(branches.document(version)) for version in ("v1", "v2"))
     window = objects.Window("22:00-05:00", keep=1, hold=objects.Hold(True, (), for_replicas))
-    switch = deferral.Switch(own, objects.Pointer(5, "digest"), old, new)
-    schedule = deferral.schedule(window, objects.Conditions(window.period, 1), switch, is_cut_off=is_cut_off)
+    switch = planning.Switch(own, objects.Pointer(5, "digest"), old, new)
+    schedule = planning.schedule(window, objects.Conditions(window.period, 1), switch, is_cut_off=is_cut_off)
     assert schedule.is_held is not (for_replicas and is_cut_off)
 
 

@@ -1,0 +1,201 @@
+"""Works out the conditions under which this server may start a revision, from the signed target and the documents.
+The module is pure. `deferral` then waits for those conditions.
+"""
+
+from collections.abc import Callable, Container, Mapping
+
+import msgspec
+
+from coordinator import names
+from coordinator.config import expansion, release_labels, replica_sets, rollout_settings, standby, topology
+from coordinator.propagation import needs, restart_gate
+from coordinator.propagation.parent import restart_permits
+from coordinator.propagation.protocol import objects, restarts
+from nodeagent.servershell.restarts import postponement
+
+
+class Schedule(msgspec.Struct, frozen=True):
+    """The conditions under which this server may start a revision: its maintenance window, its position in the
+    restart order, and any permit that it needs from the site relay.
+    """
+
+    revision: int
+    period: str
+    """The maintenance window, or an empty string if the server may restart at any time."""
+    zone: str
+    turn: int = 0
+    """How many turns come before that of this server."""
+    is_held: bool = False
+    permit: restart_permits.Request | None = None
+    """The request that the site relay must grant before the restart, or None if no permit is needed."""
+    server: str = ""
+    is_queued: bool = False
+    """Whether the server is held only because too few replicas are up that its site relay cannot see."""
+    lacks: str = ""
+    """An artifact or a secret of the revision that has not arrived yet."""
+    frozen_until: float = 0.0
+    repairs: tuple[names.RoleName, ...] = ()
+    """The roles that an urgent change or a revert replaces. If one of them has failed, the server skips its turn."""
+    is_overdue: bool = False
+    """Whether the running revision was not confirmed in time, in which case the server waits only briefly."""
+    checks: postponement.Checks = ()
+    peers: tuple[restart_permits.Peer, ...] = ()
+    """The servers to ask if no single relay sees all replicas; see `peer_replicas`."""
+    relays: tuple[tuple[str, int], ...] = ()
+    """The address and the port of each relay of the site."""
+    replicas: tuple[restart_gate.Replica, ...] = ()
+    """The replicas on those servers."""
+    is_cut_off: bool = False
+    is_cleared: bool = False
+    """Whether the coordinator has confirmed that the turn of this server has come."""
+    needs_clearance: bool = False
+    """Whether the earlier turns take place where the site relay cannot see them."""
+
+
+class Switch(msgspec.Struct, frozen=True):
+    """A server's move from the document that it runs to the document of another revision."""
+
+    own: objects.Admission
+    pointer: objects.Pointer
+    current: expansion.Expanded
+    wanted: expansion.Expanded
+    read_whole: Callable[[], expansion.Expanded] | None = None
+    """Decodes the whole wanted document, if `current` and `wanted` are only the excerpts of the server's site."""
+
+    def counting(self, keep_per: str) -> expansion.Expanded:
+        """Return enough of the wanted document to count the replicas in the scope `keep_per`."""
+        sets = standby.contests(self.wanted).values()
+        is_local = keep_per == replica_sets.SITE and all(contest.site is not None for contest in sets)
+        return self.wanted if is_local or self.read_whole is None else self.read_whole()
+
+
+def affects(current: expansion.Expanded, wanted: expansion.Expanded, server: names.ServerName) -> bool:
+    """Return whether a switch changes a server's roles or its release of Tiercast."""
+    is_upgrade = release_labels.current(current.document) != release_labels.current(wanted.document)
+    return is_upgrade or topology.nodes(current, server) != topology.nodes(wanted, server)
+
+
+def schedule(
+    window: objects.Window,
+    owed: objects.Conditions,
+    switch: Switch,
+    *,
+    is_cut_off: bool = False,
+    stock: Container[str] | None = None,
+) -> Schedule | None:
+    """Return when this server may make a switch that has the conditions `owed`. Return None if the server may switch
+    immediately, because it runs no role or none of its roles changes.
+
+    `is_cut_off` means that the server has lost contact with the coordinator. `stock` holds the digests of the stored
+    artifacts and the pins of the stored secrets.
+    """
+    own, pointer, current, wanted = switch.own, switch.pointer, switch.current, switch.wanted
+    nodes = topology.nodes(current, own.name)
+    frozen_until = restarts.frozen_until(window, owed, own.site)
+    if not (nodes or frozen_until) or not affects(current, wanted, own.name):
+        return None
+    document = wanted.document if own.site in wanted.document.sites else current.document
+    changing = replica_sets.changing(current, wanted, own.name)
+    keep = 0 if own.server_id in window.exempt else owed.keep
+    is_queued = bool(keep) and own.server_id in window.queued and not is_cut_off
+    needs_stock = stock is not None and bool(owed.period or keep) and not owed.overdue
+    planned = Schedule(
+        pointer.revision,
+        owed.period,
+        rollout_settings.zone_name(document, own.site),
+        is_held=is_queued or _is_held(window.hold, owed, switch, is_cut_off=is_cut_off),
+        server=own.name,
+        is_queued=is_queued,
+        lacks=next(needs.items(wanted, own.name).lacking(stock), "")
+        if needs_stock and stock is not None
+        else "",
+        frozen_until=frozen_until,
+        repairs=tuple(role for role, _ in changing) if restarts.passes(owed) else (),
+        is_overdue=owed.overdue,
+        checks=() if owed.forced else postponement.checks(current, (role for role, _ in changing)),
+    )
+    return _in_turn(planned, window, owed, switch, is_cut_off=is_cut_off) if keep else planned
+
+
+def _in_turn(
+    planned: Schedule, window: objects.Window, owed: objects.Conditions, switch: Switch, *, is_cut_off: bool
+) -> Schedule:
+    """Add the server's position in the order of restarts, and the permit that it needs."""
+    server, wanted = switch.own.name, switch.wanted
+    changing = replica_sets.changing(switch.current, wanted, server)
+    sets = {name for _, name in changing}
+    others = {other for name in sets for other, _ in replica_sets.others_at_site(wanted, server, name)}
+    if not owed.period and not others:
+        return planned  # without a window, the coordinator queues the servers of different sites in advance
+    whole = switch.counting(owed.keep_per)
+    turns = replica_sets.turns(whole, owed.keep, owed.keep_per, window.promoted)
+    turn = turns.get(server, 0)
+    earlier = tuple(sorted(other for other in others if turns[other] < turn))
+    needs_clearance = bool(owed.period and turn) and not replica_sets.Layout(whole, window.promoted).is_local(
+        server, sets, owed.keep, owed.keep_per
+    )
+    relays = tuple((relay.address, relay.port) for relay in topology.ics(switch.current, server))
+    planned = msgspec.structs.replace(
+        planned,
+        turn=turn if needs_clearance else len({turns[other] for other in earlier}),
+        needs_clearance=needs_clearance,
+        is_cleared=switch.own.server_id in (window.cleared or ()) and not is_cut_off,
+    )
+    if not (relays or is_cut_off) or (permit := _permit(owed, switch, changing)) is None:
+        return planned
+    # A relay cannot tell an offline replica from one behind another relay. An older coordinator does not say which it is.
+    is_uncertain = planned.is_cleared or (window.cleared is None and not is_cut_off)
+    permit = msgspec.structs.replace(
+        permit,
+        after=earlier if owed.period else (),
+        awaits_offline=restarts.awaits_offline(owed) and not is_uncertain,
+    )
+    replicas = restart_permits.other_replicas(wanted, server, permit)
+    return msgspec.structs.replace(
+        planned,
+        permit=permit,
+        relays=relays,
+        replicas=replicas,
+        peers=_peers(switch, replicas, turns),
+        is_cut_off=is_cut_off,
+    )
+
+
+def _peers(
+    switch: Switch, replicas: tuple[restart_gate.Replica, ...], turns: Mapping[names.ServerName, int]
+) -> tuple[restart_permits.Peer, ...]:
+    server = switch.own.name
+    roles: dict[names.ServerName, list[names.RoleName]] = {}
+    for replica in replicas:
+        roles.setdefault(replica.server, []).append(replica.role)
+    return tuple(
+        restart_permits.Peer(
+            place.control_address, tuple(listed), (turns[other], other) < (turns.get(server, 0), server)
+        )
+        for other, listed in roles.items()
+        if (place := topology.place(switch.current.document, other)) is not None
+    )
+
+
+def _is_held(hold: objects.Hold, owed: objects.Conditions, switch: Switch, *, is_cut_off: bool) -> bool:
+    server = switch.own.server_id
+    is_outdated = is_cut_off and hold.for_replicas
+    return (hold.everyone or server in hold.servers) and not (is_outdated or restarts.passes(owed))
+
+
+def _permit(
+    owed: objects.Conditions, switch: Switch, changing: tuple[tuple[names.RoleName, str], ...]
+) -> restart_permits.Request | None:
+    """Return the request for a restart permit that this server must send to its site relay. Return None if no
+    permit is needed, for example because the restarting roles have no other replica at the site.
+    """
+    own, wanted = switch.own, switch.wanted
+    shared = tuple(item for item in changing if any(replica_sets.others_at_site(wanted, own.name, item[1])))
+    if not shared:
+        return None
+    keep = replica_sets.to_keep(("", own.site), owed.keep, owed.keep_per)
+    if owed.keep_per == replica_sets.SYSTEM:  # the site must supply the replicas that the other sites lack
+        whole = switch.counting(owed.keep_per)
+        keep -= min(replica_sets.at_other_sites(whole, own.site, name) for _, name in shared)
+    pointer = switch.pointer
+    return restart_permits.Request(pointer.revision, pointer.digest, keep, shared) if keep > 0 else None
