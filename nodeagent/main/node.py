@@ -110,7 +110,7 @@ class Node:
                 return
 
     async def _leave_when_idle(self) -> None:
-        """After SIGUSR1, exit as soon as no job has a run to start or to finish; see `servershell.workers.idle_jobs`."""
+        """After SIGUSR1, exit as soon as no job has a run to start or to finish; see `servershell.idle_jobs`."""
         with anyio.open_signal_receiver(signal.SIGUSR1) as received:
             await anext(received)
             while not self._are_jobs_idle():  # noqa: ASYNC110 other processes write the requests

@@ -39,7 +39,7 @@ from coordinator.propagation.protocol import events as hop
 from coordinator.propagation.transfer import encoding
 from coordinator.support import machine_facts, measurements, redaction
 from coordinator.trust import authority, signing
-from nodeagent.servershell import certificate_renewal, core, events, listeners
+from nodeagent.servershell import certificate_renewal, core, events, idle_jobs, listeners, upgrader
 from nodeagent.servershell.checks import port_check, prepare_check, rehearsal
 from nodeagent.servershell.downloads import imported_bundle, releases, secret_sync, server_needs
 from nodeagent.servershell.local import local_keys, local_view, view_socket
@@ -47,8 +47,8 @@ from nodeagent.servershell.monitoring import machine_probe, own_metrics, timed
 from nodeagent.servershell.requests import exec_requests, job_requests, programs, store_orders
 from nodeagent.servershell.restarts import peer_replicas
 from nodeagent.servershell.standbys import failover, promotion
-from nodeagent.servershell.upgrades import compatibility_mode, installation, upgrader
-from nodeagent.servershell.workers import idle_jobs, node_folder
+from nodeagent.servershell.upgrades import compatibility_mode, installation
+from nodeagent.servershell.workers import node_folder
 from nodeagent.supervision import active_state, fork_client, fork_protocol, machine, orphans, reaping, spec
 
 _LOG = logs.Log("servershell")
