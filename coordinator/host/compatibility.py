@@ -1,5 +1,6 @@
 """Implements the compatibility modes, which keep the behaviour of a release wherever a later release changed it. Mode
-0.1 includes mode 0.2. docs/compatibility.md lists the differences.
+0.1 includes mode 0.2. Mode 0.3 stands apart: it concerns only file templates, which the earlier releases did not have,
+so only the compiler reads it. docs/compatibility.md lists the differences.
 
 The mode is a system-wide setting, and reaches each component as follows:
 
@@ -23,9 +24,10 @@ if TYPE_CHECKING:
 
 MODE: Final = "0.1"
 MODE_0_2: Final = "0.2"
+MODE_0_3: Final = "0.3"
 OFF: Final = ""
 MODES: Final = (MODE, MODE_0_2, OFF)
-"""The values of `TIERCAST_COMPAT`, of the header and of the API's fields. Each mode includes the following ones."""
+"""The modes that change the behaviour of commands and servers. Each mode includes the following ones."""
 VARIABLE: Final = "TIERCAST_COMPAT"
 HEADER: Final = "Tiercast-Compat"
 MARKER: Final = "compatibility"
@@ -42,14 +44,19 @@ def oldest(*modes: str) -> str:
     return next((mode for mode in MODES if mode in modes), OFF)
 
 
+def known(value: str) -> str:
+    """Return the mode of this name, including mode 0.3, or `OFF` for an unknown name."""
+    return value if value == MODE_0_3 else oldest(value)
+
+
 def requested(environment: Mapping[str, str]) -> str:
     """Return the mode that `TIERCAST_COMPAT` turns on. Raises `UsageError` if the variable has an unknown value."""
     value = settings.variable(environment, VARIABLE).strip()
-    mode = oldest(value, value.removesuffix(".0"))
+    mode = known(value.removesuffix(".0"))
     if value and not mode:
         raise errors.UsageError(
             f"{VARIABLE} has the unknown value {value[:32]!r}",
-            hint=f"set {VARIABLE} to {MODE} or {MODE_0_2}, or unset the variable",
+            hint=f"set {VARIABLE} to {MODE}, {MODE_0_2} or {MODE_0_3}, or unset the variable",
         )
     return mode
 

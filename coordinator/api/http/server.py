@@ -214,7 +214,7 @@ class _Front:
         """Forward an API request to the coordinator, and convert the coordinator's response to an HTTP response."""
         trace = request.headers.get(trace_context.HEADER, "") if route.mutates else ""
         trace = trace[: trace_context.CHARACTERS]
-        mode = compatibility.oldest(request.headers.get(compatibility.HEADER, ""))
+        mode = compatibility.known(request.headers.get(compatibility.HEADER, ""))
         asking = forwarding.Asking(session.token(request), request.remote or "", request[_ID], trace, mode)
         if route.streams:
             arguments = build.request(route, await _read_request(route, request))
@@ -257,7 +257,7 @@ async def _read_request(route: routes.Route, request: web.Request) -> parameters
         idempotency_key=request.headers.get(IDEMPOTENCY_KEY, ""),
         last_event=request.headers.get(LAST_EVENT, "")[:LAST_EVENT_CHARACTERS],
     )
-    selectors.check_body(route, given, user_agent)
+    selectors.check_body(route, given)
     return given
 
 

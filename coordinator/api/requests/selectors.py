@@ -1,7 +1,8 @@
 """Checks the selectors of an HTTP request, so that the request acts on exactly what it names.
 
 The coordinator reads an empty selector as "everything". Only the HTTP request shows whether a selector was omitted or
-was given with an empty value, so the check is made here.
+was given with an empty value, so the check is made here. An empty body field is accepted, because the API's description
+gives it as the default.
 """
 
 import contextlib
@@ -15,7 +16,7 @@ from coordinator.support import name_lists
 
 OWN_CLIENT = "tiercast"
 """The User-Agent of the command line and the Python client. Both check what the user typed, and every release of them
-sends an empty value for a selector that the user omitted.
+sends an empty query parameter for a selector that the user omitted.
 """
 LISTS = frozenset({"site", "server", "label", "like", "type", "who", "verb", "outcome"})
 """The query parameters that take a comma-separated list."""
@@ -41,13 +42,13 @@ def in_query(query: Mapping[str, list[str]], user_agent: str) -> dict[str, list[
     return result
 
 
-def check_body(route: routes.Route, given: parameters.Given, user_agent: str) -> None:
-    """Raise `UsageError` if the request body has an empty selector."""
+def check_body(route: routes.Route, given: parameters.Given) -> None:
+    """Raise `UsageError` if a selector in the request body is blank or has an empty entry."""
     field = IN_BODY.get(route.body_type or route.request)
-    if field is None or user_agent == OWN_CLIENT or given.path.get("action", "skip") != "skip":
+    if field is None or given.path.get("action", "skip") != "skip":
         return
     # A malformed body is reported when the request is built.
     with contextlib.suppress(msgspec.DecodeError, UnicodeDecodeError, RecursionError):
         value = msgspec.json.decode(given.body, type=dict[str, object]).get(field)
-        if isinstance(value, str):
+        if isinstance(value, str) and value:
             name_lists.joined(f"the field {field}", [value])

@@ -19,13 +19,21 @@ def test_repeated_selectors_add_up():
     assert selectors.in_query(query, "") == {"site": ["north,south,east"], "after": [""]}
 
 
-def test_an_empty_site_does_not_end_the_freeze_of_the_whole_system():
-    thaw = routes.BY_VERB[base.Verb.THAW]
-    selectors.check_body(thaw, parameters.Given(body=b"{}"), "")
+@pytest.mark.parametrize("body", [b'{"site": " "}', b'{"site": "north,"}'])
+def test_a_blank_site_does_not_end_the_freeze_of_the_whole_system(body):
     with pytest.raises(errors.UsageError):
-        selectors.check_body(thaw, parameters.Given(body=b'{"site": ""}'), "")
+        selectors.check_body(routes.BY_VERB[base.Verb.THAW], parameters.Given(body=body))
+
+
+def test_every_client_may_send_the_published_default_of_a_selector():
+    checked = [
+        route for route in routes.BY_VERB.values() if (route.body_type or route.request) in selectors.IN_BODY
+    ]
+    assert len(checked) >= len(selectors.IN_BODY)
+    for route in checked:
+        field = selectors.IN_BODY[route.body_type or route.request]
+        selectors.check_body(route, parameters.Given(body=b'{"%s": ""}' % field.encode()))
 
 
 def test_a_released_command_line_may_send_an_omitted_selector_as_empty():
     assert selectors.in_query({"site": [""]}, "tiercast") == {"site": [""]}
-    selectors.check_body(routes.BY_VERB[base.Verb.THAW], parameters.Given(body=b'{"site": ""}'), "tiercast")
