@@ -6,6 +6,7 @@ call it if it is available. Every function raises `OSError` on failure.
 """
 
 import ctypes
+import errno
 import os
 import signal
 
@@ -14,7 +15,9 @@ _MFD_CLOEXEC = 1
 _PR_SET_PDEATHSIG = 1
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3
 _CLONE_NEWNET, _CLONE_NEWNS = 0x40000000, 0x20000
-_MS_RDONLY, _MS_REMOUNT, _MS_BIND, _MS_SLAVE = 0x1, 0x20, 0x1000, 0x80000
+_MS_RDONLY, _MS_REMOUNT, _MS_BIND, _MS_PRIVATE, _MS_SLAVE = 0x1, 0x20, 0x1000, 0x40000, 0x80000
+_MOVE_MOUNT = 429  # on all processors but Alpha and MIPS
+_JOIN_PEER_GROUP = 0x100 | 0x4 | 0x40  # MOVE_MOUNT_SET_GROUP, with two descriptors instead of paths
 _PIDFD_SEND_SIGNAL, _PIDFD_OPEN = (
     424,
     434,
@@ -70,23 +73,58 @@ def enter_new_network() -> None:
     _checked(_LIBC.unshare(_CLONE_NEWNET))
 
 
+def mounts_propagate(directory: str) -> bool:
+    """Return whether the machine will see the mounts that a process makes after `mount_read_only(directory)`. That
+    takes shared mounts, as under systemd, and Linux 5.15; see mount_namespaces(7) and move_mount(2).
+    """
+    with open("/proc/self/mountinfo", "rb") as table:  # noqa: PTH123 worker processes do not need pathlib here
+        rows = [line.partition(b" - ")[0].split() for line in table]
+    shared = {int(row[0]) for row in rows if any(tag.startswith(b"shared:") for tag in row[6:])}
+    if not {_mount_id("/"), _mount_id(directory)} <= shared:
+        return False
+    try:
+        _join_peer_group(-1, -1)
+    except OSError as error:
+        return error.errno == errno.EBADF  # the kernel has accepted the flags
+    return True
+
+
 def mount_read_only(directory: str) -> None:
     """Make a directory read-only for this process and its descendants, in a new mount namespace."""
-    path = parent = os.fsencode(os.path.realpath(directory))
-    kept_flags = os.statvfs(path).f_flag & (
-        os.ST_NOSUID | os.ST_NODEV | os.ST_NOEXEC
-    )  # equal to those of mount(2)
+    path = point = os.path.realpath(directory)
+    kept_flags = os.statvfs(path).f_flag & (os.ST_NOSUID | os.ST_NODEV | os.ST_NOEXEC)  # as in mount(2)
+    while point != "/" and _mount_id(parent := os.path.dirname(point)) == _mount_id(path):  # noqa: PTH120 as above
+        point = parent
+    propagates, original = mounts_propagate(path), os.open(point, os.O_PATH)
     _checked(_LIBC.unshare(_CLONE_NEWNS))
-    # The mount that contains the directory must not pass the new mount on to the machine's own namespace.
-    while (result := _mount(None, parent, _MS_SLAVE)) < 0 and parent != b"/":
-        parent = os.path.dirname(parent)  # noqa: PTH120 paths are bytes
-    _checked(result)
-    _checked(_mount(path, path, _MS_BIND))
-    _checked(_mount(None, path, _MS_REMOUNT | _MS_BIND | _MS_RDONLY | kept_flags))
+    # The mount that contains the directory must not pass the read-only mount on to the machine's own namespace.
+    _mount(None, point, _MS_PRIVATE if propagates else _MS_SLAVE)
+    _mount(path, path, _MS_BIND)
+    _mount(None, path, _MS_REMOUNT | _MS_BIND | _MS_RDONLY | kept_flags)
+    if propagates and point != path:  # later mounts are passed on again, in both directions
+        _join_peer_group(original, copy := os.open(point, os.O_PATH))
+        os.close(copy)
+    os.close(original)
 
 
-def _mount(source: bytes | None, target: bytes, flags: int) -> int:
-    return int(_LIBC.mount(source, target, None, ctypes.c_ulong(flags), None))
+def _mount_id(path: str) -> int:
+    descriptor = os.open(path, os.O_PATH)
+    try:
+        with open(f"/proc/self/fdinfo/{descriptor}", "rb") as facts:  # noqa: PTH123 as above
+            return next(int(line.split()[1]) for line in facts if line.startswith(b"mnt_id:"))
+    finally:
+        os.close(descriptor)
+
+
+def _join_peer_group(member: int, mount: int) -> None:
+    number, *descriptors, flags = map(ctypes.c_long, (_MOVE_MOUNT, member, mount, _JOIN_PEER_GROUP))
+    _checked(_LIBC.syscall(number, descriptors[0], b"", descriptors[1], b"", flags))
+
+
+def _mount(source: str | None, target: str, flags: int) -> None:
+    _checked(
+        _LIBC.mount(source and os.fsencode(source), os.fsencode(target), None, ctypes.c_ulong(flags), None)
+    )
 
 
 def _call(*arguments: int) -> int:

@@ -4,6 +4,7 @@
 and every rejection has a stable code and names what is missing.
 """
 
+import contextlib
 import functools
 import os
 import pathlib
@@ -16,7 +17,7 @@ from coordinator import effects, role
 from coordinator.artifacts import store
 from coordinator.config import artifact_references, secret_references
 from coordinator.host import compatibility, settings
-from coordinator.support import masking
+from coordinator.support import masking, syscalls
 from nodeagent.roles import placeholders, ports, process_params, secret_params
 from nodeagent.roles.programs import executables, program_files, resource_limits, secret_files
 from nodeagent.supervision import accounts, control_group, orphans
@@ -241,10 +242,17 @@ class Program:
 
     def _writable_releases(self) -> str:
         """Return the directory of the artifacts if the program uses one and runs as root, whom file modes do not stop.
-        Otherwise, return an empty string.
+        Otherwise, return an empty string. A hook may mount something for the program, so a role with hooks is
+        protected only if that hides none of its mounts.
         """
-        is_exposed = self.params.artifacts and self.account.user <= 0 and os.geteuid() == 0
-        return str(settings.Layout(self.context.server_directory).releases) if is_exposed else ""
+        if not (self.params.artifacts and self.account.user <= 0 and os.geteuid() == 0):
+            return ""
+        releases = str(settings.Layout(self.context.server_directory).releases)
+        has_hooks = self.params.pre_start or self.params.post_stop or self.params.promote
+        with contextlib.suppress(OSError):
+            if not has_hooks or syscalls.mounts_propagate(releases):
+                return releases
+        return ""
 
     def _with_artifacts(self, text: str) -> str:
         if not self.params.artifacts:
