@@ -16,13 +16,14 @@ import tempfile
 import time
 from typing import Any
 
-from tests.released import check_0_1, check_0_2, check_0_3, etcd, fixture, releases, system
+from tests.released import check_0_1, check_0_2, check_0_3, check_0_4, etcd, fixture, releases, system
 
 SHOWN = 12
 PARTS = {
     releases.V0_1.commit: check_0_1.parts,
     releases.V0_2.commit: check_0_2.parts,
     releases.V0_3.commit: check_0_3.parts,
+    releases.V0_4.commit: check_0_4.parts,
 }
 
 
@@ -36,7 +37,8 @@ def unpack(name: str, root: pathlib.Path) -> dict[str, Any]:
     """The files, and the sockets that a killed server leaves; what is expected of them."""
     place = fixtures()[name]
     with tarfile.open(place) as packed:
-        kind = "tar" if place.parent == releases.V0_3.folder else "data"  # artifacts must stay read-only
+        has_artifacts = place.parent not in {releases.V0_1.folder, releases.V0_2.folder}
+        kind = "tar" if has_artifacts else "data"  # artifacts must stay read-only
         safe: dict[str, Any] = {"filter": kind} if hasattr(tarfile, "data_filter") else {}
         packed.extractall(root, **safe)
     manifest: dict[str, Any] = json.loads(place.with_name(f"{name}.json").read_text(encoding="utf-8"))

@@ -5,6 +5,7 @@ the branch waits for its maintenance window. In `bundle` it has imported one bun
 The programs of the branch append what they were started with to the file `lives`.
 """
 
+import subprocess
 import time
 
 from tests.released import check_0_1, check_0_2, fixture, system
@@ -14,7 +15,7 @@ DAY_S = 86400
 MARGIN_S = 600
 
 
-def _new_lives(check: fixture.Check, role: str) -> list[str]:
+def new_lives(check: fixture.Check, role: str) -> list[str]:
     (file,) = check.system.root.glob(f"*/state/{role}/lives")
     return file.read_text(encoding="utf-8").splitlines()[len(check.manifest["lives"][role]) :]
 
@@ -24,21 +25,29 @@ def _shops_start(check: fixture.Check, words: str = "") -> None:
     for role in ("b001-shop1", "b001-shop2"):
         wanted = words or check.manifest["lives"][role][-1]
         system.until(
-            lambda r=role, w=wanted: w in "".join(_new_lives(check, r)[-1:]), f"{role} starts with {wanted}"
+            lambda r=role, w=wanted: w in "".join(new_lives(check, r)[-1:]), f"{role} starts with {wanted}"
         )
         check.compared += 1
+
+
+def avoid_window(check: fixture.Check, period_s: int) -> None:
+    """If the fixture's window is open or about to open, set the system's clock to after the window."""
+    opens = check.manifest.get("opens")
+    if opens is not None and (time.time() - opens + MARGIN_S) % period_s < 2 * MARGIN_S:
+        library = subprocess.check_output(["faketime", "now", "printenv", "LD_PRELOAD"], text=True).strip()
+        shifted = {"LD_PRELOAD": library, "FAKETIME": f"+{2 * MARGIN_S}", "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
+        check.system.environment |= shifted
 
 
 def offline(check: fixture.Check) -> None:
     """The branch starts from its own copies of the document, the secrets, the artifacts and the keys."""
     running, manifest = check.system, check.manifest
-    since_opening_s = (time.time() - manifest.get("opens", time.time() + DAY_S / 2) + MARGIN_S) % DAY_S
-    time.sleep(max(0.0, MARGIN_S + 180 - since_opening_s))  # the branch would rightly go on in its window
+    avoid_window(check, DAY_S)
     for name in BRANCH:
         running.start(name, manifest["servers"][name])
     _shops_start(check)
     system.until(
-        lambda: "active" in "".join(_new_lives(check, manifest["active"])), "the same instance is active"
+        lambda: "active" in "".join(new_lives(check, manifest["active"])), "the same instance is active"
     )
     for name in BRANCH:
         local = ("kv", "get", "--local", "--prefix", "--dir", running.directory(name))
@@ -66,8 +75,13 @@ def contents(check: fixture.Check) -> None:
     for name, values in manifest["secrets"].items():
         stored = [running.do("secret", "get", name, "--version", n + 1).out for n in range(len(values))]
         check.same(values, stored, f"secret {name}")
-    for name, files in manifest["artifacts"].items():
-        folder = running.root / name.replace("/", "-")
+    artifacts(check)
+
+
+def artifacts(check: fixture.Check) -> None:
+    running = check.system
+    for name, files in check.manifest["artifacts"].items():
+        folder = running.root / f"artifact-{check.compared}"
         running.do("artifact", "get", name, "-o", folder)
         digests = {path: entry[0] for path, entry in files.items() if isinstance(entry, list)}
         check.same(digests, {path: fixture.sha256((folder / path).read_bytes()) for path in digests}, name)
