@@ -650,6 +650,8 @@ class Basis(msgspec.Struct, frozen=True):
     """The flat document as JSON. During a migration, it is the migration's destination."""
     absent: tuple[str, ...] = ()
     """The servers of the document that have not joined or have been revoked."""
+    is_mode_0_3: bool = False
+    """Whether file templates follow the rules of release 0.3.0."""
 
 
 class SchemaView(msgspec.Struct, frozen=True):

@@ -335,7 +335,9 @@ def main() -> NoReturn:
 def run(arguments: Sequence[str], console: session.Session) -> int:
     """Run one command and return its exit code."""
     try:
-        console.mode, console.arguments = compatibility.requested(console.environment), arguments
+        console.arguments = arguments
+        console.requested_mode = compatibility.requested(console.environment)
+        console.mode = compatibility.oldest(console.requested_mode)
         returned = root.main(list(arguments), prog_name="tiercast", standalone_mode=False, obj=console)
     except click.Abort:
         console.message("interrupted")

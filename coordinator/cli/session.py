@@ -70,6 +70,8 @@ class Session:
         self.context = ""
         self.arguments: Sequence[str] = ()
         """The command line, from which a hint can build a variant of the command."""
+        self.requested_mode = compatibility.OFF
+        """The mode that `TIERCAST_COMPAT` turns on."""
         self.mode = compatibility.OFF
         """The compatibility mode, which the environment or a response turns on."""
         self._out = out
@@ -282,10 +284,10 @@ class _NotifyingClient:
         return self._client.place
 
     def call(self, ask: api_client.Ask) -> api_client.Answer:
-        if mode := self._session.mode:
+        if mode := self._session.requested_mode or self._session.mode:
             ask = msgspec.structs.replace(ask, headers={**ask.headers, compatibility.HEADER: mode})
         answer = self._client.call(ask)
-        self._session.mode = compatibility.oldest(mode, answer.mode)
+        self._session.mode = compatibility.oldest(self._session.mode, answer.mode)
         if answer.moved and self._moved is not None:
             self._moved(answer.moved)
             self._moved = None

@@ -1,7 +1,8 @@
 """Determines, publishes and switches the system's compatibility mode (see `host.compatibility`).
 
 The mode is part of the target, which is the signed message that tells servers which revision to run. A coordinator
-of an older release omits the mode from its targets, so the mode is also stored under its own key.
+of an older release omits the mode from its targets, so the mode is also stored under its own key. Mode 0.3 is only
+stored, because no server needs to know it.
 """
 
 import msgspec
@@ -10,7 +11,7 @@ from coordinator import errors
 from coordinator.apitypes import compatibility as apitypes
 from coordinator.config import model, topology
 from coordinator.host import compatibility
-from coordinator.mic.config import kept_source
+from coordinator.mic.config import compiling, kept_source, running_system
 from coordinator.mic.request import context
 from coordinator.mic.state import holds, keys
 from coordinator.propagation import signed_revision
@@ -30,7 +31,7 @@ async def settle(ctx: context.RequestContext) -> None:
     target, published = ctx.state.content.target.content, ctx.state.content.target.published_mode
     stored = await ctx.store.get(keys.COMPATIBILITY)
     if stored is not None:
-        mode = compatibility.oldest(stored.value.decode(errors="replace"))
+        mode = compatibility.known(stored.value.decode(errors="replace"))
     elif (
         published == compatibility.MODE_0_2
         and not target.compatible_0_2
@@ -43,10 +44,23 @@ async def settle(ctx: context.RequestContext) -> None:
         from_0_1 = ctx.deps.server_mode() == compatibility.MODE and not await _has_any(ctx.store, _OF_0_2)
         mode = compatibility.MODE if from_0_1 else compatibility.MODE_0_2
     is_unmarked = not target.second_schema and bool(await kept_source.last_source_revision(ctx))
-    if mode != published or (mode and stored is None) or is_unmarked:
+    if is_unmarked and not mode and ctx.state.content.target.is_from_0_3 and await _has_file_templates(ctx):
+        mode = compatibility.MODE_0_3
+    ctx.component(running_system.Templates).is_mode_0_3 = mode == compatibility.MODE_0_3
+    if compatibility.oldest(mode) != published or (mode and stored is None) or is_unmarked:
         marked = (target.active.revision,) if is_unmarked else target.second_schema
         async with ctx.write_lock:
             await ctx.commit(_change(ctx, None, mode, marked))
+
+
+async def _has_file_templates(ctx: context.RequestContext) -> bool:
+    texts = await kept_source.of_revision(ctx, await kept_source.last_source_revision(ctx))
+    return compiling.may_have_templates([(one.name, one.text.encode(errors="replace")) for one in texts])
+
+
+def of_system(ctx: context.RequestContext, mode: str) -> str:
+    """Return mode 0.3 if the system is in it, unless `mode` is one of the other modes."""
+    return mode or (compatibility.MODE_0_3 if ctx.component(running_system.Templates).is_mode_0_3 else "")
 
 
 async def _has_any(store: port.Store, prefixes: tuple[bytes, ...]) -> bool:
@@ -70,7 +84,7 @@ def _change(
         seq=target.seq + 1,
         term=ctx.may_change().term,
         compatible=mode == compatibility.MODE,
-        compatible_0_2=bool(mode),
+        compatible_0_2=bool(compatibility.oldest(mode)),
         second_schema=second_schema,
     )
     signed = signed_revision.sign_target(ctx.signer, target, current.content.record)
@@ -100,7 +114,7 @@ async def switch(
             current.content.target.content,
             request.release if request.enabled else compatibility.OFF,
         )
-        changed = mode != current.content.target.published_mode
+        changed = mode != of_system(ctx, current.content.target.published_mode or compatibility.OFF)
         restarts = target.compatible != (mode == compatibility.MODE)
         if restarts and not target.compatible:
             await _check_schema(ctx)
@@ -112,6 +126,7 @@ async def switch(
         if changed and not request.dry_run:
             _check_freezes(ctx, {role.site or "" for role in affected})
             await ctx.commit(_change(ctx, caller, mode, target.second_schema))
+            ctx.component(running_system.Templates).is_mode_0_3 = mode == compatibility.MODE_0_3
     return apitypes.CompatibilitySet(
         request.enabled, changed, tuple(sorted({role.name for role in affected})), mode
     )

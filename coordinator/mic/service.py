@@ -22,7 +22,7 @@ from coordinator.config import document_pair
 from coordinator.host import logs
 from coordinator.mic import dispatch, newer_sites
 from coordinator.mic.backup import losses, memberships
-from coordinator.mic.config import drafts, returning
+from coordinator.mic.config import drafts, returning, running_system
 from coordinator.mic.holds import verbs
 from coordinator.mic.jobs import collector
 from coordinator.mic.members import finish
@@ -385,6 +385,7 @@ class Mic:
         caller = context.Caller(
             "", call.source, verb[:64], call.request_id, trace=call.trace, arrived=arrived, mode=call.mode
         )
+        running_system.REQUESTED_MODE.set(call.mode)
         mutates = False
         try:
             route = permissions.route(verb, over)

@@ -32,6 +32,7 @@ class UnknownKindError(errors.SignatureError):
 
 
 _NINE_FIELDS = b"\x99"  # how msgpack begins an array of that length
+_ELEVEN_FIELDS = b"\x9b"
 
 
 class SignedTarget(msgspec.Struct, frozen=True):
@@ -51,6 +52,11 @@ class SignedTarget(msgspec.Struct, frozen=True):
         if content.compatible:
             return "0.1"
         return "0.2" if content.compatible_0_2 or signing.opened(self.raw).payload[:1] == _NINE_FIELDS else ""
+
+    @property
+    def is_from_0_3(self) -> bool:
+        """Return whether a coordinator of release 0.3.0 has signed the target."""
+        return signing.opened(self.raw).payload[:1] == _ELEVEN_FIELDS
 
 
 class SignedRecord(msgspec.Struct, frozen=True):

@@ -9,7 +9,7 @@ import contextvars
 import functools
 import re
 import traceback
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 import jinja2
@@ -25,13 +25,15 @@ from coordinator.config.compiler import (
     sandbox,
     source,
     template_dialect,
-    template_filters,
+    template_doubts,
+    template_samples,
     template_values,
     values,
 )
 
 _UNDEFINED = re.compile(r"'(\w+)' is undefined|has no attribute '(\w+)'|attribute '(\w+)' of .* is unsafe")
 _NO_FILTER = re.compile(r"No (filter|test) named '(\w+)'")
+_FAILURES = (jinja2.TemplateError, ArithmeticError, TypeError, ValueError, LookupError, AttributeError)
 _VARIABLE = re.compile(r"\{var:([^\s{}]+)\}")
 
 
@@ -156,7 +158,7 @@ def _template_value(value: object, path: findings.Path, numbers: source.Numbers)
         return {key: _template_value(value[key], (*path, key), numbers) for key in sorted(value)}
     if isinstance(value, list):
         return [_template_value(item, (*path, index), numbers) for index, item in enumerate(value)]
-    return template_values.spelled(numbers[path], str(value)) if path in numbers else value
+    return template_values.of_variable(value, numbers.get(path))
 
 
 def _field(context: values.Context, role: layout.Role, name: str) -> object:
@@ -213,16 +215,18 @@ class _Compiled(msgspec.Struct, frozen=True):
     variables: frozenset[str]
     """The names of all variables that the template may read, even in a branch that no role takes."""
     doubtful_comments: tuple[int, ...]
+    depends_on_mode: bool
 
 
 @functools.lru_cache(256)
-def _compiled(text: str) -> _Compiled:
-    template, words = sandbox.compiled(text), sandbox.words(text)
+def _compiled(text: str, *, is_mode_0_3: bool) -> _Compiled:
+    template, words = sandbox.compiled(text, is_mode_0_3=is_mode_0_3), sandbox.words(text)
     return _Compiled(
         template,
         frozenset(word for word in words if "." not in word),
         frozenset(word.removeprefix("vars.") for word in words),
         sandbox.doubtful_comments(text),
+        sandbox.spacing_depends_on_mode(text),
     )
 
 
@@ -235,19 +239,9 @@ def rendered(context: values.Context, leaf: parameters.Leaf) -> str:
         context.mentioned.update(re.findall(r"[\w-]+", text))
         return text
     try:
-        result = contextvars.copy_context().run(_render, context, leaf, meter)
+        result = contextvars.copy_context().run(_checked, context, leaf, meter)
     except sandbox.ExceededError as error:
         raise layout.LimitError(context.path(), str(error), "simplify the template") from None
-    except (
-        jinja2.TemplateError,
-        ArithmeticError,
-        TypeError,
-        ValueError,
-        LookupError,
-        AttributeError,
-    ) as error:
-        _report(context, text, error)
-        result = ""
     shared.template_steps += meter.steps
     shared.account.template_steps += meter.steps
     if shared.template_steps > sandbox.STEPS_PER_DOCUMENT:
@@ -261,35 +255,103 @@ def rendered(context: values.Context, leaf: parameters.Leaf) -> str:
     return result
 
 
-def _render(context: values.Context, leaf: parameters.Leaf, meter: sandbox.Meter) -> str:
-    """Render a template and report its warnings. The function sets context variables and does not reset them."""
-    text, role = str(leaf.value), _Role(context, context.role)
-    compiled, variables = _compiled(text), _Variables(context)
-    place = {"site": role.site, "server": role.server, "role": role}
-    place_names = {word: owner.name for word, owner in place.items() if owner is not None}
-    late_values.FILE.set(late_values.File(place_names, leaf.filler is placeholders.Filler.SERVER))
-    template_filters.DOUBTS.set({})
-    sandbox.METER.set(meter)
-    context.mentioned |= compiled.variables
-    context.mentioned.update(_VARIABLE.findall(text) if "{var:" in text else ())
-    own = {
-        **compiled.template.globals,
-        **place,
-        "vars": variables,
-        "roles": sandbox.Function(functools.partial(_roles, context)),
-    }
-    direct = {name: variables[name] for name in sorted(compiled.names) if name in variables}
-    hidden = {name: own[name] for name in own.keys() & direct.keys()}
-    result = sandbox.rendered(compiled.template, {**own, **direct, template_dialect.HIDDEN: hidden}, meter)
+def _checked(context: values.Context, leaf: parameters.Leaf, meter: sandbox.Meter) -> str:
+    """Render a template, and report its errors and warnings. The function sets context variables and does not reset
+    them.
+    """
+    text, system = str(leaf.value), context.shared.system
+    rendering = template_doubts.Rendering(system.is_mode_0_3, system.note_dependence)
+    template_doubts.CURRENT.set(rendering)
+    try:
+        compiled = _compiled(text, is_mode_0_3=system.is_mode_0_3)
+        result = _render(context, leaf, compiled, meter)
+    except _FAILURES as error:
+        last = next(reversed(rendering.doubts), None)
+        if (
+            last is not None
+            and last.rejection
+            and last.line == _failed_line(error)
+            and isinstance(error, TypeError)
+        ):
+            _reject(context, text, last)
+        else:
+            _report(context, text, error)
+        return ""
+    doubts = list(rendering.doubts)
+    late = next((doubt for doubt in doubts if doubt.rejection), None)
+    if late and not any(_may_be_right(context, leaf, compiled, result, n) for n in template_samples.SETS):
+        _reject(context, text, late)
+        return ""
     for number in compiled.doubtful_comments:
         message = f"the `{{#` on line {number} of the file template starts a comment, which removes all text up to the next `#}}`"
         hint = "to keep the text, put it between {% raw %} and {% endraw %}"
         context.error(_line(text, number), message, hint, severity="warning")
-    for number, word in template_filters.DOUBTS.get():
-        message = f"{f'line {number} of ' if number else ''}the file template uses the text {word!r} as a boolean, but any text counts as true in a condition and equals neither true nor false"
-        hint = "write true or false in the variable, or convert the text with the filter `bool`"
-        context.error(_line(text, number) if number else "", message, hint, severity="warning")
+    for doubt in doubts:
+        message = f"line {doubt.line} of the file template {doubt.message}"
+        context.error(_line(text, doubt.line), message, doubt.hint, severity="warning")
     return result
+
+
+def _render(
+    context: values.Context,
+    leaf: parameters.Leaf,
+    compiled: _Compiled,
+    meter: sandbox.Meter,
+    sample: Callable[[re.Match[str]], str] | None = None,
+) -> str:
+    text, role, variables = str(leaf.value), _Role(context, context.role), _Variables(context)
+    place = {"site": role.site, "server": role.server, "role": role}
+    place_names = {word: owner.name for word, owner in place.items() if owner is not None}
+    late_values.FILE.set(late_values.File(place_names, leaf.filler is placeholders.Filler.SERVER, sample))
+    sandbox.METER.set(meter)
+    if compiled.depends_on_mode:
+        context.shared.system.note_dependence()
+    context.mentioned |= compiled.variables
+    context.mentioned.update(_VARIABLE.findall(text) if "{var:" in text else ())
+    provided = {**place, "vars": variables, "roles": sandbox.Function(functools.partial(_roles, context))}
+    own = {**compiled.template.globals, **provided}
+    direct = {
+        name: variables[name]
+        for name in sorted(compiled.names)
+        if name in variables and not (name in provided and template_doubts.follows_0_3())
+    }
+    hidden = {name: own[name] for name in own.keys() & direct.keys()}
+    return sandbox.rendered(compiled.template, {**own, **direct, template_dialect.HIDDEN: hidden}, meter)
+
+
+def _may_be_right(
+    context: values.Context, leaf: parameters.Leaf, compiled: _Compiled, result: str, sample_set: int
+) -> bool:
+    """Return whether `result` is the file that the template gives if it knows one set of sample values."""
+
+    def sample(match: re.Match[str]) -> str:
+        if match["kind"] != placeholders.VARIABLE:
+            return template_samples.value(match, sample_set)
+        value = context.variable(match["argument"], placeholders.Filler.SERVER)
+        return match[0] if value is msgspec.UNSET else values.as_text(value)
+
+    try:
+        wanted = _render(context, leaf, compiled, sandbox.Meter(), sample)
+    except (*_FAILURES, sandbox.ExceededError):
+        return True  # the samples do not suit this template
+    filled = late_values.with_place
+    return filled(filled(wanted)) == filled(
+        filled(result)
+    )  # the value of a variable may have placeholders too
+
+
+def _reject(context: values.Context, text: str, doubt: template_doubts.Doubt) -> None:
+    message = f"line {doubt.line} of the file template cannot be evaluated: {doubt.rejection}"
+    context.error(_line(text, doubt.line), message, doubt.hint)
+
+
+def _failed_line(error: Exception) -> int:
+    if isinstance(error, jinja2.TemplateSyntaxError):
+        return error.lineno
+    frames = [
+        frame for frame in traceback.extract_tb(error.__traceback__) if frame.filename == sandbox.FILE_NAME
+    ]
+    return (frames[-1].lineno or 1) if frames else 1
 
 
 def _line(text: str, number: int) -> str:
@@ -301,14 +363,7 @@ def _report(context: values.Context, text: str, error: Exception) -> None:
     """Report an exception from a file template as a validation error that points to the responsible word or line of
     the template.
     """
-    frames = [
-        frame for frame in traceback.extract_tb(error.__traceback__) if frame.filename == sandbox.FILE_NAME
-    ]
-    number = (
-        error.lineno
-        if isinstance(error, jinja2.TemplateSyntaxError)
-        else (frames[-1].lineno if frames else 1)
-    )
+    number = _failed_line(error)
     line = _line(text, number or 1)
     reason = (error.message or "") if isinstance(error, jinja2.TemplateError) else ""
     if isinstance(error, template_values.HintedError):

@@ -75,7 +75,9 @@ def compiled(
             document = defaults.completed(document, generated, system, collector)
         if findings.invalid(collector.result()):
             return None
-        return _Flattener(values.Shared(document, generated, collector, numbers), catalogue).compiled(memo)
+        return _Flattener(values.Shared(document, generated, collector, numbers, system), catalogue).compiled(
+            memo
+        )
     except layout.LimitError as error:
         collector.add(error.finding)
         return None

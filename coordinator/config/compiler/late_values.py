@@ -1,7 +1,8 @@
 """Guards the values that are filled in after a file template has been rendered, such as addresses, ports and secrets.
 
 A template sees only the placeholder of such a value, so an operation would change the placeholder instead of the
-value. The functions here allow an operation only if its result is right for every possible value. The module is pure.
+value. Unless the result is right for every possible value, the functions here record a doubt, which
+`template_samples` then settles. The module is pure.
 """
 
 import contextvars
@@ -11,7 +12,7 @@ from collections.abc import Callable, Mapping
 import msgspec
 
 from coordinator.config import secret_references
-from coordinator.config.compiler import placeholders, template_values
+from coordinator.config.compiler import placeholders, template_doubts, template_values
 
 _NETWORK = frozenset({"address", "active", "port"})
 _ADDRESS_CHARACTERS = frozenset("0123456789abcdefABCDEF.:")
@@ -24,6 +25,8 @@ class File(msgspec.Struct, frozen=True):
     place: Mapping[str, str]
     """The values of `{site}`, `{server}` and `{role}`, which are already known."""
     has_placeholders: bool
+    sample: Callable[[re.Match[str]], str] | None = None
+    """If set, operations see these values instead of the other placeholders."""
 
 
 FILE: contextvars.ContextVar[File] = contextvars.ContextVar("file")
@@ -59,7 +62,11 @@ def with_place(value: object) -> object:
     """Fill in `{site}`, `{server}` and `{role}` in a text, so that an operation sees their values."""
     if not isinstance(value, str) or "{" not in value:
         return value
-    return _replaced(value, lambda match: FILE.get().place.get(match["kind"], match[0]))
+    file = FILE.get()
+    return _replaced(
+        value,
+        lambda match: file.place.get(match["kind"]) or (file.sample(match) if file.sample else match[0]),
+    )
 
 
 def rejection(operation: str, match: re.Match[str]) -> template_values.HintedError:
@@ -76,20 +83,29 @@ def rejection(operation: str, match: re.Match[str]) -> template_values.HintedErr
     )
 
 
+def _doubt(operation: str, match: re.Match[str]) -> None:
+    error = rejection(operation, match)
+    template_doubts.record(
+        f"applies {operation} to the placeholder {match[0]} instead of its value, which is filled in later",
+        error.hint,
+        error.message or "",
+    )
+
+
 def require_known(operation: str, *values: object) -> None:
-    """Raise an error if one of the values, or an item of one, contains a placeholder."""
+    """Record a doubt if one of the values, or an item of one, contains a placeholder."""
     for value in values:
         if isinstance(value, list | tuple):
             require_known(operation, *value)
         for match in found(value):
-            raise rejection(operation, match)
+            _doubt(operation, match)
 
 
 def require_no_secret(operation: str, value: object) -> None:
-    """Raise an error if a text contains the unencoded value of a secret."""
+    """Record a doubt if a text contains the unencoded value of a secret."""
     for match in found(value):
         if match["kind"] == _SECRET:
-            raise rejection(operation, match)
+            _doubt(operation, match)
 
 
 def is_port(value: object) -> bool:
@@ -98,7 +114,7 @@ def is_port(value: object) -> bool:
 
 
 def check_equality(operation: str, left: object, right: object) -> None:
-    """Raise an error unless the placeholders in two values have no influence on whether the values are equal."""
+    """Record a doubt unless the placeholders in two values have no influence on whether the values are equal."""
     if left == right:
         return
     for value, other in ((left, right), (right, left)):
@@ -106,16 +122,23 @@ def check_equality(operation: str, left: object, right: object) -> None:
             require_known(operation, value)
         for match in found(value):
             if isinstance(other, int | float) and not isinstance(other, bool):
-                raise rejection(operation, match)
-            if not isinstance(other, str) or not other:
+                _doubt(operation, match)
+            if not isinstance(other, str) or not other or _differ_anyway(str(value), other):
                 continue
             lacks_digits = not found(other) and not any(map(str.isdigit, other))
             if not (match["kind"] in _NETWORK and lacks_digits):  # every address and port has a digit
-                raise rejection(operation, match)
+                _doubt(operation, match)
+
+
+def _differ_anyway(text: str, other: str) -> bool:
+    """Return whether the parts before the first and after the last placeholder already tell two texts apart."""
+    matches = found(text)
+    fits = other.startswith(text[: matches[0].start()]) and other.endswith(text[matches[-1].end() :])
+    return not fits and not found(other)
 
 
 def check_search(operation: str, text: object, sought: object) -> None:
-    """Raise an error if `sought` could occur in a placeholder of `text` or in the placeholder's value."""
+    """Record a doubt if `sought` could occur in a placeholder of `text` or in the placeholder's value."""
     require_known(operation, sought)
     for match in found(text):
         is_foreign = sought is None or (
@@ -126,23 +149,26 @@ def check_search(operation: str, text: object, sought: object) -> None:
             and not {"{", "}"} & set(sought)
         )
         if match["kind"] not in _NETWORK or not is_foreign:
-            raise rejection(operation, match)
+            _doubt(operation, match)
 
 
 def check_affix(operation: str, text: str, affixes: object, *, at_end: bool) -> None:
-    """Raise an error unless the text outside the placeholders decides whether `text` has a prefix or suffix."""
+    """Record a doubt unless the text outside the placeholders decides whether `text` has a prefix or suffix."""
     require_known(operation, affixes)
     matches = found(text)
     for affix in (affixes if isinstance(affixes, tuple) else (affixes,)) if matches else ():
         known = text[matches[-1].end() :][::-1] if at_end else text[: matches[0].start()]
         sought = str(affix)[::-1] if at_end else str(affix)
         if len(sought) > len(known) and sought.startswith(known):
-            raise rejection(operation, matches[-1 if at_end else 0])
+            _doubt(operation, matches[-1 if at_end else 0])
 
 
 def lowered(text: str) -> str:
     """Convert a text to lower case. Addresses and ports need no conversion."""
-    return _replaced(text, lambda match: _kept("`lower`", match, match["kind"] in _NETWORK), str.lower)
+    for match in found(text):
+        if match["kind"] not in _NETWORK:
+            _doubt("`lower`", match)
+    return _replaced(text, lambda match: match[0], str.lower)
 
 
 def url_encoded(text: str, encode: Callable[[str], str]) -> str:
@@ -162,9 +188,9 @@ def for_json(text: str) -> str:
     def placeholder(match: re.Match[str]) -> str:
         if match["kind"] == _SECRET:
             return f"{{{secret_references.IN_JSON}:{match['argument']}}}"
-        return _kept(
-            "`tojson`", match, match["kind"] not in {secret_references.IN_JSON, placeholders.VARIABLE}
-        )
+        if match["kind"] == placeholders.VARIABLE:
+            _doubt("`tojson`", match)
+        return _kept("`tojson`", match, match["kind"] != secret_references.IN_JSON)
 
     return _replaced(text, placeholder)
 

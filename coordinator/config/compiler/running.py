@@ -1,6 +1,6 @@
 """Gives the compiler the facts about the running system on which the defaults of a source document depend.
 
-A document that writes everything out never reads these facts, so its meaning does not depend on the system.
+A document that writes everything out reads only the compatibility mode, and only for some file templates.
 """
 
 import functools
@@ -22,6 +22,8 @@ class Running(msgspec.Struct, frozen=True):
     """The canonical form of the flat document that the system runs, or to which it is migrating."""
     absent: frozenset[str] = frozenset()
     """The servers of that document that have not joined or have been revoked."""
+    is_mode_0_3: bool = False
+    """Whether file templates follow the rules of release 0.3.0."""
 
 
 NONE = Running()
@@ -43,7 +45,12 @@ class System:
     def __init__(self, running: Running) -> None:
         self._body = running.body
         self.absent = running.absent
+        self.is_mode_0_3 = running.is_mode_0_3
         self.is_consulted = False
+
+    def note_dependence(self) -> None:
+        """Record that the result of the compilation depends on the system."""
+        self.is_consulted = True
 
     @functools.cached_property
     def document(self) -> model.Document:

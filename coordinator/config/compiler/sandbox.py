@@ -114,6 +114,7 @@ def _weigh_search(text: str, arguments: Iterable[object]) -> None:
 def _looped(items: Iterable[object], steps: int) -> Iterator[object]:
     meter = METER.get()
     if isinstance(items, str):
+        items = str(late_values.with_place(items))
         late_values.require_known("a loop", items)
     for item in items:
         meter.spend(steps)
@@ -260,8 +261,10 @@ class _Environment(template_dialect.Environment):
 
 
 @functools.cache
-def _environment() -> _Environment:
+def _environment(*, is_mode_0_3: bool = False) -> _Environment:
     environment = _Environment(
+        trim_blocks=is_mode_0_3,
+        lstrip_blocks=is_mode_0_3,
         undefined=jinja2.StrictUndefined,
         keep_trailing_newline=True,
         optimized=False,
@@ -286,12 +289,12 @@ def _environment() -> _Environment:
     return environment
 
 
-def compiled(text: str) -> jinja2.Template:
+def compiled(text: str, *, is_mode_0_3: bool = False) -> jinja2.Template:
     """Compile a template. Raises `jinja2.TemplateSyntaxError` for invalid syntax, and `ExceededError` if the
     template is too complex.
     """
     _check_size(len(text))
-    environment = _environment()
+    environment = _environment(is_mode_0_3=is_mode_0_3)
     try:
         tree = template_dialect.Checking().visit(_Metering().visit(environment.parse(text)))
         code = environment.compile(tree.set_environment(environment), filename=FILE_NAME)
@@ -320,6 +323,15 @@ def words(text: str) -> frozenset[str]:
 def doubtful_comments(text: str) -> tuple[int, ...]:
     """Return the lines of a valid template on which a comment starts that was probably meant as text."""
     return tuple(_environment().lexer.doubtful_comments(text))
+
+
+def spacing_depends_on_mode(text: str) -> bool:
+    """Return whether the compatibility mode 0.3 changes the spaces or line breaks of a valid template."""
+    first, second = (
+        [(kind, data) for _line, kind, data in _environment(is_mode_0_3=mode).lex(text) if kind == "data"]
+        for mode in (False, True)
+    )
+    return first != second
 
 
 def rendered(template: jinja2.Template, names: Mapping[str, object], meter: Meter) -> str:

@@ -90,7 +90,9 @@ def fingerprints(shared: values.Shared, others: object) -> Fingerprints:
             outlines[name], scopes, numbers.get(name), own, site.blueprint.pattern("role", "")
         )
     outlines[None] = _digest(outlines, _outline(by_site[None], visible))
-    common = _digest(document.variables, document.templates, others, numbers.get(None))
+    common = _digest(
+        document.variables, document.templates, others, numbers.get(None), shared.system.is_mode_0_3
+    )
     return Fingerprints(common, sites, outlines)
 
 

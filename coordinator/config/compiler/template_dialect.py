@@ -92,11 +92,11 @@ class Checking(visitor.NodeTransformer):
         if isinstance(node, nodes.Compare):
             operators = nodes.Const(tuple(operand.op for operand in node.ops))
             others = (operand.expr for operand in node.ops)
-            return through("_compared", node.expr, operators, nodes.Const(node.lineno), *others)
+            return through("_compared", node.expr, operators, *others)
         if isinstance(node, nodes.Call | nodes.Getattr | nodes.Getitem):
             node.node = _subject(node)
         elif isinstance(node, nodes.Concat):
-            node.nodes = [through("_printed", child) for child in node.nodes]
+            node.nodes = [through("_converted", child) for child in node.nodes]
         elif isinstance(node, nodes.Not):
             node.node = _condition(node.node)
         elif isinstance(node, nodes.And):
@@ -107,7 +107,7 @@ class Checking(visitor.NodeTransformer):
 
 
 def _condition(node: Any) -> nodes.Expr:
-    return through("_tested", node, nodes.Const(node.lineno))
+    return through("_tested", node)
 
 
 def _subject(node: nodes.Call | nodes.Getattr | nodes.Getitem) -> nodes.Expr:
@@ -137,11 +137,9 @@ def _unhidden(context: runtime.Context, value: Any, name: str, key: Any) -> Any:
     return own if is_own else value
 
 
-def _compared(
-    _context: runtime.Context, left: Any, operators: tuple[str, ...], line: int, *others: Any
-) -> bool:
+def _compared(_context: runtime.Context, left: Any, operators: tuple[str, ...], *others: Any) -> bool:
     return all(
-        _COMPARISONS[operator](*template_filters.compared(operator, first, second, line))
+        _COMPARISONS[operator](*template_filters.compared(operator, first, second))
         for operator, first, second in zip(operators, (left, *others), others, strict=False)
     )
 
@@ -156,10 +154,10 @@ def _sliced(_context: runtime.Context, value: Any) -> Any:
 FILTERS: Mapping[str, Callable[..., Any]] = {
     "_compared": _compared,
     "_method": lambda context, owner, name: context.environment.method(owner, name),
-    "_printed": lambda _context, value: template_values.printed(value),
+    "_converted": lambda _context, value: template_values.converted(value),
     "_sliced": _sliced,
-    "_spelled": lambda _context, number, spelling: template_values.spelled(number, spelling),
-    "_tested": lambda _context, value, line: template_filters.tested(value, line),
+    "_spelled": lambda _context, number, spelling: template_values.literal(number, spelling),
+    "_tested": lambda _context, value: template_filters.tested(value),
     "_unhidden": _unhidden,
 }
 """The filters that rewritten templates use. Each takes the template's context first."""

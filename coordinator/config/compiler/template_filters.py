@@ -1,12 +1,11 @@
 """Adapts Jinja's filters and tests, and Python's string methods, to the values of a file template.
 
-An operation on text accepts only values that can be printed. An operation that would change a placeholder instead of
-its value is rejected (see `late_values`).
+An operation on text accepts only data. An operation that would see a placeholder instead of its value is checked by
+`late_values`.
 """
 
 # ruff: noqa: ANN401 the arguments are any values of a template
 
-import contextvars
 import functools
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -15,7 +14,7 @@ from typing import Any
 import jinja2
 from jinja2 import filters, utils
 
-from coordinator.config.compiler import late_values, template_values
+from coordinator.config.compiler import late_values, template_doubts, template_values
 
 _OF_TEXT = frozenset(
     {"capitalize", "format", "indent", "lower", "replace", "string", "title", "trim", "upper"}
@@ -43,18 +42,22 @@ _KIND_TESTS = frozenset({"string", "number", "integer", "float"})
 _EQUALITY = frozenset({"eq", "ne", "==", "!=", "equalto"})
 _FIELD = re.compile(r"%(?:\((?P<name>[^()%]*)\))?(?P<form>[-+ #0-9.]*[a-zA-Z%])")
 
-DOUBTS: contextvars.ContextVar[dict[tuple[int, str], None]] = contextvars.ContextVar("doubts")
-"""The line and the value of each text such as `no` that the template has used as a boolean."""
 
-
-def tested(value: Any, line: int) -> Any:
+def tested(value: Any) -> Any:
     """Return a value that is used as a condition, and record a doubt if the value only looks false."""
     if template_values.reads_as_false(value):
-        DOUBTS.get()[line, value] = None
+        _doubt_boolean(value)
     return value
 
 
-def compared(operator: str, left: Any, right: Any, line: int = 0) -> tuple[Any, Any]:
+def _doubt_boolean(text: str) -> None:
+    template_doubts.record(
+        f"uses the text {text!r} as a boolean, but any text counts as true in a condition and equals neither true nor false",
+        "write true or false in the variable, or convert the text with the filter `bool`",
+    )
+
+
+def compared(operator: str, left: Any, right: Any) -> tuple[Any, Any]:
     """Check the operands of a comparison or of `in`, and return them in the form in which they are compared."""
     if type(left) is int and type(right) is int:  # the common case in loops needs no checks
         return left, right
@@ -63,9 +66,11 @@ def compared(operator: str, left: Any, right: Any, line: int = 0) -> tuple[Any, 
         late_values.check_equality("a comparison", left, right)
         for text, other in ((left, right), (right, left)):
             if isinstance(other, bool) and template_values.reads_as_boolean(text):
-                DOUBTS.get()[line, text] = None
+                _doubt_boolean(text)
     elif operator not in {"in", "notin"}:
         late_values.require_known("a comparison", left, right)
+        if isinstance(left, str) or isinstance(right, str):
+            left, right = template_values.spelling_of(left), template_values.spelling_of(right)
     elif isinstance(right, str | template_values.Spelled):
         left, right = template_values.spelling_of(left), template_values.spelling_of(right)
         late_values.check_search("`in`", right, left)
@@ -89,6 +94,8 @@ def operands(operator: str, left: Any, right: Any) -> tuple[Any, Any]:
         if not (has_port and is_sum):
             return spelling_of(left), spelling_of(right)
     if not isinstance(left, list | tuple):
+        for port in filter(late_values.is_port, (left, right)):
+            raise late_values.rejection("a calculation", late_values.found(port)[0])
         late_values.require_known("a calculation", left, right)
     return left, right
 
@@ -98,12 +105,14 @@ def _fields(text: str, values: Any) -> Any:
     fields = [match for match in _FIELD.finditer(text) if match["form"] != "%"]
 
     def checked(value: Any, forms: set[str]) -> Any:
-        printed = late_values.with_place(template_values.printed(value))
+        printed = late_values.with_place(template_values.converted(value))
         if forms == {"s"}:
             return printed
         late_values.require_known("a format other than %s", printed)
         return value if isinstance(value, int | float) else printed
 
+    if isinstance(values, dict | list) and not fields:  # Python accepts both
+        return ()
     if isinstance(values, dict) and "%(" in text:
         forms: dict[str, set[str]] = {}
         for match in fields:
@@ -141,10 +150,10 @@ def _check_trim(operation: str, text: str, args: Iterable[Any]) -> None:
 
 
 def _checked_text(name: str, value: Any, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> str:
-    text, operation = template_values.printed(value), f"`{name}`"
+    text, operation = template_values.converted(value), f"`{name}`"
     if name == "replace":
         for other in (*args[:2], *kwargs.values()):
-            template_values.printed(other)
+            template_values.converted(other)
         late_values.check_search(operation, text, str(args[0] if args else kwargs.get("old")))
     elif name == "trim":
         _check_trim(operation, text, (*args, *kwargs.values()))
@@ -168,15 +177,22 @@ def _checked_input(
     if name in _ORDERING and not isinstance(value, str):
         attribute = kwargs.get("attribute", next(iter(args[2 if name == "sort" else 1 :]), None))
         keys = map(filters.make_multi_attrgetter(environment, attribute), value)
-        late_values.require_known(operation, *keys)
+        late_values.require_known(operation, *_deciding(list(keys)))
     elif name == "dictsort" and "value" in (*args, *kwargs.values()) and isinstance(value, dict):
         late_values.require_known(operation, *value.values())
     elif name not in _PASSING_ON and isinstance(value, str):
         late_values.require_known(operation, value)
     elif name in _SELECTING and len(args) == name.endswith("attr"):
         for item in map(filters.make_attrgetter(environment, args[0] if args else None), value):
-            tested(item, 0)
-    return template_values.spelling_of(value) if name in _OF_ITEMS else value
+            tested(item)
+    has_base = name == "int" and (len(args) > 1 or "base" in kwargs)
+    return template_values.spelling_of(value) if name in _OF_ITEMS or has_base else value
+
+
+def _deciding(keys: list[Any]) -> list[Any]:
+    """Return the parts of sort keys that can decide the order. For the items of a map, these are the names."""
+    names = [key[0][0] for key in keys if isinstance(key[0], tuple) and key[0] and isinstance(key[0][0], str)]
+    return names if len({name.lower() for name in names}) == len(keys) else keys
 
 
 def adapted_filter(environment: jinja2.Environment, name: str) -> Callable[..., Any]:
@@ -212,7 +228,7 @@ def adapted_test(name: str, function: Any) -> Callable[..., Any]:
 @jinja2.pass_environment
 def _join(environment: jinja2.Environment, value: Any, d: Any = "", attribute: Any = None) -> str:
     items: Iterator[Any] = map(filters.make_attrgetter(environment, attribute), value)
-    return template_values.printed(d).join(map(template_values.printed, items))
+    return template_values.converted(d).join(map(template_values.converted, items))
 
 
 def _format(value: str, *args: Any, **kwargs: Any) -> str:
@@ -223,10 +239,10 @@ def _format(value: str, *args: Any, **kwargs: Any) -> str:
 
 def _urlencode(value: Any) -> str:
     def encoded(item: Any, *, in_query: bool) -> str:
-        text = str(late_values.with_place(template_values.printed(item)))
+        text = str(late_values.with_place(template_values.converted(item)))
         return late_values.url_encoded(text, functools.partial(utils.url_quote, for_qs=in_query))
 
-    if not isinstance(value, dict | list | tuple):
+    if isinstance(value, str) or not isinstance(value, Iterable):
         return encoded(value, in_query=False)
     pairs = value.items() if isinstance(value, dict) else value
     return "&".join(f"{encoded(key, in_query=True)}={encoded(item, in_query=True)}" for key, item in pairs)

@@ -1,7 +1,7 @@
 """Splits a file template into Jinja's tokens, with three changes to Jinja's rules.
 
-- A line that contains only tags and comments produces no output. Every other line keeps its indentation and its line
-  break. Jinja's own options for this also remove the line break after a tag that follows text.
+- The module `template_spacing` decides about the spaces around tags. Jinja's own options for this also remove the line
+  break after a tag that follows text, and are used only in the compatibility mode 0.3.
 - The shell's `${#name}` is text and does not start a comment.
 - A decimal number such as `1.50` keeps its spelling.
 """
@@ -11,35 +11,24 @@ from collections.abc import Iterator
 
 from jinja2 import lexer
 
-Token = tuple[int, str, str]
-"""A token's line number, type and text."""
+from coordinator.config.compiler import template_spacing
+
+Token = template_spacing.Token
 
 _SHELL_LENGTH = re.compile(r"\$\{#(?=\S)(?![^{}\n]*#\})")
 _HIDDEN = "$\udfff#"  # a document cannot contain a surrogate
-_TAG = "\0"
-_ONLY_TAGS = re.compile(rf"^[ \t]*({_TAG}(?:[{_TAG} \t]*{_TAG})?)[ \t]*(?:\n|\Z)", re.MULTILINE)
-_TAG_STARTS = frozenset({lexer.TOKEN_BLOCK_BEGIN, lexer.TOKEN_COMMENT_BEGIN})
-_TAG_ENDS = frozenset(
-    {lexer.TOKEN_BLOCK_END, lexer.TOKEN_COMMENT_END, lexer.TOKEN_RAW_BEGIN, lexer.TOKEN_RAW_END}
-)
 _CLOSED_EARLY = re.compile(r"[^\s{}#+-][^{}\n#]*\}|.*?\{#", re.DOTALL)
 
 
 class Lexer(lexer.Lexer):
-    """The lexer of file templates. Its environment must have neither `trim_blocks` nor `lstrip_blocks`."""
+    """The lexer of file templates."""
 
     def tokeniter(
         self, source: str, name: str | None, filename: str | None = None, state: str | None = None
     ) -> Iterator[Token]:
         source = _SHELL_LENGTH.sub(_HIDDEN, lexer.newline_re.sub("\n", source))
         tokens = list(super().tokeniter(source, name, filename, state))
-        starts = list(_starts(source, tokens))
-        dropped = _tag_lines(source, tokens, starts)
-        for (line, kind, written), start in zip(tokens, starts, strict=True):
-            text = written
-            if kind == lexer.TOKEN_DATA:
-                flags = dropped[start : start + len(text)]
-                text = "".join(character for character, flag in zip(text, flags, strict=True) if not flag)
+        for line, kind, text in tokens if self.lstrip_blocks else template_spacing.adjusted(source, tokens):
             if kind == lexer.TOKEN_FLOAT:
                 yield from _spelled(line, text)
             elif text or kind != lexer.TOKEN_DATA:
@@ -52,35 +41,6 @@ class Lexer(lexer.Lexer):
         for line, kind, text in self.tokeniter(source, None):
             if kind == lexer.TOKEN_COMMENT and _CLOSED_EARLY.match(text):
                 yield line
-
-
-def _starts(source: str, tokens: list[Token]) -> Iterator[int]:
-    """Yield the offset of each token. The only text between two tokens is the space that `{%-` has removed."""
-    position = 0
-    for _line, _kind, text in tokens:
-        position = source.index(text, position)
-        yield position
-        position += len(text)
-
-
-def _tag_lines(source: str, tokens: list[Token], starts: list[int]) -> bytearray:
-    """Return a flag for each character of the source, which is set if the character's line contains only tags. As in
-    Jinja, `{%+` keeps the indentation and `+%}` keeps the line break.
-    """
-    masked, is_in_tag = list(source.replace(_TAG, "x")), False
-    for (_line, kind, text), start in zip(tokens, starts, strict=True):
-        is_in_tag = is_in_tag or kind in _TAG_STARTS
-        if is_in_tag or kind in _TAG_ENDS:
-            size = len(text.rstrip() if kind in _TAG_ENDS else text)
-            masked[start : start + size] = _TAG * size
-        is_in_tag = is_in_tag and kind not in _TAG_ENDS
-    dropped = bytearray(len(source))
-    for match in _ONLY_TAGS.finditer("".join(masked)):
-        first, last = match.span(1)
-        start = first if source[first + 2] == "+" else match.start()
-        end = last if source[last - 3] == "+" else match.end()
-        dropped[start:end] = b"\1" * (end - start)
-    return dropped
 
 
 def _spelled(line: int, text: str) -> Iterator[Token]:

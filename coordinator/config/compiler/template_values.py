@@ -8,9 +8,13 @@ from typing import Any
 
 import jinja2
 
+from coordinator.config.compiler import template_doubts
+
 _TRUE = frozenset({"true", "yes", "y", "on", "1"})
 _FALSE = frozenset({"false", "no", "n", "off", "0"})
 _JSON_NUMBER = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][-+]?[0-9]+)?")
+_DIGITS_AS_TEXT = re.compile(r"[-+]?[0-9]+")
+_VERSION = re.compile(r"[0-9]+\.0*[1-9][0-9]*")
 _NUMBER_MARK = "\udfff"  # a document cannot contain a surrogate
 _MARKED_NUMBER = re.compile(r'"\\udfff([-+.0-9eE]+)"')
 _ROUNDINGS = {"common": decimal.ROUND_HALF_UP, "ceil": decimal.ROUND_CEILING, "floor": decimal.ROUND_FLOOR}
@@ -60,11 +64,38 @@ class Spelled:
         return super().__hash__()
 
 
+class _Decimal(float):
+    """A decimal number as its author wrote it. `3.10` and `3.1` are the same number, but different versions."""
+
+    spelling: str
+    is_variable = False
+
+    def __eq__(self, other: object) -> bool:
+        is_equal = super().__eq__(other)
+        if is_equal is not True or not isinstance(other, _Decimal) or other.spelling == self.spelling:
+            return is_equal
+        spellings = (self.spelling, other.spelling)
+        if not all(map(_VERSION.fullmatch, spellings)):
+            return True
+        are_versions = (self.is_variable and other.is_variable) or any(s.endswith(".10") for s in spellings)
+        template_doubts.record(
+            f"treats {' and '.join(sorted(spellings))} as {'different versions' if are_versions else 'the same number'}",
+            "to compare versions, write them in quotes; to compare numbers, convert one with the filter `float`",
+        )
+        return not are_versions
+
+    def __ne__(self, other: object) -> bool:
+        return not self == other
+
+    def __hash__(self) -> int:
+        return super().__hash__()
+
+
 class _SpelledInt(Spelled, int):
     pass
 
 
-class _SpelledFloat(Spelled, float):
+class _SpelledFloat(Spelled, _Decimal):
     pass
 
 
@@ -73,6 +104,26 @@ def spelled(number: float, spelling: str) -> Spelled:
     result = _SpelledInt(number) if isinstance(number, int) else _SpelledFloat(number)
     result.spelling = spelling
     return result
+
+
+def of_variable(value: object, number: float | None) -> object:
+    """Return a scalar of a variable as a template sees it. `number` is given if `value` is that number's spelling."""
+    if number is not None and not template_doubts.follows_0_3():
+        value = spelled(number, str(value))
+    elif isinstance(value, float):
+        value = _Decimal(value)
+        value.spelling = str(value)
+    if isinstance(value, _Decimal):
+        value.is_variable = True
+    return value
+
+
+def literal(number: float, spelling: str) -> object:
+    """Return a decimal number that is written in a template."""
+    rendering = template_doubts.CURRENT.get()
+    if spelling != str(number):
+        rendering.note_dependence()
+    return number if rendering.is_mode_0_3 else spelled(number, spelling)
 
 
 def spelling_of(value: Any) -> Any:  # noqa: ANN401 any value of a template
@@ -90,13 +141,40 @@ def printed(value: object) -> str:
         return str(value)
     if value is None:
         raise jinja2.TemplateRuntimeError("an expression evaluates to none, so there is no value to insert")
-    kind = (
-        "a map" if isinstance(value, dict) else "a list" if isinstance(value, list | tuple) else "this value"
-    )
-    raise HintedError(
-        f"{kind} cannot be printed; only text, numbers and booleans can",
-        "use a loop, or one of the filters `join` and `tojson`",
-    )
+    if not isinstance(value, dict | list | tuple):
+        raise HintedError(
+            "this value cannot be printed; only text, numbers, booleans, lists and maps can",
+            "use a loop, or one of the filters `join` and `tojson`",
+        )
+    if not isinstance(value, list) or not all(type(item) in {int, float, _Decimal} for item in value):
+        template_doubts.record(
+            f"prints {'a map' if isinstance(value, dict) else 'a list'} in Python's notation",
+            "use a loop, or one of the filters `join` and `tojson`",
+        )
+    return repr(_in_python(value))
+
+
+def _in_python(value: Any) -> object:  # noqa: ANN401 any value of a template
+    if isinstance(value, dict):
+        return {_in_python(key): _in_python(item) for key, item in value.items()}
+    if isinstance(value, list | tuple):
+        items = [_in_python(item) for item in value]
+        return items if isinstance(value, list) else tuple(items)
+    if isinstance(value, _SpelledFloat) and not value.is_variable:
+        return float(value)
+    if value is not None:
+        printed(value)  # rejects what is not data
+    return spelling_of(value)
+
+
+def converted(value: object) -> str:
+    """Return the text that a filter or an operator makes of a value."""
+    if value is None:
+        template_doubts.record(
+            'converts a missing value to the text "None"', "give the value a default, as in `get(NAME, '')`"
+        )
+        return str(value)
+    return str(value) if isinstance(value, bool) and template_doubts.follows_0_3() else printed(value)
 
 
 def reads_as_false(value: object) -> bool:
@@ -139,9 +217,12 @@ def to_json(value: object, indent: int | str | None, escape: Callable[[str], str
         if isinstance(item, Spelled):
             if _JSON_NUMBER.fullmatch(item.spelling):
                 return _NUMBER_MARK + item.spelling
-            return item.spelling if item.spelling.isdigit() else item  # leading zeros need quotes
+            # A leading zero or plus sign needs quotes.
+            return item.spelling if _DIGITS_AS_TEXT.fullmatch(item.spelling) else item
         if isinstance(item, dict):
-            return {escape(key) if isinstance(key, str) else key: plain(item[key]) for key in item}
+            return {
+                escape(key) if isinstance(key, str) else spelling_of(key): plain(item[key]) for key in item
+            }
         if isinstance(item, list | tuple):
             return [plain(element) for element in item]
         return escape(str(item)) if isinstance(item, str | jinja2.Undefined) else item

@@ -13,7 +13,7 @@ import msgspec
 
 from coordinator import limits
 from coordinator.config import findings, references
-from coordinator.config.compiler import layout, parameters, placeholders, source
+from coordinator.config.compiler import layout, parameters, placeholders, running, source
 
 Path = findings.Path
 Filler = placeholders.Filler
@@ -40,7 +40,9 @@ class Shared:
         generated: layout.Layout,
         collector: findings.Findings,
         numbers: source.Numbers | None = None,
+        system: running.System | None = None,
     ) -> None:
+        self.system = system or running.System(running.NONE)
         self.numbers = numbers or {}
         self.document = document
         self.layout = generated

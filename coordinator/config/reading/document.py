@@ -16,7 +16,15 @@ import msgspec
 from coordinator import limits, role
 from coordinator.config import findings, model, notation, rollout_settings, shape, shape_hints, validation
 from coordinator.config.compiler import flatten, running, site_memo, source
-from coordinator.config.reading import document_stream, merge, positions, repair, scalars, variable_numbers
+from coordinator.config.reading import (
+    document_stream,
+    merge,
+    positions,
+    program_texts,
+    repair,
+    scalars,
+    variable_numbers,
+)
 from coordinator.support import decoding
 
 _RULE_OF_MISSING = {"schema": "S01", "general": "S02", "master_domain": "S02"}
@@ -202,6 +210,7 @@ def _checked(
     is_source = value.get("schema") == model.SOURCE_SCHEMA
     spelling = functools.partial(_spelling, parts)
     numbers = variable_numbers.keep_spelling(value, spelling) if is_source else {}
+    program_texts.keep_spelling(value, spelling, is_source=is_source)
     mended = repair.fitted(value, source.SourceDocument if is_source else model.Document)
     whole = () not in lost.parts
     _report_shape(parts, mended.faults, collector, lost, is_source=is_source)

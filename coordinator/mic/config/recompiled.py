@@ -17,9 +17,8 @@ from coordinator.support import wording
 _File = tuple[names.RoleName, str]
 """The name of a role and of one of its files."""
 _HINT = (
-    "since 0.4.0, a line with text keeps its indentation and line break, a number such as 1.50 is a number, "
-    "variables and keys take precedence over built-in names, and filters apply to values instead of placeholders; "
-    "review these files in the plan"
+    "review these files in the plan; docs/compatibility.md lists the corrections of each release, "
+    "and what the compatibility mode 0.3 changes"
 )
 
 

@@ -1,12 +1,24 @@
 """Describes the running system to the compiler, which takes the defaults of a document from it."""
 
+import contextvars
+
 import anyio.to_thread
 
 from coordinator.apitypes import base, kv
 from coordinator.config import model
 from coordinator.config.compiler import running
+from coordinator.host import compatibility
 from coordinator.mic.request import context
 from coordinator.mic.state import membership
+
+REQUESTED_MODE = contextvars.ContextVar("requested_mode", default=compatibility.OFF)
+"""The compatibility mode that the current request asks for."""
+
+
+class Templates:
+    """The part of the system's compatibility mode that only the coordinator needs to know."""
+
+    is_mode_0_3 = False
 
 
 async def of(ctx: context.RequestContext) -> running.Running:
@@ -18,10 +30,12 @@ async def of(ctx: context.RequestContext) -> running.Running:
         body = await anyio.to_thread.run_sync(model.canonical, document)
     members = membership.by_name(state.content)
     joined = {name for name, admission in members.items() if membership.enrolled(admission.server_id)}
-    return running.Running(body, frozenset(document.servers.keys() - joined))
+    is_requested = compatibility.MODE_0_3 in {REQUESTED_MODE.get(), ctx.deps.server_mode()}
+    is_mode_0_3 = is_requested or ctx.component(Templates).is_mode_0_3
+    return running.Running(body, frozenset(document.servers.keys() - joined), is_mode_0_3)
 
 
 async def show(ctx: context.RequestContext, _caller: context.Caller, _request: kv.Nothing) -> base.Basis:
     """Return what a client needs to compile a document in the same way as the coordinator."""
     system = await of(ctx)
-    return base.Basis(system.body.decode(), tuple(sorted(system.absent)))
+    return base.Basis(system.body.decode(), tuple(sorted(system.absent)), system.is_mode_0_3)

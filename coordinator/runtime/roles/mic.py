@@ -11,6 +11,7 @@ start-up.
 
 import errno
 import functools
+import os
 import pathlib
 from collections.abc import Awaitable, Callable
 
@@ -384,8 +385,11 @@ class MicRole:
             role_types.load,
             context.clock,
             context.random,
-            server_mode=lambda: compatibility.server_mode(
-                context.server_directory, default=compatibility.MODE if from_0_1 else compatibility.OFF
+            server_mode=lambda: (
+                compatibility.server_mode(
+                    context.server_directory, default=compatibility.MODE if from_0_1 else compatibility.OFF
+                )
+                or compatibility.requested(os.environ)
             ),
             save_authority=functools.partial(authority.Authority.save, disk=home.root),
             lineage=store if isinstance(store, port.Lineage) else None,

@@ -8,8 +8,14 @@ from coordinator.cli import session
 from coordinator.client import api_client
 from coordinator.config import reading
 from coordinator.config.compiler import running
+from coordinator.host import compatibility
 
 ASSUMED = "note: this result uses the defaults of a new system"
+
+
+def offline(console: session.Session, body: bytes = b"") -> running.Running:
+    """Return the system for which a document is compiled without a coordinator."""
+    return running.Running(body, is_mode_0_3=console.requested_mode == compatibility.MODE_0_3)
 
 
 def traced(
@@ -18,7 +24,7 @@ def traced(
     """Compile a document. The system is contacted only if the document uses defaults. If the system does not respond,
     the result has the defaults of a new system, and a note says so.
     """
-    result = reading.traced(files, catalogue)
+    result = reading.traced(files, catalogue, offline(console))
     if not result.reading.uses_defaults:
         return result
     try:
@@ -28,4 +34,5 @@ def traced(
             raise
         console.message(f"{ASSUMED} ({error.message})")
         return result
-    return reading.traced(files, catalogue, running.Running(basis.document.encode(), frozenset(basis.absent)))
+    system = running.Running(basis.document.encode(), frozenset(basis.absent), basis.is_mode_0_3)
+    return reading.traced(files, catalogue, system)

@@ -36,7 +36,7 @@ def validate(files: tuple[str, ...], form: str) -> int:
     FILES can be one or more files, a folder, or - for standard input.
     """
     console = session.current()
-    result = reading.check(sources.read(files), console.catalogue())
+    result = reading.check(sources.read(files), console.catalogue(), defaults.offline(console))
     body = msgspec.json.encode(Verdict(result.valid, result.findings))
     structured = printing.structured(form, body)
     console.say(structured if structured is not None else _report(result))

@@ -13,7 +13,6 @@ from coordinator.cli.commands.configuration import defaults
 from coordinator.cli.output import findings, plan_text, printing
 from coordinator.config import equivalence, model, reading
 from coordinator.config.changes import excerpt, rendering, transition
-from coordinator.config.compiler import running
 from coordinator.config.migration import offline
 from coordinator.config.migration import rendering as way_rendering
 
@@ -30,11 +29,13 @@ def show(
     is printed now.
     """
     catalogue, (base, source) = shown.catalogue(), documents
-    origin = reading.read(sources.read(tuple(base)))
+    origin = reading.read(sources.read(tuple(base)), defaults.offline(shown))
     old = _document(origin)
     if origin.uses_defaults:
         shown.message(defaults.ASSUMED)
-    target = reading.check(sources.read(tuple(source)), catalogue, running.Running(model.canonical(old)))
+    target = reading.check(
+        sources.read(tuple(source)), catalogue, defaults.offline(shown, model.canonical(old))
+    )
     new = equivalence.kept(old, _document(target), target.texts.values())
     today = dt.datetime.fromtimestamp(shown.clock.wall(), dt.UTC).date()
     change_plan = transition.plan([transition.Live(None, old)], new, catalogue, today=today)

@@ -6,6 +6,7 @@ import pytest
 from coordinator.apitypes import base, compatibility
 from coordinator.config import model
 from coordinator.config.changes import removal_guard
+from coordinator.mic import compatibility_mode
 from coordinator.mic.state import keys
 from coordinator.propagation import signed_revision
 from coordinator.store import commands
@@ -186,3 +187,47 @@ async def test_a_system_whose_target_comes_from_0_2_is_in_that_mode_unless_0_3_h
     writes = (commands.put(keys.TARGET, raw), *(commands.put(key, b"") for key in evidence))
     await memory.MemoryStore.commit(world.store, commands.Txn((), writes, ()))
     assert await mode(world, await lead(world)) == expected
+
+
+def with_template(template):
+    plain = msgspec.json.decode(model.canonical(builders.document())) | {"schema": model.SOURCE_SCHEMA}
+    plain["roles"]["web1"] = {"type": "process", "params": {"command": ["a"], "files": {"f": template}}}
+    return base.Source(files=(base.File("system.json", msgspec.json.encode(plain).decode()),))
+
+
+async def after_0_3(world, served):
+    fields = msgspec.structs.astuple(served.ctx.state.content.target.content)[:11]
+    raw = served.ctx.signer.sign("target", msgspec.msgpack.encode((fields[0], fields[1] + 1, *fields[2:])))
+    await served.ctx.may_change().release()
+    await memory.MemoryStore.commit(world.store, commands.Txn((), (commands.put(keys.TARGET, raw),), ()))
+    return await lead(world)
+
+
+async def test_a_system_from_0_3_renders_its_templates_as_that_release_did_until_the_mode_is_turned_off():
+    async def applied(served):
+        assert (await world.ask(served, base.Verb.APPLY, base.Apply(source=source)))[0] == ""
+        return compatibility_mode.of_system(served.ctx, ""), served.ctx.state.expanded.roles["web1"].params[
+            "files"
+        ]["f"]
+
+    world, source = World(), with_template({"template": "{{ false | string }}"})
+    served = await lead(world)
+    assert await applied(served) == ("", "false")
+    served = await after_0_3(world, served)
+    await served.ctx.may_change().release()
+    served = await lead(world)
+    assert await applied(served) == ("0.3", "False")
+    assert served.ctx.mode() == "", "the earlier modes stay off"
+    await world.ask(served, base.Verb.COMPATIBILITY, compatibility.SetCompatibility(enabled=False))
+    assert await applied(served) == ("", "false")
+    await world.ask(
+        served, base.Verb.COMPATIBILITY, compatibility.SetCompatibility(enabled=True, release="0.3")
+    )
+    assert await applied(served) == ("0.3", "False")
+
+
+async def test_a_system_from_0_3_without_templates_needs_no_mode():
+    world = World()
+    served = await lead(world)
+    await world.ask(served, base.Verb.APPLY, base.Apply(source=with_template("plain")))
+    assert await mode(world, await after_0_3(world, served)) == ""

@@ -4,24 +4,34 @@ import json
 
 import pytest
 
-from coordinator.config import expansion
+from coordinator.config import expansion, reading
+from coordinator.config.compiler import running
 from tests.support.source_documents import TEXT, check_text
 
 DB = "{% set db = roles(like='pg') | first %}"
+VARIABLES = "{release: 3.10, broken: [3.1], fee: 1.50, debug: false, site: {name: Acme}}"
 
 
-def checked(template, variables="{}"):
+def document(template, variables):
     role = (
         '{type: process, run_on: {site_labels: {ring: pilot}}, name: "{server}-app", params: {command: [app], '
         f"secrets: {{db: {{from: db}}}}, files: {{f: {{template: {json.dumps(template)}}}}}}}, variables: {variables}}}"
     )
-    return check_text(TEXT.replace("roles: {mic1:", f"roles: {{app: {role}, mic1:"))
+    return TEXT.replace("roles: {mic1:", f"roles: {{app: {role}, mic1:")
+
+
+def checked(template, variables="{}"):
+    return check_text(document(template, variables))
+
+
+def file_of(result):
+    return expansion.expand(result.document).roles["b002-a-app"].params["files"]["f"]
 
 
 def rendered(template, variables="{}"):
     result = checked(template, variables)
     assert result.findings == ()
-    return expansion.expand(result.document).roles["b002-a-app"].params["files"]["f"]
+    return file_of(result)
 
 
 @pytest.mark.parametrize(
@@ -36,6 +46,16 @@ def rendered(template, variables="{}"):
         ("{% if true %}\r\na {% if true %}b{% endif %}\r\n{% endif %}\r\n", "a b\n"),
         ("n=${#array[@]} ${#}\necho\n{# note #}\n${#{{ 'a' }}}", "n=${#array[@]} ${#}\necho\n${#a}"),
         ("5 ${# dollars #}", "5 $"),
+        ("{% macro m(a=1) %}up {{ a }}{% endmacro %}\n#!/bin/sh\n{{ m() }}", "#!/bin/sh\nup 1"),
+        ("  {% set a %}x\ny{% endset %}\n{{ a }}", "x\ny"),
+        ("l:\n  {% for i in 'ab' %}- {{ i }}\n  {% endfor %}\nb", "l:\n  - a\n  - b\nb"),
+        ("  {% for i in 'abc' %}{% if i != 'b' %}- {{ i }}\n  {% endif %}{% endfor %}\n", "  - a\n  - c\n"),
+        ("  {% if false %}a\n  {% endif %}\nb", "b"),
+        ("  {% if true %}a\n  {% else %}b\n  {% endif %}\nc", "  a\nc"),
+        ("  {% if false %}a\n  {% else %}b\n  {% endif %}\nc", "  b\nc"),
+        ("x = {% if false %}1\n  {% else %}2\n  {% endif %}\nc", "x = 2\nc"),
+        ("  {% for i in 'ab' %}{{ i }},\n  {% endfor %}c", "  a,\n  b,\n  c"),
+        ("  {% for i in 'ab' %}{{ i }},\n  {%- endfor %}\n", "  a,b,"),
     ],
 )
 def test_only_a_line_of_tags_disappears(template, text):
@@ -58,6 +78,9 @@ def test_only_a_line_of_tags_disappears(template, text):
         ("{{ api.values is defined }} {{ api['get'] | default('-') }}", "{api: {}}", "false -"),
         ("{{ vars.name }} {{ server }} {{ server.name }} {{ role.server }}", "{name: a, server: db}", "a db b002-a b002-a"),
         ("{{ roles | join }} {{ roles(like='pg') | first }} {{ site.name }}", "{roles: [a], site: {name: b}}", "a b002-pg b"),
+        ("{{ phone | tojson }} {{ mode | int(base=8) }}", "{phone: +4930123, mode: 0644}", '"+4930123" 420'),
+        ("{{ ports }} {{ q.items() | urlencode }}", "{ports: [80, 443], q: {a: 1, b: 2}}", "[80, 443] a=1&b=2"),
+        ("{{ log != 'off' }} {{ e.items() | sort | first | last }}", "{log: '{state}/x', e: {a: '{state}'}}", "true {state}"),
         ("{{ host | upper }} {{ host == 'b002.lan' }}", "{host: '{site}.lan'}", "B002.LAN true"),
     ],
 )  # fmt: skip
@@ -68,54 +91,73 @@ def test_a_value_has_the_meaning_that_its_author_expects(template, variables, te
 @pytest.mark.parametrize(
     "expression",
     [
-        *(
-            "{}.keys",
-            "'a'.upper",
-            "[1]",
-            "{'a': 1}",
-            "roles",
-            "vars",
-            "self",
-            "namespace()",
-            "none ~ ''",
-            "(1).real",
-        ),
-        *(
-            "[[1]] | join",
-            "[1] | string",
-            "'%s' % [1]",
-            "'%s' | format(range)",
-            "{}.items()",
-            "'maybe' | bool",
-        ),
+        *("{}.keys", "'a'.upper", "roles", "vars", "self", "namespace()", "none", "(1).real", "[range]"),
+        *("'%s' | format(range)", "{}.items()", "'maybe' | bool"),
     ],
 )
-def test_only_text_numbers_and_booleans_are_printed(expression):
+def test_only_data_is_printed(expression):
     assert [finding.severity for finding in checked("{{ " + expression + " }}").findings] == ["error"]
 
 
 @pytest.mark.parametrize(
     "expression",
     [
-        *("db.port | int", "db.port + 1", "db.port * 2", "db.port > 1", "db.port == 5432", "'%5s' % db.port"),
-        *("db.address | replace('.', '-')", "db.address.startswith('10.')", "db.address.split('.')[0]"),
-        *("db.address[:2]", "db.address | length", "':' in db.address", "db.address in ['10.1.2.12']"),
-        *(
-            "[db] | map(attribute='address') | unique | first",
-            "[db] | selectattr('port', 'eq', 5432) | length",
-        ),
-        *("('x' ~ db.address) | upper", "{'a': 1}.get(db.address, 2)", "db.address == role.address"),
-        *(
-            "'{secret_value:db}' | lower",
-            "'{secret_value:db}' | trim",
-            "'{secret_value:db}' | tojson | urlencode",
-        ),
-        *("'{var:tax}' | int", "'{state}' | replace('/', '-')"),
+        *("db.port | int", "db.port + 1", "db.port * 2", "db.port > 1", "'%9s' % db.port", "db.address | length"),
+        *("db.address | replace('.', '-')", "db.address.split('.')[0]", "db.address[:2]", "':' in db.address"),
+        *("('x' ~ db.address) | upper", "'{secret_value:db}' | tojson | urlencode", "'{var:tax}' | int"),
+        *("'{state}' | replace('/', '-')", "'{state}'.startswith('/')", "'a:{port:pg}'.split(':')[1]"),
     ],
-)
-def test_an_operation_on_a_placeholder_is_rejected(expression):
+)  # fmt: skip
+def test_an_operation_on_a_placeholder_is_rejected_if_the_file_is_certainly_wrong(expression):
     (finding,) = checked(DB + "{{ " + expression + " }}").findings
     assert (finding.severity, "cannot be applied to {" in finding.message) == ("error", True), finding
+
+
+@pytest.mark.parametrize(
+    ("expression", "text"),
+    [
+        ("db.port == 5432", "false"),
+        ("db.address.startswith('10.')", "false"),
+        ("db.address in ['10.1.2.12']", "false"),
+        ("db.address == role.address", "false"),
+        ("[db] | map(attribute='address') | unique | first", "{address:b002-pg}"),
+        ("[db] | selectattr('port', 'eq', 5432) | length", "0"),
+        ("{'a': 1}.get(db.address, 2)", "2"),
+        ("'{secret_value:db}' | trim", "{secret_value:db}"),
+        ("'{secret_value:db}' | lower", "{secret_value:db}"),
+        ("'{state}/shop.log'.split('/')[-1]", "shop.log"),
+        ("'{state}' | length > 0", "true"),
+        ("'pg://{address:pg}/shop'.split(':')[0]", "pg"),
+        ("site.labels.get('zone') | lower == 'a'", "false"),
+        ("['a', true]", "['a', True]"),
+        ("{'a': 1}", "{'a': 1}"),
+        ("release in broken", "false"),
+        ("release == 3.1", "false"),
+        ("fee == 1.5", "true"),
+    ],
+)
+def test_an_expression_that_may_be_wrong_causes_a_warning_about_its_line(expression, text):
+    result = checked(DB + "\n{{ " + expression + " }}", VARIABLES)
+    ((severity, message),) = {
+        (one.severity, one.message[:6]) for one in result.findings if "template" in one.message
+    }
+    assert (severity, message, file_of(result)) == ("warning", "line 2", text)
+
+
+@pytest.mark.parametrize(
+    ("template", "text"),
+    [
+        ("a {% if true %}b{% endif %}\nc", "a bc"),
+        ("{{ fee * 2 }} {{ 2.50 }}", "1.501.50 2.5"),
+        ("{{ debug | string }} {{ debug }}", "False false"),
+        ("{{ site.name }} {{ vars.site.name }}", "b002 Acme"),
+    ],
+)
+def test_mode_0_3_keeps_the_results_of_that_release(template, text):
+    source = [reading.Source("a.yaml", document(template, VARIABLES).encode())]
+    old, new = (reading.read(source, running.Running(is_mode_0_3=mode)) for mode in (True, False))
+    assert file_of(old) == text != file_of(new)
+    assert new.uses_defaults, "a client must ask the system for its mode"
 
 
 @pytest.mark.parametrize(

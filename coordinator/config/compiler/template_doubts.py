@@ -1,0 +1,48 @@
+"""Collects the expressions of a file template that may not do what their author meant, and tells the template which
+release's rules to follow. The module is pure.
+"""
+
+import contextvars
+import inspect
+from collections.abc import Callable
+
+import msgspec
+
+
+class Doubt(msgspec.Struct, frozen=True):
+    """The cause of a warning about one line of a template."""
+
+    line: int
+    message: str
+    """What the template does, as the rest of a sentence."""
+    hint: str
+    rejection: str = ""
+    """For an operation on a placeholder, the error to report if the file turns out to be wrong."""
+
+
+class Rendering(msgspec.Struct):
+    """The state of one rendering of one file."""
+
+    is_mode_0_3: bool
+    note_dependence: Callable[[], None]
+    """Records that the file depends on the compatibility mode."""
+    doubts: dict[Doubt, None] = {}
+
+
+CURRENT: contextvars.ContextVar[Rendering] = contextvars.ContextVar("rendering")
+
+
+def follows_0_3() -> bool:
+    """Return whether the rule of release 0.3.0 applies. Call this function only where the rules differ."""
+    rendering = CURRENT.get()
+    rendering.note_dependence()
+    return rendering.is_mode_0_3
+
+
+def record(message: str, hint: str, rejection: str = "") -> None:
+    """Record a doubt about the line of the template that is being evaluated."""
+    frame = inspect.currentframe()
+    while frame is not None and "__jinja_template__" not in frame.f_globals:
+        frame = frame.f_back
+    line = frame.f_globals["__jinja_template__"].get_corresponding_lineno(frame.f_lineno) if frame else 1
+    CURRENT.get().doubts[Doubt(line, message, hint, rejection)] = None
