@@ -101,7 +101,7 @@ class State(msgspec.Struct, frozen=True):
     setback_s: float = 0.0
     """How far the files of the stopped program have gone back in time."""
     is_outdated: bool = False
-    """Whether the program's position is lower than it was when the program stopped."""
+    """Whether the data is certainly older than it was when the program last ran."""
     blocked_s: float = 0.0
     """Since when the role host has been unable to start the program, or 0."""
 

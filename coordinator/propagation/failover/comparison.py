@@ -89,7 +89,7 @@ def outdated(own: activity.Told) -> activity.Told:
 
 def _compare(own: activity.Told, other: activity.Told, *, is_listed: bool) -> Verdict:
     if own.position is None:
-        is_ahead = is_listed and other.size_bytes > 0 and not own.size_bytes
+        is_ahead = is_listed and other.size_bytes > 0 and (not own.size_bytes or own.setback_s > SLIGHT_S)
     elif other.position is None or other.position < 0:
         return Verdict.PENDING
     elif own.position < 0 or not other.position:

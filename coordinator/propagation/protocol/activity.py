@@ -129,7 +129,7 @@ class Told(msgspec.Struct, frozen=True, array_like=True):
     size_bytes: int = 0
     """The size of the program's files. Unless `unchecked` is set, the value only shows whether there are any."""
     setback_s: float = 0.0
-    """How far the files of a stopped instance have gone back in time. The value is infinite if its position has too."""
+    """How far the files of a stopped instance have gone back in time. Infinity means that the data is certainly outdated."""
 
     @property
     def is_synced(self) -> bool:

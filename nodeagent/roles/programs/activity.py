@@ -88,7 +88,7 @@ class Activity:
         context = hands.now().context
         self._files = data_watch.DataWatch(pathlib.Path(context.node_directory), context.role)
         self._setback_s = 0.0
-        """How far the files of the stopped program have gone back in time; infinite if its position has too."""
+        """How far the files of the stopped program have gone back in time; infinite if the data is certainly outdated."""
         self._blocked_s = 0.0
         """Since when the program cannot be started as the active instance, or 0."""
         self._is_hanging = False
@@ -182,11 +182,11 @@ class Activity:
         return math.isinf(self._setback_s) or grant.cleared is False
 
     def _measure_setback(self) -> float:
-        """Return the setback of the files. Without `position`, only the loss of all files can be judged."""
-        data = self._data()
-        if self._hands.now().params.position is None and data.size_bytes(is_exact=False):
+        """Return the setback of the files. Without `position` and `data_directory`, only the loss of all files can be judged."""
+        data, params = self._data(), self._hands.now().params
+        if params.position is None and params.data_directory is None and data.size_bytes(is_exact=False):
             return 0.0
-        return self._files.setback_s(data)
+        return self._files.setback_s(data, is_data_only=params.data_directory is not None)
 
     # --- calls from the role ----------------------------------------------------------------------------------------
 
@@ -200,7 +200,7 @@ class Activity:
             if stopped_at is not None and is_comparable:
                 if self._position < stopped_at and (self._position >= 0 or setback_s):
                     setback_s = math.inf
-                elif not self._files.is_emptied:
+                elif not self._files.is_emptied and math.isfinite(setback_s):
                     setback_s = 0.0
                     self._files.accept(self._data())
         self._setback_s = setback_s

@@ -29,7 +29,6 @@ class Note(msgspec.Struct, frozen=True):
 
     path: str = ""
     """The file's path in hexadecimal, because it need not be valid UTF-8."""
-    inode: int = 0
     modified_ns: int = 0
     settled_ns: int = 0
     """An earlier value of `modified_ns`, which a power cut cannot undo."""
@@ -70,15 +69,21 @@ class DataWatch:
         settled_ns = min(settled_ns, new.modified_ns)
         self._store(msgspec.structs.replace(new, settled_ns=settled_ns, is_emptied=is_emptied))
 
-    def setback_s(self, data: instance_data.Data) -> float:
-        """Return by how many seconds the newest file is older than the one in the note, or 0."""
+    def setback_s(self, data: instance_data.Data, *, is_data_only: bool = False) -> float:
+        """Return by how many seconds the newest file is older than the one in the note, or 0. If the folders hold
+        nothing but data, and an older version has been copied over the noted file, the result is infinite.
+        """
         note, newest_ns = self._note, self._newest(data).modified_ns
         expected_ns = note.modified_ns
         with contextlib.suppress(OSError):
             status = pathlib.Path(os.fsdecode(bytes.fromhex(note.path))).stat() if note.path else None
-            if status is not None and status.st_ino == note.inode:
+            if status is not None:
                 newest_ns = max(newest_ns, status.st_mtime_ns)
-                expected_ns = expected_ns if note.boot_id == procfs.boot_id() else note.settled_ns
+                is_touched = status.st_ctime_ns > note.modified_ns
+                if is_touched and is_data_only and newest_ns < expected_ns:
+                    return math.inf
+                if not is_touched and note.boot_id != procfs.boot_id():
+                    expected_ns = note.settled_ns
         return max((expected_ns - newest_ns) / 1e9, EMPTIED_S if note.is_emptied else 0.0)
 
     def _newest(self, data: instance_data.Data) -> Note:
@@ -87,7 +92,7 @@ class DataWatch:
         if not files:
             return Note()
         path, status = max(files, key=lambda file: file[1].st_mtime_ns)
-        return Note(os.fsencode(path).hex(), status.st_ino, status.st_mtime_ns, 0, procfs.boot_id())
+        return Note(os.fsencode(path).hex(), status.st_mtime_ns, 0, procfs.boot_id())
 
     def _store(self, note: Note) -> None:
         if note == self._note:

@@ -11,7 +11,7 @@ site_templates:
     roles: {pg: {group: db, order: 1}, pg2: {like: pg, group: db, order: 2}}
     structure: {a: [ic, shop1, pg2]}
 """
-PAIR = "templates: {pg: {params: {standby: [follow], standby_on: a}}}"
+PAIR = "templates: {pg: {params: {standby: [follow], synced: [synced], standby_on: a}}}"
 
 
 def backup(follows, **fields):

@@ -2,6 +2,7 @@
 
 import errno
 import functools
+import math
 import os
 import pathlib
 import types
@@ -437,12 +438,21 @@ async def test_a_program_that_empties_its_folder_when_it_stops_starts_again_at_o
     assert await starts_again(apart)
 
 
-async def test_a_power_cut_may_undo_the_latest_modification_time(apart: World, monkeypatch) -> None:
-    os.utime(run_with_data(apart), (1, 1))
-    watch, data = data_watch.DataWatch(apart.node, "redis1"), instance_data.Data(apart.node, "")
-    assert watch.setback_s(data) > 0
+@pytest.mark.parametrize(
+    ("is_copied", "is_data_only", "expected_s"), [(False, True, 0), (True, False, 9), (True, True, math.inf)]
+)
+def test_a_power_cut_may_undo_the_latest_write_but_copies_no_file(
+    apart, monkeypatch, is_copied, is_data_only, expected_s
+):
+    file, data = apart.node / "dump", instance_data.Data(apart.node, "")
+    file.write_text("sales")
+    noted_s = int(file.stat().st_mtime) + (-3600 if is_copied else 3600)  # before or after the file's ctime
+    os.utime(file, (noted_s, noted_s))
+    watch = data_watch.DataWatch(apart.node, "redis1")
+    watch.accept(data)
+    os.utime(file, (noted_s - 9, noted_s - 9))
     monkeypatch.setattr(procfs, "boot_id", lambda: "the next boot")
-    assert watch.setback_s(data) == 0
+    assert watch.setback_s(data, is_data_only=is_data_only) == expected_s
 
 
 async def test_a_standby_with_older_files_loses_its_marker(apart: World) -> None:
