@@ -22,6 +22,8 @@ class Holdings(msgspec.Struct, frozen=True):
     """The signed membership records of the relay's site, of its connected servers and of all revoked servers."""
     artifacts: tuple[str, ...] = ()
     """The digests of the artifacts in the relay's cache."""
+    retirements: bytes = b""
+    """An earlier trust bundle that has retired keys which `trust` still lists."""
 
     def verified(self, keyring: signing.Keyring) -> tuple[mirror.AnySigned, ...]:
         """Return the objects that have a valid signature. An outdated trust bundle is left out."""

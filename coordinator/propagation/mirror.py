@@ -24,6 +24,8 @@ from coordinator.trust import signing
 TARGET_KEY = "target"
 RECORD_KEY = "record"
 TRUST_KEY = "trust"
+RETIREMENTS_KEY = "retirements"
+"""The key of `SignedTrust.retirements` in the local configuration cache."""
 ADMISSION_PREFIX = "admission/"
 
 
@@ -67,6 +69,8 @@ class SignedRecord(msgspec.Struct, frozen=True):
 class SignedTrust(msgspec.Struct, frozen=True):
     raw: bytes
     content: signing.TrustBody
+    retirements: bytes = b""
+    """An earlier trust bundle, if it has retired keys that `raw` still lists. `content` does not trust those keys."""
 
 
 class SignedAdmission(msgspec.Struct, frozen=True):
@@ -234,11 +238,19 @@ def from_ledger(stored: Mapping[str, bytes], keyring: signing.Keyring) -> Conten
     `keyring` comes from the server's identity. If the cache contains a newer trust bundle, that bundle's keys are
     used instead.
     """
-    if TRUST_KEY in stored:
-        keyring = keyring.renewed(stored[TRUST_KEY])
-    trust_raw = stored.get(TRUST_KEY, b"")
-    rest = tuple(verify(raw, keyring) for key, raw in sorted(stored.items()) if key != TRUST_KEY)
-    return Content(SignedTrust(trust_raw, keyring.body)).take_all(rest)
+    trust = stored_trust(stored, keyring)
+    keyring = signing.Keyring(keyring.cluster, trust.content)
+    others = (raw for key, raw in sorted(stored.items()) if key not in {TRUST_KEY, RETIREMENTS_KEY})
+    return Content(trust).take_all(tuple(verify(raw, keyring) for raw in others))
+
+
+def stored_trust(stored: Mapping[str, bytes], keyring: signing.Keyring) -> SignedTrust:
+    """Load only the trust bundle from the local configuration cache; see `from_ledger`."""
+    raw, retirements = stored.get(TRUST_KEY, b""), stored.get(RETIREMENTS_KEY, b"")
+    body = keyring.renewed(raw).body if raw else keyring.body
+    # The cache has verified the earlier bundle, which can only take trust away.
+    kept = signing.with_retirements(body, signing.unverified(retirements)) if retirements else body
+    return SignedTrust(raw, kept, b"" if kept is body else retirements)
 
 
 def to_ledger(content: Content) -> dict[str, bytes]:

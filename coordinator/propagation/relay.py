@@ -460,7 +460,8 @@ class Relay:
             if signed.content.site == site or signed.content.state is objects.AdmissionState.EXPELLED
         )
         presented = (child.hello.admission for child in self.publisher.children.values())
-        return holdings.Holdings(content.trust.raw, tuple(dict.fromkeys((*stored, *presented))), artifacts)
+        admissions = tuple(dict.fromkeys((*stored, *presented)))
+        return holdings.Holdings(content.trust.raw, admissions, artifacts, content.trust.retirements)
 
     def _permit(self, request: requests.Asked, now: float) -> tuple[str, bytes]:
         """Handle a server's request for permission to restart its replicas. Return the response as (error code,

@@ -103,8 +103,7 @@ def read(layout: settings.Layout) -> Papers:
         raise errors.DamagedError(f"{authority.TRUST_FILE} is missing", hint="enroll this server again")
     ring = signing.Keyring.trusting(first, identity.cluster)
     stored = ledger.Ledger(server_state.Untouched(disk.DirectoryDisk(layout.ledger))).load().objects
-    raw = stored.get(mirror.TRUST_KEY, first)
-    trust = mirror.SignedTrust(raw, ring.renewed(raw).body)
+    trust = mirror.stored_trust({mirror.TRUST_KEY: first, **stored}, ring)
     return Papers(identity, trust, stored.get(mirror.ADMISSION_PREFIX + identity.server_id, b""))
 
 

@@ -195,6 +195,7 @@ _MSGPACK: dict[str, Any] = {
     "ledger boot counter": int,
     "ledger trial": effective.Began,
     "ledger kept revision": effective.Kept,
+    "ledger retirements": bytes,
     "authority": authority.Authority,
     "renewed identity": tuple[bytes, bytes, bytes],
     "seed": bootstrap._File,

@@ -1,11 +1,12 @@
-"""Fetches from the site relays the membership records and revocations that a restored store has lost.
+"""Fetches from the site relays the membership records, revocations and retirements of keys that a restored store has
+lost.
 
 `propagation.master` decides which relays to ask.
 """
 
 from coordinator import names
 from coordinator.mic.request import context, server_requests
-from coordinator.mic.servers import enroll, revoke
+from coordinator.mic.servers import enroll, revoke, rotate_keys
 from coordinator.propagation import holdings, mirror, operations
 from coordinator.propagation.protocol import objects
 from coordinator.trust import signing
@@ -28,6 +29,8 @@ async def reconcile(ctx: context.RequestContext) -> float:
 
 async def _merge(ctx: context.RequestContext, held: holdings.Holdings) -> bool:
     """Store the revocations and the newer membership records of one relay, and return whether there were any."""
+    for raw in filter(None, (held.retirements, held.trust)):
+        await rotate_keys.restore_retirements(ctx, raw)
     before = ctx.state.content
     stored = {signed.raw for signed in before.admissions.values()}
     unknown = holdings.Holdings(held.trust, tuple(raw for raw in held.admissions if raw not in stored))

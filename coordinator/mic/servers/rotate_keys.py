@@ -293,3 +293,23 @@ async def retire(ctx: context.RequestContext) -> bool:
         await ctx.commit(context.Change(revoke.puts([signed]), new_state, publish=True))
     _LOG.info("old keys retired", roots=1, retired=len(retired))
     return True
+
+
+async def restore_retirements(ctx: context.RequestContext, raw: bytes) -> None:
+    """Retire the CAs and signing keys that the trust bundle `raw` has retired, if this coordinator's store has lost
+    that. A bundle that no trusted key has signed is ignored. Raises the error of the store if the commit fails.
+    """
+    body = ctx.state.content.trust.content
+    try:
+        signing.Keyring(ctx.deps.cluster, body).verify(raw, signing.TRUST)
+        known = signing.unverified(raw)
+    except errors.SignatureError:
+        return
+    if ctx.signer.key_id in known.retired or signing.with_retirements(body, known) == body:
+        return
+    await sign_anew(ctx)
+    async with ctx.write_lock:
+        signed = revoke.trust(ctx, signing.with_retirements(ctx.state.content.trust.content, known))
+        new_state = msgspec.structs.replace(ctx.state, content=ctx.state.content.take(signed))
+        await ctx.commit(context.Change(revoke.puts([signed]), new_state, publish=True))
+    _LOG.info("old keys retired again after a recovery")

@@ -269,6 +269,8 @@ class Intake:
             )
         if new > current.content.serial:
             self.keyring = signing.Keyring(self.keyring.cluster, signed.content)
+            if signed.content != signing.unverified(signed.raw):
+                signed = msgspec.structs.replace(signed, retirements=current.retirements or current.raw)
             self._stage(signed)
         return ()
 
