@@ -112,7 +112,9 @@ class _Inputs(msgspec.Struct, frozen=True):
 
 def check_options(kind: Kind, options: stage_types.Options) -> None:
     """Raise `UsageError` for options that are invalid, or that this kind of change cannot honour."""
-    if kind is Kind.PREPARE and (options.is_given or options.stages or options.auto_revert or options.urgent):
+    is_tuned = options.keep not in {None, _DEFAULTS.keep} or options.keep_per
+    is_rolled_out = options.is_given or options.stages or options.auto_revert or options.urgent
+    if kind is Kind.PREPARE and (is_rolled_out or is_tuned):
         raise errors.UsageError(
             "rollout options cannot be used here, because preparing or withdrawing a revision does not roll it out",
             hint="pass the options when you activate the revision with `tiercast apply --prepared`",
