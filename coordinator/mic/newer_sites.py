@@ -10,17 +10,31 @@ from typing import cast
 import anyio.to_thread
 import msgspec
 
-from coordinator import errors
+from coordinator import errors, names
 from coordinator.apitypes import backups, base, stages
 from coordinator.config import addresses, expansion, model
 from coordinator.config.changes import removal_guard
 from coordinator.mic.config import document_source
+from coordinator.mic.holds import freezes
+from coordinator.mic.holds import verbs as hold_verbs
 from coordinator.mic.request import context, idempotency
-from coordinator.mic.rollout import policy, request, submit, transaction, windows
+from coordinator.mic.rollout import (
+    policy,
+    recovered_limits,
+    recovered_pause,
+    request,
+    submit,
+    transaction,
+    windows,
+)
 from coordinator.propagation.parent import offered_revisions
 from coordinator.propagation.protocol import objects, restarts
 
 CHECK_S = 1.0
+
+
+class _Seen(set[names.Serial]):
+    """The targets of late sites whose freezes this coordinator has restored."""
 
 
 async def reconcile(ctx: context.RequestContext) -> float:
@@ -28,12 +42,22 @@ async def reconcile(ctx: context.RequestContext) -> float:
     transaction that activates the document does so.
     """
     offers = ctx.master.offers
-    if (newest := offers.newest) is not None and offers.adoptable[0] != newest.content.digest:
-        await _document(ctx, newest)
+    if (newest := offers.newest) is not None:
+        await _restore_freezes(ctx, newest)
+        if offers.adoptable[0] != newest.content.digest:
+            await _document(ctx, newest)
     if offers.adopted_as(ctx.state.content.digest) is not None:
         async with ctx.write_lock:
             await transaction.Transaction(ctx, None).commit()
     return CHECK_S
+
+
+async def _restore_freezes(ctx: context.RequestContext, offered: offered_revisions.Offered) -> None:
+    """Store the freezes that only a late site knows. Each target is read once, so that an operator can thaw the sites."""
+    target, seen = offered.content.target, ctx.component(_Seen)
+    if target is not None and target.content.serial not in seen:
+        await hold_verbs.restore(ctx, recovered_limits.freezes(target.content, (), ctx.clock.wall()))
+        seen.add(target.content.serial)
 
 
 async def adopt(
@@ -44,6 +68,7 @@ async def adopt(
     errors of an apply.
     """
     newest = _newest(ctx, arguments)
+    await _restore_freezes(ctx, newest)
     document, record = await _document(ctx, newest), newest.content.record
     if document is None or record is None:
         raise errors.UnreachableError(
@@ -59,6 +84,7 @@ async def adopt(
         window="" if owed.period == restarts.DOCUMENT else owed.period,
         keep=owed.keep or None,
         keep_per=cast(stages.KeepPer, owed.keep_per if owed.keep else ""),
+        skip_frozen=bool(freezes.frozen_sites(ctx)),  # a frozen site follows after its thaw
     )
     change = request.ChangeRequest(
         source=base.Source(),
@@ -72,13 +98,22 @@ async def adopt(
         adopted=document,
     )
     try:
-        return await submit_adoption(ctx, caller, change)
+        applied = await submit_adoption(ctx, caller, change)
     except errors.ConflictError as error:
         if "--replace" in error.hint:  # an adoption has no such option
             error.hint = (
                 "wait for the rollout to end, or undo it with `tiercast rollout abort`, and try again"
             )
         raise
+    is_halted = newest.content.target is not None and recovered_limits.is_halted(
+        newest.content.target.content
+    )
+    if is_halted and (
+        arguments.dry_run or await recovered_pause.pause_adoption(ctx, applied.version.revision)
+    ):
+        warning = f"{recovered_pause.REASON}, so the adoption waits for `tiercast rollout resume`"
+        return msgspec.structs.replace(applied, warnings=(*applied.warnings, warning))
+    return applied
 
 
 async def submit_adoption(
@@ -105,9 +140,7 @@ async def overwrite(
         newest, sites = _newest(ctx, arguments), ctx.master.newer_sites
         if not arguments.dry_run:
             txn = transaction.Transaction(ctx, caller)
-            txn.retarget(
-                recovered=objects.with_recovered(txn.target.recovered, newest.content.numbers.target)
-            )
+            txn.release_newer_sites(newest.content)
             txn.detail = f"overwrote {newest.content.version} of {newest.server} with {ctx.state.version}"
             await txn.commit()
     return backups.Overwritten(ctx.state.version, sites)

@@ -12,6 +12,7 @@ from coordinator.apitypes import holds as apitypes_holds
 from coordinator.config import findings, topology
 from coordinator.mic.request import change_events, context
 from coordinator.mic.state import holds, keys, membership, records
+from coordinator.propagation import mirror, signed_revision
 from coordinator.store import commands
 from coordinator.support import name_lists
 
@@ -185,6 +186,14 @@ async def thaw(
     return apitypes_holds.Holds(views(ctx))
 
 
+async def restore(ctx: context.RequestContext, found: Iterable[records.Hold]) -> None:
+    """Store the freezes that a site has kept through a recovery, unless the same site is already frozen for as long."""
+    async with ctx.write_lock:
+        ends = {one.subject: one.until for one in ctx.state.holds}
+        if lost := [one for one in found if one.until > ends.get(one.subject, 0.0)]:
+            await _commit(ctx, None, lost, "")
+
+
 def _subject(site: str) -> str:
     return f"site{'s' * (',' in site)} {site}" if site else "the whole system"
 
@@ -241,11 +250,30 @@ async def _commit(
         else commands.delete(keys.HOLDS)
     )
     after = msgspec.structs.replace(ctx.state, holds=remaining)
-    change = context.Change((put,), after, caller=caller, detail=detail, publish=True)
+    operations: list[commands.Operation] = [put]
+    if (target := _target_with_freezes(ctx, remaining)) is not None:
+        after = msgspec.structs.replace(after, content=after.content.take(target))
+        operations.append(commands.put(keys.TARGET, target.raw))
+    change = context.Change(tuple(operations), after, caller=caller, detail=detail, publish=True)
     by = "" if caller is None else caller.name
     announcements = [(item.subject, f"{_describe_start(item)} {holds.told(item)}") for item in added]
     announcements += [(item, f"{_describe_end(*item)} by {by}") for item in ended]
     await change_events.commit(ctx, change, tuple(_event(ctx, by, *item) for item in announcements))
+
+
+def _target_with_freezes(
+    ctx: context.RequestContext, remaining: Iterable[records.Hold]
+) -> mirror.SignedTarget | None:
+    """Return a target that lists the freezes among `remaining`, or None if they have not changed. The sites keep the
+    target, so a freeze outlasts the loss of the store.
+    """
+    content, wall = ctx.state.content, ctx.clock.wall()
+    assert content.target is not None
+    listed, current = holds.for_target(remaining, wall), content.target.content
+    if listed == holds.for_target(ctx.state.holds, wall):
+        return None
+    target = msgspec.structs.replace(current, seq=current.seq + 1, term=ctx.may_change().term, freezes=listed)
+    return signed_revision.sign_target(ctx.signer, target, content.record)
 
 
 def _describe_start(item: records.Hold) -> str:

@@ -11,7 +11,7 @@ from coordinator.mic.migration import actions
 from coordinator.mic.request import context
 from coordinator.mic.request import rollout as history
 from coordinator.mic.restarts import pending
-from coordinator.mic.rollout import decide, engine, observation, request, transaction
+from coordinator.mic.rollout import decide, engine, observation, recovered_pause, request, transaction
 from coordinator.mic.state import rollout_progress, rollout_record
 from coordinator.mic.state.rollout_record import Record, State
 from coordinator.propagation.protocol import objects
@@ -33,6 +33,7 @@ class _Action:
 
 async def reconcile(ctx: context.RequestContext) -> float | None:
     """Take the next action of the rollout in progress, and return the seconds until the next attempt."""
+    await recovered_pause.restore(ctx)
     is_owed = await _delay_restarts(ctx)
     if ctx.state.latest_rollout.in_progress is None:
         return TURNS_POLL_S if is_owed else None

@@ -61,6 +61,7 @@ async def begin_migration_step(
 def release(txn: transaction.Transaction, record: Record, early: objects.Early) -> Record:
     """Tell more servers to run the prepared revision."""
     record, confirm_s = _start_confirmation(txn.ctx, record)
+    early = msgspec.structs.replace(early, keep=record.policy.keep, keep_per=record.policy.keep_per)
     txn.retarget(early=early, unconfirmed=txn.unconfirmed(confirm_s, record.policy))
     noted, policy = _note_offline(txn, record), record.policy
     offline = noted.released_offline[len(record.released_offline) :]
@@ -326,6 +327,11 @@ async def revert(txn: transaction.Transaction, record: Record, reason: str, outc
         txn.record_outcome(record, ABORTED)
         _withdraw(txn, record)
     elif unconfirmed is not None or record.migration is None:
+        if not record.previous.revision:
+            raise errors.RefusedError(
+                "the rollout cannot be aborted, because the recovery has lost the revision before it",
+                hint="run `tiercast rollback`, apply a corrected document with `--replace`, or run `tiercast rollout resume`",
+            )
         document = await urgent.without_rollout(ctx, record)
         document = await _with_usable_address(ctx, document) if unconfirmed is None else document
         change_plan = await plan.plan(ctx, document, restored=record.previous.revision)

@@ -16,7 +16,7 @@ from coordinator.mic.config import document_source, kept_source, plan, revision_
 from coordinator.mic.members import prepare as store_members
 from coordinator.mic.request import change_events, context, idempotency
 from coordinator.mic.request import rollout as history
-from coordinator.mic.rollout import strategy, turns, windows
+from coordinator.mic.rollout import recovered_limits, strategy, turns, windows
 from coordinator.mic.secrets import upkeep
 from coordinator.mic.servers import admissions
 from coordinator.mic.state import (
@@ -98,11 +98,26 @@ class Transaction:
         content = self.state.content.take(self._signed_target(self.state.content.record, **changes))
         self._update(content=content)
 
-    def _complete_adoption(self, adopted: names.Serial) -> None:
-        """Send the target to the sites whose revision is now the active one (see `mic.newer_sites`)."""
-        recovered = objects.with_recovered(self.target.recovered, adopted)
-        if self.target.unconfirmed is None and recovered != self.target.recovered:
-            self.retarget(recovered=recovered)
+    def release_newer_sites(self, offered: mirror.Content) -> None:
+        """Send the target to the sites that have kept a newer one through a recovery (see `mic.newer_sites`)."""
+        assert offered.target is not None
+        lost, current = offered.target.content, self.state
+        recovered = objects.with_recovered(self.target.recovered, lost.serial)
+        if recovered == self.target.recovered:
+            return
+        window, is_kept = (
+            self.target.window,
+            self.ctx.master.offers.adopted_as(current.content.digest) is not None,
+        )
+        is_idle = current.version == self.ctx.state.version and current.latest_rollout.in_progress is None
+        if is_kept and is_idle and window is not None and recovered_limits.is_halted(lost):
+            window = msgspec.structs.replace(window, hold=objects.Hold(everyone=True))
+        # Numbers from different generations cannot be compared, so only the documents decide what goes back.
+        restored = lost.active if is_kept else objects.Pointer(0, current.content.digest)
+        window = recovered_limits.with_way_back(
+            window, lost, restored, current.document, current.content.admissions
+        )
+        self.retarget(recovered=recovered, window=window)
 
     def change_window(self, **changes: object) -> None:
         """Change the maintenance window settings that are sent to the servers. Do nothing if the current rollout
@@ -330,8 +345,9 @@ class Transaction:
         `RequestContext.commit`.
         """
         await self.delay_restarts()
-        if (adopted := self.ctx.master.offers.adopted_as(self.state.content.digest)) is not None:
-            self._complete_adoption(adopted.content.numbers.target)
+        adopted = self.ctx.master.offers.adopted_as(self.state.content.digest)
+        if adopted is not None and self.target.unconfirmed is None:
+            self.release_newer_sites(adopted.content)
         ctx, before, after = self.ctx, self.ctx.state, self.state
         if after is before:
             return

@@ -10,6 +10,7 @@ from collections.abc import Iterable, Mapping
 from coordinator import names
 from coordinator.mic.state import records
 from coordinator.propagation import convergence
+from coordinator.propagation.protocol import objects
 
 MAINTENANCE, FREEZE = "maintenance", "freeze"
 
@@ -17,6 +18,16 @@ MAINTENANCE, FREEZE = "maintenance", "freeze"
 def in_force(held: Iterable[records.Hold], wall: float, kind: str = "") -> tuple[records.Hold, ...]:
     """Return the maintenance periods and freezes that have not expired."""
     return tuple(one for one in held if one.until > wall and kind in {"", one.kind})
+
+
+def for_target(held: Iterable[records.Hold], wall: float) -> tuple[objects.Freeze, ...]:
+    """Return the freezes in force in the form for a signed target, with one entry for the sites that thaw together."""
+    by_end: dict[tuple[float, bool], list[names.SiteName]] = {}
+    for one in in_force(held, wall, FREEZE):
+        by_end.setdefault((one.until, bool(one.site)), []).append(names.SiteName(one.site))
+    return tuple(
+        objects.Freeze(end, tuple(sorted(filter(None, sites)))) for (end, _), sites in sorted(by_end.items())
+    )
 
 
 def maintained(

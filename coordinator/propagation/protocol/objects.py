@@ -52,6 +52,9 @@ class Early(msgspec.Struct, frozen=True, array_like=True):
     """The revision number from which the hash values are computed, or 0 for the number of the prepared revision. The
     selection therefore stays the same when an urgent change gives the prepared revision a new number.
     """
+    keep: int = 1
+    """How many replicas stay up if a recovery takes the revision back. Only the coordinator reads this field."""
+    keep_per: str = ""
 
 
 class Unconfirmed(msgspec.Struct, frozen=True, array_like=True):
@@ -188,6 +191,10 @@ class Target(msgspec.Struct, frozen=True, array_like=True):
     recovered: tuple[names.Serial, ...] = ()
     """For each generation that a recovery has ended, the newest target that the coordinator knows of. A server with
     a still newer target keeps it until an operator has decided; see `is_unrecovered`.
+    """
+    freezes: tuple[Freeze, ...] | None = None
+    """All freezes, so that a recovery finds those that its backup lacks. The value is None if no coordinator of release
+    0.5.0 or later has recorded them. Servers follow `Window.frozen` instead.
     """
 
     @property

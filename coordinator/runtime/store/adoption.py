@@ -17,7 +17,8 @@ from coordinator import effects, errors, names
 from coordinator.config import expansion, model, topology
 from coordinator.hop import ledger
 from coordinator.host import disk, lock
-from coordinator.mic.state import bootstrap, chunks, keys, records
+from coordinator.mic.rollout import recovered_limits
+from coordinator.mic.state import bootstrap, chunks, holds, keys, records
 from coordinator.mic.state import membership as servers
 from coordinator.propagation import mirror, signed_revision
 from coordinator.propagation.protocol import objects
@@ -110,6 +111,9 @@ def _puts(
     rollout = names.RolloutId(f"r{result.version.revision}-{ground.random.token(ROLLOUT_BYTES)}")
     record, target = _reissue(result, signer, rollout, wall)
     digest, expanded = record.content.digest, expansion.expand(model.decode(result.body))
+    pending = (target.content.window and target.content.window.pending) or ()
+    own = (one.conditions for one in pending if one.revision == result.best.version.revision)
+    owed = max(own, key=lambda one: one.keep, default=objects.Conditions())  # a rollback takes the same turns
     rollout_record = records.Rollout(
         rollout,
         result.version,
@@ -118,7 +122,9 @@ def _puts(
         roles=sum(role.running for role in expanded.roles.values()),
         sites=len(expanded.document.sites),
         asked=len(topology.places(expanded.document)),
-        author="store recover",
+        author=recovered_limits.AUTHOR,
+        keep=owed.keep,
+        keep_per=owed.keep_per,
     )
     content = mirror.Content(result.trust, target, record, result.admissions)
     admissions = {server: admission.raw for server, admission in result.admissions.items()}
@@ -132,6 +138,7 @@ def _puts(
         commands.put(keys.TARGET, target.raw),
         commands.put(keys.record(result.version.revision), record.raw),
         commands.put(keys.rollout(rollout), records.encode(rollout_record)),
+        commands.put(keys.HOLDS, msgspec.msgpack.encode(result.holds(wall))),
         *(commands.put(keys.admission(server), raw) for server, raw in admissions.items()),
         *(() if has_body else chunks.split(keys.body(digest), result.body)),
         *(() if token is None else (commands.put(token.key, records.encode(token)),)),
@@ -143,8 +150,7 @@ def _reissue(
 ) -> tuple[mirror.SignedRecord, mirror.SignedTarget]:
     """Sign the chosen revision in the new generation.
 
-    The maintenance window is kept, so that a server which is waiting for its window does not restart now. Holds are
-    dropped, because the rollout that would end them is lost.
+    Windows, freezes and the hold of a paused rollout are kept, so that a waiting server does not restart now.
     """
     best, version = result.best, result.version
     assert best.content.record is not None
@@ -170,20 +176,21 @@ def _reissue(
         compatible=best.content.target.published_mode in {None, "0.1"},
         compatible_0_2=best.content.target.published_mode != "",
         second_schema=(version.revision,) if old_target.active.revision in old_target.second_schema else (),
-        window=_recovered_window(old_target),
+        window=_recovered_window(result, wall),
         recovered=result.recovered,
+        freezes=holds.for_target(result.holds(wall), wall),
     )
     signed = mirror.SignedRecord(signer.sign(objects.Kind.RECORD, objects.encode(record)), record)
     return signed, signed_revision.sign_target(signer, target, signed)
 
 
-def _recovered_window(target: objects.Target) -> objects.Window | None:
-    if (window := target.window) is None:
-        return None
-    pending = window.pending and tuple(
-        one for one in window.pending if one.revision <= target.active.revision
-    )
-    return msgspec.structs.replace(window, hold=objects.Hold(), pending=pending, queued=())
+def _recovered_window(result: recovery.Found, wall: float) -> objects.Window | None:
+    assert result.best.content.target is not None
+    chosen, document = result.best.content.target.content, model.decode(result.body)
+    window = recovered_limits.window(chosen)
+    window = recovered_limits.with_way_back(window, result.newest, chosen.active, document, result.admissions)
+    frozen = holds.for_target(result.holds(wall), wall)
+    return None if window is None else msgspec.structs.replace(window, frozen=frozen)
 
 
 def _corrected_admissions(
@@ -236,11 +243,14 @@ def _message(version: names.Version, former: str) -> str:
 
 
 def _trust(result: recovery.Found, signer: signing.Signer, version: names.Version) -> bytes:
-    """Return the newest trust bundle that the recovery found. If other sources list further revoked servers, those
-    servers are added and the bundle is signed again.
+    """Return the newest trust bundle that the recovery found. If other sources have revoked further servers or retired
+    further keys, the bundle is signed again with those.
     """
     body = result.trust.content
-    if result.trust.raw and set(body.revoked) == set(result.revoked):
+    for source in result.sources:
+        body = signing.with_retirements(body, source.content.trust.content)
+    is_complete = body is result.trust.content and not result.trust.retirements
+    if result.trust.raw and is_complete and set(body.revoked) == set(result.revoked):
         return result.trust.raw
     merged = msgspec.structs.replace(body, generation=version.generation, seq=1, revoked=result.revoked)
     return signer.sign(signing.TRUST, msgspec.msgpack.encode(merged))

@@ -23,7 +23,8 @@ from coordinator.config import addresses as document_addresses
 from coordinator.config import expansion, model, networks, topology
 from coordinator.hop import ledger
 from coordinator.host import disk
-from coordinator.mic.state import bootstrap, chunks, keys, membership
+from coordinator.mic.rollout import recovered_limits
+from coordinator.mic.state import bootstrap, chunks, keys, membership, records
 from coordinator.propagation import mirror, roll_call
 from coordinator.propagation.parent import authorization
 from coordinator.propagation.protocol import effective, messages, objects
@@ -114,6 +115,21 @@ class Found(msgspec.Struct, frozen=True, dict=True):
             else document
         )
         return self.best.body if moved is document else model.canonical(moved)
+
+    @property
+    def newest(self) -> objects.Target:
+        """Return the last target that the lost coordinator is known to have signed."""
+        targets = (one.content.target.content for one in self.sources if one.content.target)
+        return max(targets, key=lambda target: target.serial)
+
+    def holds(self, wall: float) -> tuple[records.Hold, ...]:
+        """Return the maintenance periods and freezes that the recovered store will have."""
+        item = self.state.keys.get(keys.HOLDS)
+        stored = records.HOLDS.decode(item.value) if item else ()
+        is_current = any(
+            one.name == STORE and one.content.numbers.target == self.newest.serial for one in self.sources
+        )
+        return recovered_limits.all_holds(self.newest, stored, wall, is_backup_older=not is_current)
 
     @property
     def is_moved(self) -> bool:

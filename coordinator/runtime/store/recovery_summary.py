@@ -8,6 +8,7 @@ from collections.abc import Iterator
 
 from coordinator import names
 from coordinator.config import expansion, model, networks, topology
+from coordinator.mic.rollout import recovered_limits
 from coordinator.propagation.protocol import objects
 from coordinator.runtime.store import recovery
 from coordinator.support import wording
@@ -108,11 +109,8 @@ def _restarts(result: recovery.Found, expanded: expansion.Expanded) -> Iterator[
     if not changed and not unknown:
         yield "restart   nothing restarts: every other server has reported what it runs"
     yield from _unconfirmed(result)
-    if target is not None and (held := target.content.window) and _is_halted(held.hold):
-        yield (
-            f"warning   a rollout was paused or had stopped, and the recovery ends that hold: servers that still owe "
-            f"revision {revision} start it in their window, unless you run `tiercast freeze` or roll back first"
-        )
+    if target is not None and recovered_limits.is_halted(target.content):
+        yield f"paused    the rollout of revision {revision} stays paused until you run `tiercast rollout resume`"
 
 
 def _unconfirmed(result: recovery.Found) -> Iterator[str]:
@@ -125,10 +123,6 @@ def _unconfirmed(result: recovery.Found) -> Iterator[str]:
         yield f"warning   revision {revision} was never confirmed, and the recovery makes it permanent"
     else:
         yield f"revert    revision {revision} was never confirmed; to keep it, choose it with --revision {revision}"
-
-
-def _is_halted(hold: objects.Hold) -> bool:
-    return (hold.everyone or bool(hold.servers)) and not hold.for_replicas
 
 
 def _losses(result: recovery.Found) -> Iterator[str]:

@@ -33,7 +33,7 @@ def check_start(records, run):
         is_early = canaries and run.site not in canaries
     if not is_early:
         return
-    if re.search(r"^(warning|note):.*stage", request.output, re.MULTILINE):
+    if re.search(r"^(warning|note):.*stages are omitted", request.output, re.MULTILINE):
         records.excuse("P2: the command has warned about the stages")
         return
     raise BrokenPromiseError("P2", f"{run.role} was restarted before the stage `{first}` had passed")

@@ -171,11 +171,7 @@ def _check_sale(records, stopped):
     began = [start for site, start, end in records.sales if site == stopped.site and start <= now < end]
     if not (began and postponed and postponed[-1] >= max(began[-1], stopped.started_at)):
         return
-    hurried = [
-        one
-        for one in records.accepted()
-        if "--now" in one.words or changes.can_undo(one) or one.kind == "restore"
-    ]
+    hurried = [one for one in records.accepted() if "--now" in one.words or changes.can_undo(one)]
     if len(postponed) * CHECK_S < GIVE_UP_S / 2 and not (hurried[1:] or records.overrides):
         raise BrokenPromiseError("P2", f"{stopped.role} was restarted during a sale, against `restart_when`")
 
@@ -214,15 +210,7 @@ def _must_keep(records, role, setting, old, new):
     if not causes or not all(map(_wants_turns, causes)):
         return False
     later = [one for one in records.accepted() if one.number > min(cause.number for cause in causes)]
-    return not any(
-        "skip" in one.words or (_is_at_once(one) and one.kind != "release") or _ends_rollout(one, new, old)
-        for one in later
-    )
-
-
-def _ends_rollout(request, new, old):
-    """The servers of a rollout that a restore has ended go back together."""
-    return request.kind == "restore" and new < old
+    return not any("skip" in one.words or ("--now" in one.words and one.kind != "release") for one in later)
 
 
 def _check_keep(records, stopped):

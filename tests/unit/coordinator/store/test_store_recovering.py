@@ -159,9 +159,9 @@ def test_the_summary_warns_of_an_address_in_the_network_of_a_private_site(addres
     ("hold", "warns"),
     [(objects.Hold(True), True), (objects.Hold(True, (), for_replicas=True), False), (objects.Hold(), False)],
 )
-def test_the_summary_warns_that_the_hold_of_a_paused_rollout_ends(hold, warns):
+def test_the_summary_says_that_a_paused_rollout_stays_paused(hold, warns):
     result, replace = found(mic_world.World(), ()), msgspec.structs.replace
     content = result.best.content
     target = replace(content.target.content, window=objects.Window("22:00-05:00", hold=hold))
     best = replace(result.best, content=replace(content, target=replace(content.target, content=target)))
-    assert ("ends that hold" in "\n".join(recovery_summary.summary(replace(result, best=best)))) is warns
+    assert ("stays paused" in "\n".join(recovery_summary.summary(replace(result, best=best)))) is warns

@@ -1,0 +1,103 @@
+"""Carries the limits on restarts over from the targets of a lost coordinator: freezes, the hold of a paused rollout,
+and `keep`. The module is pure.
+
+A backup is usually older than these limits, so they come from the signed targets that the sites hold.
+"""
+
+from collections.abc import Iterable, Iterator, Mapping
+
+import msgspec
+
+from coordinator import names
+from coordinator.config import model
+from coordinator.mic.rollout import policy
+from coordinator.mic.state import holds, records
+from coordinator.propagation import mirror
+from coordinator.propagation.protocol import effective, objects, restarts
+
+AUTHOR = "store recover"
+_REASON = "a freeze from before the recovery"
+_EARLIER_GENERATION = 0
+"""The revision that a server counts as running while its revision dates from before a recovery."""
+
+
+def freezes(target: objects.Target, known: Iterable[records.Hold], wall: float) -> tuple[records.Hold, ...]:
+    """Return the freezes in force according to a target. A freeze keeps its author and its reason if it is `known`."""
+    # A target of release 0.4.0 lists only the freezes of the sites that owe a change.
+    listed = target.freezes if target.freezes is not None else target.window.frozen if target.window else ()
+    stored = {(one.site, one.until): one for one in known if one.kind == holds.FREEZE}
+    return tuple(
+        stored.get((site, freeze.until))
+        or records.Hold(holds.FREEZE, "", site, freeze.until, wall, AUTHOR, _REASON)
+        for freeze in listed
+        for site in freeze.sites or ("",)
+        if freeze.until > wall
+    )
+
+
+def all_holds(
+    newest: objects.Target, stored: Iterable[records.Hold], wall: float, *, is_backup_older: bool
+) -> tuple[records.Hold, ...]:
+    """Return the maintenance periods and freezes of a recovered store, whose backup had the holds `stored`."""
+    current = holds.in_force(stored, wall)
+    shows_thaws = is_backup_older and newest.freezes is not None
+    kept = (one for one in current if one.kind != holds.FREEZE or not shows_thaws)
+    return tuple({one.subject: one for one in (*kept, *freezes(newest, current, wall))}.values())
+
+
+def is_halted(target: objects.Target) -> bool:
+    """Return whether a target holds servers back from its active revision, because the rollout is paused or has stopped."""
+    hold = objects.Hold() if target.window is None else target.window.hold
+    return (hold.everyone or bool(hold.servers)) and not hold.for_replicas and target.prepared is None
+
+
+def window(target: objects.Target) -> objects.Window | None:
+    """Return the window settings with which a target's active revision is issued again."""
+    if target.window is None:
+        return None
+    listed = target.window.pending
+    return msgspec.structs.replace(
+        target.window,
+        hold=target.window.hold if is_halted(target) else objects.Hold(),
+        pending=listed and tuple(one for one in listed if one.revision <= target.active.revision),
+        queued=(),
+    )
+
+
+def with_way_back(
+    settings: objects.Window | None,
+    lost: objects.Target,
+    restored: objects.Pointer,
+    document: model.Document,
+    admissions: Mapping[names.ServerId, mirror.SignedAdmission],
+) -> objects.Window | None:
+    """Add the conditions under which servers return from the revisions of the target `lost` to the `restored` revision,
+    whose document is `document`. Healthy replicas return in turn if they had started in turn.
+    """
+    is_replaced = lost.active.digest != restored.digest and lost.active.revision > restored.revision
+    keeps = (*_keeps(lost, restored), *([policy.keep_of(document)] if is_replaced else ()))
+    keep = max(keeps, key=lambda one: one.replicas, default=policy.Keep())
+    settings_or_new = settings or objects.Window("", pending=())
+    if not keep.replicas or settings_or_new.pending is None:  # release 0.3.0 has one `keep` for all restarts
+        return settings
+    servers = set(document.servers)
+    if lost.early is not None and not is_replaced:
+        members = (signed.content for signed in admissions.values())
+        servers &= {one.name for one in members if effective.is_early(lost, one.server_id, one.site)}
+    is_overdue = lost.unconfirmed is not None
+    conditions = objects.Conditions("", *keep, restarts.REVERT, forced=is_overdue, overdue=is_overdue)
+    change = objects.Pending(_EARLIER_GENERATION, conditions, withdrawn=True)
+    listed = (restarts.selecting(change, servers, sorted(document.servers)), *settings_or_new.pending)
+    return msgspec.structs.replace(settings_or_new, pending=listed)
+
+
+def _keeps(lost: objects.Target, restored: objects.Pointer) -> Iterator[policy.Keep]:
+    """Yield the `keep` of each change that the target `lost` has begun, and that the restored revision lacks."""
+    if lost.early is not None:
+        yield policy.Keep(lost.early.keep, lost.early.keep_per)
+    if lost.unconfirmed is not None and lost.active.revision > restored.revision:
+        yield policy.Keep(lost.unconfirmed.keep, lost.unconfirmed.keep_per)
+    for change in (lost.window and lost.window.pending) or ():
+        is_begun = change.withdrawn or change.revision <= lost.active.revision
+        if change.revision > restored.revision and is_begun:
+            yield policy.Keep(change.conditions.keep, change.conditions.keep_per)

@@ -1,0 +1,71 @@
+"""Gives the hold that a recovery has carried over a paused rollout, so that an operator can resume or abort it."""
+
+from coordinator import names
+from coordinator.mic.request import context
+from coordinator.mic.request import rollout as history
+from coordinator.mic.restarts import pending
+from coordinator.mic.rollout import cohorts, recovered_limits, transaction
+from coordinator.mic.state import rollout_record
+from coordinator.propagation.protocol import restarts
+
+REASON = "the rollout was paused or had stopped before the recovery"
+
+
+async def restore(ctx: context.RequestContext) -> None:
+    """Create the paused rollout if servers are held although no rollout is in progress."""
+    if not _lacks_rollout(ctx):
+        return
+    async with ctx.write_lock:
+        if _lacks_rollout(ctx):
+            txn, record = transaction.Transaction(ctx, None), _record(ctx)
+            txn.announce(record, record.state, record.reason)
+            txn.save(record)
+            await txn.commit()
+
+
+async def pause_adoption(ctx: context.RequestContext, revision: int) -> bool:
+    """Pause the rollout that adopts a site's paused revision, and return whether it was still running."""
+    async with ctx.write_lock:
+        record = ctx.state.latest_rollout.in_progress
+        if record is None or (record.version.revision, record.state) != (
+            revision,
+            rollout_record.State.RUNNING,
+        ):
+            return False
+        txn = transaction.Transaction(ctx, None)
+        txn.save(rollout_record.with_state(record, rollout_record.State.PAUSED, REASON))
+        await txn.commit()
+        return True
+
+
+def _lacks_rollout(ctx: context.RequestContext) -> bool:
+    target = ctx.state.content.target
+    is_held = target is not None and recovered_limits.is_halted(target.content)
+    return is_held and ctx.state.latest_rollout.in_progress is None
+
+
+def _record(ctx: context.RequestContext) -> rollout_record.Record:
+    """Return a rollout that ends when it is resumed. The pending changes in the target then decide the restarts."""
+    state = ctx.state
+    changes = [owed.change for owed in pending.of(ctx, state) if not owed.change.withdrawn]
+    held = max((one.revision for one in changes if not restarts.passes(one.conditions)), default=0)
+    is_passed = any(one.revision > held for one in changes)  # by an urgent change
+    first = held if is_passed else state.version.revision
+    base = names.Version(
+        state.version.generation, history.parent(ctx, first) if first in state.records else 0
+    )
+    step = rollout_record.Step(state.version, state.content.digest, cohorts.REST)
+    return rollout_record.Record(
+        id=state.rollout,
+        author=recovered_limits.AUTHOR,
+        message="",
+        started=ctx.clock.wall(),
+        base=base,
+        state=rollout_record.State.PAUSED,
+        reason=REASON,
+        steps=(step,),
+        previous=base,
+        activated=True,
+        rollout=state.rollout,
+        activated_as=first if is_passed else 0,
+    )
