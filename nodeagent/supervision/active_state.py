@@ -224,11 +224,11 @@ def replace_file(folder: pathlib.Path, name: str, data: bytes, *, durable: bool,
     """
     temporary = folder / f"{name}.new"
     temporary.unlink(missing_ok=True)
-    with temporary.open("xb") as file:
+    with temporary.open("xb", buffering=0) as file:
         os.fchmod(file.fileno(), mode)
-        file.write(data)
+        while data:
+            data = data[os.write(file.fileno(), data) :]
         if durable:
-            file.flush()
             os.fsync(file.fileno())
     temporary.replace(folder / name)
     if durable:

@@ -4,6 +4,7 @@ The database behaves like Redis. It keeps its data in its home directory, and a 
 instance that it follows, even if that instance is empty. A standby needs the password of the active instance to connect.
 """
 
+import os
 import pathlib
 
 from tests.simulation.chain import document, programs
@@ -30,6 +31,7 @@ class Instance:
         if writes != self.writes:
             self.writes = writes
             self.file.write_text(" ".join(map(str, writes)))
+            os.utime(self.file, (KERNEL.now, KERNEL.now))
 
     @property
     def is_synced(self):

@@ -1,10 +1,14 @@
 """A database loses its data while its server keeps its identity and its configuration."""
 
+import math
 import shutil
 
-from tests.simulation.chain import registry
+from tests.simulation.chain import document, registry
+from tests.simulation.chain.actions import changes
 from tests.simulation.linux.kernel import KERNEL
 
+RECENT_S = 10.0
+"""An image of this age lacks no more writes than a failover may lose."""
 FOR_DATABASES = {"needs": registry.has_databases, "server": registry.database_server}
 
 
@@ -35,13 +39,50 @@ def restore_old_state(world, server):
     _reboot(world, restored)
     world.wait(60)
     _reboot(world, restored)
-    world.disturb("image", restored, 3)
+    world.disturb("wipe", restored, 3)
     restored.delete("state")
     image.rename(state)
 
 
 def _data_folder(world, server):
     return server.data_disk if world.chain.directory else server.directory / "state"
+
+
+def _always_has(world, site, key):
+    """Return whether the databases of a site have had a parameter in every revision since they first had it."""
+    has = [
+        any(key in one["roles"][role].get("params", {}) for role in document.roles_like(one, "db", site))
+        for one in (request.document for request in world.records.accepted())
+        if site in one["sites"]
+    ]
+    return any(has) and all(has[has.index(True) :])
+
+
+def _is_recognisable(world, server):
+    taken_at, site = world.notes["images"][server], server.site
+    runs = [run for run in world.records.runs if run.site == site and run.is_active]
+    others = [run.activated_at for run in runs if run.server != server.name and run.ended_at > taken_at]
+    has_taken_over = bool(others) and any(
+        run.server == server.name and run.activated_at > max(taken_at, others[0]) for run in runs
+    )
+    if has_taken_over and not world.chain.directory:
+        return True
+    is_replicating = KERNEL.now - world.records.replicated_at.get(site, -math.inf) < 2
+    is_comparable = _always_has(world, site, "position") or _always_has(world, site, "data_directory")
+    return is_replicating and is_comparable and KERNEL.now - taken_at > RECENT_S
+
+
+@registry.action(weight=1, needs=registry.has_databases)
+def name_data_directory(world):
+    """Give every database the parameter `data_directory`, which restarts nothing."""
+
+    def edit(wanted):
+        for site in wanted["sites"]:
+            for role in document.roles_like(wanted, "db", site):
+                params = wanted["roles"][role].setdefault("params", {})
+                params["data_directory"] = params.get("directory", "{state}")
+
+    changes.apply(world, edit, "--now", 0)
 
 
 @registry.at_founding
@@ -65,8 +106,7 @@ def take_image(world):
 def restore_image(world, server, outage):
     """After a power failure, the disk with the data returns to its image.
 
-    The manual says that an image is recognised if the instance has taken over since the image was taken. Such an
-    image is no worse than an empty disk.
+    An image that P1 promises to recognise is no worse than an empty disk.
     """
     restored = world.servers[server]
     if restored not in world.notes.get("images", {}) or not restored.machine.is_on:
@@ -74,10 +114,7 @@ def restore_image(world, server, outage):
     for one in world.servers_of(restored.site) if outage == "site" else [restored]:
         if one.machine.is_on:
             _reboot(world, one)
-    taken_at = world.notes["images"][restored]
-    runs = [run for run in world.records.runs if run.site == restored.site and run.is_active]
-    others = [run.activated_at for run in runs if run.server != server and run.ended_at > taken_at]
-    if others and any(run.server == server and run.activated_at > max(taken_at, others[0]) for run in runs):
+    if _is_recognisable(world, restored):
         world.disturb("wipe", restored, 3)
         restored.disk = restored.disk if world.chain.directory else KERNEL.number()
     else:
