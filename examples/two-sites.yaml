@@ -1,12 +1,6 @@
 # Two sites of three servers each, all on one machine with a loopback address for each server.
 # `tiercast demo` applies this document after it has set up the first server.
-schema: tiercast/1
-general:
-  master_domain: acme
-
-domains:
-  acme: {fqdn: acme.example}
-  branch: {fqdn: branch.acme.example}
+schema: tiercast/2
 
 templates:
   web:                             # the settings of every role with `like: web`
@@ -21,38 +15,22 @@ templates:
       stop: {signal: SIGTERM, timeout: 5s}
 
 sites:
-  central:
-    type: master_communication
-    domains: [acme]
-    description: where the coordinator is
+  central:                         # the first server, c1, also runs the coordinator and the web UI
+    servers:
+      c1: {address: 127.0.10.1, roles: [icc1, greetc1]}
+      c2: {address: 127.0.10.2, roles: [webc1, greetc2]}
+      c3: {address: 127.0.10.3, roles: [webc2, greetc3]}
   north:
-    type: communication
-    domains: [branch]
     description: a branch, sometimes out of reach
-
-servers:
-  c1:
-    interfaces: {lan: "127.0.10.1"}
-  c2:
-    interfaces: {lan: "127.0.10.2"}
-  c3:
-    interfaces: {lan: "127.0.10.3"}
-  n1:
-    interfaces: {lan: "127.0.20.1"}
-    labels: {rack: a}
-  n2:
-    interfaces: {lan: "127.0.20.2"}
-    labels: {rack: a}
-  n3:
-    interfaces: {lan: "127.0.20.3"}
-    labels: {rack: b}
+    servers:
+      n1: {address: 127.0.20.1, roles: [icn1, greetn1], labels: {rack: a}}
+      n2: {address: 127.0.20.2, roles: [webn1, greetn2], labels: {rack: a}}
+      n3: {address: 127.0.20.3, roles: [webn2, greetn3], labels: {rack: b}}
 
 roles:
-  mic1: {type: mic, order: 1}
-  dc1: {type: dc, order: 1}
-  ws1: {type: ws, order: 1}
-  icc1: {type: ic, order: 1}
-  icn1: {type: ic, order: 1}
+  # Each site has a relay, which caches the configuration for the site's servers.
+  icc1: {type: relay}
+  icn1: {type: relay}
 
   # Two web servers on each site, from the template; webn2 uses another port.
   webc1: {like: web}
@@ -71,31 +49,3 @@ roles:
   greetn1: {type: greeter, params: {port: 9011, greeting: moin}}
   greetn2: {type: greeter, params: {port: 9012, greeting: moin}}
   greetn3: {type: greeter, params: {port: 9013, greeting: moin}}
-
-structure:
-  central:
-    c1:
-      - mic1
-      - dc1
-      - ws1
-      - icc1
-      - greetc1
-    c2:
-      - webc1
-      - greetc2
-    c3:
-      - webc2
-      - greetc3
-  north:
-    n1:
-      - icn1
-      - greetn1
-    n2:
-      - webn1
-      - greetn2
-    n3:
-      - webn2
-      - greetn3
-
-requirements:
-  every_communication_site: [ic]

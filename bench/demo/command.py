@@ -33,7 +33,8 @@ INTERRUPTED = 130
     show_default=True,
     help="The storage backend of the coordinator: the built-in store, or a private etcd with one or three members.",
 )
-def demo(keep: bool, web: bool, store: str) -> int:
+@click.option("-v", "--verbose", is_flag=True, help="Also print each edit, the plan, and all measurements.")
+def demo(keep: bool, web: bool, store: str, verbose: bool = False) -> int:
     """Run a demo system on this machine, with two sites of three servers each. The demo applies changes,
     disconnects one site, and lets that site catch up.
 
@@ -46,7 +47,7 @@ def demo(keep: bool, web: bool, store: str) -> int:
     if web and store != "raft":
         raise click.UsageError("--web always uses the built-in store, so it cannot be combined with --store")
     preflight.check(kind)
-    console = output.Show()
+    console = output.Show(verbose=verbose)
     try:
         with _terminable(), cluster.World(chain.PLACES if web else addresses.PLACES) as world:
             closing = _web(world, console, kind) if web else _closing_line(world, console, kind, keep=keep)

@@ -102,11 +102,11 @@ CHANGE = Edition(
         Edit('http.server, "8081"', 'http.server, "8082"'),
         Edit("ready: {tcp: 8081}", "ready: {tcp: 8082}"),
         # move: webn1 from n2 to n3
-        Edit("    n2:\n      - webn1\n", "    n2:\n"),
-        Edit("    n3:\n      - webn2\n", "    n3:\n      - webn1\n      - webn2\n"),
+        Edit("[webn1, greetn2]", "[greetn2]"),
+        Edit("[webn2, greetn3]", "[webn1, webn2, greetn3]"),
         # start: webc3 is new, on c1 beside the coordinator
         Edit("  webc2: {like: web}\n", "  webc2: {like: web}\n  webc3: {like: web}\n"),
-        Edit("      - icc1\n      - greetc1\n", "      - icc1\n      - webc3\n      - greetc1\n"),
+        Edit("[icc1, greetc1]", "[icc1, webc3, greetc1]"),
     ),
     _CHANGED,
 )

@@ -27,14 +27,14 @@ def show(position: story.Story) -> None:
         listeners = observe.holders(processes.values())
         for name, endpoint in processes.items():
             resident = observe.resident_kib(listeners[endpoint].pid) / 1024
-            position.show.seen(f"{name}: {resident:.1f} MiB in memory")
+            position.show.detail(f"{name}: {resident:.1f} MiB in memory")
         starts = sorted(position.run("version").took_s for _ in range(STARTS))
         took = sorted(_converged_ms(position))
         position.show.seen(
             f"time from apply to convergence with the {engine.title(position.engine)} store: {took[len(took) // 2]} ms "
             f"(median of {CHANGES} in-place changes; {took[0]} to {took[-1]} ms)"
         )
-        position.show.seen(
+        position.show.detail(
             f"`tiercast version`: {starts[len(starts) // 2] * 1000:.0f} ms (median of {STARTS})"
         )
 

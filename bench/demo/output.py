@@ -12,7 +12,8 @@ LINE_CHARACTERS = 220
 class Show:
     """Prints the demo's output. Each line is printed immediately, so that the progress is visible."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, verbose: bool = False) -> None:
+        self._verbose = verbose
         self._number = 0
         self._began = time.monotonic()
 
@@ -25,6 +26,11 @@ class Show:
         for line in lines:
             self.say(f"     {line}")
 
+    def detail(self, *lines: str) -> None:
+        """Print an observation only if the user has asked for details."""
+        if self._verbose:
+            self.seen(*lines)
+
     @contextlib.contextmanager
     def step(self, title: str) -> Iterator[None]:
         """Announce a step, and print its duration when it ends, even after an error."""
@@ -35,7 +41,7 @@ class Show:
             yield
         finally:
             now = time.monotonic()
-            self.say(f"     {now - began:.1f} s  (after {now - self._began:.1f} s)")
+            self.detail(f"{now - began:.1f} s  (after {now - self._began:.1f} s)")
 
     def tails(self, files: Iterable[pathlib.Path]) -> None:
         """Print the last lines of logs, for troubleshooting."""

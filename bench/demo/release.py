@@ -19,15 +19,11 @@ templates:
 """
 _EDITS = {
     "1": (
-        documents.Edit("schema: tiercast/1\n", "schema: tiercast/2\n"),
         documents.Edit("\ntemplates:\n", f"\n{_TEMPLATE}"),
         documents.Edit(
             "  webn1: {like: web}\n", "  webn1: {like: web}\n  shopn2: {like: shop}\n  shopn3: {like: shop}\n"
         ),
-        *(
-            documents.Edit(f"      - greet{name}\n", f"      - greet{name}\n      - shop{name}\n")
-            for name in SERVERS
-        ),
+        *(documents.Edit(f"greet{name}]", f"greet{name}, shop{name}]") for name in SERVERS),
     ),
     "2": (documents.Edit("{app: shop/1}", "{app: shop/2}"),),
 }
@@ -40,7 +36,9 @@ def ship(position: story.Story, first_revision: int) -> None:
     with position.show.step("ship an application to north, and then an update: `artifact put`, `apply`"):
         for revision, (version, edits) in enumerate(_EDITS.items(), first_revision):
             folder = releases.build(position.world.root / "build", version, DATA_BYTES)
-            position.show.seen(position.run("artifact", "put", str(folder), "--name", f"shop/{version}").last)
+            position.show.detail(
+                position.run("artifact", "put", str(folder), "--name", f"shop/{version}").last
+            )
             edition = documents.Edition(revision, edits, {})
             position.edit(edition)
             story.converged(position.world.run(*position.apply_words(edition, "all")))

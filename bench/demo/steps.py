@@ -29,7 +29,9 @@ def begin(position: story.Story) -> None:
         position.until(lambda: _status(position), "the API responds")
         position.hold(addresses.MIC)
         position.show.seen(
-            f"revision {documents.BASIC} is the initial document, with the roles mic, dc and ws on {first.name}",
+            f"revision {documents.BASIC} is the initial document, with the roles mic, dc and ws on {first.name}"
+        )
+        position.show.detail(
             f"the coordinator has pid {position.fixed[addresses.MIC].pid}, the web role has pid {observe.holder(addresses.WS).pid}",
         )
 
@@ -87,8 +89,8 @@ def example(position: story.Story) -> None:
         position.hold(
             addresses.WS, *((server.address, limits.PORT_SHELL) for server in addresses.PLACES.values())
         )
-        position.show.seen(
-            closing,
+        position.show.seen(closing)
+        position.show.detail(
             f"the coordinator did not restart and still has pid {position.fixed[addresses.MIC].pid}",
             f"the web role restarted once, pid {pids[0]} -> {pids[1]}; the client {client}",
             *_changed_lines(edition),
@@ -108,9 +110,9 @@ def change(position: story.Story) -> None:
     with position.show.step(
         f"apply revision {edition.revision}: some roles reload in place, one restarts, one moves, and one is new"
     ):
-        position.show.seen(*position.edit(edition))
+        position.show.detail(*position.edit(edition))
         plan = position.run("plan", str(position.file(edition))).out.strip().splitlines()
-        position.show.seen("the plan:", *(f"  {line}" for line in plan))
+        position.show.detail("the plan:", *(f"  {line}" for line in plan))
         closing = story.converged(position.world.run(*position.apply_words(edition, "all")))
         old = position.programs
         before = position.see(edition)
@@ -145,7 +147,7 @@ def without_north(position: story.Story) -> None:
     with position.show.step(
         f"apply revision {edition.revision} while north is offline: `apply --wait reachable`"
     ):
-        position.show.seen(*position.edit(edition))
+        position.show.detail(*position.edit(edition))
         ran = position.run(*position.apply_words(edition, "reachable"))
         if not ran.last.startswith("reached: ") or not all(name in ran.last for name in NORTH):
             raise UnseenError(
@@ -166,7 +168,7 @@ def come_back(position: story.Story) -> None:
     with position.show.step(
         f"apply revision {edition.revision}, then power north back on, two revisions behind"
     ):
-        position.show.seen(*position.edit(edition))
+        position.show.detail(*position.edit(edition))
         begun, words = time.monotonic(), position.apply_words(edition, "all")
         waiting = position.world.begin(*words)
         position.until(lambda: _central_runs(edition), "central runs the new revision")

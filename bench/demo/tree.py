@@ -31,7 +31,9 @@ def show(position: story.Story, revision: int) -> None:
     with position.show.step(f"show when each tier received revision {revision}"):
         position.show.seen(f"coordinator {addresses.FIRST.name:<26} r{revision} issued   {_clock(issued)}")
         for site in dict.fromkeys(server.site for server in addresses.PLACES.values()):
-            position.show.seen(*_site(position.world, site, revision, issued))
+            relay, *servers = _site(position.world, site, revision, issued)
+            position.show.seen(relay)
+            position.show.detail(*servers)
 
 
 def _site(world: cluster.World, site: str, revision: int, issued: float) -> Iterator[str]:

@@ -10,6 +10,7 @@ import pytest
 from coordinator import names
 from coordinator.config import initial_document, model, reading, validation
 from coordinator.config.changes import diff, rendering, transition
+from coordinator.config.compiler import running
 from coordinator.config.rules import change_rules, versions
 from tests.support import builders
 
@@ -340,7 +341,8 @@ def test_from_the_basic_document_to_two_sites_is_direct_and_restarts_no_mic() ->
         master_domain="acme",
         fqdn="acme.example",
     )
-    read = reading.check(reading.files(["examples/two-sites.yaml"], lambda: b""), builders.CATALOGUE)
+    files = reading.files(["examples/two-sites.yaml"], lambda: b"")
+    read = reading.check(files, builders.CATALOGUE, running.Running(model.canonical(started)))
     assert read.document is not None
     made = transition.plan(
         [transition.Live(names.Version(1, 1), started, frozenset({C1}))],
