@@ -28,10 +28,7 @@ PEERS = {
     TREE: "Bare tree in Python",
     "tree-c": "Bare tree in C",
 }
-HEADLINE = (
-    *("servers_count", "apply_ms", "rollout_ms", "office_cpu_us", "office_memory_bytes"),
-    *("server_cpu_us", "server_memory_bytes", "site_bytes"),
-)
+HEADLINE = ("apply_ms", "rollout_ms", "server_memory_bytes")
 MEMORY = {
     "agent_bytes": "The server agent",
     "worker_bytes": "Each worker process",
@@ -100,18 +97,6 @@ def _chain(folder: Folder, names: Iterable[str] = chain_table.TITLES) -> str:
     return markdown.table(head, rows) + caption
 
 
-def _transport(folder: Folder) -> str:
-    tiercast_row = folder.row(PRODUCT, tls=True)
-    table = markdown.table(
-        ("Tiercast with mutual TLS, as in production", "etcd without TLS", "A bare relay tree in Python"),
-        [map(_ms, (tiercast_row, folder.row(PRODUCT, "etcd"), folder.row(PRODUCT, TREE)))],
-    )
-    before = f"""The next table measures only the transport. It shows the time to deliver {_task(tiercast_row)} and collect all acknowledgements, with all
-components on one machine with two cores. Tiercast's agents run the product's connection and subscriber code. Like the
-minimal clients of the other systems, they do not verify signatures or write to disk in this comparison."""
-    return f"{_paragraph(before)}\n\n{table}"
-
-
 def _agents(folder: Folder) -> str:
     cases = (
         ("The product's agents, mutual TLS", PRODUCT, True),
@@ -164,7 +149,6 @@ def _memory(folder: Folder) -> str:
 BLOCKS: Mapping[str, Callable[[Folder], str]] = {
     "headline": functools.partial(_chain, names=HEADLINE),
     "chain": _chain,
-    "transport": _transport,
     "agents": _agents,
     "full": _full,
     "memory": _memory,

@@ -53,7 +53,8 @@ def plain(text: str) -> Any:
     return json.loads(LONG.sub(lambda found: "x" * int(found[1]), json.dumps(read[0])))
 
 
-BASE = plain(BLOCKS.findall(TEXT)[0])
+SHORT_FORM, LONG_FORM = BLOCKS.findall(TEXT)[:2]
+BASE = plain(LONG_FORM)
 OVERRIDES = next(found for block in BLOCKS.findall(TEXT) if set(found := plain(block)) == {"overrides"})
 
 
@@ -71,8 +72,9 @@ def document(*changes: Any) -> model.Document:
     return read.document
 
 
-def test_the_document_of_the_page_is_valid_without_a_warning() -> None:
-    read = reading.check([reading.Source("page", BLOCKS.findall(TEXT)[0].encode())], CATALOGUE)
+@pytest.mark.parametrize("example", [SHORT_FORM, LONG_FORM], ids=["short", "long"])
+def test_the_document_of_the_page_is_valid_without_a_warning(example: str) -> None:
+    read = reading.check([reading.Source("page", example.encode())], CATALOGUE)
     assert read.findings == ()
 
 

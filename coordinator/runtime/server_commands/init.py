@@ -191,7 +191,6 @@ def _print_next_steps(layout: settings.Layout, *, is_running: bool) -> None:
         *(() if is_running else (f"  tiercast server run --dir {layout.word}",)),
         "  tiercast login                        create your account with the secret",
         "  tiercast token create --server NAME   print the join command for server NAME",
-        f"  tiercast server export-keys --dir {layout.word} -o FILE",
-        "                                        back up the keys; store FILE elsewhere",
+        "  tiercast backup create -o FILE        back up the system; store FILE elsewhere",
     ):
         click.echo(line, err=True)

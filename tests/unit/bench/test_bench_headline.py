@@ -46,11 +46,11 @@ def test_every_block_is_rendered_and_each_ratio_comes_from_one_run(tmp_path):
     pages = [pathlib.Path(shutil.copy(ROOT / name, tmp_path)) for name in ("README.md", "docs/bench.md")]
     assert headline.update(tmp_path, pages) == []
     readme, manual = (page.read_text() for page in pages)
-    assert "| 58 ms | 20 ms | 20 ms |" in readme
+    assert "| From the activation to the last acknowledgement | - | - | 2.5 ms |" in readme
     assert "| The product's agents, mutual TLS | 58 ms | 2.9 |" in manual
     assert "| Minimal agents, no TLS | 44 ms | 1.1 |" in manual
     assert "777 ms" in manual
-    assert "| Branch server at another site: CPU time | 20 ms | 30 ms (1.50 times) | - |" in readme
+    assert "| Branch server at another site: CPU time | 20 ms | 30 ms (1.50 times) | - |" in manual
     assert "| From the activation to the last acknowledgement | - | - | 2.5 ms |" in manual
     assert all(f"<!-- figures: {name} -->" in readme + manual for name in headline.BLOCKS)
 

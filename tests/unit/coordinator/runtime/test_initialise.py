@@ -62,7 +62,7 @@ def test_it_says_what_to_do_next_and_never_shows_the_token(tmp_path: pathlib.Pat
         del os.environ["TIERCAST_CONTEXT_FILE"]
     assert done.exit_code == 0
     next_ = done.output.partition("next:")[2]
-    for word in ("server run", "token create", "server export-keys"):
+    for word in ("server run", "token create", "backup create"):
         assert word in next_
     assert "tca_" not in done.output
     assert "tca_" in context.read_text()
