@@ -4,28 +4,29 @@ SHELL := /bin/bash
 .SHELLFLAGS := -eu -o pipefail -c
 .NOTPARALLEL:
 .DEFAULT_GOAL := help
-.PHONY: help demo dist check test soak lint packages lock clean
+.PHONY: help demo dist check test test-system soak lint packages lock clean
 
 PYTHON ?= python3
 # Only the command line sets VERSION, because many environments have a variable of this name.
 VERSION :=
 BIN := .venv/bin
-WORKERS := --numprocesses 4 --dist loadscope  # system tests spend more time waiting than computing
+PYTEST := $(BIN)/pytest --continue-on-collection-errors --dist loadscope
 INSTALLED := .venv/.installed
 COMPILED := .venv/.compiled
 unexport PYTHONDONTWRITEBYTECODE  # the tests load the same modules thousands of times
 PIP := -m pip --disable-pip-version-check --no-input --quiet --quiet
 
 help:
-	@echo "make demo      Run two sites on this machine: apply a change, disconnect a site and let it catch up"
-	@echo "make dist      Build the release archive in dist/; PYTHONS, ARCHITECTURES and VERSION change what it contains"
-	@echo "make check     Run the static checks and the fast test suites"
-	@echo "make test      Run the static checks and all test suites; as root, no test is skipped"
-	@echo "make soak      Run a long suite with SOAK=\"SUITE SECONDS\", or list the suites"
-	@echo "make lint      Run only the static checks: ruff, mypy and lint-imports"
-	@echo "make packages  Install the missing Debian packages of packages.txt (needs root)"
-	@echo "make lock      Regenerate requirements.lock from pyproject.toml"
-	@echo "make clean     Remove all generated files, including .venv"
+	@echo "make demo         Run two sites on this machine: apply a change, disconnect a site and let it catch up"
+	@echo "make dist         Build the release archive in dist/; PYTHONS, ARCHITECTURES and VERSION change what it contains"
+	@echo "make check        Run the static checks and the fastest test suites"
+	@echo "make test         Run the static checks, the in-process tests and a system on loopback; needs no root"
+	@echo "make test-system  Run all other deterministic tests; as root, install the packages of packages.txt first"
+	@echo "make soak         Run a random search or a measurement with SOAK=\"SUITE SECONDS\", or list the suites"
+	@echo "make lint         Run only the static checks: ruff, mypy and lint-imports"
+	@echo "make packages     Install the missing Debian packages of packages.txt (needs root)"
+	@echo "make lock         Regenerate requirements.lock from pyproject.toml"
+	@echo "make clean        Remove all generated files, including .venv"
 
 demo: $(INSTALLED)
 	@$(BIN)/tiercast demo
@@ -37,12 +38,16 @@ check: lint
 	@$(BIN)/pytest --quiet --numprocesses 3 --dist loadscope tests/unit tests/scenarios tests/tidy
 
 # The tests run even if a static check fails, so that one run shows every problem.
-test: packages $(INSTALLED)
-	@$(BIN)/python -m tests.support.etcd_releases & \
-	$(MAKE) --silent $(COMPILED) & \
+test: $(INSTALLED)
+	@$(MAKE) --silent $(COMPILED) & \
 	checks=0; $(MAKE) --no-print-directory lint || checks=1; wait; \
-	$(BIN)/pytest --continue-on-collection-errors $(WORKERS) || exit 1; \
+	$(PYTEST) --numprocesses 3 -m "not system" || exit 1; \
 	[ $$checks = 0 ] || { echo "the tests passed, but a static check above failed" >&2; exit 1; }
+
+# System tests spend more time waiting than computing, so there are more workers than cores.
+test-system: packages $(COMPILED)
+	@$(BIN)/python -m tests.support.etcd_releases
+	@$(PYTEST) --numprocesses 5 -m system
 
 # An interrupted run resumes where it stopped. The results are appended to build/soak/results.md.
 soak: $(INSTALLED)
@@ -84,6 +89,7 @@ packages:
 	  dpkg-query --show --showformat '$${Status}' "$$package" 2>/dev/null | grep -q 'ok installed' || missing+=("$$package"); \
 	done; \
 	if [ $${#missing[@]} != 0 ]; then \
+	  echo "installing the Debian packages $${missing[*]}"; \
 	  export DEBIAN_FRONTEND=noninteractive; policy=/usr/sbin/policy-rc.d; \
 	  if [ ! -e $$policy ]; then \
 	    trap "rm -f $$policy" EXIT; printf '#!/bin/sh\nexit 101\n' > $$policy; chmod 755 $$policy; fi; \

@@ -57,6 +57,8 @@ PROGRAMS_OF_MARKER = {
     "haproxy": ("haproxy",),
     "prometheus": ("prometheus", "promtool"),
 }
+ON_LOOPBACK = ("test_api_server.py", "test_cli_process.py", "test_joining.py", "test_kv_system.py")
+"""The files of the suite `integration` that `make test` runs."""
 IN_CI = bool(os.environ.get("CI"))
 SEED = 1
 BROKEN: dict[str, str] = {}
@@ -88,6 +90,8 @@ def place_of(nodeid: str) -> str:
     file, suite = nodeid.partition("::")[0], suite_of(nodeid)
     if suite == "released" and os.geteuid() == 0:
         return nodeid  # each has a network namespace of its own
+    if file.endswith("test_chain_stories.py"):
+        return nodeid  # each runs in a process of its own
     if suite == "tidy":
         return suite  # they share what they have read of all files
     if OWN_NETWORKS:
@@ -164,6 +168,15 @@ def pytest_collection() -> Generator[None, object, object]:
         gc.enable()
 
 
+def is_system_test(item: pytest.Item) -> bool:
+    """Whether a test needs root or a system package, or starts real servers outside the files in `ON_LOOPBACK`."""
+    suite = suite_of(item.nodeid)
+    if suite == "released" or (suite == MACHINE and item.path.name not in ON_LOOPBACK):
+        return True
+    return any(item.get_closest_marker(marker) for marker in ("root", *PROGRAMS_OF_MARKER))
+
+
+@pytest.hookimpl(tryfirst=True)  # before pytest selects by mark
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     if not config.option.soak:
         items[:] = [item for item in items if item.get_closest_marker("soak") is None]
@@ -175,6 +188,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         if suite not in order:
             message = f"{item.nodeid} stands in no suite (have {', '.join(order)})"
             raise pytest.UsageError(message)
+        if is_system_test(item):
+            item.add_marker(pytest.mark.system)
         if item.get_closest_marker("timeout") is None:
             item.add_marker(pytest.mark.timeout(SUITE_TIMEOUT_S[suite]))
         if item.get_closest_marker("root") is not None and os.geteuid() != 0:

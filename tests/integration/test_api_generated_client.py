@@ -17,7 +17,7 @@ from tests.support import fake_mic
 pytestmark = pytest.mark.integration
 
 
-@pytest.mark.soak
+@pytest.mark.system
 def test_the_document_is_valid_and_its_schema_names_contain_no_module_path():
     document = openapi.document()
     openapi_spec_validator.validate(json.loads(json.dumps(document)))
@@ -25,7 +25,7 @@ def test_the_document_is_valid_and_its_schema_names_contain_no_module_path():
 
 
 @pytest.mark.anyio
-@pytest.mark.soak
+@pytest.mark.system
 async def test_a_generated_client_covers_every_operation_and_reads_the_status(
     tmp_path, monkeypatch, anyio_backend
 ):

@@ -68,7 +68,7 @@ def test_ctrl_c_in_the_middle_leaves_nothing(temporary: pathlib.Path) -> None:
     assert running.returncode == 130, out
 
 
-@pytest.mark.soak
+@pytest.mark.system
 def test_it_shows_everything_says_how_to_look_and_ends_in_order(temporary: pathlib.Path) -> None:
     running = started(temporary, "--keep")
     with time_limits.within(DEMO_S):
@@ -96,7 +96,7 @@ def test_a_port_that_is_taken_is_named_before_anything_starts(temporary: pathlib
     assert " 1. " not in out
 
 
-@pytest.mark.soak
+@pytest.mark.system
 def test_a_step_that_fails_shows_the_logs_and_leaves_nothing(temporary: pathlib.Path) -> None:
     running = started(temporary)
     read_until(running, " 1. ")  # it has looked at the ports by now, and needs this one in its third step

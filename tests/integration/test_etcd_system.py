@@ -19,7 +19,7 @@ pytestmark = [
     pytest.mark.story,
     pytest.mark.integration,
     pytest.mark.etcd,
-    pytest.mark.soak,
+    pytest.mark.system,
     pytest.mark.timeout(480),
 ]
 

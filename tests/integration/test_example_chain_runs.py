@@ -70,7 +70,7 @@ def served():
     return visits[-1]
 
 
-@pytest.mark.soak
+@pytest.mark.system
 def test_the_chain_serves_visitors_backs_up_switches_over_and_waits_for_its_window(world):
     run(world, f"server init --name c1 --address {PLACES['c1'].address} --dir {world.directory('c1')}")
     world.start("c1")

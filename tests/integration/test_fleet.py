@@ -13,7 +13,7 @@ from nodeagent.supervision import memory_directory
 from tests.integration import town
 from tests.support import loaded_commands
 
-pytestmark = [pytest.mark.integration, pytest.mark.story, pytest.mark.soak]
+pytestmark = [pytest.mark.integration, pytest.mark.story, pytest.mark.system]
 
 PLACES = {
     place.name: place

@@ -176,7 +176,7 @@ def test_a_server_renews_its_certificate_with_another_key_and_nothing_restarts(f
     assert field.pids() == pids
 
 
-@pytest.mark.soak
+@pytest.mark.system
 def test_who_was_away_for_400_days_and_three_rotations_comes_back_by_itself(field: Field) -> None:
     keys = authority.Authority.load(disk.DirectoryDisk(field.world.directory("c1")))
     field.world.cut_power(["n1", "n2"])

@@ -88,7 +88,7 @@ def hostile(value):
 
 
 @pytest.mark.parametrize(
-    ("scheme", "width"), [("light", 1440), pytest.param("dark", 360, marks=pytest.mark.soak)]
+    ("scheme", "width"), [("light", 1440), pytest.param("dark", 360, marks=pytest.mark.system)]
 )
 async def test_every_page_opens_without_an_error_and_breaks_no_rule_of_accessibility(scheme, width, chromium):
     size = {"width": width, "height": 800}
@@ -203,7 +203,7 @@ async def test_a_rollout_is_shown_with_the_actions_that_its_state_allows(chromiu
         assert person.wrong == []
 
 
-@pytest.mark.soak
+@pytest.mark.system
 async def test_tabs_share_one_event_stream_and_outlive_the_tab_that_holds_it(chromium):
     mic = browser.Mic()
     async with chromium.opened(mic) as person:
@@ -312,7 +312,7 @@ async def test_the_matching_jobs_run_on_many_servers_and_are_queued_for_an_offli
         assert person.wrong == []
 
 
-@pytest.mark.soak
+@pytest.mark.system
 async def test_ten_thousand_servers_are_shown_with_few_elements_and_found_by_their_names(chromium):
     mic = browser.Mic()
     many = [

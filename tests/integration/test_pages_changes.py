@@ -117,7 +117,7 @@ async def test_files_are_read_as_people_save_them_and_edits_outlast_another_revi
         assert person.wrong == []
 
 
-@pytest.mark.soak
+@pytest.mark.system
 async def test_the_editor_completes_keys_values_and_names_from_the_schema_and_the_document(chromium):
     async with chromium.opened(browser.Mic()) as person:
         await person.login()
@@ -161,7 +161,7 @@ async def pressed(text, *keys):
         await text.press(key)
 
 
-@pytest.mark.soak
+@pytest.mark.system
 async def test_a_long_text_is_edited_as_a_whole_while_few_of_its_lines_have_elements(chromium):
     mic = browser.Mic()
     lines = ["schema: tiercast/1", "roles:", *(f"  web{n}: {{type: greeter}}" for n in range(4_998))]

@@ -23,7 +23,7 @@ def mic_pid(running):
     return int(found[1]) if found else 0
 
 
-@pytest.mark.soak
+@pytest.mark.system
 def test_a_page_says_that_the_coordinator_is_away_and_goes_on_when_it_is_back():
     with loaded_commands.World({"c1": C1}) as running, sync_playwright() as player:
         words = ("--name", "c1", "--address", C1.address, "--site", "central", "--master-domain", "acme")

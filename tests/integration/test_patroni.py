@@ -155,7 +155,7 @@ async def hurry(world: mic_world.World) -> None:
         world.clock.now += PACE * TICK_S
 
 
-@pytest.mark.soak
+@pytest.mark.system
 async def test_a_primary_is_elected_changed_and_replaced(tmp_path: pathlib.Path, base: pathlib.Path) -> None:
     async with (
         shops.opened(tmp_path) as shop,

@@ -81,7 +81,7 @@ def test_the_pydantic_model_of_the_page_validates_the_parameters() -> None:
     assert len(testing.findings_of(kind, {"file": "ticks", "every_s": 0})) == 2
 
 
-@pytest.mark.soak
+@pytest.mark.system
 def test_the_role_type_of_the_page_runs_and_takes_new_parameters_hot(
     environment: pathlib.Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

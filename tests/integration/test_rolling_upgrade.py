@@ -13,7 +13,7 @@ pytestmark = [pytest.mark.integration, pytest.mark.timeout(480)]
 ROOT = pathlib.Path(__file__).parents[2]
 
 
-@pytest.mark.soak
+@pytest.mark.system
 def test_a_running_system_is_upgraded_server_by_server(tmp_path: pathlib.Path) -> None:
     try:
         old = released_program.install(tmp_path, releases.V0_1.commit)

@@ -21,7 +21,7 @@ def test_an_offline_branch_replaces_its_dead_server_and_the_coordinator_adopts_t
         assert int(fence.read_text(encoding="utf-8")) == site.describe()["fence"] == 2
 
 
-@pytest.mark.soak
+@pytest.mark.system
 @pytest.mark.skipif(not pathlib.Path("/usr/lib/postgresql/15").is_dir(), reason="needs PostgreSQL 15")
 def test_postgresql_gets_a_standby_and_a_new_machine_without_losing_a_write() -> None:
     with standby_site.Site(standby_site.POSTGRESQL, 2, lease_s=20, stop_s=10, places={"db2": "n2"}) as site:

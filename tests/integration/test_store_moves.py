@@ -14,7 +14,7 @@ from coordinator.runtime.store import control_socket
 from tests.integration import town as towns
 from tests.support import loaded_commands
 
-pytestmark = [pytest.mark.story, pytest.mark.integration, pytest.mark.soak, pytest.mark.timeout(480)]
+pytestmark = [pytest.mark.story, pytest.mark.integration, pytest.mark.system, pytest.mark.timeout(480)]
 
 PLACES = {
     name: addresses.Place(name, "central", f"127.0.62.{number}")

@@ -35,7 +35,7 @@ async def test_kills_freezes_and_broken_disks_leave_one_order_of_everything_and_
 
 
 @pytest.mark.root
-@pytest.mark.soak
+@pytest.mark.system
 async def test_five_members_that_are_parted_and_killed_lose_nothing(
     tmp_path: pathlib.Path, seed: int
 ) -> None:

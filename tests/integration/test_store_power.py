@@ -59,7 +59,7 @@ class Writer:
 
 
 @pytest.mark.root
-@pytest.mark.soak
+@pytest.mark.system
 async def test_power_cuts_lose_nothing_that_was_acknowledged(disk: loop_disk.LoopDisk) -> None:
     acknowledged: list[int] = []
     for round_ in range(ROUNDS):

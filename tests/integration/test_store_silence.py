@@ -37,7 +37,7 @@ async def written(group: groups.Group, within_s: float) -> float:
         await asyncio.sleep(0.05)
 
 
-@pytest.mark.soak
+@pytest.mark.system
 async def test_a_line_that_comes_back_carries_writes_within_seconds(tmp_path: pathlib.Path) -> None:
     with store_network.Network(["m1", "m2", "m3"]) as network:
         group = groups.Group(tmp_path, 3, hosts=network.hosts, inside=network.inside())

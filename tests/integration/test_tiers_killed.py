@@ -132,7 +132,7 @@ def greeting(town: towns.Town, server: str) -> str:
     return dict(town.answers())[f"greet{server}"].partition(" ")[0]
 
 
-@pytest.mark.soak
+@pytest.mark.system
 def test_killed_between_two_stages_mic_goes_on_with_the_rollout(town: towns.Town) -> None:
     old = town.word
     number = begun(town, "staged", "--stages", "server:n2,rest", "--stage-time", "2s")
@@ -147,7 +147,7 @@ def test_killed_between_two_stages_mic_goes_on_with_the_rollout(town: towns.Town
     assert town.run("rollout").out.startswith("done: ")
 
 
-@pytest.mark.soak
+@pytest.mark.system
 def test_a_server_waits_for_its_window_although_its_agent_is_killed(town: towns.Town) -> None:
     old, hour = town.word, dt.datetime.now(dt.UTC).hour
     window = f"{(hour + 6) % 24}:00-{(hour + 7) % 24}:00"
@@ -165,7 +165,7 @@ def test_a_server_waits_for_its_window_although_its_agent_is_killed(town: towns.
     towns.until(lambda: town.run("rollout").out.startswith("done: "), lambda: town.run("rollout").out)
 
 
-@pytest.mark.soak
+@pytest.mark.system
 def test_a_failing_stage_stops_and_an_abort_brings_the_old_word_back(town: towns.Town) -> None:
     broken = town.document("sick").replace("until test -e", "exit 3; until test -e")
     file = town.world.root / "sick.yaml"
@@ -179,7 +179,7 @@ def test_a_failing_stage_stops_and_an_abort_brings_the_old_word_back(town: towns
     town.settled()
 
 
-@pytest.mark.soak
+@pytest.mark.system
 def test_a_failing_canary_is_reverted_without_an_operator(town: towns.Town) -> None:
     file = town.world.root / "canary.yaml"
     file.write_text(
@@ -194,7 +194,7 @@ def test_a_failing_canary_is_reverted_without_an_operator(town: towns.Town) -> N
     assert [entry["outcome"] for entry in history[:2]] == ["aborted", "aborted"]
 
 
-@pytest.mark.soak
+@pytest.mark.system
 def test_without_a_confirmation_the_old_word_comes_back(town: towns.Town) -> None:
     old = town.word
     number = begun(town, "tried", "--confirm", "8s")
@@ -259,7 +259,7 @@ def acked(town: towns.Town, server: str) -> list[str]:
     return [revision for revision, _ in itertools.groupby(one["revision"] for one in told)]
 
 
-@pytest.mark.soak
+@pytest.mark.system
 def test_a_change_that_cuts_off_its_own_sites_is_taken_back_there_without_a_parent(
     town: towns.Town,
 ) -> None:
@@ -276,7 +276,7 @@ def test_a_change_that_cuts_off_its_own_sites_is_taken_back_there_without_a_pare
     assert acked(town, "n1")[before:] == [f"r{held + 1}", f"r{held}", f"r{held + 2}"]
 
 
-@pytest.mark.soak
+@pytest.mark.system
 def test_an_address_changes_in_steps_although_mic_is_killed(town: towns.Town) -> None:
     """It is last, because other tests know the servers by their first addresses."""
     old, new = towns.PLACES["n2"].address, "127.0.41.12"

@@ -34,7 +34,7 @@ structure:
 """
 
 
-@pytest.mark.soak
+@pytest.mark.system
 def test_a_branch_that_cannot_reach_the_new_address_returns_without_an_operator():
     network = store_network.Network(["c1", "n1"])
     hosts = network.hosts

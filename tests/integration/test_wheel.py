@@ -18,7 +18,7 @@ from bench.demo import cleanup
 from tests.integration import test_cli_process as process
 from tests.tidy import tree
 
-pytestmark = [pytest.mark.integration, pytest.mark.soak]  # in CI, .ci/fresh runs the demo from a wheel
+pytestmark = [pytest.mark.integration, pytest.mark.system]  # in CI, .ci/fresh runs the demo from a wheel
 EXAMPLES = sorted(path for path in (tree.ROOT / "examples").iterdir() if path.is_file())
 TOUR = re.compile(r"^```sh\n(.*?)^```", re.MULTILINE | re.DOTALL)
 TOUR_S = 400.0

@@ -14,8 +14,6 @@ from tests.released import check, etcd, releases, surface, surface_diff
 
 TIERCAST = pathlib.Path(sys.executable).with_name("tiercast")
 END_S = 30.0
-IN_SOAK = {"branch", "window", "bundle", "six", "handover"}
-"""The soak test `releases` opens these fixtures, and replays the sessions that this file leaves out."""
 
 
 def run(module: str, *words: object) -> tuple[int, str]:
@@ -34,7 +32,7 @@ def run(module: str, *words: object) -> tuple[int, str]:
     return running.returncode, out
 
 
-@pytest.mark.parametrize("name", sorted({*check.fixtures()} - {surface.FIXTURE, *IN_SOAK}))
+@pytest.mark.parametrize("name", sorted({*check.fixtures()} - {surface.FIXTURE}))
 def test_stored_data_opens_complete_and_can_be_changed(name: str) -> None:
     if name == "etcd" and not etcd.installed():
         pytest.skip("needs Debian's etcd-server")
@@ -42,7 +40,7 @@ def test_stored_data_opens_complete_and_can_be_changed(name: str) -> None:
     assert code == 0, out
 
 
-@pytest.mark.parametrize("session", ["0.1.0", "0.2.0 --states --chapters 3", "0.3.0"])
+@pytest.mark.parametrize("session", [f"{one}{more}" for one in releases.ALL for more in ("", " --states")])
 def test_the_recorded_session_of_a_release_gives_the_same_results(session: str) -> None:
     code, out = run("session", TIERCAST, *session.split())
     assert code == 0, out

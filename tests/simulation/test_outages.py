@@ -68,7 +68,7 @@ RARE = {full_disks_count_as_written: 2, silence_is_no_reason: 4}
 """Seeds that show what the ones before them do not: played first, to save time. All others follow."""
 
 
-@pytest.mark.soak
+@pytest.mark.system
 @pytest.mark.parametrize("bug", RARE)
 def test_a_planted_bug_is_found(
     bug: Callable[[pytest.MonkeyPatch], None], monkeypatch: pytest.MonkeyPatch

@@ -111,7 +111,7 @@ FAULTS = [
 """Each fault with a seed that finds it. After a change of the simulation, the search continues with the next seeds."""
 
 
-@pytest.mark.soak
+@pytest.mark.system
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize(("plant", "seed", "violation"), FAULTS, ids=[one[0].__name__ for one in FAULTS])
 def test_the_runs_find_a_planted_fault(

@@ -63,7 +63,7 @@ def test_a_world_that_fails_shows_its_events_and_the_command_that_plays_it_again
     assert "converged" in again.stdout.splitlines()[-1], "without the planted bug"
 
 
-@pytest.mark.soak
+@pytest.mark.system
 def test_one_seed_is_one_story_in_any_process() -> None:
     script = "from tests.simulation import runs; print(runs.run(3)[0].engine.digest)"
     found = {

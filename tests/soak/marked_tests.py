@@ -1,4 +1,4 @@
-"""Runs the tests of a folder that are marked `soak`, which `make test` leaves out."""
+"""Runs the tests of a folder that are marked `soak`, because they search at random."""
 
 import functools
 import pathlib
@@ -7,7 +7,6 @@ import sys
 from xml.etree import ElementTree as ET
 
 from tests.soak import rounds
-from tests.support import etcd_releases
 
 TESTS = pathlib.Path(__file__).parents[1]
 
@@ -36,12 +35,6 @@ def play(folder: str, seed: int, base: pathlib.Path) -> rounds.Round:
     return rounds.Round(seed, 0.0, {"tests": len(cases) - skipped, "skipped": skipped}, tuple(violations))
 
 
-def play_systems(seed: int, base: pathlib.Path) -> rounds.Round:
-    etcd_releases.main()
-    return play("integration", seed, base)
-
-
 SIMULATIONS = rounds.Suite(
-    "all stories, planted bugs and longer sweeps of the simulations", functools.partial(play, "simulation")
+    "longer sweeps of the simulations of single components", functools.partial(play, "simulation")
 )
-SYSTEMS = rounds.Suite("the tests with real servers that are too long for `make test`", play_systems)

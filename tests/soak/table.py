@@ -15,7 +15,6 @@ SUITES: Final = {
     "raft-old-disks": "tests.soak.raft:OLD_DISKS",
     "store-outages": "tests.soak.raft:OUTAGES",
     "chain-seeds": "tests.soak.chain_seeds:SUITE",
-    "systems": "tests.soak.marked_tests:SYSTEMS",
     "simulations": "tests.soak.marked_tests:SIMULATIONS",
     "tree": "tests.soak.tree:SUITE",
     "outages": "tests.soak.outages:SUITE",
@@ -38,7 +37,6 @@ SUITES: Final = {
     "upgrades": "tests.soak.upgrades:SUITE",
     "fleet": "tests.soak.fleet:SUITE",
     "lost-head-office": "tests.soak.lost_head_office:SUITE",
-    "releases": "tests.soak.upgrades:RELEASES",
 }
 """Where each stands: `module:name` of a `rounds.Suite`."""
 

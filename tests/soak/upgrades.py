@@ -1,11 +1,10 @@
-"""A running system of each release is upgraded and taken back, and the data and the sessions of each release are replayed."""
+"""A running system of each release is upgraded and taken back."""
 
 import pathlib
 import random
-import subprocess
 import sys
 
-from tests.released import check, downgrade, releases, rolling
+from tests.released import downgrade, releases, rolling
 from tests.soak import rounds
 from tests.support import released_program
 
@@ -25,21 +24,4 @@ def play(seed: int, base: pathlib.Path) -> rounds.Round:
     return rounds.Round(seed, 0.0, counts, tuple(failures))
 
 
-def replay(seed: int, _base: pathlib.Path) -> rounds.Round:
-    """Open every fixture, and replay both sessions of every release."""
-    runs = [("check", NEW, name) for name in sorted(check.fixtures())]
-    runs += [
-        ("session", NEW, release.version, *more) for release in releases.ALL for more in ((), ("--states",))
-    ]
-    failures = []
-    for module, *words in runs:
-        command = [sys.executable, "-m", f"tests.released.{module}", *words]
-        ran = subprocess.run(command, cwd=released_program.ROOT, capture_output=True, text=True, check=False)
-        failures += (
-            [f"{module} {' '.join(words[1:])}: {(ran.stdout + ran.stderr)[-1000:]}"] if ran.returncode else []
-        )
-    return rounds.Round(seed, 0.0, {"fixtures and sessions": len(runs)}, tuple(failures))
-
-
 SUITE = rounds.Suite("a running system goes to this version and back, server by server", play)
-RELEASES = rounds.Suite("the stored data and the recorded sessions of every release", replay)

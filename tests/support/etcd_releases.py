@@ -1,8 +1,8 @@
 """Releases of etcd for the tests: the one that is installed, and those of newer suites of Debian below `build/etcd`.
 
 `python -m tests.support.etcd_releases` fetches what is missing there, with lists of its own: the machine's packages and
-sources stay as they are. Where a suite cannot be had, its tests are skipped by name; the release that changes daily has a
-stand-in.
+sources stay as they are. Where a suite cannot be had, its tests are skipped by name; if Debian's sid has dropped its pinned
+release, the older one stands in.
 """
 
 import concurrent.futures
@@ -16,7 +16,9 @@ import time
 
 import pytest
 
-SUITES = ("trixie", "sid")
+VERSIONS = {"trixie": "3.5.16", "sid": "3.5.30"}
+"""The pinned release of etcd, by the suite of Debian that has it."""
+SUITES = tuple(VERSIONS)
 BELOW = pathlib.Path(__file__).parents[2] / "build" / "etcd"
 PAUSES_S = (0, 5, 15, 30)
 """Before each try."""
@@ -73,7 +75,7 @@ def _fetch(work: pathlib.Path, mirror: str, suite: str) -> None:
         *(word for name, value in places.items() for word in ("-o", f"{name}={value}")),
     ]
     subprocess.run([*apt, "update"], check=True)
-    subprocess.run([*apt, "download", "etcd-server"], check=True, cwd=work)
+    subprocess.run([*apt, "download", f"etcd-server={VERSIONS[suite]}-*"], check=True, cwd=work)
     (package,) = work.glob("*.deb")
     subprocess.run(["dpkg-deb", "--extract", package, work / "made"], check=True)
     (BELOW / suite).mkdir(exist_ok=True)
