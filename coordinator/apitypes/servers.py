@@ -103,3 +103,5 @@ class Seat(msgspec.Struct, frozen=True):
     site: str = ""
     secrets: tuple[apitypes_secrets.Known, ...] = ()
     """In the response to `expel`, the secrets that the server has received at any time."""
+    warning: str = ""
+    """In the response to `expel`, a warning if the server has not stopped its programs."""

@@ -253,6 +253,8 @@ def expel(name: str, reason: str, form: str, *, yes: bool) -> int:
         console.message(
             f"expelled {membership.server} ({membership.server_id}); its name can now be given to another machine"
         )
+        if membership.warning:
+            console.message(f"warning: {membership.warning}")
         console.message(
             "  if you can still reach the machine, run `tiercast server stop` there and delete the server's directory"
         )

@@ -10,12 +10,13 @@ import msgspec
 
 from coordinator import errors, names
 from coordinator.apitypes import servers
-from coordinator.config import topology
+from coordinator.config import maintenance_windows, topology
 from coordinator.mic.request import context
+from coordinator.mic.restarts import pending
 from coordinator.mic.secrets import delivery
 from coordinator.mic.servers import revoke
 from coordinator.mic.state import membership
-from coordinator.propagation.protocol import join_messages, objects
+from coordinator.propagation.protocol import join_messages, messages, objects
 from coordinator.trust import join_lines
 
 REASON_CHARACTERS = 200
@@ -28,15 +29,35 @@ async def expel(ctx: context.RequestContext, caller: context.Caller, request: se
     async with ctx.write_lock:
         ctx.may_change()
         admission = _find_admission(ctx, request.server)
+        warning = _still_running(ctx, admission)
         if admission.state is not objects.AdmissionState.EXPELLED:
             _check_not_coordinator(ctx, admission)
             reason = f": {request.reason[:REASON_CHARACTERS]}" if request.reason else ""
             detail = f"server {admission.name} ({admission.server_id}) expelled{reason}"
             await ctx.commit(revoke.change(ctx, admission.server_id, caller, detail))
     secrets = await delivery.known_to(ctx, admission.server_id)
-    return servers.Seat(
-        admission.server_id, admission.name, objects.AdmissionState.EXPELLED.value, admission.site, secrets
-    )
+    state = objects.AdmissionState.EXPELLED.value
+    return servers.Seat(admission.server_id, admission.name, state, admission.site, secrets, warning)
+
+
+def _still_running(ctx: context.RequestContext, admission: objects.Admission) -> str:
+    """Return a warning if a server has not reported that it has stopped its programs. No change reaches the server
+    after its revocation.
+    """
+    view, name = ctx.master.convergence, admission.name
+    facts = view.facts.get(admission.server_id)
+    if admission.state is not objects.AdmissionState.PLACED or facts is None:
+        return ""
+    is_listed = name in ctx.state.document.servers
+    has_stopped = facts.ack is not None and facts.ack.level is messages.Level.RELEASED
+    if has_stopped or (is_listed and not ctx.state.expanded.by_server.get(name)):
+        return ""
+    running = f"{name} {'still runs' if facts.links else 'may still run'} its programs"
+    restart = pending.restart_of(ctx, admission.server_id)
+    if restart is None or not restart.conditions.period or not view.defers(admission.server_id):
+        return f"{running}, and no change can stop them any longer"
+    window = maintenance_windows.Window.parse(restart.conditions.period)
+    return f"{running}, and waits for the maintenance window {window} to start revision {restart.revision}"
 
 
 def _find_admission(ctx: context.RequestContext, wanted: str) -> objects.Admission:

@@ -6,8 +6,8 @@ import re
 import msgspec
 import pytest
 
-from coordinator import limits
-from coordinator.apitypes import base, bundles, holds
+from coordinator import limits, names
+from coordinator.apitypes import base, bundles, holds, servers
 from coordinator.config import maintenance_windows
 from coordinator.mic.restarts import outlook, pending
 from coordinator.mic.rollout import transaction, turns
@@ -160,6 +160,26 @@ async def test_a_replica_that_is_offline_at_the_plan_is_not_waited_for(chain, op
     await chain.run(2 * limits.SILENT_S)
     await chain.change(document("v2"), 50, **options)
     assert chain.versions().startswith("v2 v1 v2 v2")
+
+
+@pytest.mark.parametrize(
+    ("is_online", "warning"), [(True, "waits for the maintenance window"), (False, "may still run")]
+)
+async def test_expelling_a_server_of_a_closed_branch_warns_that_its_programs_run(chain, is_online, warning):
+    def close(plain):
+        del plain["sites"]["b"], plain["structure"]["b"], plain["roles"]["icb"]
+        for name in ("b1", "b2"):
+            del plain["servers"][name], plain["roles"][f"shop{name}"]
+
+    await chain.set_line("b", is_up=is_online)
+    await chain.change(document(change=close), window=NIGHT, allow_removals=2)
+    for _ in range(3):
+        await chain.reconcile()
+    b1 = chain.agents["b1"]
+    if is_online:
+        waiting = {"code": "window_closed", "awaited_revision": chain.target.active.revision}
+        chain.tree.say(b1.id, msgspec.structs.replace(b1.ack, epoch=names.Epoch(2, 1), **waiting))
+    assert warning in (await chain.ask(Verb.EXPEL, servers.Expel(server="b1")))[1]["warning"]
 
 
 async def test_a_site_restarts_in_its_own_window(chain):
