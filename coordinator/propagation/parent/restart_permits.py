@@ -152,7 +152,10 @@ class Permits:
         if replica.server in self._granted:
             revision, ran, granted_at = self._granted[replica.server]
             runs = row.ack.version.revision
-            has_started = row.linked and (runs == revision or runs > max(revision, ran))
+            is_known = (
+                row.linked or row.ack.level is messages.Level.READY
+            )  # it finished before it went offline
+            has_started = is_known and (runs == revision or runs > max(revision, ran))
             is_idle = row.linked and _is_idle(row.ack)
             if not has_started and now - granted_at < (UNUSED_S if is_idle else RESTART_S):
                 return _Health.RESTARTING

@@ -59,6 +59,12 @@ def test_a_permit_keeps_the_other_replica_from_restarting_for_a_limited_time(fir
     assert is_permitted(permits, "a2", blocks_s, a1=first, a2=row())
 
 
+def test_a_server_that_went_offline_after_its_restart_no_longer_holds_its_permit():
+    permits = restart_permits.Permits()
+    assert is_permitted(permits, "a1", 0.0, a1=row(), a2=row())
+    assert is_permitted(permits, "a2", 10.0, a1=row(5, linked=False), a2=row())
+
+
 def test_an_offline_replica_is_waited_for_if_the_server_asks_for_that():
     request = restart_permits.Request(5, "", 1, (("shopa2", "shop"),), awaits_offline=True)
     rows = {"a1": row(linked=False), "a2": row()}
