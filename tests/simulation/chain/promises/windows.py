@@ -12,6 +12,7 @@ BEGUN_S = 20.0  # from a server's decision to the stop of its program
 TURNS_S = 900.0  # the turns of a site that has begun, and ten minutes for a replica that is late
 NOTICED_S = 2.0  # until the readiness check of a starting program passes
 RELAY_SILENT_S = 75.0
+OFFLINE_S = 15.0  # until a relay or the coordinator has noticed a fault
 GIVE_UP_S = 300
 CHECK_S = 2.0
 DAYS = ("Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun")
@@ -223,9 +224,19 @@ def _check_keep(records, stopped):
     ]
     if stopped.ready_at > now - NOTICED_S or any(run.serves(now) for run in others):
         return
-    if records.disturbed(now - RELAY_SILENT_S, site=stopped.site, ignoring={"line"}):
-        records.excuse("P2: `keep` does not count an offline replica, and needs a relay")
+    faults = records.disturbed(0, site=stopped.site, ignoring={"line"})
+    if any(now - OFFLINE_S < one.began_at <= now for one in faults):
+        return  # the restart was decided before the fault was known
+    if _may_ignore_offline(records, stopped, faults):
         return
+    if off := {one.server for one in faults if one.kind == "power" and one.began_at < now < one.ended_at}:
+        wanted = [
+            role for role in {run.role for run in others if run.server in off} if _is_wanted(records, role)
+        ]
+        if wanted:
+            raise BrokenPromiseError(
+                "P2", f"{stopped.role} was stopped while {wanted[0]} was offline, against `keep`"
+            )
     for role in {run.role for run in others}:
         served = [run for run in others if run.role == role and run.ready_at <= now]
         is_wanted = (
@@ -237,6 +248,21 @@ def _check_keep(records, stopped):
             raise BrokenPromiseError(
                 "P2", f"{stopped.role} was stopped while {role} was restarting, against `keep`"
             )
+
+
+def _is_wanted(records, role):
+    return all(role in one.programs for one in records.accepted())
+
+
+def _may_ignore_offline(records, stopped, faults):
+    """Return whether a plan was made during a fault and has announced the restart, or the operator has forced it."""
+    requests = records.accepted()
+    if any(fault.began_at <= one.at <= fault.ended_at + OFFLINE_S for fault in faults for one in requests):
+        return True
+    is_forced = any(map(changes.can_undo, requests)) or any(
+        server == stopped.server for server, _ in records.overrides
+    )
+    return is_forced and any(fault.ended_at > stopped.stopped_at - RELAY_SILENT_S for fault in faults)
 
 
 def _check_kept_number(records, stopped, run):
