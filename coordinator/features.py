@@ -98,6 +98,8 @@ IN_DOCUMENTS: Final = (
     *parameters(5, "job", "voters"),
     *parameters(6, "process", "data_directory"),
     *parameters(6, "job", "data_directory"),
+    *parameters(6, "process", "identity", "group_identity", readers=_SERVED),
+    *parameters(6, "job", "identity", "group_identity", readers=_SERVED),
 
     # Rollouts. No server receives the keys of protocol 4: `rollout_settings.portable` moves them into labels.
     *keys(2, "Document.rollout", "Rollout.stages", "Rollout.stage_time", "Rollout.keep"),
@@ -141,6 +143,7 @@ URGENT_CHANGE: Final = behaviour(5, "an urgent change")
 SKIPPED_FREEZE: Final = behaviour(5, "a change that skips a frozen site")
 UPGRADE: Final = behaviour(5, "an upgrade through the tree", Reader.COORDINATOR)
 PENDING_RESTARTS: Final = behaviour(5, "a restart with its own conditions for each server")
+HANDOVER: Final = behaviour(6, "a handover before the active instance is removed")
 
 
 @functools.lru_cache(maxsize=256)

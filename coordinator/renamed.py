@@ -120,6 +120,7 @@ MODULES = {
     "coordinator.cli.writing": "coordinator.cli.output.document_text",
     "coordinator.config.change_rules": "coordinator.config.rules.change_rules",
     "coordinator.config.change_summary": "coordinator.config.changes.change_summary",
+    "coordinator.config.changes.standby_changes": "coordinator.config.changes.data_sets",
     "coordinator.config.diff": "coordinator.config.changes.diff",
     "coordinator.config.doubts": "coordinator.config.unknown_parts",
     "coordinator.config.excerpt": "coordinator.config.changes.excerpt",

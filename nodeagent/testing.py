@@ -256,7 +256,7 @@ class Node:
 
     def _context(self, wanted: events.WantedRole, hooks: role_runner.Hooks) -> role.Context:
         self._starts += 1
-        state = self.layout.state / wanted.name
+        state = self.layout.state / wanted.identity
         state.mkdir(mode=0o700, exist_ok=True)
         return role.Context(
             role=wanted.name,

@@ -1,8 +1,9 @@
 """Resolves references to programs with standbys: `{address:redis1}` is the address of the active instance.
 
 A standby set is an active instance together with its standbys. The instances of one set refer to each other by
-their own addresses. If the active instance is unknown or is not in the document, a reference keeps its value from
-the document. The module is pure.
+their own addresses. A server may run another revision than the servers of the set, so a reference also follows a set
+or an instance that the server's own revision does not define. If the active instance is unknown, a reference keeps its
+value from the document. The module is pure.
 """
 
 import types
@@ -13,27 +14,43 @@ import msgspec
 from coordinator import names
 from coordinator.config import expansion, public_addresses, references, standby
 
+
+class Holder(standby.Instance, frozen=True):
+    """The active instance of a set, with the facts that a server's own revision may lack."""
+
+    address: str = ""
+    roles: tuple[names.RoleName, ...] = ()
+    """The identities of the roles that belong to the set."""
+
+
 Active = Mapping[str, standby.Instance]
-"""The active instance of each standby set, by the name of the set."""
+"""The active instance of each standby set. Sets and roles are given by their identities."""
 NOT_KNOWN: Active = types.MappingProxyType({})
 
 
 def followed(expanded: expansion.Expanded, placed: expansion.PlacedRole) -> frozenset[str]:
-    """Return the names of the standby sets that a program refers to with `{address:ROLE}` or `{port:ROLE}`. These
+    """Return the identities of the standby sets that a program refers to with `{address:ROLE}` or `{port:ROLE}`. These
     references resolve to the set's active instance.
     """
-    return frozenset(name for _reference, name in _to_sets(expanded, placed))
+    return frozenset(standby.identity_of(one) for _reference, one in _targets(expanded, placed) if one.lease)
+
+
+def subjects(expanded: expansion.Expanded, placed: expansion.PlacedRole) -> frozenset[str]:
+    """Return the identities of the sets that a program refers to, and of the stateful programs that it refers to,
+    because those may belong to a set in another revision.
+    """
+    targets = (one for _reference, one in _targets(expanded, placed))
+    stateful = {one.identity for one in targets if one.params.get("stateful") or "standby" in one.params}
+    return followed(expanded, placed) | stateful
 
 
 def by_server(expanded: expansion.Expanded) -> Mapping[names.ServerName, frozenset[str]]:
-    """Return the standby sets that the programs of each server refer to. Servers without such programs are
-    omitted.
-    """
+    """Return the `subjects` of the programs of each server. Servers without any are omitted."""
     result: dict[names.ServerName, frozenset[str]] = {}
     for placed in (*expansion.programs(expanded), *expanded.seconds):
-        if placed.references and (sets := followed(expanded, placed)):
+        if placed.references and (found := subjects(expanded, placed)):
             assert placed.server is not None
-            result[placed.server] = result.get(placed.server, frozenset()) | sets
+            result[placed.server] = result.get(placed.server, frozenset()) | found
     return result
 
 
@@ -42,38 +59,57 @@ def following(
 ) -> expansion.PlacedRole:
     """Return the role with its references resolved to the instances that are active now."""
     values = dict(placed.references)
-    contests = standby.contests(expanded) if active and values else {}
-    for reference, name in _to_sets(expanded, placed):
-        contest, instance = contests.get(name), active.get(name)
-        if contest is not None and instance in contest.instances:
-            assert instance is not None
-            values[reference] = (
-                _value(expanded, contest, instance, reference, placed.site) or values[reference]
-            )
+    for reference, target in _targets(expanded, placed) if active else ():
+        holder = active.get(standby.identity_of(target)) if target.lease else None
+        holder = holder or next((one for one in _holders(active) if target.identity in one.roles), None)
+        if holder is not None and not (isinstance(holder, Holder) and placed.identity in holder.roles):
+            values[reference] = _value(expanded, holder, reference, (placed, target)) or values[reference]
     return placed if values == placed.references else msgspec.structs.replace(placed, references=values)
 
 
-def _to_sets(expanded: expansion.Expanded, placed: expansion.PlacedRole) -> Iterator[tuple[str, str]]:
-    """Yield each reference from the role `placed` to a role in a standby set, together with the name of that set.
-    References within the role's own standby set are skipped.
+def addresses(active: Active) -> dict[str, str]:
+    """Return the value of `{address:ROLE}` for each role of a set, without the help of a document."""
+    return {f"address:{role}": one.address for one in _holders(active) for role in one.roles if one.address}
+
+
+def _holders(active: Active) -> Iterator[Holder]:
+    return (one for one in active.values() if isinstance(one, Holder))
+
+
+def _targets(
+    expanded: expansion.Expanded, placed: expansion.PlacedRole
+) -> Iterator[tuple[str, expansion.PlacedRole]]:
+    """Yield each reference from the role `placed` to a program, together with that program. References within the
+    role's own standby set are skipped.
     """
-    own = standby.name_of(placed) if placed.lease else ""
     for reference in placed.references:
         target = expanded.roles[references.role_of(reference)]
-        if target.lease and standby.name_of(target) != own:
-            yield reference, standby.name_of(target)
+        if target.type == references.PROCESS and not (placed.lease and target.contest == placed.contest):
+            yield reference, target
 
 
 def _value(
     expanded: expansion.Expanded,
-    contest: standby.Contest,
-    instance: standby.Instance,
+    holder: standby.Instance,
     reference: str,
-    origin: names.SiteName | None,
+    roles: tuple[expansion.PlacedRole, expansion.PlacedRole],
 ) -> str:
-    if reference.startswith("address:"):
-        public = public_addresses.of(expanded.document.servers.get(instance.server))
-        is_remote = origin is not None and instance.server not in expanded.document.structure.get(origin, {})
-        return public.host if public and is_remote else contest.addresses[instance]
-    role = expanded.roles[instance.role]
-    return str(references.port(role.type, role.params) or "")
+    """Return the value of a reference for the instance `holder`, or an empty string if it is not known. `roles` holds
+    the referring role and the role that the reference names.
+    """
+    origin, target = roles
+    is_address = reference.startswith("address:")
+    if (instance := standby.role_of(expanded, holder)) is None:
+        is_direct = origin.site == target.site or _public_host(expanded, target) is None
+        return holder.address if isinstance(holder, Holder) and is_address and is_direct else ""
+    if not is_address:
+        return str(references.port(instance.type, instance.params) or "")
+    if not instance.lease:
+        return expansion.endpoint(expanded.document, instance, origin.site)[0]
+    is_remote = origin.site not in {None, instance.site}
+    return (_public_host(expanded, instance) if is_remote else None) or instance.address
+
+
+def _public_host(expanded: expansion.Expanded, placed: expansion.PlacedRole) -> str | None:
+    public = public_addresses.of(expanded.document.servers.get(placed.server or names.ServerName("")))
+    return public.host if public else None

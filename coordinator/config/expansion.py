@@ -25,6 +25,9 @@ ALIAS_MARK = "alias://"
 GROUP = "group:"
 """The prefix that turns the name of a group into the name of its standby set."""
 
+IDENTITY, GROUP_IDENTITY = "identity", "group_identity"
+"""The parameters of a program that give the names under which its data and its standby group are known."""
+
 ANY_ADDRESS, LOOPBACK = "0.0.0.0", "127.0.0.1"  # noqa: S104 the address of such an interface is not known
 """The address on which the roles of an `auto` interface listen, and the address at which their own server reaches them."""
 
@@ -65,11 +68,17 @@ class PlacedRole(msgspec.Struct, frozen=True, gc=False):
     """For a job with `follows`, the instance of that standby set on the job's server, or an empty string if the server
     has none. The value is None if the instance has no standbys, so that the job always runs.
     """
+    followed_identity: str = ""
 
     @property
     def running(self) -> bool:
         """Return whether the role is enabled and placed on a server."""
         return self.enabled and self.server is not None
+
+    @property
+    def identity(self) -> names.RoleName:
+        """Return the name that identifies the role's data, and that stays the same when the role is renamed."""
+        return identity(self.name, self.type, self.params)
 
     @property
     def running_params(self) -> Params:
@@ -78,12 +87,18 @@ class PlacedRole(msgspec.Struct, frozen=True, gc=False):
         """
         params = references.filled(self.params, self.references) if self.references else self.params
         if self.followed is not msgspec.UNSET:
-            return {**params, "follows": self.followed}
+            return {**params, "follows": self.followed_identity or self.followed}
         if self.lease:
             return {**params, "lease": self.lease}
         if "lease" in params and self.type == references.PROCESS:
             return {name: value for name, value in params.items() if name != "lease"}
         return params
+
+
+def identity(name: names.RoleName, kind: names.RoleTypeName, params: Params) -> names.RoleName:
+    """Return the identity of a role; see `config.identities`."""
+    written = params.get(IDENTITY)
+    return names.RoleName(written) if isinstance(written, str) and kind in references.PROGRAMS else name
 
 
 class Expanded(msgspec.Struct, frozen=True):
@@ -383,7 +398,9 @@ def _following_jobs(
         name = job.params["follows"]
         local = next((one for one in instances.get(job.server, ()) if belongs_to(one, name, roles)), None)
         yield msgspec.structs.replace(
-            job, followed="" if local is None else local.name if local.lease else None
+            job,
+            followed="" if local is None else local.name if local.lease else None,
+            followed_identity="" if local is None or not local.lease else local.identity,
         )
 
 

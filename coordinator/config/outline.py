@@ -14,9 +14,9 @@ import msgspec
 from coordinator import names
 from coordinator.config import model
 
-_SEEN = ("port", "stateful")
+_SEEN = ("port", "stateful", "standby", "standby_on", "identity", "group_identity")
 """The role parameters that affect the change rules. They determine the port on which a server's parent listens, and
-whether a role keeps data.
+which data a role keeps.
 """
 
 

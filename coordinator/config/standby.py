@@ -7,7 +7,7 @@ server. The module is pure.
 """
 
 import fnmatch
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
 import msgspec
 
@@ -86,35 +86,50 @@ def contests(expanded: expansion.Expanded) -> Mapping[str, Contest]:
     return {name: _contest(name, roles) for name, roles in sorted(members.items())}
 
 
+def recorded_contests(expanded: expansion.Expanded) -> Mapping[str, Contest]:
+    """Return the standby sets as their voters know them, which is by the identities of the sets and of their roles."""
+    members: dict[str, list[expansion.PlacedRole]] = {}
+    for placed in (*expanded.by_type.get(references.PROCESS, ()), *expanded.seconds):
+        if placed.lease:
+            members.setdefault(identity_of(placed), []).append(_as_recorded(placed))
+    return {name: _contest(name, roles) for name, roles in sorted(members.items())}
+
+
 def contest_of(expanded: expansion.Expanded, placed: expansion.PlacedRole) -> Contest | None:
     """Return the standby set of a role, or None if the role has no other instance."""
     return contests(expanded).get(name_of(placed)) if placed.lease else None
 
 
-def remaining(expanded: expansion.Expanded, name: str, holder: names.RoleName) -> Contest | None:
+def remaining(
+    expanded: expansion.Expanded, name: str, holder: names.RoleName, instances: Iterable[Instance] = ()
+) -> Contest | None:
     """Return the standby set `name` after a change has reduced the set to one instance. Return None if no instance
-    remains.
+    remains. The arguments and the result use identities.
 
     `holder` is the role that was active before the change. That role counts as the remaining instance even if it no
-    longer belongs to a group.
+    longer belongs to a group. Failing that, one of the set's `instances` counts, even without a `standby` command.
     """
     every = [one for one in expanded.by_type.get(references.PROCESS, ()) if "standby" in one.params]
-    grouped = [one for one in every if f"{GROUP}{one.group}" == name]
-    alone = [one for one in every if one.name == holder and not one.lease]
-    roles = [one for one in grouped if one.name == holder] or alone or grouped
-    return _contest(name, roles[:1]) if roles else None
+    grouped = [one for one in every if identity_of(one) == name]
+    alone = [one for one in every if one.identity == holder and not one.lease]
+    staying = (role_of(expanded, one) for one in sorted(instances, key=lambda one: one.role != holder))
+    roles = [one for one in grouped if one.identity == holder] or alone or grouped
+    roles = roles or [one for one in staying if one is not None and not one.lease]
+    return _contest(name, [_as_recorded(roles[0])]) if roles else None
 
 
 def following(contest: Contest, previous: expansion.Expanded) -> Contest:
-    """Return a standby set together with those of its instances that the revision `previous` already ran."""
+    """Return a recorded set together with those of its instances that the revision `previous` already ran."""
     incumbents = tuple(one for one in contest.instances if role_of(previous, one) is not None)
     return msgspec.structs.replace(contest, incumbents=incumbents)
 
 
 def role_of(expanded: expansion.Expanded, instance: Instance) -> expansion.PlacedRole | None:
-    """Return the role of an instance, or None if the document does not run that program on that server."""
+    """Return the role of an instance that is given by its identity, or None if the document does not run that program
+    on that server.
+    """
     for placed in expanded.by_server.get(instance.server, ()):
-        if placed.name == instance.role and placed.enabled and placed.type == references.PROCESS:
+        if placed.identity == instance.role and placed.enabled and placed.type == references.PROCESS:
             return placed
     return None
 
@@ -122,6 +137,17 @@ def role_of(expanded: expansion.Expanded, instance: Instance) -> expansion.Place
 def name_of(placed: expansion.PlacedRole) -> str:
     """Return the name of the standby set to which an instance belongs."""
     return placed.contest or f"{GROUP}{placed.group}"
+
+
+def identity_of(placed: expansion.PlacedRole) -> str:
+    """Return the identity of an instance's standby set, which stays the same when the group or the role is renamed."""
+    if not name_of(placed).startswith(GROUP):
+        return placed.identity
+    return f"{GROUP}{placed.params.get(expansion.GROUP_IDENTITY) or placed.group}"
+
+
+def _as_recorded(placed: expansion.PlacedRole) -> expansion.PlacedRole:
+    return placed if placed.identity == placed.name else msgspec.structs.replace(placed, name=placed.identity)
 
 
 def title(name: str) -> str:

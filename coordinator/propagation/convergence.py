@@ -615,7 +615,7 @@ class Convergence:
                 return "not connected; it has the revision and was still waiting to start it"
             case Sync.PENDING:
                 return "not connected"
-            case _ if ack is not None and self.defers(server):
+            case _ if ack is not None and (self.defers(server) or ack.wait_reason == restarts.Reason.DATA):
                 return ack.detail
             case Sync.REVERTED if ack is not None:
                 return ack.detail

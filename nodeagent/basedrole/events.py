@@ -10,7 +10,7 @@ from collections.abc import Callable
 import msgspec
 
 from coordinator import limits, names, role
-from coordinator.config import artifact_references
+from coordinator.config import artifact_references, expansion
 from nodeagent.basedrole import acks
 from nodeagent.supervision import stop_order
 
@@ -27,11 +27,20 @@ class WantedRole(msgspec.Struct, frozen=True):
     site: names.SiteName
     address: str
     """The address of the role's interface."""
+    written: dict[str, object] | None = None
+    """If the parameters refer to other roles, the parameters before those references were filled in."""
+    references: dict[str, str] = {}
+    """The values of those references."""
+
+    @property
+    def identity(self) -> names.RoleName:
+        """The name of the role's state directory."""
+        return expansion.identity(self.name, self.type, self.params)
 
     @property
     def place(self) -> tuple[str, ...]:
-        """The role's type, server, site and address. Changing any of them requires a restart of the role."""
-        return (self.type, self.server, self.site, self.address)
+        """The role's type, server, site, address and data. Changing any of them requires a restart of the role."""
+        return (self.type, self.server, self.site, self.address, self.identity)
 
     @property
     def start_after(self) -> tuple[str, ...]:
@@ -62,6 +71,8 @@ class Configured(msgspec.Struct, frozen=True):
     """Maps each role that cannot start yet to a code that says whether the server lacks its artifacts or its
     secrets.
     """
+    addresses: dict[str, str] = {}
+    """The addresses of the active instances, for earlier parameters that refer to other roles than `roles` do."""
 
 
 class Awaiting(msgspec.Struct, frozen=True):

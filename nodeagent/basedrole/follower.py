@@ -101,7 +101,7 @@ class Follower:
         self.active: active_references.Active = {}
         """The active instance of each program with standbys, used to resolve references to those programs."""
         self.refers = False
-        """Whether any role of this worker process refers to a program with standbys."""
+        """Whether a role of this worker process may refer to a program with standbys."""
         self._view: role.View | None = None
         self._seq = 0
 
@@ -244,7 +244,9 @@ class Follower:
         else:
             expanded = site_reader.read(view.body, self.identity.server)
         place = (expanded, self.identity.server, self.identity.node)
-        self.refers = any(active_references.followed(expanded, placed) for placed in _placed_roles(*place))
+        self.refers = bool(active_references.addresses(self.active)) or any(
+            active_references.subjects(expanded, placed) for placed in _placed_roles(*place)
+        )
         return Configure(view, wanted_roles(*place, self.active, literal=self._compatible()))
 
 
@@ -262,16 +264,20 @@ def wanted_roles(
     roles = _placed_roles(expanded, server, node)
     if literal:
         roles = tuple(msgspec.structs.replace(placed, references={}) for placed in roles)
-    return tuple(
-        events.WantedRole(
-            name=placed.name,
-            type=placed.type,
-            params=dict(active_references.following(expanded, placed, active).running_params),
-            server=server,
-            site=placed.site or names.SiteName(""),
-            address=placed.address,
-        )
-        for placed in roles
+    return tuple(_wanted(active_references.following(expanded, placed, active), server) for placed in roles)
+
+
+def _wanted(placed: expansion.PlacedRole, server: names.ServerName) -> events.WantedRole:
+    written = msgspec.structs.replace(placed, references={}).running_params
+    return events.WantedRole(
+        name=placed.name,
+        type=placed.type,
+        params=dict(placed.running_params),
+        server=server,
+        site=placed.site or names.SiteName(""),
+        address=placed.address,
+        written=dict(written) if placed.references else None,
+        references=dict(placed.references),
     )
 
 

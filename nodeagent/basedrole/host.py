@@ -64,13 +64,14 @@ class Host:
         view: role.View,
         roles: Iterable[events.WantedRole],
         given_up: events.GivenUp | None = None,
+        addresses: dict[str, str] | None = None,
     ) -> None:
         """Queue a configuration that the server has accepted. `roles` lists all roles of this worker process."""
         self._view = view
         wanted = tuple(map(_normalize, roles))
         awaiting = start_gate.awaiting(self.releases, self._secrets, wanted)
         self._awaiting, self._lacking = tuple(item for item in wanted if item.name in awaiting), awaiting
-        self._put(events.Configured(view, wanted, given_up, awaiting))
+        self._put(events.Configured(view, wanted, given_up, awaiting, addresses or {}))
 
     def retry(self) -> None:
         """Retry the parameters that were rejected or have failed."""

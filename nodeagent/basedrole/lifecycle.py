@@ -105,6 +105,7 @@ class Machine:
             self.slots[name] = role_state.Slot(name, self._recalled.get(name), self._latest.get(name))
         outputs: list[events.Output] = []
         for name, slot in sorted(self.slots.items()):
+            slot.addresses = event.addresses
             outputs += slot.note_confirmation(wanted.get(name), is_unconfirmed=event.view.is_unconfirmed)
             outputs += slot.want(wanted.get(name), event.given_up, now, awaits=event.awaiting.get(name, ""))
             if slot.phase in (role_state.Phase.STARTING, role_state.Phase.UP, role_state.Phase.APPLYING):

@@ -13,6 +13,8 @@ A role falls back to its last *good* parameters. Parameters count as good in the
 - They are the first parameters of a role with artifacts or secrets, and the role has become healthy. Such a role
   must be able to start with them while the server waits for a later download.
 
+Earlier parameters always get the current addresses of other roles; see `fallback`.
+
 A role that must start while the server waits for a download uses the *latest* parameters with which it was healthy,
 even if they are not good yet. Otherwise, a power cut shortly after a release would bring back the release before.
 
@@ -29,7 +31,7 @@ from coordinator import limits, names, role
 from coordinator.config import secret_references
 from coordinator.propagation.protocol import ack_bounds, messages
 from coordinator.support import backoff
-from nodeagent.basedrole import events
+from nodeagent.basedrole import events, fallback
 
 GOOD_AFTER_S = limits.CRASH_WINDOW_S
 STARTING = role.Report(role.Health.PROGRESSING, "starting", "the role has not reported its health yet")
@@ -113,6 +115,8 @@ class Slot:
         self.wanted: events.WantedRole | None = None
         self.running: events.WantedRole | None = None
         self.good = good
+        self.addresses: Mapping[str, str] = {}
+        """The addresses of the active instances; see `events.Configured`."""
         self._earlier: events.WantedRole | None = None
         """The parameters that were replaced in place, for as long as the role may still be using them."""
         self._latest = latest
@@ -178,6 +182,8 @@ class Slot:
             self._rejected, self._verdict = (), None
             self._attempts, self._retry_at = 0, None
         self.wanted = wanted
+        self.good = self.good and self._updated(self.good)
+        self._latest = self._latest and self._updated(self._latest)
         if wanted is not None and given_up is not None and self.good not in (None, wanted):
             self._reject(wanted, messages.Outcome.FAILED, given_up.code, given_up.detail)
         return (events.Cancel(self.name),) if obsolete else self._steer(now)
@@ -237,7 +243,7 @@ class Slot:
                 return ()
             case Action.RUNS:
                 self._mark_running(event)
-            case Action.RESTART if self._trying == self.wanted:
+            case Action.RESTART if self._trying in (self.wanted, self._stand_in()):
                 return self._stop("change")
             case Action.RESTART | Action.UNCHANGED:  # the operation is obsolete and has changed nothing
                 self.phase, self._trying = Phase.DOWN if self.running is None else Phase.UP, None
@@ -336,15 +342,24 @@ class Slot:
             return self._stop("stop")
         if self._restart_requested:
             return self._stop("request")
-        if self.wanted == self.running or self.wanted in self._rejected:
+        if self.wanted == self.running:
             return ()
-        outputs = self._keep_good()
-        if self._awaits:
+        outputs = () if self.wanted in self._rejected else self._keep_good()
+        target = self._stand_in() or self.wanted
+        if target == self.running or target in self._rejected:
             return outputs
-        if self.wanted.place != self.running.place:
+        if target.place != self.running.place:
             return (*outputs, *self._stop("change"))
-        self.phase, self._trying = Phase.APPLYING, self.wanted
-        return (*outputs, events.Apply(self.name, self.running, self.wanted))
+        self.phase, self._trying = Phase.APPLYING, target
+        return (*outputs, events.Apply(self.name, self.running, target))
+
+    def _stand_in(self) -> events.WantedRole | None:
+        """Return what the running role uses for as long as the wanted parameters are rejected or lack a download."""
+        is_blocked = self._awaits or self.wanted in self._rejected
+        return self._updated(self.running) if self.running is not None and is_blocked else None
+
+    def _updated(self, earlier: events.WantedRole) -> events.WantedRole:
+        return earlier if self.wanted is None else fallback.updated(earlier, self.wanted, self.addresses)
 
     def _from_down(self, now: float) -> tuple[events.RoleOutput, ...]:
         if self.wanted is None:
@@ -445,14 +460,14 @@ class Slot:
         if self._report.health is role.Health.HEALTHY:
             return self._remember()
         if self._report.health is not role.Health.FAILED and self.running not in self._unconfirmed:
-            self.good = self.good or self.running
+            self.good = self.good or (self.running and self._updated(self.running))
         return ()
 
     def _remember(self) -> tuple[events.RoleOutput, ...]:
         assert self.running is not None
         if self.running in self._unconfirmed:
             return ()
-        self.good, self._latest = self.running, None
+        self.good, self._latest = self._updated(self.running), None
         return self._store()
 
     def _store(self) -> tuple[events.RoleOutput, ...]:

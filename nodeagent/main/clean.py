@@ -22,6 +22,7 @@ _UNITS = ("B", "KiB", "MiB", "GiB", "TiB")
 
 class _Role(msgspec.Struct):
     role: str
+    identity: str = ""
 
 
 class _Node(msgspec.Struct):
@@ -44,10 +45,11 @@ def kept(layout: settings.Layout) -> dict[str, pathlib.Path]:
 
 
 def running(status: bytes) -> frozenset[str]:
-    """Return the roles that the server runs or is about to run, according to its server agent."""
+    """Return the roles that the server runs or is about to run, by their names and identities."""
     answer = msgspec.json.decode(status, type=_Status)
     from_worker_names = {role for node in answer.nodes for role in node.node.partition("@")[0].split("+")}
-    return frozenset(from_worker_names.union(role.role for node in answer.nodes for role in node.roles))
+    listed = (name for node in answer.nodes for role in node.roles for name in (role.role, role.identity))
+    return frozenset(from_worker_names.union(filter(None, listed)))
 
 
 def size_bytes(folder: pathlib.Path) -> int:

@@ -13,6 +13,7 @@ import anyio
 import anyio.abc
 
 from coordinator import errors, limits, role
+from coordinator.config import active_references
 from coordinator.hop import driver, resolver
 from coordinator.host import clock, compatibility, disk, event_loop, logs, role_types, settings
 from coordinator.propagation.protocol import messages
@@ -183,7 +184,7 @@ class Node:
             self._referring = anyio.Event()
         falls_back = self._given_up and view.version == self._spec.version
         given_up = events.GivenUp("node_crash", self._given_up) if falls_back else None
-        self._host.take(view, roles, given_up)
+        self._host.take(view, roles, given_up, active_references.addresses(self._follower.active))
 
     def _on_ack(self, ack: acks.NodeAck) -> None:
         if self._is_leaving:
@@ -197,7 +198,7 @@ class Node:
         self._driver.act(self._follower.report(ack, self._clock.monotonic()))
 
     def _context(self, wanted: events.WantedRole, hooks: role_runner.Hooks) -> role.Context:
-        state = self._layout.state / wanted.name
+        state = self._layout.state / wanted.identity
         state.mkdir(mode=0o700, parents=True, exist_ok=True)
         log_path = str(self._layout.logs / f"{wanted.name}.log")
         is_unchanged = wanted.name not in self._started and hooks.view().version == self._spec.version

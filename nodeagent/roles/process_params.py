@@ -32,6 +32,7 @@ Mode = Annotated[str, msgspec.Meta(pattern=r"^0?[0-7]{3}$(?!\n)", examples=["064
 Account = Annotated[
     str, msgspec.Meta(pattern=r"^[A-Za-z0-9_][A-Za-z0-9._-]{0,63}$(?!\n)", examples=["www-data", "shop"])
 ]
+Name = Annotated[str, msgspec.Meta(pattern=r"^[A-Za-z][A-Za-z0-9_-]{0,79}$(?!\n)", examples=["db1"])]
 Size = Annotated[str, msgspec.Meta(pattern=units.SIZE_PATTERN, examples=["512M", "1.5G"])]
 IO_PRIORITIES = {"idle": 3 << 13, "low": 2 << 13 | 7, "normal": 0, "high": 2 << 13}
 """The I/O scheduling class and level of each priority, in the format of ioprio_set(2)."""
@@ -162,6 +163,18 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
         bool,
         _described("If true, a change that moves the role to another server is rejected (rules D4 and D10)."),
     ] = False
+    identity: Annotated[
+        Name | None,
+        _described(
+            "The name under which the role's data is stored, in `state/<identity>/`. The default is the role's first name, which Tiercast keeps through a rename."
+        ),
+    ] = None
+    group_identity: Annotated[
+        Annotated[str, msgspec.Meta(min_length=1, max_length=200)] | None,
+        _described(
+            "The first name of the role's standby group. Tiercast sets this parameter when the group is renamed."
+        ),
+    ] = None
     check: Annotated[Words | None, _described("A command that validates new files before they are used.")] = (
         None
     )
@@ -378,6 +391,7 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
 QUIET = (
     *("check", "applied", "health", "start_timeout", "post_stop", "start_after", "drift", "restart_when"),
     *("standby", "synced", "promote", "position", "standby_on", "lease", "voters", "data_directory"),
+    *("identity", "group_identity"),  # the role host restarts a role that gets other data
 )
 """The parameters that affect only how Tiercast manages the program, and that the program itself does not see."""
 

@@ -162,6 +162,7 @@ class Shell:
             self.asks.deadline,
             self.running.trial.deadline,
             self.running.deferral.deadline,
+            self.running.data_guard.deadline,
             *self.crew.deadlines,
         )
         deadlines = (due for due in others if due is not None)
@@ -207,7 +208,7 @@ class Shell:
             outputs += self._hop_input(event, now)
             if not outputs and self._is_beat_of_child(event):
                 return ()  # many arrive each second, and neither the ack nor a node depends on them
-        if self.running.trial.expires(now):
+        if self.running.trial.expires(now) or self.running.data_guard.is_due(now):
             outputs += self._changed(now)
         if self.running.deferral.asks_for_time(now):
             outputs.append(events.ReadClock())

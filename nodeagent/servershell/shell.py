@@ -530,12 +530,11 @@ class ServerShell:
         """
         planned = {node.name: node for node in self._planned()}
         if (node := planned.get(name)) is not None:
-            roles = [placed.name for placed in node.roles]
-            on_server = {placed.name for other in planned.values() for placed in other.roles}
+            roles = [placed.identity for placed in node.roles]
+            on_server = {placed.identity for other in planned.values() for placed in other.roles}
+            sharing = [role for role in self._mode.sharing(node) if role in roles]
             directories = (self._directory(name), self._layout.state)
-            await anyio.to_thread.run_sync(
-                node_folder.prepare, *directories, roles, self._mode.sharing(node), on_server
-            )
+            await anyio.to_thread.run_sync(node_folder.prepare, *directories, roles, sharing, on_server)
 
     async def _spawn(self, wanted: events.SpawnNode, version: names.Version) -> None:
         """Start a worker process after the earlier operations on that process have finished.

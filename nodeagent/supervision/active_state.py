@@ -107,13 +107,15 @@ class State(msgspec.Struct, frozen=True):
 
 
 class Followed(msgspec.Struct, frozen=True):
-    """An entry of `active.json`. Each entry names the active instance of one program with standbys. Role hosts use
-    only the server and the role, and ignore the fencing number.
+    """An entry of `active.json`. Each entry names the active instance of one program with standbys. Role hosts read
+    it as `active_references.Holder`, without the fencing number.
     """
 
     server: names.ServerName
     role: names.RoleName
     fence: int = 0
+    address: str = ""
+    roles: tuple[names.RoleName, ...] = ()
 
 
 def now_s() -> float:
@@ -180,8 +182,8 @@ def write_followed(server: pathlib.Path, active: Mapping[str, standby.Instance |
 
 
 def note_followed(server: pathlib.Path, active: Mapping[str, Followed], *, complete: bool) -> None:
-    """Merge `active` into `active.json`, the server's list of active instances. If `complete` is set, remove all
-    other entries. The write is durable. Raises `OSError` on failure.
+    """Merge `active` into `active.json`, the server's list of active instances. If `complete` is set, all other
+    sets have been dissolved, and their entries apply only to a revision that still defines those sets. The write is durable. Raises `OSError` on failure.
 
     A new entry is ignored as outdated if its fencing number is lower than the stored one. The fencing number 0,
     which older coordinators send, is always accepted.
@@ -190,7 +192,11 @@ def note_followed(server: pathlib.Path, active: Mapping[str, Followed], *, compl
         old = msgspec.json.decode((server / FOLLOWED).read_bytes(), type=dict[str, Followed])
     except (FileNotFoundError, msgspec.DecodeError):
         old = {}
-    new = {} if complete else dict(old)
+    new = (
+        {name: Followed(one.server, one.role, one.fence) for name, one in old.items()}
+        if complete
+        else dict(old)
+    )
     for name, entry in active.items():
         new[name] = old[name] if name in old and 0 < entry.fence < old[name].fence else entry
     if new != old:
@@ -202,9 +208,14 @@ def read_followed(
 ) -> active_references.Active:
     """Return the active instances from `active.json`, or `known` if the file is missing or damaged."""
     try:
-        return msgspec.json.decode((server / FOLLOWED).read_bytes(), type=dict[str, standby.Instance])
+        entries = msgspec.json.decode(
+            (server / FOLLOWED).read_bytes(), type=dict[str, active_references.Holder]
+        )
     except (OSError, msgspec.DecodeError):
         return known
+    return {
+        name: one if one.roles else standby.Instance(one.server, one.role) for name, one in entries.items()
+    }
 
 
 def _is_running(process: effects.ProcessId) -> bool:

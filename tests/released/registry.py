@@ -23,7 +23,7 @@ from coordinator.cli.commands import domains, enroll
 from coordinator.cli.commands.configuration import plan, review
 from coordinator.cli.commands.keys import kv_copy
 from coordinator.client import api_client, local_socket
-from coordinator.config import model, standby
+from coordinator.config import active_references, model, standby
 from coordinator.config.changes import change_summary, removal_guard
 from coordinator.config.compiler import source
 from coordinator.domains import accounts, login_limits, sso
@@ -306,6 +306,7 @@ _JSON: dict[str, Any] = {
     "state of the launcher": upgrade.State,
     "promotion request": promotion.Request,
     "promotion response": promotion.Response,
+    "active instances as role hosts read them": dict[str, active_references.Holder],
     "grant of a role": active_state.Grant,
     "state of a role": active_state.State,
     "marker of a role's data": instance_data.Marked,

@@ -434,7 +434,9 @@ class World:
         contests = dict(self.announced)
         for name, one in self.mic.participants.items():
             holder = None if name in contests else one.record.holder
-            if holder is not None and (left := standby.remaining(self.expanded, name, holder.role)):
+            if holder is not None and (
+                left := standby.remaining(self.expanded, name, holder.role, one.record.instances)
+            ):
                 contests[name] = left
         self.mic.tick(contests, fleet, requests, self.retries, self.now)
         self.retries = {name for name in self.retries if self.mic.participants[name].record.failure}

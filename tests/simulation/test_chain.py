@@ -18,6 +18,7 @@ QUICK_STORIES = (
     "adoption_with_default_stages",
     "adoption_keeps_the_window_of_the_command_line",
     "new_standby_wipes_the_database",
+    "offline_revert_hands_the_database_back",
     "restores_fail_and_a_late_site_is_overwritten",
 )
 QUICK_BUGS = ("unconfirmed_change_stays", "workers_run_the_active_revision", "empty_instance_becomes_active")

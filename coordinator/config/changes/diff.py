@@ -31,7 +31,7 @@ _PLAIN = {
 _PLAIN_PATHS = tuple(_PLAIN.values())
 _plain_fields = operator.attrgetter(*_PLAIN)
 _node_of = operator.attrgetter("server", "node")
-_needs_restart = operator.attrgetter("site", "address", "type")
+_needs_restart = operator.attrgetter("site", "address", "type", "identity")
 _MAPS = (dict, Mapping)  # the first test is much faster
 _ITEMIZED = ("templates", "sites", "servers", "roles", "structure")
 _SECTIONS = tuple(name for name in model.Document.__struct_fields__ if name not in _ITEMIZED)
@@ -245,7 +245,7 @@ def _spots(expanded: expansion.Expanded, servers: Iterable[names.ServerName]) ->
 
 def _data_folder(old: expansion.PlacedRole, catalogue: role.Catalogue) -> str:
     role_type = catalogue.get(old.type)
-    return f"state/{old.name}/" if role_type is not None and role_type.keeps_data else ""
+    return f"state/{old.identity}/" if role_type is not None and role_type.keeps_data else ""
 
 
 class _Comparer:

@@ -11,7 +11,7 @@ from typing import Literal
 
 import msgspec
 
-from coordinator import limits, names, role
+from coordinator import features, limits, names, role
 from coordinator.config import (
     core_params,
     document_pair,
@@ -21,7 +21,7 @@ from coordinator.config import (
     public_addresses,
     topology,
 )
-from coordinator.config.changes import diff, exec_warnings, key_warnings, removal_guard, standby_changes
+from coordinator.config.changes import data_sets, diff, exec_warnings, key_warnings, removal_guard
 from coordinator.config.rules import change_rules, versions
 from coordinator.support import endpoints, wording
 
@@ -43,6 +43,8 @@ class Live(msgspec.Struct, frozen=True):
     """The domain entities that are attached to each role of the document, for rule D7."""
     inhabited: Mapping[str, str] = {}
     """For each domain, a description of the accounts and data that it contains. Rule D11 uses it."""
+    instances: data_sets.States = {}
+    """The state of the instances of the document's standby groups, for rule D15."""
 
 
 class Refusal(msgspec.Struct, frozen=True):
@@ -151,12 +153,11 @@ def plan(  # noqa: PLR0913 the state of the world, each part by name
         return Plan("unchanged", difference, warnings=of_keys, absent=offline_outcomes)
     restarting = {change.role for change in difference.roles if change.action is not diff.Action.HOT}
     unreadable = tuple(versions.obstacles(before, expanded, catalogue, older or {}, restarting))
-    obstacles = _obstacles(inputs, catalogue, members) + _stranded(outcomes) + unreadable
-    obstacles += tuple(standby_changes.obstacles(before, expanded))
+    obstacles = _obstacles(inputs, catalogue, members, older or {}) + _stranded(outcomes) + unreadable
     refusals, warnings = _apply_overrides(obstacles, target.overrides, today)
     warnings += data_warnings + of_keys
     warnings += tuple(Warned("exec", text) for text in exec_warnings.warnings(before, expanded))
-    warnings += tuple(Warned("standby", text) for text in standby_changes.warnings(before, expanded))
+    warnings += tuple(Warned("standby", text) for text in data_sets.warnings(before, expanded))
     removals = removal_guard.removals(before.document, target, difference)
     return Plan(
         "refused" if refusals else "direct", difference, refusals, warnings, offline_outcomes, removals
@@ -190,8 +191,12 @@ def _empty_document(target: model.Document) -> model.Document:
 
 
 def _obstacles(
-    inputs: _PlanInput, catalogue: role.Catalogue, members: frozenset[names.ServerName] | None
+    inputs: _PlanInput,
+    catalogue: role.Catalogue,
+    members: frozenset[names.ServerName] | None,
+    older: versions.Older,
 ) -> tuple[change_rules.Obstacle, ...]:
+    unguarded = {name for name, one in older.items() if one.agent < features.HANDOVER.since}
     result: dict[tuple[str, str], change_rules.Obstacle] = {}
     new_places = topology.places(inputs.target.document)
     for index, (live, expanded) in enumerate(inputs.live):
@@ -211,7 +216,8 @@ def _obstacles(
             away=inputs.absent,
             stepping=inputs.stepping,
         )
-        for obstacle in change_rules.obstacles(pair):
+        of_data = data_sets.obstacles(pair, live.instances if index == 0 else None, unguarded)
+        for obstacle in (*change_rules.obstacles(pair), *of_data):
             report = obstacle
             if index > 0:
                 holders = live.servers if obstacle.concerns is None else live.servers & obstacle.concerns

@@ -32,6 +32,7 @@ from coordinator.config.compiler import (
     origins,
     parameters,
     placeholders,
+    renamed_sites,
     running,
     site_memo,
     source,
@@ -68,6 +69,7 @@ def compiled(
     changed sites are filled in.
     """
     system = system or running.System(running.NONE)
+    document = renamed_sites.with_former_names(document, system)
     document = type_names.resolved(document, catalogue, system)
     try:
         generated = layout.of(document, collector, system)
@@ -395,7 +397,7 @@ class _Flattener:
             domains=site.domains or (),
             description=blueprint.field("description") or "",
             labels=site.labels | private | heartbeat | window | commands,
-            former=self._source.sites[names.SiteName(site.name)].former,
+            former=site.former,
             timezone=blueprint.field("timezone") or "",
             bandwidth=blueprint.field("bandwidth") or "",
         )
@@ -414,8 +416,7 @@ class _Flattener:
         """Replace the variables in the addresses that a server has under `key`."""
         if not any("{" in address for address in addresses.values()):
             return addresses
-        no_role = layout.Role("", layout.Definition("", ()), server.site, server)
-        context = values.Context(self._shared, no_role, {})
+        context = values.server_context(self._shared, server)
         context.path = functools.partial(self._origins.of_server, server, (key,))
         result: Mapping[str, str] = context.value(addresses, placeholders.Filler.COMPILER)
         self._usage.record(context.scopes, context.mentioned)

@@ -12,7 +12,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from coordinator import limits
+from coordinator import limits, names
 from coordinator.config import findings, model
 from coordinator.config.compiler import running, source
 from coordinator.support import wording
@@ -100,6 +100,7 @@ class Site(msgspec.Struct, eq=False):
     type: model.SiteType | None = None
     domains: tuple[str, ...] | None = None
     """The type and the domains are None until the module `defaults` has run, unless the document sets them."""
+    former: tuple[names.SiteName, ...] = ()
 
 
 class Server(msgspec.Struct, eq=False):
@@ -378,6 +379,7 @@ class _Builder:
         }
         site = self._layout.sites[name] = Site(name, blueprint, labels, _scopes(blueprint.layers))
         site.type, site.domains = blueprint.field("type"), blueprint.field("domains")
+        site.former = self._document.sites[names.SiteName(name)].former
         entries = {
             key: entry for _path, layer in reversed(blueprint.layers) for key, entry in layer.servers.items()
         }
@@ -446,7 +448,8 @@ class _Builder:
         pattern = next(patterns, None) or site.blueprint.pattern("server", SERVER_PATTERN)
         settings = layers[0][1] if len(layers) == 1 else _merged_server([layer for _path, layer in layers])
         is_plain = not pattern[1] and self._has_plain_name(site, key, settings)
-        name = self._name(("{server}", ()) if is_plain else pattern, site=site.name, server=key)
+        pattern_used = ("{server}", ()) if is_plain else pattern
+        name = self._name(pattern_used, site=self._naming_site(site, pattern_used[0], key), server=key)
         server = site.servers[key] = Server(
             name, settings, tuple(path for path, _ in layers), _scopes(layers), site
         )
@@ -454,6 +457,25 @@ class _Builder:
         other = self._layout.servers.setdefault(name, server)
         if other is not server:
             self._collision("server", name, (pattern[1] or server.paths[0], other.paths[0]), site)
+
+    def _naming_site(self, site: Site, pattern: str, key: str) -> str:
+        """Return the site name from which a server's name is generated. A machine joins under its name, so the servers
+        of a renamed site keep theirs, and the site lists the old name in `former`.
+        """
+        if "{site}" not in pattern:
+            return site.name
+        known = self._system.known
+        for current in (names.SiteName(site.name), *site.former):
+            former = known.sites[current].former if current in known.sites else ()
+            for name in (current, *former):
+                if named(pattern, site=name, server=key) in known.structure.get(current, ()):
+                    if name != site.name:
+                        site.former = tuple(
+                            one for one in dict.fromkeys((*site.former, *former)) if one != site.name
+                        )
+                        self._system.is_consulted = True
+                    return name
+        return site.name
 
     def _with_interface(self, path: Path, settings: _Settings) -> _Settings:
         """Turn a server's `address` into an interface."""
@@ -481,7 +503,7 @@ class _Builder:
             return False
         if named(SERVER_PATTERN, site=site.name, server=key) in self._system.site_of:
             return False
-        return self._system.site_of.get(key) == site.name or (
+        return self._system.site_of.get(key) in {site.name, *site.former} or (
             not site.type and len(site.blueprint.layers) == 1
         )
 

@@ -1,6 +1,7 @@
 """Gives the compiler the facts about the running system on which the defaults of a source document depend.
 
-A document that writes everything out reads only the compatibility mode, and only for some file templates.
+A document that writes everything out depends only on the renames of its sites and, for some file templates, on the
+compatibility mode.
 """
 
 import functools
@@ -55,6 +56,11 @@ class System:
     @functools.cached_property
     def document(self) -> model.Document:
         self.is_consulted = True
+        return self.known
+
+    @functools.cached_property
+    def known(self) -> model.Document:
+        """The same document, for looking up renames. The caller must set `is_consulted` if it finds one."""
         return model.decode_by_parts(self._body) if self._body else _NOTHING
 
     @functools.cached_property

@@ -383,6 +383,11 @@ class Context:
         return f"{{{slot.kind}:{name}}}"
 
 
+def server_context(shared: Shared, server: layout.Server) -> Context:
+    """Return the context in which the settings of a server itself are filled in."""
+    return Context(shared, layout.Role("", layout.Definition("", ()), server.site, server), {})
+
+
 def subject_of(role: layout.Role) -> findings.Subject:
     """Return the names of a role, its server and its site, for use in a validation error. The names allow identical
     errors in several roles to be merged into one.

@@ -1,5 +1,5 @@
-"""Implements the change rules D1 to D12; the module `versions` has rule D13, and `standby_changes` has
-rule D14.
+"""Implements the change rules D1 to D12; the module `versions` has rule D13, and `data_sets` has
+rules D14 and D15.
 
 The rules check whether a new document can safely replace a running document in a single step. Each reason
 against the change is an `Obstacle`.
@@ -27,7 +27,7 @@ from coordinator.config import (
 )
 from coordinator.support import wording
 
-Rule = Literal["D1", "D2", "D3", "D4", "D5", "D6", "D7", "D8", "D9", "D10", "D11", "D12", "D13", "D14"]
+Rule = Literal["D1", "D2", "D3", "D4", "D5", "D6", "D7", "D8", "D9", "D10", "D11", "D12", "D13", "D14", "D15"]
 RULES: tuple[Rule, ...] = get_args(Rule)
 NOT_OVERRIDABLE: frozenset[str] = frozenset({"D8", "D13"})
 BY_ABSENCE: frozenset[str] = frozenset({"D9", "D10", "D12"})
@@ -224,7 +224,7 @@ def _ids(between: document_pair.Pair) -> Iterator[Obstacle]:
             f"the id of {name} would change from {before} to {'none' if after is None else after}, but an id is permanent",
             (
                 f"keep `id: {before}`",
-                f"or rename the role as well, and apply; {name} then stops, and the new role starts without its data",
+                "or rename the role as well, and apply",
             ),
         )
 

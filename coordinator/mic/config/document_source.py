@@ -23,7 +23,7 @@ from coordinator.config import (
 from coordinator.config.changes import rendering
 from coordinator.config.compiler import running
 from coordinator.host import compatibility
-from coordinator.mic.config import compiling, kept_source, recompiled, running_system
+from coordinator.mic.config import compiling, kept_source, recompiled, renames, running_system
 from coordinator.mic.request import context, rollout
 from coordinator.mic.secrets import versions
 from coordinator.mic.state import chunks, keys, records
@@ -146,6 +146,12 @@ async def prepared(ctx: context.RequestContext, source: base.Source) -> Prepared
     ready = await _load_source(ctx, source)
     if any(release_labels.of(ready.document)) or any(release_labels.of(ctx.state.document)):
         ready = await anyio.to_thread.run_sync(with_release_of, ctx, ready, ctx.state.document)
+    if not source.revision:  # a stored revision has its identities
+        document = await renames.with_identities(
+            ctx, ready.document, is_large=len(ready.body) >= context.LARGE_BYTES
+        )
+        if document is not ready.document:
+            ready = await anyio.to_thread.run_sync(_with_document, ctx, ready, document)
     compare = as_written_now if source.revision else _like_active
     if max(len(ready.body), len(ctx.state.body)) < context.LARGE_BYTES:
         ready = compare(ctx, ready)

@@ -34,7 +34,7 @@ from coordinator.mic.config import document_source, known_versions
 from coordinator.mic.members import prepare
 from coordinator.mic.people import domains
 from coordinator.mic.request import context, rollout
-from coordinator.mic.state import keys, state
+from coordinator.mic.state import failover, keys, state
 from coordinator.mic.state import membership as state_membership
 from coordinator.propagation import convergence
 from coordinator.propagation.protocol import messages, restarts
@@ -190,7 +190,10 @@ async def live(
         live = transition.Live(version, document, servers[outline_digest])
         if outline_digest == active:  # entities and domain data only exist under the active document
             live = msgspec.structs.replace(
-                live, attached=domain_data.attached, inhabited=domain_data.inhabited
+                live,
+                attached=domain_data.attached,
+                inhabited=domain_data.inhabited,
+                instances=ctx.component(failover.Board).instances,
             )
         result.append(live)
     return tuple(result)

@@ -16,7 +16,7 @@ from coordinator.apitypes import base
 from coordinator.config import core_params, expansion, findings, model, secret_references
 from coordinator.config.changes import transition
 from coordinator.config.compiler import parameters
-from coordinator.mic.config import document_source, kept_source
+from coordinator.mic.config import document_source, kept_source, renames
 from coordinator.mic.request import context
 from coordinator.mic.secrets import records, revisions, versions
 from coordinator.mic.state import secret_index
@@ -46,16 +46,20 @@ async def pinned(
     if not secret_references.may_be_in(ready.body):
         return ready
     stored = await records.load(ctx)
-    return await anyio.to_thread.run_sync(_pin_versions, ctx, ready, stored, rotations, author)
+    inherited = await renames.inherited_secrets(ctx, ready.document, stored, author)
+    ready = await anyio.to_thread.run_sync(_pin_versions, ctx, ready, stored, (rotations, inherited), author)
+    return msgspec.structs.replace(ready, generated=(*inherited, *ready.generated))
 
 
 def _pin_versions(
     ctx: context.RequestContext,
     ready: document_source.Prepared,
     stored: dict[str, secret_index.Secret],
-    rotations: tuple[versions.Rotation, ...],
+    new_versions: tuple[tuple[versions.Rotation, ...], tuple[versions.Rotation, ...]],
     author: str,
 ) -> document_source.Prepared:
+    """Pin the versions. `new_versions` holds the rotations of the request, and the secrets that follow a rename."""
+    rotations = (*new_versions[0], *new_versions[1])
     pins = {
         name: version.pin for name, secret in stored.items() if (version := secret.version(secret.current))
     }
@@ -74,7 +78,7 @@ def _pin_versions(
     )
     versions.check_count(len(missing), "add the roles in several changes")
     generated = tuple(versions.generated(ctx, author, name) for name in missing)
-    versions.check_quota(stored, generated)
+    versions.check_quota(stored, (*new_versions[1], *generated))
     for rotation in (*rotations, *generated):
         stored[rotation.secret.name], pins[rotation.secret.name] = rotation.secret, rotation.version.pin
     problems = tuple(_problems(roles, stored, pins)) if any(_problems(distinct, stored, pins)) else ()

@@ -49,8 +49,13 @@ def without_output(runs: job_history.Runs) -> job_history.Runs:
     return tuple(msgspec.structs.replace(run, last_lines="") for run in runs)
 
 
+def _key(ctx: context.RequestContext, role: str) -> bytes:
+    placed = ctx.state.expanded.roles.get(names.RoleName(role))
+    return job_history.PREFIX + (role if placed is None else placed.identity).encode()
+
+
 async def _stored(ctx: context.RequestContext, role: str) -> job_history.Runs:
-    item = await ctx.store.get(job_history.PREFIX + role.encode())
+    item = await ctx.store.get(_key(ctx, role))
     return () if item is None else msgspec.msgpack.decode(item.value, type=job_history.Runs)
 
 
@@ -60,13 +65,16 @@ async def save(ctx: context.RequestContext) -> None:
     roles = iter(tuple(new_runs))
     while batch := tuple(itertools.islice(roles, JOBS_AT_ONCE)):
         async with ctx.write_lock:
-            taken, operations = {role: new_runs[role] for role in batch if role in new_runs}, []
+            taken = {role: new_runs[role] for role in batch if role in new_runs}
+            changed: dict[bytes, job_history.Runs] = {}  # a renamed job may have runs under both names
             for role, runs in taken.items():
-                stored = await _stored(ctx, role)
+                stored = changed.get(_key(ctx, role)) or await _stored(ctx, role)
                 if (merged := job_history.merged(stored, runs)) != stored:
-                    key = job_history.PREFIX + role.encode()
-                    operations.append(commands.put(key, msgspec.msgpack.encode(merged)))
-            if operations:
+                    changed[_key(ctx, role)] = merged
+            if changed:
+                operations = (
+                    commands.put(key, msgspec.msgpack.encode(runs)) for key, runs in changed.items()
+                )
                 await ctx.commit(context.Change(tuple(operations), ctx.state))
             for role, runs in taken.items():
                 if new_runs[role] is runs:
@@ -76,12 +84,13 @@ async def save(ctx: context.RequestContext) -> None:
 async def remove_orphans(ctx: context.RequestContext) -> None:
     """Delete the histories of removed jobs whose last run was long ago."""
     after, oldest = b"", ctx.clock.wall() - limits.JOB_HISTORY_ORPHAN_S
+    in_use = {placed.identity for placed in ctx.state.expanded.roles.values()}
     while items := (await ctx.store.scan(job_history.PREFIX, limit=JOBS_AT_ONCE, after=after)).items:
         after = items[-1].key
         operations = tuple(
             commands.delete(item.key)
             for item in items
-            if item.key.removeprefix(job_history.PREFIX).decode() not in ctx.state.expanded.roles
+            if item.key.removeprefix(job_history.PREFIX).decode() not in in_use
             and msgspec.msgpack.decode(item.value, type=job_history.Runs)[-1].started < oldest
         )
         if operations:

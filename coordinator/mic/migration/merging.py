@@ -11,7 +11,7 @@ import msgspec
 from coordinator import errors
 from coordinator.apitypes import base
 from coordinator.config import equivalence, model, validation
-from coordinator.config.changes import standby_changes, text_merge
+from coordinator.config.changes import data_sets, text_merge
 from coordinator.config.migration import merge
 from coordinator.mic.config import document_source, kept_source, plan, revision_traces
 from coordinator.mic.request import context
@@ -67,9 +67,7 @@ async def merged(
 
 async def check_groups(ctx: context.RequestContext, active: model.Document, goal: model.Document) -> None:
     """Raise `OverlapError` if a merged change adds an instance to a standby group that only the rollout forms."""
-    if groups := await plan.beside(
-        ctx.state, standby_changes.incomplete_groups, ctx.state.document, active, goal
-    ):
+    if groups := await plan.beside(ctx.state, data_sets.incomplete_groups, ctx.state.document, active, goal):
         raise OverlapError(
             f"this change adds an instance to the group {wording.listing(groups)}, which the rollout has not formed yet"
         )

@@ -23,6 +23,7 @@ from coordinator.propagation.failover import (
     coordinating,
     electorate,
     explanations,
+    naming,
     older,
     protection,
     records,
@@ -62,6 +63,7 @@ class ActiveRoles:
         self._polled_at: dict[names.ServerName, float] = {}
         self._polling: set[names.ServerName] = set()
         self._next_turn = 0.0
+        self._named: tuple[object, naming.Names] = (None, naming.Names())
 
     @property
     def stored_records(self) -> dict[str, records.Record]:
@@ -89,9 +91,12 @@ class ActiveRoles:
             return
         fleet = self._current_fleet()
         board.requests = {name: one for name, one in board.requests.items() if one.until > now}
-        machine.tick(
-            contests, fleet, {name: one.request for name, one in board.requests.items()}, board.retries, now
-        )
+        identities = self._names.inverse()
+        requests = {
+            identities.set(name): msgspec.structs.replace(one.request, to=identities.instance(one.request.to))
+            for name, one in board.requests.items()
+        }
+        machine.tick(contests, fleet, requests, set(map(identities.set, board.retries)), now)
         changed = {name for name, vote in machine.votes.items() if vote != self._stored.get(name)}
         messages = {}
         for server, sets in machine.sets_of.items():
@@ -108,10 +113,15 @@ class ActiveRoles:
         await self._events.record(board.groups)
 
     def _publish(self, contests: Mapping[str, standby.Contest], fleet: electorate.Fleet) -> None:
-        """Make the state of the standby groups available to migrations and to requests."""
+        """Make the state of the standby groups available to migrations and to requests, under their current names."""
         ctx, board, now = self._ctx, self._ctx.component(failover.Board), self._ctx.clock.monotonic()
-        sets = {name: (one.record, one.view(now)) for name, one in self._machine.participants.items()}
-        board.sets = {name: pair for name, pair in sets.items() if pair[0].instances}
+        current = self._names
+        board.sets = {
+            current.set(name): (current.record(one.record), current.view(one.view(now)))
+            for name, one in self._machine.participants.items()
+            if one.record.instances
+        }
+        contests = {current.set(name): contest for name, contest in contests.items()}
         board.retries &= {name for name, (record, _view) in board.sets.items() if record.failure}
         instances: dict[tuple[names.ServerName, names.RoleName], str] = {}
         waits, limitations = {}, {}
@@ -145,6 +155,13 @@ class ActiveRoles:
 
     # --- the document and the servers -------------------------------------------------------------------------------
 
+    @property
+    def _names(self) -> naming.Names:
+        expanded = self._ctx.state.expanded
+        if self._named[0] is not expanded:
+            self._named = expanded, naming.Names.of(expanded)
+        return self._named[1]
+
     async def _current_contests(self) -> Mapping[str, standby.Contest]:
         """Return the standby groups that servers are told to run. A group that was removed from the document is included
         as long as one of its instances still exists.
@@ -157,7 +174,7 @@ class ActiveRoles:
             if (
                 name not in contests
                 and holder is not None
-                and (left := standby.remaining(expanded, name, holder.role))
+                and (left := standby.remaining(expanded, name, holder.role, record.instances))
             ):
                 contests[name] = left
         return contests
@@ -259,7 +276,8 @@ class ActiveRoles:
         A site can carry out a failover while it is offline. Such a failover also produces an event.
         """
         previous = self._stored.get(record.name)
-        before = None if previous is None else previous.record
+        before = None if previous is None else self._names.record(previous.record)
+        record = self._names.record(record)
         if record.holder is None or before is None or before.holder is None or before.fence == record.fence:
             return None
         reason = (

@@ -3,16 +3,19 @@ refers to the group, as in `{address:redis1}`.
 
 A server is told only what the store records, and learns of a new instance only after that instance is active. The
 coordinator repeats the message until the server has saved it. While the coordinator is unreachable, the server
-keeps using the saved instance.
+keeps using the saved instance. A server's references come from the revision that it runs, which may be older than the
+active revision, or a staged one.
 """
 
 import functools
 import math
+from collections.abc import Mapping
 
 import msgspec
 
 from coordinator import names
-from coordinator.config import active_references
+from coordinator.config import active_references, expansion, references
+from coordinator.mic.config import plan
 from coordinator.mic.programs import active_roles
 from coordinator.mic.request import context
 from coordinator.mic.state import membership
@@ -24,6 +27,7 @@ ANSWER_S = 3.0
 AGAIN_S = 5.0
 """The interval between attempts for servers that were offline or did not confirm the update."""
 Followed = tuple[activity.Active, ...]
+Subjects = Mapping[names.ServerName, frozenset[str]]
 
 
 class Follower(msgspec.Struct):
@@ -31,6 +35,9 @@ class Follower(msgspec.Struct):
 
     server_id: names.ServerId
     sets: frozenset[str]
+    """The identities of the sets and roles that the server's programs refer to. An identity stays after its reference
+    has been removed, because a program may fall back to its earlier parameters.
+    """
     told: tuple[int, Followed] | None = None
     """The boot number of the server agent, and the active instances that it has saved."""
 
@@ -43,7 +50,9 @@ class Followers:
         """The instance that programs should use, keyed by standby group."""
         self._ctx = ctx
         self._deciding = deciding
-        self._known: tuple[object, object] = (None, None)
+        self._known: object = None
+        self._subjects: dict[int, Subjects] = {}
+        self._sets_of: dict[str, set[str]] = {}
         self._followers: dict[names.ServerName, Follower] = {}
         self._looked = -math.inf
 
@@ -54,14 +63,14 @@ class Followers:
 
     async def turn(self) -> None:
         """Send the current active instances to every connected server that has not saved them yet."""
-        has_changed = self._refresh_followers()
-        if not self._followers or not self._deciding.recalled:
+        if not self._deciding.recalled:
             return
-        has_changed = self._refresh_instances() or has_changed
-        now = self._ctx.clock.monotonic()
-        if not has_changed and now < self._looked + AGAIN_S:
+        has_changed, now = self._refresh_instances(), self._ctx.clock.monotonic()
+        is_due = has_changed or self._known is not self._ctx.state.content or now >= self._looked + AGAIN_S
+        if not self.active or not is_due:
             return
         self._looked = now
+        await self._refresh_followers()
         updates = {
             name: (follower, (boot, self._followed(follower.sets)))
             for name, follower in self._followers.items()
@@ -73,7 +82,7 @@ class Followers:
                 functools.partial(activity.Decisions, heard_s=0.0, roles=(), followed=update[1]),
             )
             for name, (follower, update) in updates.items()
-            if follower.told != update
+            if follower.told != update and (update[1] or follower.told)
         }
         for name, answer in (
             await self._ctx.servers.call_each(operations.ACTIVITY, targets, ANSWER_S)
@@ -82,38 +91,58 @@ class Followers:
                 follower, update = updates[name]
                 follower.told = update
 
-    def _refresh_followers(self) -> bool:
-        """Update the list of servers whose programs refer to standby groups. Return whether the document has
-        changed since the last call.
-        """
+    async def _refresh_followers(self) -> None:
+        """Update the list of servers whose programs refer to standby groups."""
         state = self._ctx.state
-        if self._known[0] is state.expanded and self._known[1] is state.content:
-            return False
-        self._known = (state.expanded, state.content)
-        referring, before = active_references.by_server(state.expanded), self._followers
-        known = membership.by_name(state.content) if referring else {}
-        self._followers = {}
-        for server, sets in referring.items():
-            if server in known:
-                one = before.get(server)
-                same = one is not None and one.server_id == known[server].server_id
-                confirmed = one.told if one is not None and same else None
-                self._followers[server] = Follower(known[server].server_id, sets, confirmed)
-        return True
+        self._known = state.content
+        newest = [state.version.revision, *([state.prepared.record.revision] if state.prepared else [])]
+        self._subjects = {
+            revision: await self._subjects_of(revision) for revision in {*newest, *plan.ranges(self._ctx)}
+        }
+        known, before = membership.by_name(state.content), self._followers
+        self._followers = {
+            server: one
+            for server, one in before.items()
+            if server in known and known[server].server_id == one.server_id
+        }
+        for subjects in self._subjects.values():
+            for server in subjects.keys() & known.keys():
+                follower = self._followers.setdefault(server, Follower(known[server].server_id, frozenset()))
+                follower.sets |= subjects[server]
+
+    async def _subjects_of(self, revision: int) -> Subjects:
+        if revision in self._subjects:
+            return self._subjects[revision]
+        state = self._ctx.state
+        if revision == state.version.revision:
+            return active_references.by_server(state.expanded)
+        body = await self._ctx.body(revision)
+        if body is None or not references.in_body(body):
+            return {}
+        expanded = await plan.beside(state, expansion.expand, await self._ctx.decoded(body))
+        return active_references.by_server(expanded)
 
     def _refresh_instances(self) -> bool:
         """Update the active instance of each standby group, and return whether any has changed. The previous
-        instance is still reported until its successor has started.
+        instance is still reported until its successor has started, and after the group has been dissolved.
         """
         before, self.active = self.active, {}
         for name, record in self._deciding.stored_records.items():
-            if record.holder is not None:
-                current = activity.Active(name, record.holder.server, record.holder.role, record.fence)
+            if (current := record.announcement()) is not None:
                 self.active[name] = current if record.started else before.get(name, current)
-        return self.active != before
+            elif name in before:
+                self.active[name] = msgspec.structs.replace(before[name], address="", roles=())
+        if self.active == before:
+            return False
+        self._sets_of = {}
+        for name, one in self.active.items():
+            for subject in (name, *one.roles):
+                self._sets_of.setdefault(subject, set()).add(name)
+        return True
 
-    def _followed(self, sets: frozenset[str]) -> Followed:
-        return tuple(self.active[name] for name in sorted(sets) if name in self.active)
+    def _followed(self, subjects: frozenset[str]) -> Followed:
+        sets = {name for subject in subjects for name in self._sets_of.get(subject, ())}
+        return tuple(self.active[name] for name in sorted(sets))
 
     def _boot(self, server: names.ServerId) -> int | None:
         """Return the boot number of a server's agent, or None if the server is not connected."""

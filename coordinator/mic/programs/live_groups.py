@@ -24,17 +24,17 @@ class LiveGroups:
         return known is None or known[0] is not self._ctx.state.expanded or known[1] is not self._staged()
 
     async def contests(self, formed: Container[str]) -> Mapping[str, standby.Contest]:
-        """Return the standby groups by name. A group that is not in `formed` also lists the instances that ran
+        """Return the standby groups by identity. A group that is not in `formed` also lists the instances that ran
         before the group was defined.
         """
         while self.have_changed:
             active, staged = self._ctx.state.expanded, self._staged()
-            contests = dict(standby.contests(active))
+            contests = dict(standby.recorded_contests(active))
             new = [name for name in contests if name not in formed]
             if new and (previous := await self._expanded(await self._previous_body())) is not None:
                 contests |= {name: standby.following(contests[name], previous) for name in new}
             if staged is not None and b'"standby"' in staged and (early := await self._expanded(staged)):
-                for name, contest in standby.contests(early).items():
+                for name, contest in standby.recorded_contests(early).items():
                     known = contests.get(name)
                     contests[name] = (
                         standby.following(contest, active) if known is None else _joined(known, contest)

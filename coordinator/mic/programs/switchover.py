@@ -1,11 +1,13 @@
 """Handles a request to make a standby the active instance. The module `active_roles` carries out the request."""
 
+from collections.abc import Container
+
 import anyio
 import msgspec
 
 from coordinator import errors, names
 from coordinator.apitypes import programs
-from coordinator.config import findings, standby
+from coordinator.config import findings, standby, topology
 from coordinator.mic.programs import places
 from coordinator.mic.request import context, visibility
 from coordinator.mic.state import failover
@@ -76,14 +78,11 @@ def _contest(ctx: context.RequestContext, caller: context.Caller, group: str) ->
     roles = [one for one in expanded.roles.values() if sites is None or one.site in sites]
     contests = standby.contests(expanded)
     contest = contests.get(f"{standby.GROUP}{group}") or contests.get(group)
-    for name, (record, view) in ctx.component(
-        failover.Board
-    ).sets.items():  # a set that has lost all but one instance
-        if contest is None and standby.title(name) == group and record.holder is not None:
-            left = standby.remaining(expanded, name, record.holder.role)
-            has_data = record.holder not in view.seen or view.seen[record.holder].has_data
-            contest = None if left is None or (record.holder in left.instances and has_data) else left
-    if contest is not None and {one.role for one in contest.instances} <= {one.name for one in roles}:
+    if contest is not None and not {one.role for one in contest.instances} <= {one.name for one in roles}:
+        contest = None
+    elif contest is None:
+        contest = _former_contest(ctx, group, sites)
+    if contest is not None:
         return contest
     if any(one.group == group for one in roles):
         raise errors.RefusedError(
@@ -105,6 +104,27 @@ def _contest(ctx: context.RequestContext, caller: context.Caller, group: str) ->
         f"{group} is a role, not a group",
         hint=f"run `tiercast switchover {placed.group}` to switch over the role's group",
     )
+
+
+def _former_contest(
+    ctx: context.RequestContext, group: str, sites: Container[str] | None
+) -> standby.Contest | None:
+    """Return a set that the active revision no longer defines, but that its servers still run, or whose only
+    remaining instance cannot become active without a forced switchover.
+    """
+    site_of = topology.places(ctx.state.document)
+    for name, (record, view) in ctx.component(failover.Board).sets.items():
+        addresses = {one.instance: one.address for one in record.settings.members}
+        if standby.title(name) != group or record.holder is None or not addresses:
+            continue
+        has_data = record.holder not in view.seen or view.seen[record.holder].has_data
+        is_visible = sites is None or all(site_of.get(one.server, "") in sites for one in addresses)
+        if is_visible and not (list(addresses) == [record.holder] and has_data):
+            homes = {
+                one.instance.role: (one.moves_to or one.instance).server for one in record.settings.members
+            }
+            return standby.Contest(name, tuple(addresses), addresses, 0.0, homes)
+    return None
 
 
 def _targets(

@@ -1,4 +1,4 @@
-"""Maintains the list of a job's past runs, which the coordinator stores under the job's name. The module is pure.
+"""Maintains the list of a job's past runs, which the coordinator stores under the job's identity. The module is pure.
 
 The history belongs to the role rather than to its server, so it outlives a replaced machine. Runs are ordered by
 their arrival, because a server's clock may be wrong. Adding the same runs twice changes nothing.

@@ -28,7 +28,7 @@ def waits(record: records.Record, view: evidence.View, intent: evidence.Intent) 
         return f"{holder} is gone, and no reachable standby is known to be synced"
     if not view.seen[holder].has_data and view.mode(holder) != activity.ACTIVE:
         return f"{holder} no longer has its data, and {record.failure or 'no reachable standby is known to have the data'}"
-    wanted = handovers.desired_successor(record, intent)
+    wanted = handovers.desired_successor(record, intent, view)
     if wanted is None:
         return ""
     is_unsteady = intent.request is None and wanted in view.unsteady

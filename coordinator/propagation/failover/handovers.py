@@ -14,14 +14,22 @@ time starts when the old holder has stopped.
 """
 
 
-def desired_successor(record: records.Record, intent: evidence.Intent) -> standby.Instance | None:
-    """Return the instance that should get the lease in a pending switchover or planned move. Return None if neither
-    is pending.
+def desired_successor(
+    record: records.Record, intent: evidence.Intent, view: evidence.View | None = None
+) -> standby.Instance | None:
+    """Return the instance that should get the lease in a pending switchover or planned move, or before a server
+    starts a revision without the holder. Return None if no handover is pending.
     """
     if intent.request is not None and intent.request.applies_to(record):
         return intent.request.to
     member = record.member(record.holder)
-    return None if member is None else member.moves_to
+    if member is not None and member.moves_to is not None:
+        return member.moves_to
+    for seen in view.seen.values() if view is not None else ():
+        heirs = [one for one in seen.told.heirs if record.member(one) is not None]
+        if view is not None and heirs and record.holder not in heirs:
+            return min(heirs, key=lambda one: bool(obstacle(record, one, view)))
+    return None
 
 
 def begin(record: records.Record, view: evidence.View, intent: evidence.Intent) -> records.Record | None:
@@ -30,7 +38,7 @@ def begin(record: records.Record, view: evidence.View, intent: evidence.Intent) 
         return None
     if motive := _vacancy(record, seen, view):
         return _give_way(record, seen, view, motive)
-    wanted = desired_successor(record, intent)
+    wanted = desired_successor(record, intent, view)
     if wanted is None or (intent.request is None and (record.failure or wanted in view.unsteady)):
         return None
     if seen.told.mode != activity.ACTIVE or obstacle(record, wanted, view):

@@ -9,6 +9,7 @@ import msgspec
 from msgspec.structs import replace
 
 from coordinator.config import expansion, leases, standby
+from coordinator.propagation.failover import departures
 from coordinator.propagation.protocol import activity
 
 
@@ -25,10 +26,23 @@ def described(
         return replace(told, mode=mode, placement=activity.PLAIN, revision=revision)
     return replace(
         told,
-        placement=activity.MEMBER if placed.lease and standby.name_of(placed) == name else activity.OUTSIDE,
+        placement=activity.MEMBER
+        if placed.lease and standby.identity_of(placed) == name
+        else activity.OUTSIDE,
         lease_s=leases.seconds(placed.lease or leases.FOR_EVER, leases.LEASE_S),
         revision=revision,
         secrets=zlib.crc32(msgspec.json.encode(placed.params.get("secrets"), order="sorted")),
+    )
+
+
+def departing(told: activity.Told, departure: departures.Departure | None) -> activity.Told:
+    """Add to the state of an instance what its server needs before it starts the next revision. A holder that is about
+    to run without a lease is reported as if it did already, so that the voters stop replacing it.
+    """
+    if departure is None:
+        return told
+    return (
+        replace(told, placement=activity.PLAIN) if departure.is_last else replace(told, heirs=departure.heirs)
     )
 
 

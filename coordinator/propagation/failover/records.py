@@ -143,6 +143,14 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
                 return member
         return None
 
+    def announcement(self) -> activity.Active | None:
+        """Return the lease holder as it is announced to the programs that refer to the set."""
+        if self.holder is None:
+            return None
+        member, roles = self.member(self.holder), tuple(dict.fromkeys(one.role for one in self.instances))
+        address = "" if member is None else member.address
+        return activity.Active(self.name, self.holder.server, self.holder.role, self.fence, address, roles)
+
     def copy_of(self, instance: standby.Instance) -> Copy | None:
         """Return the data that is recorded for an instance, if any."""
         return next((copy for copy in self.copies or () if copy.instance == instance), None)

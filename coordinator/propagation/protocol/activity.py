@@ -58,6 +58,9 @@ class Active(msgspec.Struct, frozen=True, array_like=True):
     server: names.ServerName
     role: names.RoleName
     fence: int = 0
+    address: str = ""
+    roles: tuple[names.RoleName, ...] = ()
+    """The roles of the set, or nothing if the set has been dissolved."""
 
 
 class Decisions(msgspec.Struct, frozen=True, array_like=True):
@@ -130,6 +133,8 @@ class Told(msgspec.Struct, frozen=True, array_like=True):
     """The size of the program's files. Unless `unchecked` is set, the value only shows whether there are any."""
     setback_s: float = 0.0
     """How far the files of a stopped instance have gone back in time. Infinity means that the data is certainly outdated."""
+    heirs: tuple[standby.Instance, ...] = ()
+    """If the server is waiting to start a revision that dissolves or shrinks the set, the instances that remain."""
 
     @property
     def is_synced(self) -> bool:

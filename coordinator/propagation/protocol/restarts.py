@@ -45,6 +45,8 @@ class Reason(enum.StrEnum):
     TURN = "turn"
     BUSY = "busy"
     KEEP = "keep"
+    DATA = "data"
+    """The revision would drop the only current copy of a program's data. The server checks this after the gate."""
 
 
 _REASONS = {reason.value: reason for reason in Reason}

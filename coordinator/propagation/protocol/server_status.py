@@ -14,6 +14,8 @@ class RoleStatus(msgspec.Struct, frozen=True):
     code: str
     detail: str
     refused: bool = False
+    identity: str = ""
+    """The name of the role's state directory, if the role has been renamed."""
 
 
 class NodeStatus(msgspec.Struct, frozen=True):

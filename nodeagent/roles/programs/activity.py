@@ -370,12 +370,19 @@ class Activity:
             name = self._hands.now().context.role
             _LOG.warning("the kernel cannot enforce the lease", role=name, reason=redaction.reason(error))
 
+    @property
+    def _identity(self) -> str:
+        current = self._hands.now()
+        return current.params.identity or current.context.role
+
     def _read_grant(self) -> None:
-        context = self._hands.now().context
+        current = self._hands.now()
         with contextlib.suppress(
             OSError
         ):  # such as too many open files: the last grant applies until it expires
-            self._duty.take(active_state.read_grant(pathlib.Path(context.node_directory), context.role))
+            self._duty.take(
+                active_state.read_grant(pathlib.Path(current.context.node_directory), self._identity)
+            )
 
     def _wanted(self) -> Part:
         self._read_grant()
@@ -599,9 +606,7 @@ class Activity:
         if state == self._written:
             return True
         try:
-            active_state.write_state(
-                pathlib.Path(current.context.node_directory), current.context.role, state
-            )
+            active_state.write_state(pathlib.Path(current.context.node_directory), self._identity, state)
         except OSError as error:
             _LOG.warning(
                 "cannot write the state of an instance",
@@ -615,7 +620,7 @@ class Activity:
 
 def report_blocked(target: program.Program) -> None:
     """Tell the server agent that the role of an instance could not start, so that a standby can take over."""
-    node, name = pathlib.Path(target.context.node_directory), target.context.role
+    node, name = pathlib.Path(target.context.node_directory), target.params.identity or target.context.role
     earlier = [state.blocked_s for state in active_state.states(node.parent, name) if state.blocked_s]
     stop = instance_data.read_stop(target.state)
     state = active_state.State(

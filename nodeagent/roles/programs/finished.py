@@ -43,7 +43,7 @@ def forget(target: program.Program) -> None:
 
 
 def _marker_path(target: program.Program) -> pathlib.Path:
-    return target.state / "files" / f".{target.context.role}.done"
+    return target.state / "files" / f".{target.identity}.done"
 
 
 def _mark(target: program.Program) -> bytes:

@@ -38,15 +38,18 @@ class Program:
         self.run_variables: Mapping[str, str] = {}
         """The parameters of a job's current run. Their values are never searched for placeholders."""
         self.state = pathlib.Path(context.state_directory)
+        self.identity = params.identity or context.role
         node = pathlib.Path(context.node_directory)
         shares_node_folder = (
-            not params.user and (node / "files" / context.role).is_dir()
+            not params.user and (node / "files" / self.identity).is_dir()
         )  # see `node_folder.prepare`
         self._home = node if shares_node_folder else self.state
         self.files = (
-            secret_files.SecretFiles(self._home, context.role, pathlib.Path(context.server_directory))
+            secret_files.SecretFiles(
+                self._home, context.role, pathlib.Path(context.server_directory), self.identity
+            )
             if params.secrets
-            else program_files.Files(self._home, context.role)
+            else program_files.Files(self._home, self.identity)
         )
         self._fill = (
             compatibility.fill if compatibility.on_server(context.server_directory) else placeholders.fill

@@ -23,8 +23,10 @@ ordinary file name, which must not contain a colon.
 class SecretFiles(program_files.Files):
     """The files of a role that has secrets."""
 
-    def __init__(self, state: pathlib.Path, role: str, server_directory: pathlib.Path) -> None:
-        super().__init__(state, role)
+    def __init__(
+        self, state: pathlib.Path, role: str, server_directory: pathlib.Path, identity: str = ""
+    ) -> None:
+        super().__init__(state, identity or role)
         self._role, self._server_directory = role, server_directory
 
     @functools.cached_property

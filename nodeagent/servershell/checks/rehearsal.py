@@ -94,7 +94,7 @@ def _context(stage: Stage, placed: expansion.PlacedRole) -> role.Context:
         site=placed.site or names.SiteName(""),
         address=placed.address,
         node_directory=str(layout.run / "prepared"),
-        state_directory=str(layout.state / placed.name),
+        state_directory=str(layout.state / placed.identity),
         server_directory=str(layout.root),
         log_path=log_path,
         socket="",

@@ -55,7 +55,15 @@ def of_node(item: node.Node) -> server_status.NodeStatus:
         code, detail = ("", item.trouble) if ack is None else (ack.code, ack.detail)
         roles.append(
             server_status.RoleStatus(
-                role.name, role.type, health, level, revision, code, detail, refused=refused
+                role.name,
+                role.type,
+                health,
+                level,
+                revision,
+                code,
+                detail,
+                refused,
+                "" if role.identity == role.name else role.identity,
             )
         )
     pid = 0 if item.process.process is None else item.process.process.pid

@@ -330,7 +330,7 @@ def _describe(wait: restart_gate.Wait, waiting: planning.Schedule) -> str:
             return f"{revision} cannot start until {awaited} (--keep); to override this, run {override}"
         case _Reason.ROLLOUT:
             cause = "the coordinator holds this server back; see `tiercast rollout`"
-        case _Reason.TURN:
+        case _Reason.TURN | _Reason.DATA:  # `data_guard` reports its own waits
             cause = (
                 f"after {wait.subject}" if wait.subject else "checking its programs and the other replicas"
             )

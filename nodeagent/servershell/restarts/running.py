@@ -5,7 +5,8 @@ The coordinator's signed *target* names the active revision, and may name anothe
 document.
 
 If the target sets conditions for the restart, `deferral` decides when that revision starts. Until then, the worker
-processes keep their current configuration. A server and its worker processes always run the same revision.
+processes keep their current configuration. A server and its worker processes always run the same revision. A revision
+that is due still waits while it would endanger data (`data_guard`).
 
 An unconfirmed revision starts only when the server holds the artifacts and secrets of the revision to which it would
 revert. The unconfirmed revision may cut the server off, so the server cannot fetch them later.
@@ -21,7 +22,7 @@ from coordinator.config import expansion, model
 from coordinator.propagation import mirror, needs, site_reader
 from coordinator.propagation.child import intake, prepared_body
 from coordinator.propagation.protocol import effective, messages, objects, restarts
-from nodeagent.servershell.restarts import deferral, planning, trial
+from nodeagent.servershell.restarts import data_guard, deferral, planning, trial
 
 
 class Running:
@@ -38,6 +39,8 @@ class Running:
         self._intake = accepted
         self.trial = trial.Trial(accepted.content.target)
         self.deferral = deferral.Deferral()
+        self.data_guard = data_guard.Guard(accepted.shelf.get)
+        self._has_data = False
         self.is_cut_off = False
         """Whether the coordinator's heartbeats had stopped when the wall clock was last read for `deferral`."""
         self.stock: dict[str, frozenset[str]] = {}
@@ -89,7 +92,7 @@ class Running:
         read, the server runs the revision that the coordinator specifies.
         """
         accepted = self._intake.content
-        if accepted.target is None or not _may_wait(accepted.target.content):
+        if accepted.target is None:
             return
         try:
             signed = tuple(mirror.verify(raw, self._intake.keyring) for raw in kept.signed)
@@ -113,7 +116,10 @@ class Running:
         """
         accepted, content = self._intake.content.target, self.content
         newest = self._intake.storing_target or (None if accepted is None else accepted.content)
-        if newest is None or not _may_wait(newest) or content.target is None or content.record is None:
+        if newest is None or content.target is None or content.record is None:
+            return None
+        is_kept = self._kept is not None and self._kept.under >= newest.serial
+        if not (_may_wait(newest) or self._has_data or is_kept):
             return None
         before, self._kept = (
             self._kept,
@@ -131,8 +137,13 @@ class Running:
         timer_starts = accepted.target is not None and self.trial.follow(accepted.target.content, now)
         wanted, current = self._wanted(own), self.content
         self.lacks_to_revert = self._missing_for_revert(own, wanted)
+        if self.data_guard.has_lost_patience(now):
+            self.deferral.follow(None, now)
         self.deferral.follow(None if self.lacks_to_revert else self._schedule(own, wanted), now)
-        may_start = self.deferral.schedule is None or self.deferral.is_due
+        is_due = self.deferral.schedule is None or self.deferral.is_due
+        is_due = is_due and not self.lacks_to_revert and not self._awaits_document(own)
+        if not is_due:
+            self.data_guard.release()
         if (
             self.lacks_to_revert and current.target is None
         ):  # a new server needs a document to find its relays
@@ -140,7 +151,7 @@ class Running:
             self.content = accepted.running(
                 effective.running(accepted.target.content, self._server, names.SiteName(""), expired=True)
             )
-        elif may_start and not self.lacks_to_revert and not self._awaits_document(own):
+        elif is_due and self.data_guard.allows(own, current, wanted, now):
             self.deferral.follow(None, now)
             self.content = wanted
         else:
@@ -148,6 +159,7 @@ class Running:
                 accepted, target=current.target, record=current.record, runs=current.runs
             )
         self._intake.in_use = self.content.digest
+        self._has_data = self.data_guard.has_data(own, self.content)
         if self.deferral.schedule is None:
             self._whole = None
         return timer_starts
@@ -187,6 +199,11 @@ class Running:
     @property
     def remark(self) -> tuple[str, str]:
         """The ack code and the message that explain why a newer revision has not started, or two empty strings."""
+        if reason := self.data_guard.reason:
+            return (
+                messages.TURN_PENDING,
+                f"revision {self.data_guard.revision} cannot start yet: {reason}",
+            )
         if not self.lacks_to_revert:
             return self.deferral.remark
         return messages.ARTIFACT_PENDING, (
@@ -196,6 +213,8 @@ class Running:
     @property
     def awaited(self) -> tuple[int, str]:
         """The revision that waits for the conditions of its restart and the reason, or 0 and an empty string."""
+        if self.data_guard.reason:
+            return self.data_guard.revision, restarts.Reason.DATA.value
         waiting, wait = self.deferral.schedule, self.deferral.wait
         return (0, "") if waiting is None or wait is None else (waiting.revision, wait.reason.value)
 

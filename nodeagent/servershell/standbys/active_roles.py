@@ -43,7 +43,7 @@ class Home(msgspec.Struct, frozen=True):
 
     name: names.NodeName
     roles: tuple[names.RoleName, ...]
-    """The roles of the worker process in the accepted document. The tuple is empty if the process is no longer
+    """The identities of the worker process's roles in the accepted document. The tuple is empty if the process is no longer
     wanted.
     """
     stopped: bool
@@ -78,7 +78,11 @@ def storage(placed: expansion.PlacedRole | None, *, expects_files: bool) -> Stor
 def homes(nodes: Iterable[node.Node]) -> tuple[Home, ...]:
     """Return the name and roles of each worker process, and whether the process is stopped."""
     return tuple(
-        Home(worker.name, worker.roles, worker.process.state is machine.State.STOPPED) for worker in nodes
+        Home(
+            worker.name, tuple(one.identity for one in planned), worker.process.state is machine.State.STOPPED
+        )
+        for worker in nodes
+        for planned in [() if worker.planned is None else worker.planned.roles]
     )
 
 
@@ -108,9 +112,12 @@ def carry_out(
 
 def follow(layout: settings.Layout, active: Iterable[activity.Active], *, complete: bool) -> bool:
     """Record the active instances in `active.json`, so that this server's roles can refer to them. If `complete` is
-    set, all other entries are removed. Return False if the file cannot be written.
+    set, all other sets have been dissolved. Return False if the file cannot be written.
     """
-    entries = {one.set: active_state.Followed(one.server, one.role, one.fence) for one in active}
+    entries = {
+        one.set: active_state.Followed(one.server, one.role, one.fence, one.address, one.roles)
+        for one in active
+    }
     try:
         active_state.note_followed(layout.root, entries, complete=complete)
     except OSError as error:

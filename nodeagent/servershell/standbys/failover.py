@@ -22,7 +22,7 @@ from coordinator import errors, names
 from coordinator.config import active_references, expansion, standby
 from coordinator.hop import driver, streams, voter_links
 from coordinator.host import logs, settings
-from coordinator.propagation.failover import protection, records, site
+from coordinator.propagation.failover import naming, protection, records, site
 from coordinator.propagation.protocol import activity
 from coordinator.support import redaction
 from nodeagent.servershell import core
@@ -58,6 +58,7 @@ class Failover:
 
     def __init__(self, layout: settings.Layout, machine: core.Shell, env: driver.DriverEnv, run: int) -> None:
         self.votes = votes.Votes(layout, machine.me.server_id, run, self._homes)
+        machine.running.data_guard.records = self.votes.agreed_records
         self._layout, self._machine, self._env = layout, machine, env
         self._shared: dict[records.Contact, list[str]] = {}
         """The servers that this server connects to. The value for each server lists the failover sets about which
@@ -120,9 +121,15 @@ class Failover:
                 own.name, number, expanded, own_site if machine.placed else site.Site()
             )
         self.votes.is_leaving = self.votes.is_leaving or machine.crew.is_stopping
+        self.votes.departures = machine.running.data_guard.departures
         await self.votes.advance()
+        current = naming.Names.of(expanded) if expanded and self.votes.participants else naming.Names()
         machine.groups = tuple(
-            protection.describe(one.record, one.view(active_state.now_s()), self.votes.own_site.name)
+            protection.describe(
+                current.record(one.record),
+                current.view(one.view(active_state.now_s())),
+                self.votes.own_site.name,
+            )
             for _name, one in sorted(self.votes.participants.items())
             if one.local_instances()
         )
@@ -148,6 +155,8 @@ class Failover:
         if decisions.followed is None:
             return answer
         self._known.clear()
+        self._followed_for = None
+        self.notify()
         return msgspec.structs.replace(answer, follows=await self._follow(decisions.followed, complete=True))
 
     async def respond_to_server(self, sender: names.ServerId, data: bytes) -> bytes:
@@ -179,9 +188,9 @@ class Failover:
 
     def _withdraw_grants(self) -> None:
         for placed in self._own_roles() if self.votes.released else ():
-            if placed.name in self.votes.released and not placed.lease:
-                self.votes.released.discard(placed.name)
-                active_roles.withdraw(self._layout, self._homes(), placed.name)
+            if placed.identity in self.votes.released and not placed.lease:
+                self.votes.released.discard(placed.identity)
+                active_roles.withdraw(self._layout, self._homes(), placed.identity)
 
     # --- connections to other servers -------------------------------------------------------------------------------
 
@@ -209,16 +218,32 @@ class Failover:
         if expanded is None or expanded is self._followed_for:
             return
         self._followed_for, self._followed = expanded, {}
-        referring = [placed for placed in self._own_roles() if placed.references]
-        sets = {name for placed in referring for name in active_references.followed(expanded, placed)}
-        for name, contest in standby.contests(expanded).items() if sets else ():
-            if name in sets and contest.lease_s and contest.site == referring[0].site:
-                for server in dict.fromkeys(instance.server for instance in contest.instances):
-                    entry = expanded.document.servers[server]
-                    address = entry.interfaces[expansion.control_interface(entry)]
-                    self._followed.setdefault(
-                        records.Contact(server, names.ServerId(""), address), []
-                    ).append(name)
+        roles = self._own_roles()
+        if not any(placed.references for placed in roles) and not self._known:
+            return
+        subjects = {name for placed in roles for name in active_references.subjects(expanded, placed)}
+        on_site = expanded.document.structure.get(roles[0].site, {}) if roles and roles[0].site else {}
+        servers = {
+            name: [one.server for one in contest.instances]
+            for name, contest in standby.recorded_contests(expanded).items()
+            if name in subjects and contest.lease_s and contest.site == roles[0].site
+        }
+        # The servers of a set may run another revision, and a program may have fallen back to other references.
+        for name, holder in active_state.read_followed(self._layout.root).items():
+            if isinstance(holder, active_references.Holder) and holder.server in on_site:
+                members = (
+                    one.server
+                    for each in on_site
+                    for one in expanded.by_server[each]
+                    if one.identity in holder.roles
+                )
+                servers.setdefault(name, [holder.server, *filter(None, members)])
+        for name, polled in servers.items():
+            for server in dict.fromkeys(polled):
+                address = expansion.control_address(expanded.document.servers[server])
+                self._followed.setdefault(records.Contact(server, names.ServerId(""), address), []).append(
+                    name
+                )
 
     async def _keep_connected(self, contact: records.Contact) -> None:
         assert self._env.own is not None
@@ -257,10 +282,10 @@ class Failover:
 
     async def _note_holders(self, reports: Iterable[records.Report], sets: Container[str]) -> None:
         for record in (report.vote.record for report in reports):
-            if record.name in sets and record.holder is not None and record.started:
-                active = activity.Active(record.name, record.holder.server, record.holder.role, record.fence)
-                if self._known.get(record.name) != active and await self._follow((active,), complete=False):
-                    self._known[record.name] = active
+            active = record.announcement() if record.name in sets and record.started else None
+            is_news = active is not None and active != self._known.get(record.name)
+            if active is not None and is_news and await self._follow((active,), complete=False):
+                self._known[record.name] = active
 
     async def _follow(self, active: tuple[activity.Active, ...], *, complete: bool) -> bool:
         async with self._following:
@@ -275,6 +300,8 @@ def _site(expanded: expansion.Expanded, server: names.ServerName) -> site.Site:
     for name, servers in document.structure.items():
         if server in servers and any(one.lease for other in servers for one in expanded.by_server[other]):
             addresses = {other: expansion.control_address(document.servers[other]) for other in servers}
-            contests = {title: one for title, one in standby.contests(expanded).items() if one.site == name}
+            contests = {
+                title: one for title, one in standby.recorded_contests(expanded).items() if one.site == name
+            }
             return site.Site(name, addresses, contests)
     return site.Site()

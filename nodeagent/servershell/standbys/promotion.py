@@ -6,7 +6,7 @@ import msgspec
 
 from coordinator import names
 from coordinator.config import standby
-from coordinator.propagation.failover import explanations, succession, voting
+from coordinator.propagation.failover import explanations, naming, succession, voting
 from coordinator.propagation.protocol import activity
 from coordinator.support import wording
 from nodeagent.servershell.standbys import votes
@@ -43,8 +43,9 @@ def respond(own: votes.Votes, request: Request, now: float) -> Response:
     A request that the administrator has confirmed forces the promotion in this server's next failover vote. An
     unconfirmed request changes nothing, and only returns a warning about possible data loss.
     """
+    current = naming.Names() if own.revision is None else naming.Names.of(own.revision.expanded)
     local = {
-        local_instance.role: voter
+        current.instance(local_instance).role: voter
         for voter in own.participants.values()
         for local_instance in voter.local_instances()
     }
@@ -52,7 +53,7 @@ def respond(own: votes.Votes, request: Request, now: float) -> Response:
     if participant is None:
         hint = f"the roles with standbys on this server are {wording.listing(sorted(local))}" if local else ""
         return Response(f"this server runs no role named {request.role[:64]!r} that has standbys", hint)
-    record, view = participant.record, participant.view(now)
+    record, view = current.record(participant.record), current.view(participant.view(now))
     instance = standby.Instance(participant.me, names.RoleName(request.role))
     is_active = instance in view.seen and view.seen[instance].told.mode == activity.ACTIVE
     has_data = is_active or instance not in view.seen or view.seen[instance].has_data
@@ -64,8 +65,8 @@ def respond(own: votes.Votes, request: Request, now: float) -> Response:
             refusal, f"run `tiercast switchover {standby.title(record.name)}` through the coordinator"
         )
     if request.fence is not None:
-        own.intents[record.name] = succession.Intent(
-            request=succession.Request(instance, request.fence, force=True)
+        own.intents[participant.record.name] = succession.Intent(
+            request=succession.Request(current.inverse().instance(instance), request.fence, force=True)
         )
     return Response(warning=explanations.loss_warning(record, instance, view), fence=record.fence)
 

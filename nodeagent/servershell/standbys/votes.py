@@ -21,7 +21,16 @@ from msgspec.structs import replace
 from coordinator import names
 from coordinator.config import expansion, standby
 from coordinator.host import logs, settings
-from coordinator.propagation.failover import comparison, copies, placements, records, site, succession, voting
+from coordinator.propagation.failover import (
+    comparison,
+    copies,
+    departures,
+    placements,
+    records,
+    site,
+    succession,
+    voting,
+)
 from coordinator.propagation.protocol import activity
 from coordinator.support import redaction
 from nodeagent.servershell.standbys import active_roles
@@ -77,6 +86,8 @@ class Votes:
         """
         self.revision: Revision | None = None
         """The running revision, or None while the server has no document."""
+        self.departures: Mapping[str, departures.Departure] = {}
+        """What the server needs from each set before it starts the next revision."""
         self.is_leaving = False
         """Whether the server is stopping."""
         self._layout, self._run, self._homes = layout, run, homes
@@ -98,6 +109,10 @@ class Votes:
     @property
     def own_site(self) -> site.Site:
         return site.Site() if self.revision is None else self.revision.own_site
+
+    def agreed_records(self) -> list[records.Record]:
+        """Return the record of each set whose active instance is chosen by a vote."""
+        return [one.record for name, one in self.participants.items() if name not in self._suspended]
 
     def from_coordinator(self, me: names.ServerName, reports: Iterable[records.Report]) -> None:
         """Process the coordinator's failover reports. If a report names a new failover set (a program with
@@ -281,9 +296,10 @@ class Votes:
         marking = self._markings.setdefault((record.name, instance.role), copies.Marking())
 
         def described(told: activity.Told) -> activity.Told:
-            return (
+            told = (
                 told if revision is None else placements.described(told, record.name, placed, revision.number)
             )
+            return placements.departing(told, self.departures.get(record.name))
 
         def due(told: activity.Told) -> standby.Marker | None:
             return marking.due(record, instance, described(told), active_state.now_s())

@@ -72,6 +72,7 @@ KEYS = {
         **_all(NOT_SIMULATED, "files reload check applied health pre_start post_stop"),
         **_all(NOT_SIMULATED, "user group umask nice io_priority limits"),
         **_all(UNUSED, "start_after keys standby_on spread timeout catch_up"),
+        **_all(STEP, "identity group_identity"),
     },
     "Ready": {
         **_all(STEP, "tcp interval"),

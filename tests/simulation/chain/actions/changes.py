@@ -107,6 +107,8 @@ def check_possible(result):
         return  # the first revision has no relay, and no change may leave a site without one
     if "cannot pass it in one step" in result.errors:
         return  # an urgent rollback leaves the rollout in progress running, and the error offers --replace
+    if "would start without the data of" in result.errors:
+        return  # the earlier revision has only instances that have been removed since
     if result.status and (rule := re.search(r"\bD\d+\b", result.errors)):
         raise BrokenPromiseError("P7", f"rule {rule[0]} prevents the way back: {result.errors}")
 

@@ -1,5 +1,6 @@
 """P1: a group loses no acknowledged write beyond the documented bound, and never has two active instances."""
 
+from tests.simulation.chain import document
 from tests.simulation.chain.records import BrokenPromiseError
 
 SYNCED_S = 15.0  # a standby notices within 3 s that replication has stopped, and counts as synced for about 10 s more
@@ -26,8 +27,9 @@ def check_activation(records, run, writes, now):
 
 def _is_documented(records, run, writer, lost):
     requests = records.accepted()
-    if not all(writer.role in request.programs for request in requests if request.at > writer.started_at):
-        return records.excuse("P1: the operator has removed the instance")
+    later = [request.document for request in requests if request.at > writer.started_at]
+    if writer.role != run.role and not all(document.roles_like(one, "db", run.site) for one in later):
+        return records.excuse("P1: the operator has removed the whole database")
     if records.disturbed(lost[0], site=run.site, only={"image"}):
         return records.excuse("P1: an old image of a disk cannot always be detected")
     was_alone = any("group" not in request.document["roles"].get(run.role, {}) for request in requests)

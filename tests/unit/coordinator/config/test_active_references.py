@@ -68,7 +68,7 @@ def test_the_instances_refer_to_each_other_as_they_are_written() -> None:
 
 
 def test_only_servers_with_such_programs_are_told() -> None:
-    assert active_references.by_server(expansion.expand(document())) == {"c1": {"group:cache"}}
+    assert active_references.by_server(expansion.expand(document())) == {"c1": {"group:cache", "redis1"}}
 
 
 def test_a_server_keeps_what_it_was_told_and_goes_by_the_document_where_that_is_damaged(

@@ -170,7 +170,7 @@ def test_a_plan_names_the_instances_that_may_change_between_active_and_standby(
     before: dict[str, str], after: dict[str, str], named: tuple[str, ...]
 ) -> None:
     plan = transition.plan(seen(group(**before)).live, group(**after), role_types.load(), today=world.TODAY)
-    warnings = [one.message for one in plan.warnings if one.rule == "standby"]
+    warnings = [one.message for one in plan.warnings if one.rule == "D15"]
     assert len(warnings) == bool(named)
     assert all(name in warnings[0] for name in named)
 

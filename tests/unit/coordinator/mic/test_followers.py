@@ -27,7 +27,10 @@ async def test_a_server_is_told_of_a_holder_once_it_has_started_and_until_the_se
 
     admission = types.SimpleNamespace(name="c1", server_id="c1", state=objects.AdmissionState.PLACED)
     ctx: Any = types.SimpleNamespace(
+        master=types.SimpleNamespace(convergence=types.SimpleNamespace(asked={})),
         state=types.SimpleNamespace(
+            version=types.SimpleNamespace(revision=1),
+            prepared=None,
             expanded=expansion.expand(documents.document("n1", standby_on="n2")),
             content=types.SimpleNamespace(admissions={"c1": types.SimpleNamespace(content=admission)}),
         ),

@@ -1,0 +1,366 @@
+"""Checks what a change does to the data of stateful roles (rules D14 and D15). The module is pure.
+
+A *data set* is the data of a standby set, or of a stateful role without standbys. Each instance has one copy. A data
+set continues in the new document through the instances that keep their server and their identity. It must not be
+combined with another set, be split, or be replaced by instances that never had its data.
+
+Which copy is current can change until a server starts the revision, so the server checks that itself; see
+`failover.departures`.
+"""
+
+import collections
+import re
+from collections.abc import Collection, Iterable, Iterator, Mapping
+
+import msgspec
+
+from coordinator import features, names
+from coordinator.config import (
+    active_references,
+    document_pair,
+    expansion,
+    identities,
+    model,
+    references,
+    standby,
+    topology,
+)
+from coordinator.config.rules import change_rules
+from coordinator.support import wording
+
+States = Mapping[tuple[names.ServerName, names.RoleName], str]
+"""The state of each reachable instance of a standby set, such as `active` or `synced`, by server and role."""
+_Role = expansion.PlacedRole
+_Obstacle = change_rules.Obstacle
+_DIRECTORIES = ("data_directory", "directory")
+_PATH = re.compile(r"(?:\{state\}|(?<![\w:/}]))/[\w./{}-]*")
+
+
+class _Copies(msgspec.Struct, frozen=True):
+    """The running roles of one document, other than Tiercast's own."""
+
+    roles: Mapping[standby.Instance, _Role]
+    """The roles by server and identity."""
+    sets: Mapping[str, list[_Role]]
+    """The roles by the identity of their standby set. A role without standbys forms its own set."""
+
+
+def obstacles(
+    pair: document_pair.Pair, states: States | None = None, older: Collection[names.ServerName] = ()
+) -> Iterator[_Obstacle]:
+    """Yield what endangers data in a change. The servers in `older` run a release that starts every revision unchecked."""
+    changed = model.differing(pair.old.roles, pair.new.roles)
+    roles = (one.roles[name] for name in changed for one in (pair.old, pair.new) if name in one.roles)
+    if not any(_has_data(pair, one) or expansion.IDENTITY in one.params for one in _distinct(roles)):
+        return
+    old, new = _copies(pair.old), _copies(pair.new)
+    yield from _shared_identities(pair.new)
+    yield from _combined(old, new)
+    fresh = [members for members in new.sets.values() if not any(_key(one) in old.roles for one in members)]
+    for members in old.sets.values():
+        if changed.isdisjoint(one.name for one in members) or not _has_data(pair, members[0]):
+            continue
+        heirs = [new.roles[_key(one)] for one in members if _key(one) in new.roles]
+        if not heirs:
+            yield from _replaced(pair, members, fresh)
+        elif len(set(map(_set_of, heirs))) > 1:
+            yield _split(members, heirs)
+        elif states is not None:
+            yield from _handed_over(pair, (members, heirs), states, older)
+        for before in members:
+            if (after := new.roles.get(_key(before))) is not None:
+                yield from _renamed(pair, before, after, older)
+
+
+def risk_on(server: names.ServerName, old: expansion.Expanded, new: expansion.Expanded) -> str:
+    """Return what endangers the data on one server in a change that the coordinator has not planned, or an empty string."""
+    places = topology.places(old.document), topology.places(new.document)
+    pair = document_pair.Pair(
+        old, new, *places, identities.renamed_sites(old, new), {}, frozenset(), None, {}, {}
+    )
+    sets = _copies(old).sets
+    found = [
+        (one.rule, one.message) for one in obstacles(pair) if one.forbids and server in (one.concerns or ())
+    ]
+    found += [
+        ("D4", f"{before.name} would move from {before.server} to {after.server} without its data")
+        for before, after in document_pair.moved(pair)
+        if server in {before.server, after.server}
+        and identities.is_stateful(before)
+        and not any(standby.role_of(new, _key(one)) for one in sets[_set_of(before)])
+    ]
+    return next(
+        (f"{message} (rule {rule})" for rule, message in found if rule not in new.document.overrides), ""
+    )
+
+
+def warnings(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[str]:
+    """Yield a warning for each standby set whose instances get another directory for their data."""
+    for contest in standby.recorded_contests(old).values() if expansion.has_parameter(old, "standby") else ():
+        pairs = [(standby.role_of(old, one), standby.role_of(new, one)) for one in contest.instances]
+        for key in _DIRECTORIES:
+            if moved := [
+                after for before, after in pairs if before and after and _moved_key(before, after) == key
+            ]:
+                yield (
+                    f"the `{key}` of {_listed(moved)} changes. An instance whose new directory is empty has no data until it has "
+                    "synced with the active instance, so change the standbys first, for example with `--stages 1,rest`"
+                )
+
+
+def incomplete_groups(old: model.Document, new: model.Document, goal: model.Document) -> list[str]:
+    """Return the groups of `goal` for which `new` starts an instance before the group is formed. Such an instance would
+    become active, without data, beside the running one.
+    """
+    if not expansion.has_parameter(expansion.expand(goal), "standby"):
+        return []
+    before, after, final = (_copies(expansion.expand(one)) for one in (old, new, goal))
+    return [
+        _title(members)
+        for members in final.sets.values()
+        for started in [[_key(one) for one in members if _key(one) in after.roles]]
+        if len({_set_of(after.roles[one]) for one in started}) > 1
+        and any(one not in before.roles for one in started)
+    ]
+
+
+def _copies(expanded: expansion.Expanded) -> _Copies:
+    running = (
+        one for kind, roles in expanded.by_type.items() if kind not in model.CORE_TYPES for one in roles
+    )
+    roles, sets = {_key(one): one for one in (*running, *expanded.seconds)}, collections.defaultdict(list)
+    for placed in roles.values():
+        sets[_set_of(placed)].append(placed)
+    return _Copies(roles, sets)
+
+
+def _key(placed: _Role) -> standby.Instance:
+    assert placed.server is not None
+    return standby.Instance(placed.server, placed.identity)
+
+
+def _set_of(placed: _Role) -> str:
+    return standby.identity_of(placed) if placed.lease else placed.identity
+
+
+def _distinct(roles: Iterable[_Role]) -> Iterable[_Role]:
+    return {(id(one.params), one.type): one for one in roles}.values()
+
+
+def _has_data(pair: document_pair.Pair, placed: _Role) -> bool:
+    if placed.type in references.PROGRAMS:
+        return identities.is_stateful(placed)
+    return placed.type not in model.CORE_TYPES and document_pair.stateful(pair, placed)
+
+
+def _shared_identities(new: expansion.Expanded) -> Iterator[_Obstacle]:
+    owners: dict[str, _Role] = {}
+    for placed in expansion.programs(new) if expansion.has_parameter(new, expansion.IDENTITY) else ():
+        if (other := owners.setdefault(placed.identity, placed)) is not placed:
+            message = f"{other.name} and {placed.name} would both have the identity {placed.identity}"
+            steps = (
+                "keep `identity` only in the role that has the data, or give the other role an unused `identity`",
+            )
+            yield _Obstacle("D15", f"identity {placed.identity}", message, steps, lifted=False)
+
+
+def _combined(old: _Copies, new: _Copies) -> Iterator[_Obstacle]:
+    for members in new.sets.values():
+        running = [one for one in members if _key(one) in old.roles] if members[1:] else []
+        if len({_set_of(old.roles[_key(one)]) for one in running}) > 1:
+            yield _Obstacle(
+                "D14",
+                _title(members),
+                f"{_listed(running)} would form the group {_title(members)}, but they have not been replicating each other's data; "
+                "only one of them would stay active, and the data of the others would be replaced",
+                (
+                    "set `enabled: false` for the roles whose data may be replaced, and apply",
+                    "then apply this document; the role that kept running becomes the active instance",
+                ),
+                concerns=_servers(running),
+            )
+
+
+def _split(members: list[_Role], heirs: list[_Role]) -> _Obstacle:
+    return _Obstacle(
+        "D14",
+        _title(members),
+        f"{_listed(heirs)} would no longer form the group {_title(members)}, so each would accept writes to its own copy of the data",
+        (
+            "remove all but one of these roles, or set `enabled: false` for them, and apply",
+            "then apply this document if you want independent copies",
+        ),
+        concerns=_servers(heirs),
+    )
+
+
+def _replaced(
+    pair: document_pair.Pair, members: list[_Role], fresh: list[list[_Role]]
+) -> Iterator[_Obstacle]:
+    """Check a data set of which no copy remains. Removing a data set leaves its data on the servers, and is allowed
+    unless other instances take its place.
+    """
+    lost, known = members[0], {one.identity: one for one in members}
+    for successors in fresh:
+        if moved := [one for one in successors if one.identity in known]:
+            for placed in (
+                one for one in moved if one.name != known[one.identity].name
+            ):  # the others break rule D4
+                before = known[placed.identity]
+                message = f"{before.name} would be renamed to {placed.name} and move from {before.server} to {placed.server} without its data"
+                steps = (
+                    f"keep the role on {before.server} while you rename it, and apply",
+                    "then apply this document",
+                )
+                yield _Obstacle("D15", before.name, message, steps, concerns=_servers((before, placed)))
+            continue
+        is_stated = all(one.params.get(expansion.IDENTITY) == one.name for one in successors)
+        if not is_stated and any(_takes_place(pair, before, one) for before in members for one in successors):
+            staying = [one for one in members if one.server in pair.new_places]
+            yield _Obstacle(
+                "D15",
+                _title(members),
+                f"{_listed(successors)} would start without the data of {_listed(members)}",
+                _how_to_state(pair, lost, successors),
+                concerns=_servers((*staying, *successors)),
+            )
+            return
+
+
+def _takes_place(pair: document_pair.Pair, old: _Role, new: _Role) -> bool:
+    """Return whether a new role runs the same kind of program as a removed role, for the same site."""
+    if old.type != new.type:
+        return False
+    if old.name == new.name or (old.lease and _set_of(old) == _set_of(new)):
+        return True
+    assert old.site is not None
+    is_new_site = old.site not in pair.new.document.sites and new.site not in pair.old.document.sites
+    if pair.renamed.get(old.site, old.site) != new.site and not (is_new_site and old.address == new.address):
+        return False
+    template, port = pair.old.document.roles[old.name].like, references.port(old.type, old.params)
+    return (
+        (template is not None and template == pair.new.document.roles[new.name].like)
+        or (_has_data(pair, new) and _program(old) == _program(new))
+        or (_has_data(pair, new) and port is not None and port == references.port(new.type, new.params))
+    )
+
+
+def _program(placed: _Role) -> object:
+    command = placed.params.get("command")
+    return command[0] if isinstance(command, list | tuple) and command else None
+
+
+def _how_to_state(pair: document_pair.Pair, lost: _Role, successors: list[_Role]) -> change_rules.Steps:
+    new = next((one for one in successors if one.server == lost.server), successors[0])
+    if lost.site not in pair.new.document.sites and lost.site not in pair.renamed:
+        keeping = f"if the site {new.site} is the former {lost.site}, add `former: [{lost.site}]` to it"
+    elif lost.type not in references.PROGRAMS:
+        keeping = f"to keep the data, keep the name {lost.name} and the server {lost.server}"
+    elif new.server == lost.server:
+        keeping = f"if {new.name} is the former {lost.name}, add `identity: {lost.identity}` to its params"
+    else:
+        keeping = f"to keep the data, keep {lost.name} on {lost.server}, add {new.name} as its standby, and remove {lost.name} once the group is protected"
+    if lost.type not in references.PROGRAMS:
+        return keeping, f"or, to give the data up, remove {lost.name} in a change of its own first"
+    return (
+        keeping,
+        f"or, to give the data up, set `identity` to the role's own name in the params of {_listed(successors)}",
+    )
+
+
+def _handed_over(
+    pair: document_pair.Pair,
+    roles: tuple[list[_Role], list[_Role]],
+    states: States,
+    older: Collection[names.ServerName],
+) -> Iterator[_Obstacle]:
+    """Check a standby set that loses an instance. `roles` holds its instances, and those that remain."""
+    members, heirs = roles
+    remaining = set(map(_key, heirs))
+    state = {_key(one): states.get((_key(one).server, one.name), "") for one in members}
+    active = next((one for one in members if state[_key(one)] == "active"), None)
+    leaving = [one for one in members if _key(one) not in remaining and active in (None, one)]
+    if not leaving:
+        return
+    title, is_synced = _title(members), any(state[one] == "synced" for one in remaining)
+    subject = f"{_listed(leaving)} {'may have' if active is None else 'has'} the only current copy of {title}"
+    steps = (
+        f"run `tiercast switchover {title} --to {heirs[0].name}`, and add `--force` if you want to give that copy up",
+        "then repeat this change",
+    )
+    outdated = sorted(server for server in _servers(members) if server in older)
+    if outdated and "standby" not in heirs[0].params:
+        message = f"{subject}, and {wording.listing(outdated)} must run {features.release(features.HANDOVER.since)} to hand it over first"
+        yield _Obstacle("D15", title, message, steps)
+    elif active is not None and active.server not in pair.new_places and not is_synced:
+        yield _Obstacle("D15", title, f"{subject}, and no remaining standby is synced", steps)
+    elif not all(one.second for one in leaving):  # the last step of a move has waited for its handover
+        condition = "" if is_synced else " once that instance is synced"
+        message = f"{_listed(leaving)} stops{' and, if it is active,' if active is None else ' and'} hands over to {_listed(heirs)}{condition}"
+        yield _Obstacle("D15", title, message, (), forbids=False)
+
+
+def _renamed(
+    pair: document_pair.Pair, old: _Role, new: _Role, older: Collection[names.ServerName]
+) -> Iterator[_Obstacle]:
+    """Check that a role still finds its data after the role or its site has been renamed."""
+    if (old.name, old.site) == (new.name, new.site):
+        return
+    if path := _path_with_name(pair, old, new):
+        message = f"{new.name} would no longer find its files, because the path {path} depends on a name that changes"
+        steps = (f"write the path with the old name, or relative to {{state}}, in the params of {new.name}",)
+        yield _Obstacle("D15", f"path of {old.name}", message, steps, concerns=_servers([old]))
+    if new.name not in {old.name, new.identity}:
+        users = (one for server in older for one in pair.new.by_server.get(server, ()) if new.lease)
+        servers = _servers(
+            [new, *(one for one in users if _set_of(new) in active_references.followed(pair.new, one))]
+        )
+        if outdated := wording.listing(sorted(servers.intersection(older))):
+            message = f"{old.name} would be renamed to {new.name}, but the older version on {outdated} cannot follow a renamed role"
+            yield _Obstacle("D15", old.name, message, (f"upgrade {outdated} first",), lifted=False)
+
+
+def _path_with_name(pair: document_pair.Pair, old: _Role, new: _Role) -> str:
+    """Return a path in the old parameters that becomes another path through the rename, or an empty string."""
+    changing = [
+        word
+        for word, is_same in (("{role}", old.name == new.name), ("{site}", old.site == new.site))
+        if not is_same
+    ]
+    before, after = _paths(old), _paths(new)
+    for path in sorted(before):
+        if path in after and any(word in path for word in changing):
+            return path
+        if path not in after and not after.isdisjoint(identities.respellings(path, old, new, pair.renamed)):
+            return path
+    return ""
+
+
+def _paths(placed: _Role) -> set[str]:
+    texts = [text for _path, text in references.texts(placed.params)]
+    texts += [str(placed.params.get(name, "")) for name in _DIRECTORIES]
+    return {path for text in texts for path in _PATH.findall(text)}
+
+
+def _moved_key(old: _Role, new: _Role) -> str:
+    """Return the parameter whose change may separate an instance from its data, or an empty string."""
+    key = (
+        "data_directory"
+        if old.params.get("data_directory") and new.params.get("data_directory")
+        else "directory"
+    )
+    paths = {str(one.params.get(key, "")) for one in (old, new)}
+    is_path = key == "data_directory" or any(path.startswith("/") for path in paths)
+    return key if is_path and len(paths) > 1 else ""
+
+
+def _servers(roles: Iterable[_Role]) -> frozenset[names.ServerName]:
+    return frozenset(_key(one).server for one in roles)
+
+
+def _title(members: list[_Role]) -> str:
+    return standby.title(members[0].contest) or members[0].name
+
+
+def _listed(roles: Collection[_Role]) -> str:
+    return wording.listing(sorted(f"{one.name} on {one.server}" for one in roles))

@@ -1,0 +1,68 @@
+"""Decides whether a server may start a revision that takes an instance out of its failover set. This module does no I/O.
+
+The *heirs* of a set are the instances that keep its data in the new revision. Which instance has the current copy can
+change until the last moment, so the server decides this itself, from the set's record, whatever has produced the
+revision. Two invariants follow:
+
+- The lease holder is removed only after an heir has taken over.
+- An instance starts to run without a lease only if it is the holder, and no standby can take over from it any more.
+"""
+
+import msgspec
+
+from coordinator import names
+from coordinator.config import expansion, standby
+from coordinator.propagation.failover import records
+
+
+class Departure(msgspec.Struct, frozen=True):
+    """What a server needs from the voters of a set before it starts a revision."""
+
+    heirs: tuple[standby.Instance, ...]
+    is_last: bool = False
+    """Whether the server runs the holder, which is about to run without a lease."""
+
+
+def pending(
+    record: records.Record, server: names.ServerName, current: expansion.Expanded, wanted: expansion.Expanded
+) -> Departure | None:
+    """Return what must happen in a set before the server may go from the revision `current` to `wanted`, or None if
+    the server may do so now.
+    """
+    holder, contest = record.holder, standby.recorded_contests(wanted).get(record.name)
+    staying = (one for one in record.instances if standby.role_of(wanted, one) is not None)
+    heirs = tuple(staying) if contest is None else contest.instances
+    if holder is None or not heirs:
+        return None
+    for instance in (one for one in record.instances if one.server == server):
+        before, after = standby.role_of(current, instance), standby.role_of(wanted, instance)
+        if (contest is not None and instance in contest.instances) or _part(before) == _part(after):
+            continue
+        if after is None and instance not in {holder, record.successor}:
+            if (
+                record.started or instance not in record.synced
+            ):  # otherwise, it is the new holder's only fallback
+                continue
+            return Departure(heirs)
+        if holder not in heirs or record.successor is not None:
+            return Departure(heirs)
+        if instance == holder and _part(after) == "plain" and not _is_irreplaceable(record):
+            return Departure(heirs, is_last=True)
+    return None
+
+
+def _part(placed: expansion.PlacedRole | None) -> str:
+    if placed is None:
+        return "absent"
+    return (
+        "plain"
+        if "standby" not in placed.params
+        else standby.identity_of(placed)
+        if placed.lease
+        else "alone"
+    )
+
+
+def _is_irreplaceable(record: records.Record) -> bool:
+    """Return whether no earlier holder can still be active, and no standby takes over from a holder that is cut off."""
+    return record.alone and record.settings.lease_s == records.INDEFINITE

@@ -1,0 +1,83 @@
+"""Translates between the identities in a failover record and the names that a revision gives to the same roles and
+sets. A record uses only identities, so a rename never changes it. This module does no I/O.
+"""
+
+from collections.abc import Mapping
+
+import msgspec
+from msgspec.structs import replace
+
+from coordinator import names
+from coordinator.config import expansion, references, standby
+from coordinator.propagation.failover import evidence, records
+
+
+class Names(msgspec.Struct, frozen=True):
+    """The current name of each renamed role and set, by identity."""
+
+    roles: Mapping[names.RoleName, names.RoleName] = {}
+    sets: Mapping[str, str] = {}
+
+    @classmethod
+    def of(cls, expanded: expansion.Expanded) -> "Names":
+        """Return the names of one revision."""
+        programs = expanded.by_type.get(references.PROCESS, ())
+        sets = ((standby.identity_of(one), standby.name_of(one)) for one in programs if one.lease)
+        return cls(
+            {one.identity: one.name for one in programs if one.identity != one.name},
+            {identity: name for identity, name in sets if identity != name},
+        )
+
+    def inverse(self) -> "Names":
+        """Return the translation from names to identities."""
+        return Names(
+            {name: identity for identity, name in self.roles.items()},
+            {name: identity for identity, name in self.sets.items()},
+        )
+
+    def set(self, name: str) -> str:
+        """Translate the name of a set."""
+        return self.sets.get(name, name)
+
+    def instance(self, one: standby.Instance) -> standby.Instance:
+        """Translate an instance."""
+        return standby.Instance(one.server, self.roles[one.role]) if one.role in self.roles else one
+
+    def record(self, record: records.Record) -> records.Record:
+        """Translate a record. The result is for display only, and must never be proposed to the voters."""
+        if not self.roles and not self.sets:
+            return record
+        members = tuple(
+            replace(one, instance=self.instance(one.instance), moves_to=self._optional(one.moves_to))
+            for one in record.settings.members
+        )
+        return replace(
+            record,
+            name=self.set(record.name),
+            settings=replace(record.settings, members=members),
+            holder=self._optional(record.holder),
+            synced=tuple(map(self.instance, record.synced)),
+            successor=self._optional(record.successor),
+            copies=record.copies
+            and tuple(replace(one, instance=self.instance(one.instance)) for one in record.copies),
+        )
+
+    def view(self, view: evidence.View) -> evidence.View:
+        """Translate what a participant knows about the instances."""
+        if not self.roles:
+            return view
+        seen = {
+            self.instance(one): replace(
+                state, told=replace(state.told, heirs=tuple(map(self.instance, state.told.heirs)))
+            )
+            for one, state in view.seen.items()
+        }
+        return replace(
+            view,
+            seen=seen,
+            behind=frozenset(map(self.instance, view.behind)),
+            unsteady=frozenset(map(self.instance, view.unsteady)),
+        )
+
+    def _optional(self, one: standby.Instance | None) -> standby.Instance | None:
+        return None if one is None else self.instance(one)

@@ -1,0 +1,44 @@
+"""Brings a role's earlier parameters up to date with the facts that are not settings. The module is pure.
+
+A role that falls back to its last good parameters must still use the current addresses of other roles, and must still
+ask for a lease if it has standbys now.
+"""
+
+from collections.abc import Mapping
+
+import msgspec
+
+from coordinator.config import leases, references
+from nodeagent.basedrole import events
+
+_FAILOVER = ("standby", "synced", "promote", "position")
+
+
+def updated(
+    earlier: events.WantedRole, wanted: events.WantedRole, addresses: Mapping[str, str]
+) -> events.WantedRole:
+    """Return the parameters `earlier` with the references and the membership of `wanted`. `addresses` supplies the
+    references that `wanted` no longer has.
+    """
+    if earlier.type not in references.PROGRAMS or earlier.type != wanted.type:
+        return earlier
+    written = _with_membership(earlier.written or earlier.params, wanted.written or wanted.params)
+    known = {name: addresses.get(name, value) for name, value in earlier.references.items()}
+    known |= wanted.references
+    values = {name: known[name] for name in sorted(references.of(written) & known.keys())}
+    return msgspec.structs.replace(
+        earlier,
+        params=dict(references.filled(written, values)),
+        written=written if values else None,
+        references=values,
+    )
+
+
+def _with_membership(earlier: dict[str, object], wanted: dict[str, object]) -> dict[str, object]:
+    if "follows" in earlier and "follows" in wanted:
+        return {**earlier, "follows": wanted["follows"]}
+    if "lease" not in wanted:
+        return {name: value for name, value in earlier.items() if name != "lease"}
+    commands = {} if "standby" in earlier else {name: wanted[name] for name in _FAILOVER if name in wanted}
+    # The length of a lease comes with each grant. The parameter only says that the program must wait for one.
+    return {"lease": leases.FOR_EVER, **earlier, **commands}

@@ -1,0 +1,97 @@
+"""Keeps a server from starting a revision that would drop the only current copy of a data set, or start a stale one.
+The module is pure.
+
+This is the last condition of every revision, so it also applies to a revert at a deadline and to a bundle, for which
+the coordinator cannot be asked.
+"""
+
+from collections.abc import Callable, Iterable
+
+from coordinator import names
+from coordinator.config import expansion, identities, standby
+from coordinator.config.changes import data_sets
+from coordinator.propagation import mirror, site_reader
+from coordinator.propagation.failover import departures, naming, records
+from coordinator.propagation.protocol import objects
+from coordinator.support import wording
+
+CHECK_S = 0.5
+PATIENCE_S = 600.0
+"""After this time without a handover, the server waits for its maintenance window and its turn again."""
+
+
+class Guard:
+    """Decides whether the data on this server allows a revision, and asks the voters for the handovers that it needs."""
+
+    def __init__(self, body: Callable[[names.Digest], bytes | None]) -> None:
+        self.records: Callable[[], Iterable[records.Record]] = tuple
+        """Returns the records of the failover sets in which this server takes part."""
+        self.departures: dict[str, departures.Departure] = {}
+        """What the waiting revision needs from each set. The server's failover reports pass this on."""
+        self.revision = 0
+        self.reason = ""
+        """Why `revision` may not start, or an empty string if no revision is held back."""
+        self.deadline: float | None = None
+        self._body = body
+        self._since = 0.0
+
+    def has_data(self, own: objects.Admission | None, content: mirror.Content) -> bool:
+        """Return whether the server's site has stateful programs, in which case any later revision may have to wait."""
+        expanded = self._read(own, content)
+        return expanded is not None and any(map(identities.is_stateful, expansion.programs(expanded)))
+
+    def release(self) -> None:
+        """Note that no revision is due."""
+        self.departures, self.revision, self.reason, self.deadline = {}, 0, "", None
+
+    def is_due(self, now: float) -> bool:
+        """Return whether the waiting revision should be checked again."""
+        return self.deadline is not None and now >= self.deadline
+
+    def has_lost_patience(self, now: float) -> bool:
+        """Return True once in every `PATIENCE_S` for which a revision is held back."""
+        is_over = bool(self.reason) and now >= self._since + PATIENCE_S
+        self._since = now if is_over else self._since
+        return is_over
+
+    def allows(
+        self, own: objects.Admission | None, current: mirror.Content, wanted: mirror.Content, now: float
+    ) -> bool:
+        """Return whether the server may go from the revision `current` to `wanted`."""
+        self._since = self._since if self.reason else now
+        self.release()
+        if own is None or wanted.digest == current.digest:
+            return True
+        old, new = self._read(own, current), self._read(own, wanted)
+        if old is None or new is None:
+            return True
+        for record in self.records():
+            if (departure := departures.pending(record, own.name, old, new)) is not None:
+                self.departures[record.name] = departure
+                self.reason = _describe(record, departure, naming.Names.of(old))
+        # A restored coordinator has not compared its revision with the one that runs here.
+        is_restored = wanted.version.generation != current.version.generation
+        if is_restored and not self.reason and (risk := data_sets.risk_on(own.name, old, new)):
+            self.reason = f"{risk}; apply a document that keeps this data, or override the rule"
+        if self.reason:
+            self.revision, self.deadline = wanted.version.revision, now + CHECK_S
+        return not self.reason
+
+    def _read(self, own: objects.Admission | None, content: mirror.Content) -> expansion.Expanded | None:
+        body = self._body(content.digest)
+        if own is None or own.state is not objects.AdmissionState.PLACED or body is None:
+            return None
+        return site_reader.read(body, own.name, own.site)
+
+
+def _describe(record: records.Record, departure: departures.Departure, current: naming.Names) -> str:
+    record = current.record(record)
+    title, heirs = standby.title(record.name), [current.instance(one) for one in departure.heirs]
+    if departure.is_last:
+        return f"the voters of {title} must first agree that {record.holder} keeps the data"
+    if record.holder in heirs:
+        return f"the handover to {record.successor or record.holder} must finish first"
+    text = f"{record.holder} has the current data of {title}, and must hand over to {wording.listing(map(str, heirs))} first"
+    if record.failure or set(heirs).isdisjoint(record.synced):
+        text += f"; {record.failure or 'no such standby is synced'}; see `tiercast switchover {title}`"
+    return text

@@ -1,0 +1,188 @@
+"""Which data each role of a new document gets, and which changes are rejected because they would lose data."""
+
+import json
+
+import pytest
+
+from coordinator import names
+from coordinator.config import expansion, identities, model, reading, standby
+from coordinator.config.changes import data_sets, transition
+from coordinator.config.compiler import running
+from coordinator.config.rules import versions
+from tests.support import source_documents
+
+GROUP = """
+templates: {pg: {group: db, params: {standby: [postgres, "{active}"], synced: ["true"]}}}
+site_templates: {branch: {roles: {pg2: {like: pg}}, structure: {a: [ic, shop1, pg2]}}}
+"""
+SHOP_ALONE = "templates: {shop: {params: {command: [shop]}}}"
+ONLY_SECOND = "site_templates: {branch: {roles: {pg: null}, structure: {b: [shop2]}}}"
+ONE_SITE = "sites: {b002: null}"
+
+
+def site(old, new, number=1, **settings):
+    servers = {"a": f"10.1.{number}.11", "b": f"10.1.{number}.12"}
+    return {"sites": {old: None, new: {"like": "branch", "servers": servers, **settings}}}
+
+
+def role(name="sales", server="b", **params):
+    structure = {"a": ["ic", "shop1"], "b": ["shop2"]}
+    structure[server].append(name)
+    roles = {"pg": None, name: {"like": "pg", "params": params}}
+    return {"site_templates": {"branch": {"roles": roles, "structure": structure}}}
+
+
+def after(active, *changes, older=()):
+    """Compile a document for the running system, and give it the identities that the coordinator would."""
+    text = json.dumps(source_documents.data(*changes)).encode()
+    system = running.Running(model.canonical(active)) if active else running.NONE
+    result = reading.check([reading.Source("system.yaml", text)], source_documents.CATALOGUE, system)
+    assert result.valid, result.findings
+    if active is None:
+        return result.document
+    return identities.carried_over(expansion.expand(active), expansion.expand(result.document), older)
+
+
+def plan(active, target, *held, instances=None, older=()):
+    live = [transition.Live(None, active, instances=instances or {})]
+    live += [transition.Live(None, one, frozenset({"b001-a", "b001-b"})) for one in held]
+    installed = {server: versions.Installed(5) for server in older}
+    return transition.plan(live, target, source_documents.CATALOGUE, older=installed)
+
+
+def rules(*arguments, **options):
+    return sorted({one.rule for one in plan(*arguments, **options).refusals})
+
+
+def identity(document, name):
+    return expansion.expand(document).roles[name].identity
+
+
+def test_a_renamed_site_keeps_its_servers_its_data_and_its_votes_through_further_renames():
+    first = document = after(None, GROUP)
+    for name in ("harbour", "port", "b001"):
+        previous, document = document, after(document, GROUP, site("b001", name))
+        assert set(document.structure[name]) == {"b001-a", "b001-b"}
+        assert identity(document, f"{name}-pg") == "b001-pg"
+        assert standby.recorded_contests(expansion.expand(document))["group:b001-db"].instances == (
+            standby.recorded_contests(expansion.expand(first))["group:b001-db"].instances
+        )
+        assert set(rules(previous, document)) <= {"D5"}
+        assert after(document, GROUP, site("b001", name)) == document
+    assert document == first
+
+
+def test_sites_that_share_their_addresses_must_state_their_former_names():
+    private = "site_templates: {branch: {network: private}}"
+    active = after(None, private, site("", "b002"))
+    renamed = (private, site("b001", "east"), site("b002", "west"))
+    (refusal, *_) = [one for one in plan(active, after(active, *renamed)).refusals if one.rule == "D15"]
+    assert "former: [b001]" in refusal.steps[0]
+    stated = after(
+        active, private, site("b001", "east", former=["b002"]), site("b002", "west", former=["b001"])
+    )
+    assert (identity(stated, "east-pg"), rules(active, stated)) == ("b002-pg", [])
+
+
+def test_a_branch_can_be_closed_while_another_one_opens():
+    active = after(None)
+    target = after(active, site("b001", "b003", number=3))
+    assert (identity(target, "b003-pg"), rules(active, target)) == ("b003-pg", [])
+
+
+def test_a_role_that_only_changes_its_name_keeps_its_data_and_its_old_name_is_free_for_other_data():
+    active = after(None, SHOP_ALONE)
+    renamed = after(active, SHOP_ALONE, role())
+    assert (identity(renamed, "b001-sales"), rules(active, renamed)) == ("b001-pg", [])
+    assert rules(renamed, active) == []
+    both = {"site_templates": {"branch": {"roles": {"sales": {"like": "pg"}}, "structure": {"a": ["ic", "shop1", "pg"], "b": ["shop2", "sales"]}}}}  # fmt: skip
+    target = after(renamed, SHOP_ALONE, both)
+    assert (identity(target, "b001-sales"), identity(target, "b001-pg")) == ("b001-pg", "b001-pg-2")
+
+
+@pytest.mark.parametrize(
+    ("change", "expected"),
+    [
+        (role(environment={"A": "1"}), ["D15"]),
+        (role(environment={"A": "1"}, identity="{site}-pg"), []),
+        (role(environment={"A": "1"}, identity="{role}"), []),
+        (role(server="a"), ["D15"]),
+        (role(server="a", identity="{site}-pg"), ["D15"]),
+        (role(identity="b001-shop1"), ["D15"]),
+        (ONLY_SECOND, []),
+    ],
+    ids=["ambiguous", "stated", "given up", "elsewhere", "renamed and moved", "shared", "removed"],
+)
+def test_a_role_takes_the_place_of_another_only_if_the_document_says_what_becomes_of_the_data(
+    change, expected
+):
+    active = after(None, SHOP_ALONE)
+    assert rules(active, after(active, SHOP_ALONE, change)) == expected
+
+
+@pytest.mark.parametrize(
+    "params", [{"directory": "/srv/{site}"}, {"command": ["postgres", "-D", "{state}/{role}"]}]
+)
+def test_a_rename_is_rejected_if_it_changes_a_path(params):
+    path = {"templates": {"pg": {"params": params}}}
+    active = after(None, path)
+    assert rules(active, after(active, path, site("b001", "harbour"))) == ["D15"]
+
+
+def test_an_older_server_keeps_a_stateful_role_from_being_renamed_and_gets_no_identity_for_other_roles():
+    active = after(None)
+    target = after(active, site("b001", "harbour"), older={"b001-b"})
+    assert identity(target, "harbour-shop2") == "harbour-shop2"
+    assert "D15" in rules(active, target, older={"b001-b"})
+
+
+@pytest.mark.parametrize(
+    "change", ["templates: {pg: {group: null}}", "templates: {pg: {params: {standby: null, synced: null}}}"]
+)
+def test_a_group_cannot_be_split_into_instances_that_all_accept_writes(change):
+    active = after(None, GROUP)
+    assert rules(active, after(active, GROUP, change)) == ["D14"]
+
+
+def test_an_instance_is_not_removed_while_a_branch_has_yet_to_start_its_standby():
+    alone, group = after(None, SHOP_ALONE), after(None, SHOP_ALONE, GROUP)
+    second = after(group, SHOP_ALONE, GROUP, ONLY_SECOND)
+    assert rules(group, second) == []
+    (refusal,) = plan(group, second, alone).refusals
+    assert (refusal.rule, refusal.held_by) == ("D15", ("b001-a", "b001-b"))
+    assert rules(second, alone) == ["D15"]
+
+
+@pytest.mark.parametrize(
+    ("active_on", "older", "expected"), [("a", (), []), ("a", ["b001-b"], ["D15"]), ("b", ["b001-b"], [])]
+)
+def test_the_undoing_of_a_standby_needs_servers_that_hand_over_unless_the_remaining_instance_is_active(
+    active_on, older, expected
+):
+    instances = {(f"b001-{active_on}", {"a": "b001-pg2", "b": "b001-pg"}[active_on]): "active"}
+    assert (
+        rules(after(None, ONE_SITE, GROUP), after(None, ONE_SITE), instances=instances, older=older)
+        == expected
+    )
+
+
+@pytest.mark.parametrize("change", [role(server="a"), role("pg", server="a")], ids=["replaced", "moved"])
+def test_both_servers_see_the_risk_in_a_restored_revision_that_has_the_database_elsewhere(change):
+    now, restored = (expansion.expand(after(None, ONE_SITE, SHOP_ALONE, *one)) for one in ([change], []))
+    at_risk = [
+        server for server in now.by_server if data_sets.risk_on(names.ServerName(server), now, restored)
+    ]
+    assert sorted(at_risk) == ["b001-a", "b001-b"]
+
+
+def test_only_the_secrets_that_are_named_after_the_site_follow_its_rename():
+    def secrets(other):
+        return {
+            "templates": {"pg": {"params": {"secrets": {"a": {"from": "db/{site}"}, "b": {"from": other}}}}}
+        }
+
+    active = after(None, secrets("old"))
+    target = after(active, secrets("new"), site("b001", "harbour"))
+    assert list(identities.renamed_secrets(*map(expansion.expand, (active, target)))) == [
+        ("db/b001", "db/harbour")
+    ]

@@ -1,0 +1,65 @@
+"""A program that runs with earlier parameters still gets the current address of its database, and still needs a lease."""
+
+import msgspec
+import pytest
+
+from coordinator import role
+from coordinator.config import references
+from nodeagent.basedrole import events
+from tests.unit.nodeagent.basedrole.test_basedrole_lifecycle import HEALTHY, ONE, Node, view, wanted
+
+FAILED = role.Report(role.Health.FAILED, "crash_loop")
+
+
+def program(release, database=None, **params):
+    written = {"command": [release, *(["{address:db1}"] if database else [])], **params}
+    values = {"address:db1": database} if database else {}
+    plain = wanted(**references.filled(written, values))
+    return msgspec.structs.replace(
+        plain, type="process", written=written if values else None, references=values
+    )
+
+
+def node_with(first):
+    node = Node()
+    node.feed(events.Configured(view(1), (first,)), events.RoleStarted(ONE), events.Reported(ONE, HEALTHY))
+    return node
+
+
+def fail(node, broken, **more):
+    """Let the parameters crash, and return those with which the program starts instead."""
+    node.feed(
+        events.Configured(view(2), (broken,), **more), events.RoleRestartNeeded(ONE), events.RoleStopped(ONE)
+    )
+    (start,) = node.feed(events.RoleStarted(ONE), events.Reported(ONE, FAILED), events.RoleStopped(ONE))[-1:]
+    node.feed(events.RoleStarted(ONE), events.Reported(ONE, HEALTHY))
+    return start.wanted
+
+
+def test_the_last_good_parameters_follow_a_switchover():
+    node = node_with(program("good", "10.0.0.1"))
+    assert fail(node, program("broken", "10.0.0.1")) == program("good", "10.0.0.1")
+    assert fail(node, program("broken", "10.0.0.2")) == program("good", "10.0.0.2")
+
+
+def test_they_follow_even_if_the_broken_release_has_dropped_the_reference():
+    node = node_with(program("good", "10.0.0.1"))
+    fail(node, program("broken"))
+    moved = events.Configured(view(2), (program("broken"),), addresses={"address:db1": "10.0.0.2"})
+    assert node.feed(moved)[-1].new == program("good", "10.0.0.2")
+
+
+@pytest.mark.parametrize("awaiting", [{}, {ONE: "artifact_pending"}], ids=["rejected", "downloading"])
+def test_a_program_that_cannot_take_its_new_parameters_is_restarted_with_the_new_address(awaiting):
+    node = node_with(program("good", "10.0.0.1"))
+    node.feed(events.Configured(view(2), (program("new", "10.0.0.2"),), awaiting=awaiting))
+    if not awaiting:
+        node.feed(events.RoleRefused(ONE, "check_failed", ""))
+    assert node.done[-1].new == program("good", "10.0.0.2")
+    start = node.feed(events.RoleRestartNeeded(ONE), events.RoleStopped(ONE))[-1]
+    assert start == events.Start(ONE, program("good", "10.0.0.2"))
+
+
+def test_parameters_from_before_the_group_was_formed_wait_for_a_lease():
+    started = fail(node_with(program("good")), program("broken", standby=["follow"], lease="30s"))
+    assert started == program("good", standby=["follow"], lease="0s")
