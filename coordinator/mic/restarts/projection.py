@@ -296,7 +296,9 @@ class Projection:
         if not programs:
             return None
         restart = self._switch(server, target, wanted, programs, is_own=bool(own))
-        numbers = {change.revision for change in self._before.changes(server, expected)} or {expected}
+        numbers = {one.revision for one in self._before.changes(server, expected) if not one.withdrawn} or {
+            expected
+        }
         return msgspec.structs.replace(
             restart,
             cause=_cause(server, own, earlier, restart.timing),

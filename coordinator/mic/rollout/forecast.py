@@ -12,6 +12,7 @@ import msgspec
 from coordinator import limits, names
 from coordinator.apitypes import forecast
 from coordinator.config import model
+from coordinator.config.changes import diff
 from coordinator.mic.config import document_source, plan
 from coordinator.mic.request import context
 from coordinator.mic.request import rollout as history
@@ -193,10 +194,21 @@ async def _later_steps(
     for number, step in enumerate(steps[has_begun:], migration.done + is_staged + 1):
         if step.plan is not None:
             revision = max(after.records) + number
-            change = conditions.Change(revision, step.document, step.plan.difference, record.policy)
+            difference = step.plan.difference
+            change = conditions.Change(
+                revision, step.document, _of_active_roles(ctx, difference), record.policy
+            )
             is_paused = record.state is not State.RUNNING or migration.done < migration.pause_after < number
             activation = _activation(ctx, after, change)
-            yield projection.Step(number, step.document, change.difference, activation, is_own, is_paused)
+            yield projection.Step(number, step.document, difference, activation, is_own, is_paused)
+
+
+def _of_active_roles(ctx: context.RequestContext, difference: diff.Difference) -> diff.Difference:
+    """Leave out the roles that an earlier step adds. The conditions of a restart look up roles in the active document."""
+    known = (
+        change for change in difference.roles if change.old is None or change.role in ctx.state.expanded.roles
+    )
+    return msgspec.structs.replace(difference, roles=tuple(known))
 
 
 # --- the result -------------------------------------------------------------------------------------------------------
