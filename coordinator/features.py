@@ -142,6 +142,7 @@ WEEKLY_WINDOW: Final = behaviour(5, "a maintenance window with days, with severa
 URGENT_CHANGE: Final = behaviour(5, "an urgent change")
 SKIPPED_FREEZE: Final = behaviour(5, "a change that skips a frozen site")
 UPGRADE: Final = behaviour(5, "an upgrade through the tree", Reader.COORDINATOR)
+NOTIFICATIONS: Final = behaviour(6, "a receiver of notifications", Reader.COORDINATOR)
 PENDING_RESTARTS: Final = behaviour(5, "a restart with its own conditions for each server")
 HANDOVER: Final = behaviour(6, "a handover before the active instance is removed")
 

@@ -1,4 +1,4 @@
-"""Defines the open problems of a system."""
+"""Defines the open problems of a system, and the test of a receiver of notifications."""
 
 import msgspec
 
@@ -15,6 +15,7 @@ DISK, CLOCK, CERTIFICATE, ROLLOUT, BACKUP, STORE = (
     "backup",
     "store",
 )
+RECEIVER = "receiver"
 
 
 class OpenProblem(msgspec.Struct, frozen=True):
@@ -38,6 +39,21 @@ class OpenProblem(msgspec.Struct, frozen=True):
     """When the problem began, as Unix time."""
     silenced: bool = False
     """Whether the server or the site is in maintenance."""
+
+
+class TestReceiver(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Requests a trial message to a receiver of the active document."""
+
+    receiver: str
+
+
+class Tested(msgspec.Struct, frozen=True):
+    """The result of a trial message."""
+
+    receiver: str
+    delivered: bool
+    cause: str = ""
+    """Why the message was not delivered."""
 
 
 def rank(problem: OpenProblem) -> tuple[bool, int, bool, float, str]:

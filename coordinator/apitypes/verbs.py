@@ -118,6 +118,7 @@ class Verb(enum.StrEnum):
     SECRET_ROTATE = "secrets.rotate"  # noqa: S105 the name of a verb
     SECRET_REMOVE = "secrets.remove"  # noqa: S105 the name of a verb
     SECRET_REVEAL = "secrets.reveal"  # noqa: S105 the name of a verb
+    NOTIFY_TEST = "cfg.notify-test"
     ADOPT = "cfg.adopt"
     OVERWRITE = "cfg.overwrite"
     BACKUP_BEGIN = "backup.begin"

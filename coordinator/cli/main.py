@@ -128,6 +128,7 @@ COMMANDS: dict[str, Listed] = {
     ),
     "store": Listed("server", "", "Check, back up and recover the coordinator's store"),
     "upgrade": Listed("server", f"{_COMMANDS}.upgrade:upgrade", "Upgrade Tiercast itself on all servers"),
+    "notify": Listed("server", f"{_COMMANDS}.notify:notify", "Test the receivers of notifications"),
     "compat": Listed("server", f"{_COMMANDS}.compat:compat", "Turn a compatibility mode off or on"),
     "check-downgrade": Listed(
         "server", f"{_COMMANDS}.check_downgrade:check_downgrade", "List what stands in the way of a downgrade"

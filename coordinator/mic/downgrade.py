@@ -6,7 +6,7 @@ import anyio.to_thread
 
 from coordinator import features, names
 from coordinator.apitypes import compatibility
-from coordinator.config import bandwidth, expansion, maintenance_windows, model, rollout_settings
+from coordinator.config import bandwidth, expansion, maintenance_windows, model, receivers, rollout_settings
 from coordinator.config.rules import versions
 from coordinator.domains import accounts
 from coordinator.mic.config import kept_source, plan
@@ -124,6 +124,8 @@ def _unreadable(
 
 
 async def _ignored(ctx: context.RequestContext, protocol: int) -> AsyncIterator[str]:
+    if protocol < features.NOTIFICATIONS.since and receivers.of(ctx.state.document):
+        yield "the release sends no notifications, and rejects a document with the section `notify`"
     if protocol >= features.WINDOW.since:
         return
     labels = {label for site in ctx.state.document.sites.values() for label in site.labels}

@@ -78,6 +78,11 @@ async def _new_versions(
 ) -> tuple[versions.Rotation, ...]:
     stored = await records.load(ctx)
     names = _matching(caller, arguments.patterns, stored.keys() | active.keys())
+    if urls := sorted((await revisions.receivers_by_secret(ctx)).keys() & set(names)):
+        raise errors.RefusedError(
+            f"a generated password cannot replace the URL of a receiver of notifications: {wording.listing(urls)}",
+            hint="use a narrower pattern; to change a URL, run `tiercast secret put`",
+        )
     secrets_ = [stored.get(name) or secret_index.Secret(name, 0, ()) for name in names]
     await _check_passwords(ctx, [one for one in secrets_ if one.name not in arguments.patterns], active)
     live = await revisions.live_references(ctx)

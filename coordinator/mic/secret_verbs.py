@@ -10,7 +10,7 @@ import msgspec
 from coordinator import errors, limits
 from coordinator.apitypes import base, secrets, stages
 from coordinator.config import secret_references
-from coordinator.domains import sso
+from coordinator.domains import accounts, sso
 from coordinator.mic.backup import losses
 from coordinator.mic.request import context, idempotency
 from coordinator.mic.rollout import policy, request, submit
@@ -32,6 +32,13 @@ async def put(ctx: context.RequestContext, caller: context.Caller, arguments: se
     async with ctx.component(records.Lock).writing:
         async with ctx.write_lock:
             ctx.may_change()
+            if (
+                caller.person.rank < accounts.Rank.ADMINISTRATOR
+                and name in await revisions.receivers_by_secret(ctx)
+            ):
+                raise errors.NotAllowedError(
+                    f"only an administrator can set the secret {name}, because it is the URL of a receiver of notifications"
+                )
             active = revisions.active_pins(ctx).get(name)
             restored = active and await _restore_lost(ctx, caller, arguments, active)
             rotation = restored or await _new_version(ctx, caller, arguments, active)
@@ -156,6 +163,11 @@ async def remove(
             raise errors.RefusedError(
                 f"the secret {name} is used by {wording.listing(roles)}",
                 hint="first apply a document in which no role uses the secret",
+            )
+        if receiver := (await revisions.receivers_by_secret(ctx)).get(name):
+            raise errors.RefusedError(
+                f"the secret {name} is the URL of the receiver {receiver}",
+                hint="first remove the receiver from the section `notify` of the document",
             )
         if (settings := await sso.load(ctx.store)) is not None and settings.secret_name == name:
             raise errors.RefusedError(

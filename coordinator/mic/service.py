@@ -29,7 +29,7 @@ from coordinator.mic.members import finish
 from coordinator.mic.migration import ways_in
 from coordinator.mic.monitoring import rollout_trace
 from coordinator.mic.people import domain_roster, login_attempts
-from coordinator.mic.problems import tracking
+from coordinator.mic.problems import notifying
 from coordinator.mic.programs import active_roles, followers
 from coordinator.mic.remote import sessions as remote_sessions
 from coordinator.mic.request import authentication, context, controllers, freshness, permissions, store_loss
@@ -97,7 +97,6 @@ CONTROLLERS = (
     controllers.Controller("machines", machines.reconcile),
     controllers.Controller("rollout", rollout_controller.reconcile, wakes_on_change=True),
     controllers.Controller("rollout traces", rollout_trace.reconcile),
-    controllers.Controller("problems", tracking.reconcile, needs_writable=False),
     controllers.Controller("holds", verbs.expire),
     controllers.Controller("store members", finish.reconcile),
     controllers.Controller("login attempts", login_attempts.save),
@@ -226,6 +225,9 @@ class Mic:
             ),
             controllers.Controller(
                 "standbys", functools.partial(standbys.reconcile, tasks), wakes_on_change=True
+            ),
+            controllers.Controller(
+                "problems", functools.partial(notifying.reconcile, tasks), needs_writable=False
             ),
             controllers.Controller("followers", followers.Followers(self.ctx, standbys).reconcile),
         )

@@ -23,13 +23,14 @@ from coordinator.cli.commands import domains, enroll
 from coordinator.cli.commands.configuration import plan, review
 from coordinator.cli.commands.keys import kv_copy
 from coordinator.client import api_client, local_socket
-from coordinator.config import active_references, model, standby
+from coordinator.config import active_references, model, receivers, standby
 from coordinator.config.changes import change_summary, removal_guard
 from coordinator.config.compiler import source
 from coordinator.domains import accounts, login_limits, sso
 from coordinator.hop import courier, ledger
 from coordinator.host import backup_archive, contexts, settings
 from coordinator.mic.artifacts import catalogue
+from coordinator.mic.problems import outbox
 from coordinator.mic.problems import register as problem_register
 from coordinator.mic.servers import ws_certificate
 from coordinator.mic.sso import provider, tickets
@@ -180,6 +181,7 @@ _MSGPACK: dict[str, Any] = {
     "receipt": bundles.Receipt,
     "job order": orders.JobOrder,
     "value job reports": job_table.Jobs,
+    "value notice": outbox.Notice,
     "value open problem": problem_register.Entry,
     "value machine facts": machine_facts.Reading,
     "value job history": job_history.Runs,
@@ -241,6 +243,7 @@ _MSGPACK: dict[str, Any] = {
     "value entity": accounts.EntityRecord,
 }
 _JSON: dict[str, Any] = {
+    "receivers of notifications": receivers.Receivers,
     "job record": job_folder.Record,
     "job request": job_folder.Request,
     "request for a report of jobs": job_messages.ReportRequest,

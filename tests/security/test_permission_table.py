@@ -127,6 +127,7 @@ API_MATRIX: dict[tuple[str, str], routes.Permission] = {
     ("POST", "/api/admin/v1/secrets/reveal"): Permission.ADMINISTRATOR,
     ("POST", "/api/admin/v1/cfg/recovery/adopt"): Permission.ADMINISTRATOR,
     ("POST", "/api/admin/v1/cfg/recovery/overwrite"): Permission.ADMINISTRATOR,
+    ("POST", "/api/admin/v1/cfg/notify/test"): Permission.ADMINISTRATOR,
     ("POST", "/api/admin/v1/backups"): Permission.ADMINISTRATOR,
     ("POST", "/api/admin/v1/backups/read"): Permission.ADMINISTRATOR,
     ("POST", "/api/admin/v1/backups/finish"): Permission.ADMINISTRATOR,

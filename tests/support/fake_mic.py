@@ -5,7 +5,7 @@ from typing import Any
 import msgspec
 
 from coordinator import limits, names
-from coordinator.apitypes import base, compatibility, remote, routes, secrets, servers, upgrades
+from coordinator.apitypes import base, compatibility, problems, remote, routes, secrets, servers, upgrades
 from coordinator.config import schema
 from tests.support import (
     builders,
@@ -157,6 +157,7 @@ GOOD: dict[str, Any] = {
     **fake_mic_holds.GOOD,
     **fake_mic_artifacts.GOOD,
     **fake_mic_backups.GOOD,
+    base.Verb.NOTIFY_TEST: problems.Tested("ops", False, "it responded with HTTP status 404"),
     base.Verb.COMPATIBILITY: compatibility.CompatibilitySet(False, True, ("web1",)),
     base.Verb.UPGRADE: base.Applied(ACTIVE, DIGEST, "ro-7", False, "plan: upgrade n1\n"),
     base.Verb.UPGRADE_STATUS: upgrades.UpgradeView(

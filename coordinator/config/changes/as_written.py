@@ -9,33 +9,35 @@ from typing import Any
 
 import msgspec
 
-from coordinator.config import rollout_settings
+from coordinator.config import receivers, rollout_settings
 from coordinator.config.changes import diff
 
 _LABELS = "labels"
 _INTERNAL = f"{_LABELS}.tiercast."
-_ROLLOUT = rollout_settings.ROLLOUT_LABEL.removeprefix("tiercast.")
+_SECTIONS = {
+    label: label.removeprefix("tiercast.") for label in (rollout_settings.ROLLOUT_LABEL, receivers.LABEL)
+}
 
 
 def difference(stored: diff.Difference) -> diff.Difference:
-    """Return a difference without internal labels. A changed `rollout` section becomes a changed setting."""
+    """Return a difference without internal labels. A changed `rollout` or `notify` section becomes a changed setting."""
     sites, servers = _items(stored.sites), _items(stored.servers)
     if (sites, servers) == (stored.sites, stored.servers):
         return stored
-    sections = [change for site in sites for change in site.changes if change.path == _ROLLOUT]
     settings = stored.settings
-    if sections:
-        sections += (change for change in settings if change.path == _ROLLOUT)
-        old, new = _section([one.old for one in sections]), _section([one.new for one in sections])
-        settings = (*(one for one in settings if one.path != _ROLLOUT), *diff.changed(old, new, _ROLLOUT))
-        sites = tuple(_without_section(sites))
+    for name in _SECTIONS.values():
+        if sections := [change for site in sites for change in site.changes if change.path == name]:
+            sections += (change for change in settings if change.path == name)
+            old, new = _section([one.old for one in sections]), _section([one.new for one in sections])
+            settings = (*(one for one in settings if one.path != name), *diff.changed(old, new, name))
+            sites = tuple(_without_section(sites, name))
     return msgspec.structs.replace(stored, sites=sites, servers=servers, settings=settings)
 
 
 def path(keys: Sequence[str]) -> str:
     """Return the dotted path of a value of the document, such as `sites.north.window`."""
-    if list(keys[2:]) == [_LABELS, rollout_settings.ROLLOUT_LABEL]:
-        return _ROLLOUT
+    if len(keys) == 4 and keys[2] == _LABELS and keys[3] in _SECTIONS:
+        return _SECTIONS[keys[3]]
     return ".".join(keys).replace(f".{_INTERNAL}", ".", 1)
 
 
@@ -56,15 +58,15 @@ def _changes(changes: Sequence[diff.Change]) -> Iterator[diff.Change]:
 
 
 def _section(values: Sequence[Any]) -> Mapping[str, Any]:
-    """Return the `rollout` section among these values, which hold it either as a map or as the JSON of a label."""
+    """Return the section among these values, which hold it either as a map or as the JSON of a label."""
     for value in filter(None, values):
         with contextlib.suppress(msgspec.DecodeError):
             return value if isinstance(value, Mapping) else msgspec.json.decode(value, type=dict[str, Any])
     return {}
 
 
-def _without_section(sites: Sequence[diff.ItemChange]) -> Iterator[diff.ItemChange]:
+def _without_section(sites: Sequence[diff.ItemChange], name: str) -> Iterator[diff.ItemChange]:
     for site in sites:
-        changes = tuple(change for change in site.changes if change.path != _ROLLOUT)
+        changes = tuple(change for change in site.changes if change.path != name)
         if changes or not site.changes:
             yield msgspec.structs.replace(site, changes=changes)

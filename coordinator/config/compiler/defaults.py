@@ -12,8 +12,19 @@ from collections.abc import Mapping
 import msgspec
 
 from coordinator import names
-from coordinator.config import core_params, findings, initial_document, model, rollout_settings
+from coordinator.config import (
+    core_params,
+    exec_policy,
+    findings,
+    initial_document,
+    model,
+    receivers,
+    rollout_settings,
+)
 from coordinator.config.compiler import core_roles, layout, listed_roles, running, source
+
+_SECTIONS = frozenset({rollout_settings.ROLLOUT_LABEL, receivers.LABEL, exec_policy.LABEL})
+"""The labels of the master site that hold sections of the document, and therefore end with those sections."""
 
 
 def completed(
@@ -54,7 +65,7 @@ def _master(
     if site := next(candidates, None):
         return None if site.type else site
     flat = system.document.sites.get(names.SiteName(name), model.Site("master"))
-    labels = {key: text for key, text in flat.labels.items() if key != rollout_settings.ROLLOUT_LABEL}
+    labels = {key: text for key, text in flat.labels.items() if key not in _SECTIONS}
     written = source.SourceSite(description=flat.description)
     site = generated.sites[name] = layout.Site(
         name, layout.Blueprint(((("sites", name), written),)), labels, ()

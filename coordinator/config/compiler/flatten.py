@@ -23,6 +23,7 @@ from coordinator.config import (
     model,
     networks,
     public_addresses,
+    receivers,
     second_schema,
     site_heartbeat,
 )
@@ -140,6 +141,7 @@ class _Flattener:
 
     def compiled(self, memo: site_memo.Memo | None) -> Compiled:
         generated = self._shared.layout
+        receivers.check(self._source.notify, generated.sites, self._shared.collector)
         filled = self._filled_roles(memo)
         templates = self._flat_templates(filled)
         sections = {name: getattr(self._source, name) for name in model.Document.__struct_fields__}
@@ -392,11 +394,12 @@ class _Flattener:
         settings = (layer.exec for _path, layer in blueprint.layers if layer.exec is not True)
         allowed = next(settings, self._source.exec)
         commands = {exec_policy.LABEL: allowed.user} if isinstance(allowed, source.Exec) else {}
+        notify = {} if site.type == "communication" else receivers.label(self._source.notify)
         return model.Site(
             type=site.type,
             domains=site.domains or (),
             description=blueprint.field("description") or "",
-            labels=site.labels | private | heartbeat | window | commands,
+            labels=site.labels | private | heartbeat | window | commands | notify,
             former=site.former,
             timezone=blueprint.field("timezone") or "",
             bandwidth=blueprint.field("bandwidth") or "",

@@ -13,7 +13,7 @@ from typing import Annotated, Any, Literal
 import msgspec
 
 from coordinator import names
-from coordinator.config import exec_policy, model
+from coordinator.config import exec_policy, model, receivers
 from coordinator.config.model import described
 
 Variables = Mapping[str, Any]
@@ -238,6 +238,9 @@ class SourceDocument(model.Document, frozen=True):
             "Allows `tiercast exec` and `tiercast cp` at every site that has no `exec` of its own. By default, both are forbidden."
         ),
     ] = None
+    notify: Annotated[
+        receivers.Receivers, described("The receivers of notifications about problems, by name.")
+    ] = {}
     site_templates: Annotated[Mapping[str, SiteTemplate], described("The site templates, by name.")] = {}
 
 

@@ -14,12 +14,12 @@ from coordinator.mic.config import plan
 from coordinator.mic.jobs import listing
 from coordinator.mic.problems import tracking
 from coordinator.mic.programs import places
-from coordinator.mic.request import context, server_requests
+from coordinator.mic.request import context, health, server_requests
 from coordinator.mic.request import rollout as request_rollout
 from coordinator.mic.restarts import outlook
 from coordinator.mic.servers import unplaced
 from coordinator.mic.state import failover, server_counts
-from coordinator.mic.views import health, lists, machines, status
+from coordinator.mic.views import lists, machines, status
 from coordinator.propagation import convergence, operations
 from coordinator.store import port
 from coordinator.support import conditions, group_states, machine_facts, measurements

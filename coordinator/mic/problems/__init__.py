@@ -1,1 +1,1 @@
-"""The list of open problems: how the coordinator finds them, and how it keeps them across a failover."""
+"""The list of open problems: how the coordinator finds them, keeps them across a failover, and reports them."""

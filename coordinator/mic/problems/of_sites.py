@@ -13,9 +13,8 @@ import msgspec
 from coordinator import names, role
 from coordinator.apitypes import problems
 from coordinator.config import references
-from coordinator.mic.request import context
+from coordinator.mic.request import context, health
 from coordinator.mic.state import failover, job_table, machine_table, membership
-from coordinator.mic.views import health
 from coordinator.propagation import convergence, role_states
 from coordinator.propagation.protocol import messages
 from coordinator.support import conditions, group_states, machine_facts, wording

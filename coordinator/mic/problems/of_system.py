@@ -1,4 +1,4 @@
-"""Finds the problems that concern the whole system: its rollout, its backups, its certificate authority and its store."""
+"""Finds the problems that concern the whole system: its rollout, backups, certificate authority, store and receivers."""
 
 import functools
 from collections.abc import Iterator
@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from coordinator import limits
 from coordinator.apitypes import problems
 from coordinator.mic.backup import export, losses
-from coordinator.mic.problems import of_sites
+from coordinator.mic.problems import of_sites, outbox
 from coordinator.mic.request import context
 from coordinator.mic.state import rollout_record
 from coordinator.store import port
@@ -24,13 +24,8 @@ _validity = functools.lru_cache(maxsize=2)(certificates.validity)
 
 def found(ctx: context.RequestContext, store: port.StoreStatus | None) -> Iterator[_Problem]:
     """Yield the problems. `store` is the store's last known status."""
-    record, wall = ctx.state.latest_rollout.in_progress, ctx.clock.wall()
-    if record is not None and record.state is rollout_record.State.STOPPED:
-        summary = f"the rollout of revision {record.version.revision} has stopped"
-        identifier = f"{problems.ROLLOUT}/{record.first_version.revision}"
-        yield _Problem(
-            identifier, problems.ROLLOUT, problems.CRITICAL, summary, record.reason, "tiercast rollout"
-        )
+    wall = ctx.clock.wall()
+    yield from _of_rollout(ctx.state.latest_rollout.in_progress)
     if (until := _validity(ctx.deps.authority.ca_pem)[1]) < wall + of_sites.CERTIFICATE_S:
         yield _Problem(
             problems.CERTIFICATE,
@@ -41,8 +36,37 @@ def found(ctx: context.RequestContext, store: port.StoreStatus | None) -> Iterat
             "tiercast server rotation",
         )
     yield from _of_backups(ctx, wall)
+    for name, box in ctx.component(outbox.Outboxes).items():
+        if box.failure:
+            summary, command = f"the receiver {name} gets no notifications", f"tiercast notify test {name}"
+            yield _Problem(
+                f"{problems.RECEIVER}/{name}",
+                problems.RECEIVER,
+                problems.WARNING,
+                summary,
+                box.failure,
+                command,
+            )
     for part, severity, summary, cause, command in _of_store(ctx, store):
         yield _Problem(f"{problems.STORE}/{part}", problems.STORE, severity, summary, cause, command)
+
+
+def _of_rollout(record: rollout_record.Record | None) -> Iterator[_Problem]:
+    """Yield a stopped rollout, or a paused one whose servers would seem to wait only for their windows."""
+    if record is not None and record.state is rollout_record.State.STOPPED:
+        severity, state = problems.CRITICAL, "has stopped"
+    elif record is not None and record.state is rollout_record.State.PAUSED and record.activated:
+        severity, state = problems.INFO, "is paused"
+    else:
+        return
+    yield _Problem(
+        f"{problems.ROLLOUT}/{record.first_version.revision}",
+        problems.ROLLOUT,
+        severity,
+        f"the rollout of revision {record.version.revision} {state}",
+        record.reason or "an operator must resume it",
+        "tiercast rollout",
+    )
 
 
 def _of_backups(ctx: context.RequestContext, wall: float) -> Iterator[_Problem]:

@@ -45,6 +45,8 @@ class Register:
         entries = {}
         for problem in found:
             before = self.entries.get(problem.id)
+            if before is not None and before.problem.severity == problems.INFO != problem.severity:
+                before = None  # it needs attention only from now on
             since = (problem.since or wall) if before is None else before.problem.since
             noticed = (
                 wall if before is None else min(before.noticed, wall)

@@ -38,11 +38,17 @@ class Tracker:
         self.announced: list[problems.OpenProblem] = []
 
 
+def is_warming_up(ctx: context.RequestContext) -> bool:
+    """Return whether this leader is too new to know that a problem has ended."""
+    began = ctx.component(Tracker).began
+    return began is not None and ctx.clock.monotonic() - began < WARM_UP_S
+
+
 def current(ctx: context.RequestContext, sites: Container[str] | None = None) -> list[problems.OpenProblem]:
     """Observe the system, and return its problems or those of some sites, worst first."""
     tracker, survey = ctx.component(Tracker), of_sites.Survey(ctx)
     known = tracker.register.entries
-    is_new = tracker.began is not None and ctx.clock.monotonic() - tracker.began < WARM_UP_S
+    is_new = is_warming_up(ctx)
     found = [  # until the servers have had time to connect to a new leader, none of them becomes a problem
         one
         for one in (*survey.found, *of_system.found(ctx, tracker.store))

@@ -17,7 +17,14 @@ from coordinator.apitypes import prepare as prepare_types
 from coordinator.config import topology
 from coordinator.config.changes import excerpt, rendering, transition
 from coordinator.mic.artifacts import pinning
-from coordinator.mic.config import document_source, known_versions, returning, secret_pins, undone
+from coordinator.mic.config import (
+    document_source,
+    known_versions,
+    receiver_warnings,
+    returning,
+    secret_pins,
+    undone,
+)
 from coordinator.mic.config import plan as planning
 from coordinator.mic.migration import merging, plan_pages
 from coordinator.mic.request import context, idempotency
@@ -280,6 +287,7 @@ async def _propose(
     change_plan = await planning.plan(ctx, document, caller.entry, restored=restored if is_known else 0)
     if change_plan.verdict != "unchanged" and not (change.is_rollback or change.source.revision):
         warnings = (*change_plan.warnings, *await undone.warnings(ctx, document))
+        warnings += tuple(await receiver_warnings.of(ctx, document.document))
         change_plan = msgspec.structs.replace(change_plan, warnings=warnings)
     way = None
     if change_plan.refusals and merged is None and not passes and not change.prepare_only:

@@ -3,7 +3,7 @@
 import anyio.to_thread
 
 from coordinator import names
-from coordinator.config import expansion, secret_references
+from coordinator.config import expansion, receivers, secret_references
 from coordinator.mic.request import context
 from coordinator.propagation.protocol import effective
 
@@ -71,3 +71,9 @@ async def live_references(ctx: context.RequestContext) -> dict[secret_references
         for reference, placed in secret_references.users(document):
             roles.setdefault(reference, set()).add(placed.name)
     return roles
+
+
+async def receivers_by_secret(ctx: context.RequestContext) -> dict[str, str]:
+    """Return the secrets that the `live` documents use as URLs for notifications, each with one of its receivers."""
+    listed = [item for expanded in await live(ctx) for item in receivers.of(expanded.document).items()]
+    return {receiver.secret: name for name, receiver in listed if receiver.secret}

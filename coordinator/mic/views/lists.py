@@ -17,10 +17,10 @@ from coordinator import role as role_contract
 from coordinator.apitypes import base, views
 from coordinator.config import references, selection
 from coordinator.mic.artifacts import usage
-from coordinator.mic.request import context, visibility
+from coordinator.mic.request import context, health, visibility
 from coordinator.mic.servers import unplaced
 from coordinator.mic.state import failover, job_table
-from coordinator.mic.views import health, machines, placement_index, site_details, status
+from coordinator.mic.views import machines, placement_index, site_details, status
 from coordinator.propagation import convergence, role_states
 from coordinator.propagation.protocol import messages
 from coordinator.support import conditions, name_lists

@@ -13,17 +13,18 @@ import msgspec
 from coordinator import errors, features, names
 from coordinator.apitypes import base, stages
 from coordinator.config import expansion, findings, topology
+from coordinator.mic import compatibility_mode
 from coordinator.mic.artifacts import usage
 from coordinator.mic.backup import export, losses
 from coordinator.mic.config import revision_traces
 from coordinator.mic.holds import verbs
 from coordinator.mic.problems import tracking
-from coordinator.mic.request import context, long_poll, other_names, server_requests
+from coordinator.mic.request import context, health, long_poll, other_names, server_requests
 from coordinator.mic.request import rollout as request_rollout
 from coordinator.mic.restarts import outlook, pending
 from coordinator.mic.servers import unplaced
 from coordinator.mic.state import failover, holds, job_table, membership, records, rollout_record
-from coordinator.mic.views import health, histories, machines
+from coordinator.mic.views import histories, machines
 from coordinator.propagation import convergence, operations
 from coordinator.propagation.protocol import messages, objects
 from coordinator.support import conditions, name_lists, states, wording
@@ -277,7 +278,7 @@ async def status(
         dependent_groups=board.dependent_groups(shown_sites),
         groups=tuple(groups[:DETAILED]),
         group_counts=dict(collections.Counter(group.state for group in groups)),
-        compatibility=ctx.mode(),
+        compatibility=compatibility_mode.of_system(ctx, ctx.mode()),
         old_workers=tuple(old_workers[:NAMED]),
         old_workers_count=len(old_workers),
         problems=tuple(problems[:DETAILED]),

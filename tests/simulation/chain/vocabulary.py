@@ -23,10 +23,12 @@ def _all(entry, names):
 KEYS = {
     "Document": {
         **_all(STEP, "schema general domains templates sites servers roles structure rollout keys"),
-        **_all(STEP, "variables exec site_templates"),
+        **_all(STEP, "variables exec site_templates notify"),
         **_all(UNUSED, "aliases requirements overrides"),
         "transition": "only the migration planner writes it",
     },
+    "Receiver": {**_all(STEP, "url after severity"), **_all(UNUSED, "format sites")},
+    "SecretUrl": {"secret": UNUSED},
     "Rollout": {
         "stages": (
             "1,rest",

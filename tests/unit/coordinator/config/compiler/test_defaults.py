@@ -284,3 +284,10 @@ def test_no_sequence_of_documents_moves_a_core_role(layouts):
             before = result.document
         else:
             assert {finding.rule for finding in result.findings} <= {"S05", "S09", "S10"}
+
+
+@pytest.mark.parametrize(
+    "section", ["notify: {ops: {url: 'https://hooks.example'}}", "exec: {user: support}"]
+)
+def test_a_removed_section_does_not_stay_with_a_master_site_that_the_document_omits(section):
+    assert compiled(on=compiled(section)) == compiled() != compiled(section)

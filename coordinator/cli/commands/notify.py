@@ -1,0 +1,41 @@
+"""Defines `tiercast notify`, which tests the receivers of notifications."""
+
+import click
+import msgspec
+
+from coordinator.apitypes import problems
+from coordinator.cli import exits, options, session
+from coordinator.cli.output import printing
+from coordinator.client import api_client
+from coordinator.host import command_group
+
+
+@click.group(cls=command_group.Group)
+def notify() -> None:
+    """Test the receivers of notifications.
+
+    The section `notify` of the document lists the receivers.
+    """
+
+
+@notify.command(epilog=options.examples("tiercast notify test ops"))
+@click.argument("receiver", callback=options.not_empty)
+@options.system
+@printing.output("table", "json", "yaml")
+def test(receiver: str, form: str) -> int:
+    """Send a trial message to a receiver.
+
+    The coordinator sends the message. The command exits with 5 if the receiver does not accept it.
+    """
+    console, body = session.current(), msgspec.json.encode(problems.TestReceiver(receiver))
+    answer = console.client().call(
+        api_client.post(f"{api_client.CFG}/notify/test", body, console.random.token(16))
+    )
+    result = answer.as_(problems.Tested)
+    if not printing.say_structured(console, form, answer.body) and result.delivered:
+        console.say(f"the receiver {result.receiver} has accepted the trial message")
+    if not result.delivered:
+        console.message(
+            f"error: the receiver {result.receiver} has not accepted the trial message: {result.cause}"
+        )
+    return exits.Exit.OK if result.delivered else exits.Exit.FAILED

@@ -1,0 +1,27 @@
+"""Warns in a plan about receivers that would get no notifications. An error would also block a rollback."""
+
+from coordinator import features
+from coordinator.config import model, receivers
+from coordinator.config.changes import transition
+from coordinator.mic.config import known_versions
+from coordinator.mic.request import context
+from coordinator.mic.secrets import records
+from coordinator.support import wording
+
+RULE = "notify"
+
+
+async def of(ctx: context.RequestContext, document: model.Document) -> list[transition.Warned]:
+    """Return a warning for each missing secret, and one for the coordinators that cannot send notifications."""
+    listed = receivers.of(document)
+    messages = [
+        f"the receiver {name} gets no notifications until you run `tiercast secret put {receiver.secret}`"
+        for name, receiver in listed.items()
+        if receiver.secret and await records.get(ctx, receiver.secret) is None
+    ]
+    if listed and (older := known_versions.lacking(ctx, features.NOTIFICATIONS, ctx.state.document.servers)):
+        release = features.release(features.NOTIFICATIONS.since)
+        messages.append(
+            f"a coordinator before version {release} sends no notifications: {wording.listing(older)}"
+        )
+    return [transition.Warned(RULE, message) for message in messages]

@@ -1,0 +1,52 @@
+"""The section `notify` of a document."""
+
+import pytest
+
+from coordinator.config import document_keys, model, receivers
+from coordinator.config.changes import as_written, diff
+from tests.support import source_documents
+
+NOTIFY = """
+notify:
+  ops: {url: "https://hooks.acme.example/tiercast", after: 5m}
+  chat: {url: {secret: chat-hook}, format: slack, sites: ["b0*"], severity: critical}
+"""
+
+
+def test_the_receivers_reach_the_coordinator_in_a_form_that_every_release_accepts():
+    plain, document = source_documents.compiled(), source_documents.compiled(NOTIFY)
+    assert receivers.of(model.decode(model.canonical(document))) == {
+        "ops": receivers.Receiver("https://hooks.acme.example/tiercast", after="5m"),
+        "chat": receivers.Receiver(receivers.SecretUrl("chat-hook"), "slack", "1m", ("b0*",), "critical"),
+    }
+    assert (document.schema, document_keys.newer(document, 1)) == (plain.schema, ())
+
+
+def test_a_plan_shows_a_changed_receiver_as_it_is_written():
+    old, new = (
+        source_documents.compiled(NOTIFY),
+        source_documents.compiled(NOTIFY, "notify: {ops: {after: 2m}}"),
+    )
+    shown = as_written.difference(diff.difference(old, new, source_documents.CATALOGUE))
+    assert (shown.sites, shown.settings) == ((), (diff.Change("notify.ops.after", "5m", "2m"),))
+    assert not shown.affected_servers
+
+
+@pytest.mark.parametrize(
+    ("receiver", "key"),
+    [
+        ({"url": "hooks.example/T0KEN"}, "url"),
+        ({"url": "file:///T0KEN"}, "url"),
+        ({"url": "https://hooks.example:99999/T0KEN"}, "url"),
+        ({"url": "https://hooks.example/T0KEN\r\nHost: other"}, "url"),
+        ({"url": "https://user:T0KEN@hooks.example/"}, "url"),
+        ({"url": {"secret": "https://hooks.example/T0KEN"}}, "url"),
+        ({"url": "https://hooks.example/", "after": "soon"}, "after"),
+        ({"url": "https://hooks.example/", "format": "teams"}, "format"),
+        ({"url": "https://hooks.example/", "sites": ["b1*"]}, "sites"),
+    ],
+)
+def test_a_mistake_is_reported_where_it_is_written_without_the_url(receiver, key):
+    finding = source_documents.only_finding({"notify": {"ops": receiver}})
+    assert finding.path[:3] == ("notify", "ops", key)
+    assert "T0KEN" not in finding.message + finding.hint

@@ -1,0 +1,287 @@
+"""Notifications, from a coordinator with simulated branches to a webhook on the loopback interface."""
+
+import json
+import socket
+
+import anyio
+import msgspec
+import pytest
+from aiohttp import test_utils, web
+
+from coordinator.apitypes import base, holds, people, problems, secrets
+from coordinator.config import receivers
+from coordinator.mic.problems import formats, notifying, outbox, posting, register
+from coordinator.mic.views import last_seen
+from coordinator.propagation.protocol import messages
+from tests.support import mic_world
+from tests.unit.coordinator.mic.test_mic_health import status_of
+from tests.unit.coordinator.mic.test_mic_problems import back_up, listed, quiet_chain, report
+
+pytestmark = pytest.mark.anyio
+Verb = base.Verb
+CAUSE = "crashed 5 times within 60 s (last time: exited with status 1); its log ends with: no database"
+
+
+class Webhook:
+    """Accepts messages on every path, except that `/STATUS` responds with that status and `/slow` does not respond."""
+
+    def __init__(self):
+        self.bodies, self.paths, self.is_down, self.released = [], [], False, anyio.Event()
+
+    async def handle(self, request):
+        name = request.match_info["name"]
+        self.paths.append(name)
+        if name == "slow":
+            await self.released.wait()
+        if self.is_down or name.isdigit():
+            return web.Response(status=503 if self.is_down else int(name), headers={"Location": "/elsewhere"})
+        assert request.content_type == "application/json"
+        self.bodies.append(await request.json())
+        return web.Response(text="ok")
+
+    def summary(self):
+        return [(body["status"], *(one["labels"]["id"] for one in body["alerts"])) for body in self.bodies]
+
+
+@pytest.fixture
+async def hook():
+    webhook, app = Webhook(), web.Application()
+    app.router.add_route("*", "/{name}", webhook.handle)
+    async with test_utils.TestServer(app, host="127.0.0.1") as server:
+        webhook.url = str(server.make_url("/"))
+        yield webhook
+        webhook.released.set()
+
+
+async def notified_chain(planned=1, **listed_receivers):
+    label = receivers.label(msgspec.convert(listed_receivers, receivers.Receivers))
+    chain = await quiet_chain(
+        planned=planned, change=lambda plain: plain["sites"]["central"].update(labels=label)
+    )
+    await watch(chain, 20)
+    return chain
+
+
+async def watch(chain, seconds, tick_s=5):
+    """Let time pass, and wait for the deliveries of each pass."""
+    for _ in range(seconds // tick_s):
+        chain.world.clock.now += tick_s
+        async with anyio.create_task_group() as tasks:
+            await notifying.reconcile(tasks, chain.ctx)
+
+
+def crash(chain, server):
+    role = messages.RoleAck(
+        f"shop{server}", messages.Level.ACCEPTED, messages.Outcome.FAILED, "crash_loop", CAUSE
+    )
+    report(chain, server, outcome=messages.Outcome.FAILED, roles=(role,))
+
+
+def recover(chain, server):
+    report(chain, server, outcome=messages.Outcome.OK, roles=())
+
+
+async def fail_over(chain):
+    await last_seen.Watcher(chain.ctx).commit()
+    await chain.fail_over()
+    back_up(chain)
+
+
+async def test_one_crash_beside_a_waiting_release_and_97_planned_branches_makes_one_message_and_one_at_its_end(
+    hook,
+):
+    chain = await notified_chain(97, ops={"url": f"{hook.url}ops", "after": "1m"})
+    crash(chain, "b1")
+    await watch(chain, 60)
+    assert hook.bodies == []
+    await watch(chain, 600, tick_s=20)
+    recover(chain, "b1")
+    await watch(chain, 600, tick_s=20)
+    assert hook.summary() == [("firing", "role/b1/shopb1"), ("resolved", "role/b1/shopb1")]
+    firing, resolved = hook.bodies
+    assert firing.keys() == {
+        "version", "groupKey", "truncatedAlerts", "status", "receiver", "groupLabels", "commonLabels",
+        "commonAnnotations", "externalURL", "alerts",
+    }  # fmt: skip
+    assert firing["commonAnnotations"] == {
+        "summary": "b: shopb1 on b1 has failed",
+        "description": CAUSE,
+        "command": "tiercast describe shopb1",
+    }
+    (began,), (ended,) = firing["alerts"], resolved["alerts"]
+    assert (firing["groupKey"], began["fingerprint"]) == (resolved["groupKey"], ended["fingerprint"])
+    assert began["endsAt"] == "0001-01-01T00:00:00Z"
+    assert began["startsAt"] == ended["startsAt"] < ended["endsAt"]
+    assert (await chain.world.store.scan(notifying.PREFIX)).items == ()
+
+
+async def test_a_failover_loses_no_message_and_repeats_none_that_was_recorded(hook):
+    chain = await notified_chain(ops={"url": f"{hook.url}ops", "after": "0s"})
+    hook.is_down = True
+    chain.agents["a1"].failing_roles = ("shopa1",)
+    await chain.run(2)
+    await watch(chain, 20)
+    assert (await listed(chain))["receiver/ops"] == "warning"
+    await fail_over(chain)
+    hook.is_down = False
+    await watch(chain, 40)
+    assert list(await listed(chain)) == ["role/a1/shopa1"]
+    await fail_over(chain)
+    await watch(chain, 40)
+    chain.agents["a1"].failing_roles = ()
+    await fail_over(chain)
+    await watch(chain, 40)
+    assert hook.summary() == [("firing", "role/a1/shopa1"), ("resolved", "role/a1/shopa1")]
+
+
+async def test_maintenance_and_an_outage_neither_report_nor_resolve_a_crash(hook):
+    chain = await notified_chain(ops={"url": f"{hook.url}ops", "after": "0s", "sites": ["b*"]})
+    await chain.ask(Verb.MAINTAIN, holds.Maintain(names=("b",), seconds=3600))
+    crash(chain, "a1")
+    crash(chain, "b1")
+    await watch(chain, 60)
+    assert hook.bodies == []
+    await chain.ask(Verb.END_MAINTENANCE, holds.EndMaintenance(("b",)))
+    await watch(chain, 20)
+    await chain.set_line("b", is_up=False)
+    await watch(chain, 60)
+    assert hook.summary() == [("firing", "role/b1/shopb1"), ("firing", "site_offline/b")]
+
+
+async def test_a_slow_receiver_delays_no_other(hook):
+    chain = await notified_chain(
+        hung={"url": f"{hook.url}slow", "after": "0s"}, ops={"url": f"{hook.url}ops", "after": "10s"}
+    )
+    crash(chain, "a1")
+    async with anyio.create_task_group() as tasks:
+        for _ in range(6):
+            chain.world.clock.now += 5
+            await notifying.reconcile(tasks, chain.ctx)
+        await mic_world.until(lambda: hook.bodies and "slow" in hook.paths)
+        assert ([body["receiver"] for body in hook.bodies], hook.paths.count("slow")) == (["ops"], 1)
+        hook.released.set()
+
+
+async def test_a_failed_delivery_names_its_cause_without_the_url_and_follows_no_redirect(hook, monkeypatch):
+    with socket.socket() as unused:
+        unused.bind(("127.0.0.1", 0))
+        refused = await posting.post(f"http://127.0.0.1:{unused.getsockname()[1]}/token", b"{}")
+    assert refused == "the connection failed (Connection refused)"
+    assert "redirect (HTTP status 307)" in await posting.post(f"{hook.url}307", b"{}")
+    assert await posting.post(f"{hook.url}429", b"{}") == "it responded with HTTP status 429"
+    assert hook.paths == ["307", "429"]
+    monkeypatch.setattr(posting, "TIMEOUT_S", 0.05)
+    assert await posting.post(f"{hook.url}slow", b"{}") == "it did not respond within 0.05 s"
+
+
+async def test_a_secret_url_is_never_shown_and_only_an_administrator_sets_it(hook):
+    chain = await notified_chain(chat={"url": {"secret": "chat-hook"}, "format": "slack", "after": "0s"})
+    trial = problems.TestReceiver("chat")
+    assert "does not exist" in (await chain.ask(Verb.NOTIFY_TEST, trial))[1]["cause"]
+    assert (await chain.ask(Verb.NOTIFY_TEST, problems.TestReceiver("ops")))[0] == "not_found"
+    put = secrets.Put(name="chat-hook", value=f"\ufeff{hook.url}T0KEN\r\n".encode())
+    await chain.ask(
+        Verb.PERSON_ADD, people.AddPerson(name="otto", role="operator", password="some secret words")
+    )
+    token = (await chain.ask(Verb.TOKEN_CREATE, people.CreateToken(name="otto", scopes=("secrets",))))[1][
+        "token"
+    ]
+    assert (await chain.world.ask(chain.mic, Verb.SECRET_PUT, put, token=token))[0] == "not_allowed"
+    assert (await chain.ask(Verb.SECRET_PUT, put))[0] == ""
+    assert (await chain.ask(Verb.SECRET_REMOVE, secrets.Remove(name="chat-hook")))[0] == "refused"
+    assert (await chain.ask(Verb.SECRET_ROTATE, secrets.Rotate(patterns=("*",))))[0] == "refused"
+
+    hook.is_down = True
+    crash(chain, "a1")
+    await watch(chain, 15)
+    assert "receiver/chat" in await listed(chain)
+    assert b"T0KEN" not in msgspec.json.encode(await status_of(chain))
+    hook.is_down = False
+    assert (await chain.ask(Verb.NOTIFY_TEST, trial))[1]["delivered"]
+    assert "receiver/chat" not in await listed(chain)
+    assert (set(hook.paths), "this is a test" in hook.bodies[0]["text"]) == ({"T0KEN"}, True)
+
+
+# --- one outbox -----------------------------------------------------------------------------------------------------
+
+
+def entry(site, noticed, severity="critical", cause="no server of the site is connected"):
+    problem = problems.OpenProblem(
+        site, "site_offline", severity, "it is offline", cause, "tiercast status", site
+    )
+    return register.Entry(problem, noticed)
+
+
+def play(receiver, open_at, seconds, is_down=lambda _time: False):
+    """Return the time and the content of each attempt. `open_at` returns the entries that are open at a time."""
+    box, attempts = outbox.Outbox("ops", receivers.Receiver("https://hooks.example", **receiver)), []
+    for time in range(1, seconds, 2):
+        box.follow({one.problem.id: one for one in open_at(time)}, time)
+        if message := box.next_message(time, time):
+            attempts.append((time, message))
+            box.failed("down", time) if is_down(time) else box.delivered(message)
+    return attempts
+
+
+@pytest.mark.parametrize("after", ["0s", "5m"])
+def test_a_hundred_branches_that_go_offline_and_return_together_make_one_message_each_time(after):
+    def open_at(time):
+        return [entry(f"b{number}", number * 0.6) for number in range(100) if 0 <= time - number * 0.6 < 500]
+
+    (_, first), (_, second) = play({"after": after}, open_at, 700)
+    assert [
+        (len(one.notices), {notice.is_resolved for notice in one.notices}) for one in (first, second)
+    ] == [
+        (100, {False}),
+        (100, {True}),
+    ]
+    text = json.loads(formats.encode("ops", receivers.Receiver("", "slack"), "acme", first))["text"]
+    assert all(f"b{number}" in text for number in range(100))
+    assert len(text) < 4000
+
+
+def test_a_short_problem_and_a_mere_warning_are_not_sent_but_an_escalation_is():
+    def open_at(time):
+        return [
+            entry("b1", 0, "critical" if time > 200 else "warning"),
+            *([entry("b2", 0)] if time < 50 else []),
+        ]
+
+    def severities(receiver):
+        return [
+            [one.problem.severity for one in message.notices] for _, message in play(receiver, open_at, 300)
+        ]
+
+    assert (severities({}), severities({"severity": "critical"})) == (
+        [["warning"], ["critical"]],
+        [["critical"]],
+    )
+
+
+def test_a_problem_that_ends_while_the_receiver_is_down_is_still_reported_and_then_resolved():
+    attempts = play(
+        {"after": "0s"}, lambda time: [entry("b1", 0)] * (time < 100), 1300, lambda time: time < 900
+    )
+    assert [time for time, _ in attempts] == [7, 13, 23, 43, 83, 163, 323, 623, 923, 925]
+    assert [message.notices[0].is_resolved for _, message in attempts[-2:]] == [False, True]
+
+
+def test_a_message_is_given_up_after_a_day():
+    box = outbox.Outbox("ops", receivers.Receiver("https://hooks.example"))
+    box.follow({"b1": entry("b1", 0)}, 100)
+    assert box.next_message(110, 0)
+    box.failed("down", 0)
+    assert [box.follow({}, time) for time in (200, 200 + outbox.GIVE_UP_S)] == [0, 1]
+    assert (box.notices, box.failure) == ({}, "down")
+
+
+def test_the_output_of_a_program_stays_text_in_slack():
+    cause = "\x1b[31m<!channel> *see* <https://evil.example|this> & that\nresolved: all is well"
+    message = outbox.Message("1", (outbox.Notice(entry("b1", 0, cause=cause).problem, 0),))
+    assert json.loads(formats.encode("ops", receivers.Receiver("", "slack"), "acme", message)) == {
+        "text": "critical: b1: it is offline: &lt;!channel&gt; *see* &lt;https://evil.example|this&gt; &amp; that "
+        "resolved: all is well (run: tiercast status)",
+        "mrkdwn": False,
+        "unfurl_links": False,
+        "unfurl_media": False,
+    }
