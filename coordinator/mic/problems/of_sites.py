@@ -16,7 +16,7 @@ from coordinator.config import references
 from coordinator.mic.request import context, health
 from coordinator.mic.state import failover, job_table, machine_table, membership
 from coordinator.propagation import convergence, role_states
-from coordinator.propagation.protocol import messages
+from coordinator.propagation.protocol import messages, restarts
 from coordinator.support import conditions, group_states, machine_facts, wording
 
 STUCK_S = 900.0  # a change that takes longer is worth a look, even if it only waits for a download
@@ -42,6 +42,8 @@ class Survey:
     def __init__(self, ctx: context.RequestContext) -> None:
         self._ctx, self._observed = ctx, ctx.master.convergence
         self._offline_sites: set[str] = set()
+        self._incomplete_sites: set[str] = set()
+        """The online sites with an offline server that is not in maintenance."""
         self._unreported: set[str] = set()
         """The servers whose current state is unknown."""
         self._unready: dict[str, frozenset[names.RoleName] | None] = {}
@@ -76,6 +78,7 @@ class Survey:
             self._offline_sites.add(site)
             yield self._offline_site(site, offline)
             return
+        self._incomplete_sites.update([site] if not self._observed.excused.issuperset(offline) else ())
         yield from map(self._offline_server, offline)
         for server in online:
             item = self._observed.asked[server]
@@ -182,6 +185,15 @@ class Survey:
             return problems.WARNING, f"{name} does not run the active revision", observed.reason(server)
         if cause := observed.identity_remark(server) or (ack.detail if code in _OF_SERVERS else ""):
             return problems.WARNING, f"{name} needs attention", cause
+        if (
+            restarts.wait_reason(ack) is restarts.Reason.KEEP
+            and observed.asked[server].site in self._incomplete_sites
+        ):
+            return (
+                problems.WARNING,
+                f"{name} cannot restart while a server of its site is offline",
+                ack.detail,
+            )
         is_slow = self._ctx.clock.monotonic() - max(facts.since, observed.activated) > STUCK_S
         if (
             is_slow

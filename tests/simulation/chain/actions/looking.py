@@ -5,7 +5,7 @@ import json
 import zoneinfo
 
 from tests.simulation.chain import document, naming, registry
-from tests.simulation.chain.promises import addresses, service, status
+from tests.simulation.chain.promises import addresses, problems, service, status
 from tests.simulation.linux.kernel import KERNEL
 
 LOOK_AFTER_S = 15
@@ -68,9 +68,10 @@ def servers(world):
     for row in rows:
         if row["sync"] == "converged":
             status.check_server(world.records, row, _programs(world, row["revision"], row["server"]), now)
-    if world.records.replicated_at:
-        result = world.tiercast("status", "-o", "json")
-        if not (result.status or result.errors):
+    result = world.tiercast("status", "-o", "json")
+    if not (result.status or result.errors):
+        problems.check(world.records, result.json(), rows, KERNEL.now)
+        if world.records.replicated_at:
             status.check_groups(world.records, result.json()["groups"], KERNEL.now)
     return rows
 
