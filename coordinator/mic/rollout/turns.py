@@ -36,13 +36,9 @@ class _GaveWay(dict[names.ServerId, int]):
     """The servers that have given up their turn because of `restart_when`, each with the revision that it awaited."""
 
 
-class _Remarks(dict[names.ServerId, str]):
-    """What the latest pass has found out about the replicas on which each server's restart depends."""
-
-
 def remark(ctx: context.RequestContext, server: names.ServerId) -> str:
     """Return which replicas a connected server's pending restart waits for or does without, or an empty string."""
-    text = ctx.component(_Remarks).get(server, "")
+    text = ctx.rollout_progress.replica_remarks.get(server, "")
     return text if text and ctx.master.convergence.defers(server) else ""
 
 
@@ -59,9 +55,7 @@ async def updated(
     await gate.prepare()
     queued = gate.queue()
     cleared = gate.clear(queued)
-    remarks = ctx.component(_Remarks)
-    remarks.clear()
-    remarks.update(gate.remarks)
+    ctx.rollout_progress.replica_remarks = dict(gate.remarks)
     return msgspec.structs.replace(window, queued=_listed(queued), cleared=_listed(cleared))
 
 

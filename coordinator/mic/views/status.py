@@ -183,7 +183,10 @@ def reason(ctx: context.RequestContext, server: names.ServerId) -> str:
     if observed.facts[server].sync is convergence.Sync.MAINTENANCE:
         maintenance = holds.over(ctx.state.holds, observed.asked[server], ctx.clock.wall())
         return "" if maintenance is None else holds.told(maintenance)
-    owes = "" if observed.facts[server].links else outlook.of_server(ctx, server)
+    if observed.facts[server].links:
+        owes = ctx.rollout_progress.replica_remarks.get(server, "") if observed.defers(server) else ""
+    else:
+        owes = outlook.of_server(ctx, server)
     return "; ".join(filter(None, (observed.reason(server), owes)))
 
 

@@ -209,3 +209,14 @@ async def test_a_cause_loses_the_output_of_a_program_for_a_caller_who_may_not_re
         detail,
         "exited with status 1",
     )
+
+
+async def test_a_restart_that_waits_for_an_offline_replica_says_so_and_is_a_warning():
+    chain = await quiet_chain()
+    chain.agents["a2"].is_switched_off = True
+    await chain.at_utc(22, 200)
+    (server, _) = sorted(
+        (await status_of(chain, site="a", details=True)).sites[0].servers, key=lambda one: one.server
+    )
+    assert "shopa2 on a2 (offline)" in server.reason
+    assert await listed(chain, site="a") == {"server_offline/a2": "critical", "server/a1": "warning"}
