@@ -345,6 +345,8 @@ class RolloutView(msgspec.Struct, frozen=True):
     """How many reachable servers have stored this revision, and wait only for their maintenance window or for the end
     of a freeze. An older coordinator does not report the number.
     """
+    not_installed: int = 0
+    """How many of the servers that are not reachable have never connected. They come last in `absent`."""
 
 
 class NextRevision(msgspec.Struct, frozen=True):

@@ -39,6 +39,8 @@ class OpenProblem(msgspec.Struct, frozen=True):
     """When the problem began, as Unix time."""
     silenced: bool = False
     """Whether the server or the site is in maintenance."""
+    code: str = ""
+    """The status code of a role, such as `crash_loop`."""
 
 
 class TestReceiver(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -33,7 +33,8 @@ def listing(
     return separator.join(listed) + (" " if separator == ", " else separator) + rest
 
 
-def servers_ready(ready: int, reachable: int, total: int) -> str:
+def servers_ready(ready: int, reachable: int, total: int, not_installed: int = 0) -> str:
     """Return the progress of a rollout, such as `5/6 servers ready, 1 offline`."""
-    offline = f", {total - reachable} offline" if total > reachable else ""
-    return f"{ready}/{total} {'server' if total == 1 else 'servers'} ready{offline}"
+    absent = {"offline": total - reachable - not_installed, "not installed": not_installed}
+    others = "".join(f", {number} {word}" for word, number in absent.items() if number > 0)
+    return f"{ready}/{total} {'server' if total == 1 else 'servers'} ready{others}"

@@ -84,7 +84,7 @@ def _system_exit(view: base.StatusView, *, steps_count: bool) -> exits.Exit:
     staged rollout or migration counts as in progress, even while it is paused.
     """
     codes = {_state_exit(view.rollout)}
-    if any(site.counts.get("failed") for site in view.sites):  # even if the rollout is still waiting
+    if status_summary.has_failed_server(view):
         codes.add(exits.Exit.FAILED)
     if view.rollout is None:  # an account that sees only some sites receives no rollouts
         codes |= {exits.of_sync(sync) for site in view.sites for sync in site.counts}

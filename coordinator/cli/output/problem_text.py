@@ -23,7 +23,7 @@ def table(console: session.Session, view: base.StatusView, *, every: bool) -> li
             "silenced" if one.silenced else one.severity,
             one.site,
             durations.written(max(1, round(wall - one.since))),
-            f"{one.summary}: {one.cause}; run `{one.command}`",
+            f"{one.summary}{one.code and f' ({one.code})'}: {one.cause}; run `{one.command}`",
         )
         for one in shown
     ]
@@ -45,6 +45,5 @@ def notes(view: base.StatusView) -> Iterator[str]:
 
 
 def explained_servers(view: base.StatusView) -> set[str]:
-    """Return the servers that have not converged because of a listed problem."""
-    kinds = {problems.ROLE, problems.SERVER_OFFLINE}
-    return {one.server for one in view.problems or () if one.kind in kinds and one.severity != problems.INFO}
+    """Return the servers that have not converged because of a listed problem of one of their roles."""
+    return {one.server for one in view.problems or () if one.kind == problems.ROLE}

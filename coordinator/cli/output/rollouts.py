@@ -11,7 +11,7 @@ def progress(view: base.RolloutView, elapsed_s: float) -> str:
     line = f"{durations.written(elapsed_s)}  {view.state}: {numbers(view)}"
     if view.blocking and view.state != "converged":
         return f"{line}; waiting for {_blocking(view, 1)}"
-    return f"{line}; offline: {_offline(view, 1)}" if view.absent and view.state != "converged" else line
+    return line + _offline(view, 1)
 
 
 def glance(view: base.RolloutView, elapsed_s: float) -> str:
@@ -24,7 +24,8 @@ def glance(view: base.RolloutView, elapsed_s: float) -> str:
         state = f"{states.label(first.sync)}{first.reason and f', {first.reason}'}"
         return f"{line}; {first.server} ({first.site}){others and f' {others}'}: {state}"
     names = (f"{server.server} ({server.site})" for server in view.absent)
-    offline = wording.listing(names, 1, total=view.asked - view.reachable) if view.absent else ""
+    total = view.asked - view.reachable - view.not_installed
+    offline = wording.listing(names, 1, total=total) if view.absent and total > 0 else ""
     return f"{line}, {view.state}" + (f"; {offline} offline" if offline and view.state != "converged" else "")
 
 
@@ -44,9 +45,7 @@ def closing(view: base.RolloutView, took_s: float | None = None) -> str:
         line += f"; {_blocking(view, wording.NAMES_LISTED)}"
     if view.state == "superseded" and view.outcome not in {"", "superseded"}:
         line += f"; its last state was {view.outcome}"
-    if view.absent and view.state != "converged":
-        line += f"; offline: {_offline(view, wording.NAMES_LISTED)}"
-    return line
+    return line + _offline(view, wording.NAMES_LISTED)
 
 
 def waits_for_windows(view: base.RolloutView) -> bool:
@@ -79,7 +78,8 @@ def _took_ms(view: base.RolloutView) -> float:
 
 def numbers(view: base.RolloutView | base.NextRevision) -> str:
     """Return the counts of a rollout, such as `5/6 servers ready, 1 offline`."""
-    return wording.servers_ready(view.ready, view.reachable, view.asked)
+    not_installed = view.not_installed if isinstance(view, base.RolloutView) else 0
+    return wording.servers_ready(view.ready, view.reachable, view.asked, not_installed)
 
 
 def _blocking(view: base.RolloutView, limit: int) -> str:
@@ -92,7 +92,11 @@ def _blocking(view: base.RolloutView, limit: int) -> str:
 
 
 def _offline(view: base.RolloutView, limit: int) -> str:
-    return wording.listing(map(absentee, view.absent), limit, total=view.asked - view.reachable)
+    """Return the end of a line that names up to `limit` offline servers, or an empty string."""
+    total = view.asked - view.reachable - view.not_installed
+    if not view.absent or total <= 0 or view.state == "converged":
+        return ""
+    return f"; offline: {wording.listing(map(absentee, view.absent[:total]), limit, total=total)}"
 
 
 def blocker(server: base.Blocking) -> str:

@@ -40,16 +40,20 @@ def overall(view: base.StatusView) -> tuple[str, str]:
     )
     if total != sum(sum(site.counts.values()) for site in view.sites):  # the response covers only some sites
         waiting = planned = 0
-    counts = wording.servers_ready(ready + waiting, reachable + planned, total)
-    counts += f", {planned} {condition_text.NOT_INSTALLED}" if planned else ""
+    counts = wording.servers_ready(ready + waiting, reachable, total, planned)
     counts += f"; {wording.count(waiting, 'server')} with a scheduled change" if waiting else ""
-    has_failed = active.state == "failed" or any(site.counts.get("failed") for site in view.sites)
+    has_failed = active.state == "failed" or has_failed_server(view)
     if staged is not None and staged.asked:
         assigned = f"{wording.count(staged.asked, 'server')} assigned revision {staged.version.revision}"
         return "failed" if active.state == "failed" else f"rollout {staged.state}", f"{counts}; {assigned}"
     if has_failed:
         return "failed", counts
     return conditions.SCHEDULED if waiting and ready + waiting >= reachable else active.state, counts
+
+
+def has_failed_server(view: base.StatusView) -> bool:
+    """Return whether a server has failed, which the state of a rollout that is still waiting does not show."""
+    return view.rollout is not None and any(server.sync == "failed" for server in view.rollout.blocking)
 
 
 def away(site: base.SiteView) -> bool:

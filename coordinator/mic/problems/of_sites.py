@@ -158,12 +158,14 @@ class Survey:
             yield from _of_disks(name, reading)
         until, wall = 0.0 if reading is None else reading.certificate_until, self._ctx.clock.wall()
         if code == messages.EXPIRED or 0 < until < wall + CERTIFICATE_S:
-            cause = f"it is valid until {day(until)}, and" if until else "it has expired, and"
+            cause = (
+                "it has expired, and" if code == messages.EXPIRED else f"it is valid until {day(until)}, and"
+            )
             summary = f"the certificate of {name} needs renewal"
             yield _on_machine(
                 problems.CERTIFICATE,
                 name,
-                expiry_severity(until, wall),
+                expiry_severity(wall if code == messages.EXPIRED else until, wall),
                 summary,
                 f"{cause} the server has not renewed it",
             )
@@ -266,7 +268,9 @@ def _of_role(server: str, ack: messages.RoleAck) -> _Problem | None:
         severity, state = problems.CRITICAL, "has failed"
     summary, command = f"{ack.role} on {server} {state}", f"tiercast describe {shlex.quote(ack.role)}"
     cause = ack.detail or ack.code or str(ack.outcome)
-    return _Problem(f"{kind}/{server}/{ack.role}", kind, severity, summary, cause, command, role=ack.role)
+    return _Problem(
+        f"{kind}/{server}/{ack.role}", kind, severity, summary, cause, command, role=ack.role, code=ack.code
+    )
 
 
 def _on_machine(kind: str, server: str, severity: str, summary: str, cause: str, part: str = "") -> _Problem:

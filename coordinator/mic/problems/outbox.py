@@ -6,7 +6,7 @@ paging service may track either the groups or the single problems.
 Invariants:
 
 - A problem that has lasted for `after` is reported before its end is, even if it has ended in the meantime.
-- A notice is forgotten only after its end has been delivered, or after `GIVE_UP_S` without a delivery.
+- A notice is forgotten only after its end has been delivered, or if its delivery still fails after `GIVE_UP_S`.
 """
 
 from collections.abc import Collection, Mapping
@@ -89,7 +89,9 @@ class Outbox:
         """
         replace, after_s = msgspec.structs.replace, units.seconds(self.receiver.after)
         kept = {
-            key: one for key, one in self.notices.items() if not one.is_news or wall - one.changed < GIVE_UP_S
+            key: one
+            for key, one in self.notices.items()
+            if not (self.failure and one.is_news and wall - one.changed >= GIVE_UP_S)
         }
         given_up, self.notices, self._expects_more = len(self.notices) - len(kept), kept, False
         for key, notice in kept.items():

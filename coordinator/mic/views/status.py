@@ -104,10 +104,23 @@ def view(ctx: context.RequestContext, held: records.Rollout) -> base.RolloutView
         index=long_poll.index(ctx),
         outcome=request_rollout.outcome(ctx, now.version.revision),
         scheduled=outlook.scheduled(ctx) if blocking else 0,
+        not_installed=_count_planned(ctx) if absent else 0,
         left_waiting=outlook.left_waiting(ctx) if blocking else 0,
         waiting_for_window=_waiting_for_window(ctx)
         if blocking and blocking[0].sync in {"held", "failed"}
         else 0,
+    )
+
+
+def _is_planned(ctx: context.RequestContext, server: names.ServerId) -> bool:
+    facts = ctx.master.convergence.facts[server]
+    return facts.ack is None and health.of_server(ctx, server).presence == conditions.NOT_INSTALLED
+
+
+def _count_planned(ctx: context.RequestContext) -> int:
+    observed = ctx.master.convergence
+    return sum(
+        _is_planned(ctx, server) and not observed.expected.is_ahead(server) for server in observed.asked
     )
 
 
@@ -126,7 +139,7 @@ def _missing(
     ctx: context.RequestContext, *, ahead: bool
 ) -> tuple[tuple[base.Blocking, ...], tuple[base.Blocking, ...]]:
     """Return the servers that a rollout is waiting for, as two lists: the reachable servers that are not ready, and
-    the offline servers. Each list is ordered by severity, and servers that have not joined come last.
+    the offline servers. Each list is ordered by severity, and servers that are not installed come last.
 
     A staged rollout tells some servers to run its revision early. If `ahead` is set, the lists cover only those
     servers. Otherwise, the lists cover all other servers.
@@ -138,7 +151,7 @@ def _missing(
     for server in observed.asked:
         facts = observed.facts[server]
         if facts.sync is not convergence.Sync.CONVERGED and observed.expected.is_ahead(server) is ahead:
-            absent = offline if membership.enrolled(server) else unjoined
+            absent = unjoined if _is_planned(ctx, server) else offline
             (reachable if facts.reachable else absent).setdefault(facts.sync, []).append(server)
     return _worst_servers(ctx, reachable), (_worst_servers(ctx, offline) + _worst_servers(ctx, unjoined))[
         :NAMED
@@ -241,22 +254,21 @@ async def status(
     coordinator's state to change since the `index` in the request. Raises `NotFoundError` for an unknown site.
     """
     await long_poll.until_above(ctx, request.index, request.wait_s)
-    current = ctx.state
     sites = {site: servers for site, servers in by_site(ctx).items() if only is None or site in only}
     wanted = sorted(name_lists.split(request.site) or sites)
     _require_sites(wanted, sites)
-    entry, record = current.rollouts.get(current.rollout), current.latest_rollout.in_progress
+    entry, record = ctx.state.rollouts.get(ctx.state.rollout), ctx.state.latest_rollout.in_progress
     budget = _ListingBudget(DETAILED if request.details or request.not_converged else 0)
     site_views = tuple(_site(ctx, names.SiteName(site), sites, (request, budget)) for site in wanted)
     parked, expelled = ((), ()) if request.site or only is not None else (unplaced.views(ctx), _expelled(ctx))
     remarked, following = _servers_with_warnings(ctx, frozenset(wanted)), _next_revision(ctx)
-    failed_jobs = ctx.component(job_table.Table).failed(current.expanded, frozenset(wanted))
+    failed_jobs = ctx.component(job_table.Table).failed(ctx.state.expanded, frozenset(wanted))
     old_workers, low_disks = _with_old_workers(ctx, wanted, sites), machines.low_disks(ctx, frozenset(wanted))
-    board, shown_sites = ctx.component(failover.Board), wanted if only is not None or request.site else None
-    groups, problems = board.states(shown_sites), tracking.current(ctx, shown_sites)
+    board, shown = ctx.component(failover.Board), set(wanted) if only is not None or request.site else None
+    groups, problems = board.states(shown), tracking.current(ctx, shown)
     return base.StatusView(
-        version=current.version,
-        digest=current.content.digest,
+        version=ctx.state.version,
+        digest=ctx.state.content.digest,
         rollout=None if entry is None else view(ctx, entry),
         sites=site_views,
         parked=parked[:DETAILED],
@@ -278,7 +290,7 @@ async def status(
         programs=_programs(ctx, wanted, sites),
         trial=confirmation(ctx, record) if record is not None and record.awaits_confirmation else None,
         holds=verbs.views(ctx)[:NAMED],
-        dependent_groups=board.dependent_groups(shown_sites),
+        dependent_groups=board.dependent_groups(shown),
         groups=tuple(groups[:DETAILED]),
         group_counts=dict(collections.Counter(group.state for group in groups)),
         compatibility=compatibility_mode.of_system(ctx, ctx.mode()),

@@ -6,7 +6,7 @@ import pytest
 from coordinator.apitypes import base, views
 from coordinator.cli import exits
 from coordinator.cli.commands import status as status_command
-from coordinator.cli.output import condition_text, status_summary
+from coordinator.cli.output import condition_text, rollouts, status_summary
 from coordinator.mic.views import last_seen
 from coordinator.propagation import role_states
 from coordinator.propagation.protocol import messages
@@ -105,6 +105,12 @@ async def test_a_branch_that_is_not_installed_is_not_offline():
     await chain.fail_over()
     sites = {site.site: condition_text.cells(site) for site in (await status_of(chain)).sites}
     assert (sites["b"], sites["p00"]) == (("was healthy", "scheduled", "offline"), ("", "", "not installed"))
+    closing = rollouts.closing((await status_of(chain)).rollout)
+    assert ("2 offline, 1 not installed)" in closing, "b2 (b" in closing, "p00" in closing) == (
+        True,
+        True,
+        False,
+    )
     assert ("p00",) not in await metric(chain, "site_contact_age_seconds")
     assert await metric(chain, "servers_by_presence") == {
         ("online",): 5,
