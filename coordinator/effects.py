@@ -93,6 +93,10 @@ class Command(msgspec.Struct, frozen=True):
     """A descriptor that receives the output in place of the log. Such a program is signalled when its parent exits.
     If the descriptor is a terminal, it is also the program's standard input and controlling terminal.
     """
+    errors: int = -1
+    """A descriptor that receives standard error in place of `output`."""
+    input: int = -1
+    """A descriptor from which the program reads its standard input."""
 
 
 class ProcessId(msgspec.Struct, frozen=True):

@@ -207,12 +207,14 @@ KV_ETCD_IDLE_S = 600.0  # a connection without a request or a stream is closed; 
 
 LOCAL_WATCHERS = 2048  # programs that watch their server's own view; a descriptor and about 12 KiB each
 
-# `tiercast exec` and `tiercast cp`
+# `tiercast exec`, `cp` and `port-forward`
 EXEC_COMMAND_BYTES = 8 * 1024  # the audit log records the whole command, in up to about 20 entries
-EXEC_OUTPUT_BYTES = 1024 * 1024  # of one server; a minute on a line with 128 kbit/s
+EXEC_OUTPUT_BYTES = 1024 * 1024  # of each of several servers; a minute on a line with 128 kbit/s
 EXEC_INPUT_BYTES = 4096  # keystrokes in one request, which is what a terminal buffers
+EXEC_SEND_BYTES = 512 * 1024  # other input in one request; as base64, it fits into a request with values
+EXEC_SHARED_INPUT_BYTES = 16 * 1024 * 1024  # for several servers, which the CLI holds in memory
 EXEC_TIMEOUT_S = 300.0  # the default, which is enough to install a package
-EXEC_TERMINAL_TIMEOUT_S = 8 * 3600.0  # the default with a terminal: one working day
+EXEC_TERMINAL_TIMEOUT_S = 8 * 3600.0  # the default with -t, -i or --raw: one working day
 EXEC_TIMEOUT_MAX_S = 86400.0  # longer work belongs in a job, which survives a cut line
 EXEC_ORDER_S = 30.0  # from the server's ticket to the order that uses it; as long as any request may take
 EXEC_CALLER_S = 15.0  # the caller reads every two seconds, and may have to try another web role

@@ -439,6 +439,7 @@ may use the same name for something else.
 """
 
 ATTRIBUTES: dict[str, str] = {
+    "coordinator.cli.commands.remote.execute:Run": "coordinator.cli.commands.remote.runs:Run",
     "coordinator.cli.commands.remote.sessions:interruptible": "coordinator.cli.interrupts:interruptible",
     "coordinator.mic.config.secret_pins:Rotation": "coordinator.mic.secrets.versions:Rotation",
     "coordinator.mic.keyspace.transactions:BusyError": "coordinator.errors:BusyError",

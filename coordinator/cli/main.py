@@ -62,7 +62,10 @@ COMMANDS: dict[str, Listed] = {
     "jobs": Listed("daily", f"{_COMMANDS}.jobs:jobs", "List jobs with their last and next runs"),
     "run": Listed("daily", f"{_COMMANDS}.run:run", "Run jobs now and print their output"),
     "exec": Listed("daily", f"{_COMMANDS}.remote.execute:execute", "Run a command on servers"),
-    "cp": Listed("daily", f"{_COMMANDS}.remote.copy:copy", "Copy a file from a role's state directory"),
+    "cp": Listed("daily", f"{_COMMANDS}.remote.copy:copy", "Copy a file from or to a role's state directory"),
+    "port-forward": Listed(
+        "daily", f"{_COMMANDS}.remote.port_forward:port_forward", "Forward a local port to a port of a server"
+    ),
     "web": Listed("daily", f"{_COMMANDS}.web:web", "Open the web UI"),
     "sites": Listed("look", f"{_COMMANDS}.lists:sites", "List sites"),
     "servers": Listed("look", f"{_COMMANDS}.lists:servers", "List servers"),

@@ -5,6 +5,8 @@ which are never written to a terminal.
 """
 
 import contextlib
+import functools
+import io
 import os
 import re
 import sys
@@ -136,15 +138,24 @@ class Session:
         """Whether stdout is a terminal."""
         return self._out.isatty()
 
-    @property
+    @functools.cached_property
     def binary(self) -> BinaryIO:
         """Standard output as a stream of bytes, for data that must not go to a terminal."""
-        return self._out.buffer
+        return _buffered(self._out.buffer)
 
     def unfiltered(self, value: bytes) -> None:
-        """Write bytes to stdout with their control characters. Only `tiercast exec --tty` may do this."""
-        self._out.buffer.write(value)
-        self._out.buffer.flush()
+        """Write bytes to stdout with their control characters. On a terminal, only `exec --tty` may do this."""
+        self.binary.write(value)
+        self.binary.flush()
+
+    def error_output(self, value: bytes) -> None:
+        """Write a program's standard error to stderr, exactly unless stderr is a terminal."""
+        self._clear()
+        if self._talk.isatty():
+            self._talk.write(clean(value.decode(errors="replace").replace("\r\n", "\n").replace("\r", "\n")))
+        else:
+            self._talk.buffer.write(value)
+        self._talk.flush()
 
     def data(self, value: bytes, *, alone: bool = False) -> None:
         """Write a binary value to stdout, and add a newline if the value does not end with one.
@@ -351,6 +362,11 @@ def here() -> Session:
         connect=_https,
         catalogue=_installed,
     )
+
+
+def _buffered(stream: BinaryIO) -> BinaryIO:
+    """Return a stream that writes everything or raises. Under PYTHONUNBUFFERED, a write to stdout can be partial."""
+    return io.BufferedWriter(stream) if isinstance(stream, io.FileIO) else stream
 
 
 def _supports_line_drawing(stream: TextIO) -> bool:

@@ -1,5 +1,5 @@
-"""Defines what a server reports about a session of `tiercast exec` or `tiercast cp`. A session is one command that
-runs on the server, or one file that is read from it.
+"""Defines what a server reports about a remote session. A session is one command that runs on the server, one file that
+is read or written there, or one forwarded connection.
 """
 
 from typing import Annotated
@@ -12,7 +12,7 @@ STOPPED = "stopped"
 FORBIDDEN = "forbidden"
 """The document or the server's owner does not allow the session. It is both a state and an error code."""
 CHANGED = "changed"
-"""The file has become shorter than the part that was already copied."""
+"""The file has changed while it was copied."""
 OFFLINE = "offline"
 """The server could not be reached, and nothing was started."""
 UNKNOWN = "unknown"
@@ -22,6 +22,15 @@ NO_SESSION = "no_session"
 """The error code for a session that the server does not know, for example after a restart of its agent."""
 NOT_STARTED = "not_started"
 """The error code for an order that arrived too late or not at all, and that can no longer start anything."""
+
+TAKEN_OVER = "another command has resumed the upload"
+"""Why an upload was stopped, if it must not be resumed again."""
+
+STDOUT, STDERR = 1, 2
+HEADER_BYTES = 5
+"""If a command's standard error is kept separate, its data is a sequence of frames. The header of a frame has the
+number of the descriptor in one byte, and the length of the output that follows in four bytes, big-endian.
+"""
 
 _Size = Annotated[int, msgspec.Meta(ge=0, le=65535)]
 
@@ -45,6 +54,10 @@ class Outcome(msgspec.Struct, frozen=True):
     """How much output was discarded, because it exceeded the limit."""
     digest: str = ""
     """The SHA-256 digest of a file's first `Piece.size` bytes, which the server reads again after the transfer."""
+    stopped_processes: int = 0
+    """How many processes the command had left running when it exited."""
+    input_bytes: int = 0
+    """How much of its standard input the command has read."""
 
 
 class Piece(msgspec.Struct, frozen=True):
@@ -54,3 +67,17 @@ class Piece(msgspec.Struct, frozen=True):
     size: int
     """The length of the output so far, or the size that the file had when it was opened."""
     outcome: Outcome | None = None
+
+
+class Written(msgspec.Struct, frozen=True):
+    """How much input a session has accepted."""
+
+    offset: int
+    space_bytes: int
+    """How much more it can accept now."""
+    is_closed: bool = False
+    """Whether the input has ended, or the session takes no more of it."""
+
+
+def frame(descriptor: int, data: bytes) -> bytes:
+    return bytes([descriptor]) + len(data).to_bytes(HEADER_BYTES - 1, "big") + data

@@ -5,7 +5,7 @@ This module is cheap to import: it loads only what validation, placement and pla
 
 from collections.abc import Callable
 
-from coordinator import names, role
+from coordinator import effects, names, role
 from nodeagent.roles import process_params
 
 
@@ -29,6 +29,13 @@ async def _rehearse(params: role.Params, context: role.Context) -> str:
     return await judging.rehearse(params, context)
 
 
+def _program(params: role.Params, context: role.Context) -> effects.Command:
+    from nodeagent.roles.programs import program  # noqa: PLC0415 as above
+
+    assert isinstance(params, process_params.ProcessParams)
+    return program.Program(params, context).command(())
+
+
 TYPE = role.RoleType(
     name=names.RoleTypeName("process"),
     params=process_params.ProcessParams,
@@ -45,4 +52,5 @@ TYPE = role.RoleType(
     rehearse=_rehearse,
     cancellable=True,
     takes_secrets=True,
+    program=_program,
 )

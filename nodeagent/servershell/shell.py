@@ -152,8 +152,9 @@ class ServerShell:
         self._window = view_socket.Window(self._outlook, self._keys)
         self._programs = programs.Programs(place.layout, lambda: self.machine.nodes)
         self._jobs = job_requests.JobRequests(place.layout.root, self.machine, place.ground.clock)
+        terms = exec_requests.AcceptedTerms(self.machine)
         self._exec = exec_requests.ExecRequests(
-            place.layout, place.launcher, place.ground.random, exec_requests.AcceptedTerms(self.machine)
+            place.layout, place.launcher, place.ground.random, terms, terms.running
         )
         self._store_orders = store_orders.StoreOrders(place.layout, self.machine, place.launcher)
         self._upward = parent_requests.Upward(self._ask)
@@ -352,6 +353,10 @@ class ServerShell:
                 _handles(operations.EXEC_OPEN, self._exec.open),
                 _handles(operations.EXEC_READ, self._exec.read),
                 _handles(operations.EXEC_INPUT, self._exec.input),
+                _handles(operations.EXEC_RUN, self._exec.start),
+                _handles(operations.EXEC_PUT, self._exec.put),
+                _handles(operations.EXEC_CONNECT, self._exec.connect),
+                _handles(operations.EXEC_WRITE, self._exec.write),
                 _handles(operations.IMPORT, self._import),
                 _handles(operations.PROMOTE, self._promote),
             )

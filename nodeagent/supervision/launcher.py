@@ -68,11 +68,12 @@ class LinuxLauncher:
         starter = os.getpid() if self._bound or is_attached else None
         opened = output.piped if self._bound else output.appended
         with contextlib.nullcontext(command.output) if is_attached else opened(command) as log:
+            source = log if has_terminal else subprocess.DEVNULL
             return subprocess.Popen(
                 list(command.argv),
-                stdin=log if has_terminal else subprocess.DEVNULL,
+                stdin=source if command.input < 0 else command.input,
                 stdout=log,
-                stderr=log,
+                stderr=log if command.errors < 0 else command.errors,
                 cwd=command.directory,
                 env=dict(command.environment),
                 close_fds=True,

@@ -49,6 +49,22 @@ def execute(chain, name, line):
             chain.record.violations.append(f"P7: exec reports {row}")
 
 
+def _calm_branches_with_input(chain):
+    return _calm_branches(chain) if chain.offers("exec", "--stdin") else []
+
+
+@step(_calm_branches_with_input)
+def pipe_through(chain, name, line):
+    """Data that passes through a command comes back exactly, or the command fails."""
+    text = os.urandom(FILE_BYTES // 4).hex()
+    with _line(chain, name, line):
+        done = chain.run("exec", "--on", f"{name}-b", "-i", "--", "cat", text=text)
+    if done.returncode == 0 and done.stdout != text:
+        chain.record.violations.append(
+            f"P7: exec -i returned {len(done.stdout)} of {len(text)} bytes with exit code 0"
+        )
+
+
 @step(_calm_branches)
 def copy_file(chain, name, line):
     content, copy = os.urandom(FILE_BYTES), chain.root / f"{name}.dump"

@@ -145,6 +145,9 @@ EXPECTED: dict[Verb, Who] = {
     Verb.EXEC_START: Who(A, True, True),
     Verb.EXEC_OPEN: Who(A, True, True),
     Verb.EXEC_READ: Who(A, True, True),
+    Verb.EXEC_PUT: Who(A, True, True),
+    Verb.EXEC_CONNECT: Who(A, True, True),
+    Verb.EXEC_SEND: Who(A, True, True),
     Verb.EXEC_INPUT: Who(A, True, True),
     Verb.AUDIT: Who(A, True, False),
 }

@@ -7,7 +7,7 @@ from coordinator.support import wording
 
 
 def warnings(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[str]:
-    """Yield a warning if `new` allows something on a coordinator's server that `old` did not allow there."""
+    """Yield a warning if `new` allows commands on a coordinator's server, under other terms than `old`."""
     before = _reached(old)
     if changed := sorted(server for server, _ in _reached(new) - before):
         yield (
@@ -16,9 +16,11 @@ def warnings(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[str]:
         )
 
 
-def _reached(expanded: expansion.Expanded) -> set[tuple[str, str]]:
+def _reached(expanded: expansion.Expanded) -> set[tuple[str, exec_policy.Consent]]:
     return {
-        (placed.server, user)
+        (placed.server, consent)
         for placed in expanded.by_type.get(core_params.MIC, ())
-        if placed.server and placed.site and (user := exec_policy.user(expanded.document, placed.site))
+        if placed.server
+        and placed.site
+        and (consent := exec_policy.consent(expanded.document, placed.site)).user
     }

@@ -23,7 +23,7 @@ from coordinator.config import (
 )
 from coordinator.config.compiler import core_roles, layout, listed_roles, running, source
 
-_SECTIONS = frozenset({rollout_settings.ROLLOUT_LABEL, receivers.LABEL, exec_policy.LABEL})
+_SECTIONS = frozenset({rollout_settings.ROLLOUT_LABEL, receivers.LABEL, *exec_policy.LABELS})
 """The labels of the master site that hold sections of the document, and therefore end with those sections."""
 
 

@@ -16,7 +16,6 @@ from coordinator import limits, names
 from coordinator import role as role_api
 from coordinator.config import (
     core_params,
-    exec_policy,
     expansion,
     findings,
     maintenance_windows,
@@ -29,6 +28,7 @@ from coordinator.config import (
 )
 from coordinator.config.compiler import (
     defaults,
+    exec_settings,
     layout,
     origins,
     parameters,
@@ -144,10 +144,13 @@ class _Flattener:
         receivers.check(self._source.notify, generated.sites, self._shared.collector)
         filled = self._filled_roles(memo)
         templates = self._flat_templates(filled)
+        commands = exec_settings.labels(self._source, generated, self._shared.collector)
         sections = {name: getattr(self._source, name) for name in model.Document.__struct_fields__}
         sections |= {
             "templates": templates,
-            "sites": {name: self._site(site) for name, site in generated.sites.items()},
+            "sites": {
+                name: self._site(site, commands.get(name, {})) for name, site in generated.sites.items()
+            },
             "servers": defaults.with_stand_in_address(
                 {name: self._server(server) for name, server in generated.servers.items()}, generated
             ),
@@ -384,16 +387,13 @@ class _Flattener:
             return role, size
         return msgspec.structs.replace(role, params=params, group=item.group or role.group), size
 
-    def _site(self, site: layout.Site) -> model.Site:
+    def _site(self, site: layout.Site, commands: dict[str, str]) -> model.Site:
         blueprint = site.blueprint
         private = {networks.LABEL: networks.PRIVATE} if blueprint.field("network") == networks.PRIVATE else {}
         heartbeat = {site_heartbeat.LABEL: text} if (text := blueprint.field("heartbeat")) else {}
         periods = maintenance_windows.as_text(blueprint.field("window") or "")
         window = {maintenance_windows.LABEL: periods} if periods else {}
         assert site.type is not None
-        settings = (layer.exec for _path, layer in blueprint.layers if layer.exec is not True)
-        allowed = next(settings, self._source.exec)
-        commands = {exec_policy.LABEL: allowed.user} if isinstance(allowed, source.Exec) else {}
         notify = {} if site.type == "communication" else receivers.label(self._source.notify)
         return model.Site(
             type=site.type,

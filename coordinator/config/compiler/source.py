@@ -45,13 +45,26 @@ class Names(_Struct, frozen=True):
 
 
 class Exec(_Struct, frozen=True):
-    """Allows `tiercast exec` and `tiercast cp`."""
+    """Allows `tiercast exec` and downloads with `tiercast cp`. Each further key allows one more thing."""
 
     user: Annotated[
         str,
         msgspec.Meta(pattern=exec_policy.USER, examples=["support"]),
         described("The user that commands run as. The user must exist on each server."),
     ]
+    roles: Annotated[
+        tuple[str, ...],
+        described(
+            "The roles that `tiercast exec --as` may run as, by their full names or by their names within the site."
+        ),
+    ] = ()
+    upload: Annotated[
+        bool, described("Whether `tiercast cp` may write to the state directories of roles.")
+    ] = False
+    ports: Annotated[
+        tuple[Annotated[int, msgspec.Meta(ge=1, le=65535)], ...],
+        described("The TCP ports of the site's servers that `tiercast port-forward` may reach."),
+    ] = ()
 
 
 class SourceRole(model.Role, frozen=True):

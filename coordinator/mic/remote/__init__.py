@@ -1,1 +1,1 @@
-"""The coordinator's side of `tiercast exec` and `tiercast cp`."""
+"""The coordinator's side of `tiercast exec`, `cp` and `port-forward`."""

@@ -36,7 +36,15 @@ class Results:
     def add(
         self, caller: context.Caller, server: str, user: str, summary: str, outcome: exec_messages.Outcome
     ) -> None:
-        cause = outcome.detail if outcome.exit_code is None else f"exit code {outcome.exit_code}"
+        cause = "; ".join(
+            filter(
+                None,
+                (
+                    "" if outcome.exit_code is None else f"exit code {outcome.exit_code}",
+                    printable(outcome.detail),
+                ),
+            )
+        )
         text = f"{f' as {user}' if user else ''}: {outcome.state}{f' ({cause[:160]})' if cause else ''}: {summary}"
         self._servers[text].append(server)
         self._callers[text] = caller
@@ -59,7 +67,7 @@ class Results:
 
 def _lists(servers: Sequence[str]) -> Iterator[str]:
     text = ""
-    for server in sorted(servers):
+    for server in sorted(set(servers)):
         if text and len(text) + len(server) > SERVERS_BYTES:
             yield text
             text = ""

@@ -1,7 +1,7 @@
-"""Decides how much of a file or of a command's output to request from a site at a time. The module is pure.
+"""Decides how much of a session's data to move from or to a site at a time. The module is pure.
 
-The data shares the site's connection with heartbeats, acks and changes. Only one piece is on a site's line at a time,
-and a piece takes about `PIECE_S`, so no other message waits longer than that.
+The data shares the site's connection with heartbeats, acks and changes. Only one piece is on its way in each
+direction, and a piece takes about `PIECE_S`, so no other message waits longer than that.
 """
 
 import math
@@ -14,7 +14,7 @@ LARGEST_BYTES = (
 
 
 class Pace:
-    """The size and the start time of the next piece from one site."""
+    """The size and the start time of the next piece in one direction of a site's line."""
 
     def __init__(self) -> None:
         self._piece_bytes = SMALLEST_BYTES

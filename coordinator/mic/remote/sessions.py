@@ -1,4 +1,4 @@
-"""Holds the sessions of `tiercast exec` and `tiercast cp` in the leader's memory."""
+"""Holds the sessions of `tiercast exec`, `cp` and `port-forward` in the leader's memory."""
 
 import contextlib
 import weakref
@@ -10,6 +10,7 @@ import msgspec
 
 from coordinator import errors, limits, names
 from coordinator.apitypes import remote
+from coordinator.config import exec_policy
 from coordinator.mic.remote import audit_entries, pace
 from coordinator.mic.request import context
 from coordinator.support import exec_messages
@@ -23,8 +24,10 @@ class Line:
     def __init__(self) -> None:
         self.pace = pace.Pace()
         self.turn = anyio.Lock()
+        self.input_pace, self.input_turn = pace.Pace(), anyio.Lock()
+        """The same for the other direction, which often has another speed."""
         self.waiting = 0
-        """The number of requests that are waiting for output at the site's servers."""
+        """The number of requests that are waiting for output or space at the site's servers."""
 
 
 class Group:
@@ -34,6 +37,8 @@ class Group:
         self.sessions: dict[str, Session] = {}
         self.results = audit_entries.Results(session_id)
         self.running = 0
+        self.audited: set[tuple[str, int]] = set()
+        """The servers and ports whose forwarding is in the audit log."""
         self._seen_at, self._requests = anyio.current_time(), 0
         self.changed = anyio.Event()
 
@@ -50,6 +55,14 @@ class Group:
         finally:
             self._seen_at, self._requests = anyio.current_time(), self._requests - 1
 
+    def drop_abandoned_connections(self) -> None:
+        """Stop and forget the connections that the caller no longer reads, because a forward may last for days."""
+        oldest = anyio.current_time() - 2 * limits.EXEC_SILENT_S
+        for key, session in tuple(self.sessions.items()):
+            if session.need.port and session.read_at < oldest:
+                session.stop("the caller went away")
+                del self.sessions[key]
+
     @property
     def silent_s(self) -> float:
         """How long the caller has sent no request."""
@@ -57,8 +70,11 @@ class Group:
 
 
 class Session(msgspec.Struct, eq=False, kw_only=True):
-    """One command or file on one server."""
+    """One command, file or connection on one server."""
 
+    key: str
+    """The name by which the caller knows the session: the server's name, with a number for a connection."""
+    need: exec_policy.Need
     group: Group
     caller: context.Caller
     user: str
@@ -80,6 +96,12 @@ class Session(msgspec.Struct, eq=False, kw_only=True):
     buffer: bytearray = msgspec.field(default_factory=bytearray)
     size: int = 0
     is_connected: bool = True
+    written: exec_messages.Written = exec_messages.Written(0, pace.LARGEST_BYTES)
+    """The server's latest report about the input."""
+    opened: anyio.Event = msgspec.field(default_factory=anyio.Event)
+    """Set when the session has begun on the server, or has ended."""
+    read_at: float = msgspec.field(default_factory=anyio.current_time)
+    """When the caller last read from the session."""
     stop_reason: str = ""
     interruption: anyio.CancelScope = msgspec.field(default_factory=anyio.CancelScope)
     has_space: anyio.Event = msgspec.field(default_factory=anyio.Event)
@@ -108,10 +130,11 @@ class Session(msgspec.Struct, eq=False, kw_only=True):
     def view(self, max_bytes: int) -> remote.Session:
         data, outcome = bytes(self.buffer[:max_bytes]), self.outcome
         if outcome is None or len(data) < len(self.buffer):
-            return remote.Session(self.server, exec_messages.RUNNING, data, self.size, self.is_connected)
+            return remote.Session(self.key, exec_messages.RUNNING, data, self.size, self.is_connected)
         return remote.Session(
-            self.server, outcome.state, data, self.size + outcome.dropped_bytes, self.is_connected,
-            outcome.exit_code, outcome.detail, outcome.duration_s, outcome.digest,
+            self.key, outcome.state, data, self.size + outcome.dropped_bytes, self.is_connected,
+            outcome.exit_code, outcome.detail, outcome.duration_s, outcome.digest, outcome.stopped_processes,
+            outcome.input_bytes,
         )  # fmt: skip
 
 
@@ -151,6 +174,7 @@ class Table:
                 audited_at = anyio.current_time()
             for session in group.sessions.values() if group.silent_s > limits.EXEC_CALLER_S else ():
                 session.stop("the caller went away")
+            group.drop_abandoned_connections()
         del self.groups[key]
 
 

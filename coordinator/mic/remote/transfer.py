@@ -25,7 +25,7 @@ from coordinator.propagation.protocol import exec_orders
 from coordinator.support import exec_messages
 
 WAIT_S = 5.0  # at the server, below `server_requests.TIMEOUT_S`
-WAITING = 8  # per site; further sessions poll, so that the connection keeps capacity for other requests
+WAITING = 16  # per site; further sessions poll, so that the connection keeps capacity for other requests
 PAUSE_S = 1.0
 TURN_S = (
     limits.EXEC_SILENT_S / 3
@@ -48,11 +48,15 @@ async def attend(ctx: context.RequestContext, session: sessions.Session, opening
     if outcome.state == exec_messages.STOPPED and session.stop_reason:
         outcome = msgspec.structs.replace(outcome, detail=session.stop_reason)
     group = session.group
-    group.results.add(session.caller, session.server, session.user, session.summary, outcome)
+    if (
+        not session.need.port or outcome.state == exec_messages.FORBIDDEN
+    ):  # a forward has a session for each connection
+        group.results.add(session.caller, session.server, session.user, session.summary, outcome)
     group.running -= 1
     if not group.running:
         await group.results.write(ctx)
     session.outcome = outcome
+    session.opened.set()
     session.group.notify()
     if session.ticket:
         await _read(ctx, session, 0, close=True)
@@ -70,8 +74,8 @@ async def send(
 
 async def _open(ctx: context.RequestContext, session: sessions.Session, opening: Opening) -> _Outcome | None:
     """Open the session on its server. Return the outcome if the session has certainly not begun."""
-    if not exec_policy.user(ctx.state.document, session.site):
-        return _Outcome(exec_messages.FORBIDDEN, detail="the document has no `exec` for the server's site")
+    if denial := exec_policy.consent(ctx.state.document, session.site).denial(session.need):
+        return _Outcome(exec_messages.FORBIDDEN, detail=denial)
     try:
         visibility.check_may_act(ctx, session.caller.person, session.server, session.role)
     except errors.NotAllowedError as error:
@@ -80,7 +84,8 @@ async def _open(ctx: context.RequestContext, session: sessions.Session, opening:
     ticket = await send(ctx, session, operations.EXEC_TICKET, None)
     if isinstance(ticket, _Failure):
         return _rejection(ticket)
-    session.line.pace.measure(0, anyio.current_time() - began)
+    for direction in (session.line.pace, session.line.input_pace):
+        direction.measure(0, anyio.current_time() - began)
     if session.stop_reason:
         return _Outcome(exec_messages.STOPPED)
     operation, order = opening
@@ -88,6 +93,7 @@ async def _open(ctx: context.RequestContext, session: sessions.Session, opening:
     if failure is not None and not failure.is_unconfirmed:
         return _rejection(failure)
     session.ticket = ticket
+    session.opened.set()
     return None
 
 

@@ -1,6 +1,6 @@
-"""The API operations of `tiercast exec` and `tiercast cp`.
+"""The API operations of `tiercast exec`, `cp` and `port-forward`.
 
-Invariant: the audit log has the whole command, or the file's name, before an order is sent.
+Invariant: the audit log has the whole command, the file's name or the port before an order is sent.
 """
 
 import contextlib
@@ -8,6 +8,7 @@ import functools
 import math
 import shlex
 from collections.abc import Mapping, Sequence
+from typing import NamedTuple
 
 import anyio
 import msgspec
@@ -16,27 +17,36 @@ from coordinator import errors, limits, names
 from coordinator.apitypes import remote
 from coordinator.config import exec_policy, findings, model, selection, topology
 from coordinator.mic.programs import places
-from coordinator.mic.remote import audit_entries, sessions, transfer
+from coordinator.mic.remote import audit_entries, inputs, sessions, transfer
 from coordinator.mic.request import context, server_requests, visibility
 from coordinator.propagation import operations
 from coordinator.propagation.protocol import exec_orders
 from coordinator.support import exec_messages
 
 WAIT_S = 5.0
+GATHER_S = 0.2  # how long a response waits for data that the server already has, which spares requests
 RESPONSE_BYTES = 512 * 1024
 _Server = names.ServerName
 _Site = names.SiteName
+
+
+class _Task(NamedTuple):
+    """What the sessions of one request do."""
+
+    summary: str
+    opening: transfer.Opening
+    need: exec_policy.Need = exec_policy.Need()
+    max_bytes: float = math.inf
 
 
 async def targets(
     ctx: context.RequestContext, caller: context.Caller, request: remote.Select
 ) -> remote.Targets:
     """Return the selected servers that the caller can see. Raises `NotFoundError` if a selector matches nothing."""
-    selector, visible = (
-        selection.Selector(**msgspec.structs.asdict(request)),
-        visibility.sites(ctx, caller.person),
-    )
-    document, sites = ctx.state.document, _sites(ctx, caller)
+    fields, visible = msgspec.structs.asdict(request), visibility.sites(ctx, caller.person)
+    if role := fields.pop("role"):
+        fields["server"] = _program_place(ctx, caller, role, request.server).server
+    selector, document, sites = selection.Selector(**fields), ctx.state.document, _sites(ctx, caller)
     for unknown in selection.unmatched(document, selector, visible):
         kind, _, name = unknown[: places.SHOWN].partition("=")
         known = set(sites.values()) if kind == "site" else set(sites)
@@ -47,11 +57,11 @@ async def targets(
     )
     if not selected:
         raise errors.NotFoundError("no server matches all the selectors")
-    online = _online(ctx)
+    online, consents = _online(ctx), {one: exec_policy.consent(document, sites[one]) for one in selected}
     return remote.Targets(
         tuple(
-            remote.Target(one, sites[one], one in online, exec_policy.user(document, sites[one]))
-            for one in selected
+            remote.Target(one, sites[one], one in online, consent.user, tuple(sorted(consent.ports)))
+            for one, consent in consents.items()
         )
     )
 
@@ -67,85 +77,135 @@ async def start(
         )
     if not request.command[0] or any("\0" in word for word in request.command):
         raise errors.UsageError("the command must begin with a program, and must not contain a NUL byte")
+    if request.terminal and (request.stdin or request.separate_stderr):
+        raise errors.UsageError("a command with a terminal has no separate standard input or standard error")
     order = functools.partial(
-        exec_orders.Start, command=request.command, timeout_s=request.timeout_s, terminal=request.terminal
+        exec_orders.Start, command=request.command, timeout_s=request.timeout_s, terminal=request.terminal,
+        is_unlimited=request.unlimited, has_input=request.stdin, separates_errors=request.separate_stderr, role=request.role,
+    )  # fmt: skip
+    notes = {
+        "with a terminal": request.terminal,
+        "with input": request.stdin,
+        f"as the role {request.role}": request.role,
+    }
+    summary = shlex.join(request.command) + "".join(
+        f" ({note})" for note, applies in notes.items() if applies
     )
-    summary = audit_entries.printable(shlex.join(request.command)) + (
-        " (with a terminal)" if request.terminal else ""
+    needs_new_server = request.stdin or request.separate_stderr or request.role
+    limit_bytes = limits.EXEC_OUTPUT_BYTES * (1 + exec_messages.HEADER_BYTES * request.separate_stderr)
+    task = _Task(
+        summary,
+        (operations.EXEC_RUN if needs_new_server else operations.EXEC_START, order),
+        exec_policy.Need(role=request.role),
+        math.inf if request.terminal or request.unlimited else limit_bytes,
     )
-    return await _begin(ctx, caller, request, request.servers, summary, (operations.EXEC_START, order))
+    return await _begin(ctx, caller, request, request.servers, task)
 
 
 async def open_file(
     ctx: context.RequestContext, caller: context.Caller, request: remote.Open
 ) -> remote.Sessions:
     """Start reading a file. Raises `NotFoundError` for an unknown role, and `RefusedError` for one of Tiercast's own."""
-    if "\0" in request.path:
-        raise errors.UsageError("the path must not contain a NUL byte")
-    if places.role(ctx, caller, request.role).type in model.CORE_TYPES:
-        raise errors.RefusedError(
-            f"cannot copy files of {request.role}, because it is one of Tiercast's own roles"
-        )
-    place = places.find(ctx, caller, request.role, request.on)
+    place = _program_place(ctx, caller, request.role, request.on, request.path)
     order = functools.partial(exec_orders.Open, role=place.role, path=request.path)
-    summary = audit_entries.printable(f"copy {place.role}:{request.path}") + (
-        f" from byte {request.offset}" if request.offset else ""
+    summary = f"copy {place.role}:{request.path}" + (f" from byte {request.offset}" if request.offset else "")
+    return await _begin(ctx, caller, request, (place.server,), _Task(summary, (operations.EXEC_OPEN, order)))
+
+
+async def put_file(
+    ctx: context.RequestContext, caller: context.Caller, request: remote.Put
+) -> remote.Sessions:
+    """Start or resume writing a file. Raises the errors of `open_file`."""
+    place = _program_place(ctx, caller, request.role, request.on, request.path)
+    order = functools.partial(
+        exec_orders.Put,
+        role=place.role,
+        path=request.path,
+        name=request.name,
+        size_bytes=request.size,
+        digest=request.digest,
     )
-    return await _begin(ctx, caller, request, (place.server,), summary, (operations.EXEC_OPEN, order))
+    summary = f"upload {request.name} to {place.role}:{request.path} ({request.size} bytes, sha256:{request.digest})"
+    task = _Task(summary, (operations.EXEC_PUT, order), exec_policy.Need(upload=True), 0)
+    return await _begin(ctx, caller, request, (place.server,), task)
+
+
+async def connect(
+    ctx: context.RequestContext, caller: context.Caller, request: remote.Connect
+) -> remote.Sessions:
+    """Open a connection to a port of a server."""
+    order = functools.partial(exec_orders.Connect, port=request.port)
+    task = _Task(
+        f"forward port {request.port}", (operations.EXEC_CONNECT, order), exec_policy.Need(port=request.port)
+    )
+    return await _begin(ctx, caller, request, (request.server,), task)
+
+
+def _program_place(
+    ctx: context.RequestContext, caller: context.Caller, role: str, on: str, path: str = ""
+) -> places.Place:
+    if "\0" in path:
+        raise errors.UsageError("the path must not contain a NUL byte")
+    if places.role(ctx, caller, role).type in model.CORE_TYPES:
+        raise errors.RefusedError(f"cannot use {role}, because it is one of Tiercast's own roles")
+    return places.find(ctx, caller, role, on)
 
 
 async def _begin(
     ctx: context.RequestContext,
     caller: context.Caller,
-    request: remote.Start | remote.Open,
+    request: remote.Start | remote.Open | remote.Put | remote.Connect,
     servers: Sequence[str],
-    summary: str,
-    opening: transfer.Opening,
+    task: _Task,
 ) -> remote.Sessions:
     """Write the request to the audit log, and start a session on each server that is online and has none yet."""
-    table, sites, wanted = (
+    table, sites, summary = (
         ctx.component(sessions.Table),
         _sites(ctx, caller),
-        list(map(_Server, dict.fromkeys(servers))),
+        audit_entries.printable(task.summary),
     )
-    _check_visible(sites, wanted)
+    suffix = f"#{request.number}" if isinstance(request, remote.Connect) else ""
+    keys = {_Server(server): server + suffix for server in servers}
+    _check_visible(sites, list(keys))
     group = table.group(ctx, (caller.person.token, request.id))
     async with contextlib.AsyncExitStack() as stack:
         stack.enter_context(group.attended())
         await stack.enter_async_context(ctx.write_lock)
         ctx.may_change()
         online = _online(ctx)
-        new = [server for server in wanted if server in online and server not in group.sessions]
+        new = [server for server, key in keys.items() if server in online and key not in group.sessions]
         if table.in_progress + len(new) > limits.EXEC_SESSIONS:
             raise errors.BusyError(
-                f"too many commands and copies are in progress (limit {limits.EXEC_SESSIONS})",
+                f"too many commands, copies and connections are in progress (limit {limits.EXEC_SESSIONS})",
                 hint="try again later, or use a lower --at-once",
             )
-        if new:
+        if unaudited := [server for server in new if (server, task.need.port) not in group.audited]:
             await audit_entries.write_start(
-                ctx, caller, request.id, f"started on {', '.join(new)}: {summary}"
+                ctx, caller, request.id, f"started on {', '.join(unaudited)}: {summary}"
             )
+            group.audited.update((server, task.need.port) for server in unaudited if task.need.port)
         for server in new:
             site = sites[server]
-            user = exec_policy.user(ctx.state.document, site) if isinstance(request, remote.Start) else ""
-            session = group.sessions[server] = sessions.Session(
-                group=group, caller=caller, user=user, role=request.role if isinstance(request, remote.Open) else "",
+            user = (
+                request.role or exec_policy.user(ctx.state.document, site)
+                if isinstance(request, remote.Start)
+                else ""
+            )
+            session = group.sessions[keys[server]] = sessions.Session(
+                key=keys[server], need=task.need, group=group, caller=caller, user=user,
+                role=request.role if isinstance(request, remote.Open) else "",
                 summary=summary, server=server, server_id=online[server], site=site,
-                line=table.lines.setdefault(site, sessions.Line()),
-                max_bytes=limits.EXEC_OUTPUT_BYTES if isinstance(request, remote.Start) and not request.terminal else math.inf,
+                line=table.lines.setdefault(site, sessions.Line()), max_bytes=task.max_bytes,
                 confirmed=request.offset if isinstance(request, remote.Open) else 0,
             )  # fmt: skip
             table.in_progress += 1
             group.running += 1
-            table.begin(functools.partial(transfer.attend, ctx, session, opening))
-    return remote.Sessions(
-        tuple(
-            remote.Session(
-                server, exec_messages.RUNNING if server in group.sessions else exec_messages.OFFLINE
-            )
-            for server in wanted
-        )
-    )
+            table.begin(functools.partial(transfer.attend, ctx, session, task.opening))
+    states = {
+        key: exec_messages.RUNNING if key in group.sessions else exec_messages.OFFLINE
+        for key in keys.values()
+    }
+    return remote.Sessions(tuple(remote.Session(key, state) for key, state in states.items()))
 
 
 async def read(ctx: context.RequestContext, caller: context.Caller, request: remote.Read) -> remote.Sessions:
@@ -155,6 +215,7 @@ async def read(ctx: context.RequestContext, caller: context.Caller, request: rem
     _check_sites(ctx, caller, list(wanted.values()))
     for server, session in wanted.items():
         session.confirm(request.offsets[server])
+        session.read_at = anyio.current_time()
         if request.stop:
             session.stop("interrupted by the caller")
     with (
@@ -163,6 +224,12 @@ async def read(ctx: context.RequestContext, caller: context.Caller, request: rem
     ):
         while not any(session.buffer or session.outcome for session in wanted.values()):
             await group.changed.wait()
+        with anyio.move_on_after(GATHER_S):
+            while any(
+                one.received < one.size and len(one.buffer) < transfer.BUFFER_BYTES and not one.outcome
+                for one in wanted.values()
+            ):
+                await group.changed.wait()
     share_bytes = RESPONSE_BYTES // max(1, sum(bool(session.buffer) for session in wanted.values()))
     lost = "the coordinator does not know the session, for example because it has restarted"
     return remote.Sessions(
@@ -172,6 +239,21 @@ async def read(ctx: context.RequestContext, caller: context.Caller, request: rem
             else remote.Session(server, exec_messages.UNKNOWN, detail=lost)
             for server in request.offsets
         )
+    )
+
+
+async def send(ctx: context.RequestContext, caller: context.Caller, request: remote.Send) -> remote.Sent:
+    """Pass input to sessions, and return how much each has accepted. An unknown session counts as closed."""
+    group = ctx.component(sessions.Table).groups.get((caller.person.token, request.id)) or sessions.Group()
+    wanted = {key: group.sessions[key] for key in request.servers if key in group.sessions}
+    _check_sites(ctx, caller, list(wanted.values()))
+    with group.attended():
+        async with anyio.create_task_group() as tasks:
+            for session in wanted.values():
+                tasks.start_soon(inputs.forward, ctx, session, request)
+    lost = remote.Accepted(request.offset, closed=True)
+    return remote.Sent(
+        {key: inputs.accepted(wanted[key]) if key in wanted else lost for key in request.servers}
     )
 
 

@@ -114,6 +114,7 @@ AT_SITES = frozenset(
         *(_V.JOBS, _V.JOB_START, _V.JOB_RESULTS, _V.WHOAMI, _V.LOGOUT, _V.PERSON_PASSWORD, _V.TOKEN_RENEW),
         *(_V.JOB_CANCEL, _V.JOB_HISTORY, _V.KV_GET, _V.KV_WATCH),
         *(_V.EXEC_TARGETS, _V.EXEC_START, _V.EXEC_OPEN, _V.EXEC_READ, _V.EXEC_INPUT),
+        *(_V.EXEC_PUT, _V.EXEC_CONNECT, _V.EXEC_SEND),
     }
 )
 """The operations that an account may use if it is limited to sites. Their handlers apply `visibility.sites`."""

@@ -1,5 +1,5 @@
-"""Defines the signed orders of `tiercast exec` and `tiercast cp`. Like every order, each is valid once, for one run of
-one server agent.
+"""Defines the signed orders of `tiercast exec`, `cp` and `port-forward`. Like every order, each is valid once, for
+one run of one server agent.
 
 An order that opens a session also needs a ticket, which the server has issued shortly before. The server measures the
 ticket's age on its own monotonic clock, so an order expires however wrong the wall clocks are.
@@ -21,11 +21,19 @@ class _Order(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Start(_Order, frozen=True):
-    """Runs a command."""
+    """Runs a command. A server of 0.4.0 ignores the fields after `terminal`, so an order that depends on one of the last
+    three is sent as an operation that such a server rejects.
+    """
 
     command: tuple[str, ...]
     timeout_s: float
     terminal: exec_messages.Terminal | None = None
+    is_unlimited: bool = False
+    """Whether the command waits for its reader, instead of losing the output beyond the limit."""
+    has_input: bool = False
+    separates_errors: bool = False
+    role: str = ""
+    """The role with whose user, directory and environment the command runs."""
 
 
 class Open(_Order, frozen=True):
@@ -33,6 +41,33 @@ class Open(_Order, frozen=True):
 
     role: names.RoleName
     path: str
+
+
+class Put(_Order, frozen=True):
+    """Writes the session's input to a file in the state directory of a role."""
+
+    role: names.RoleName
+    path: str
+    name: str
+    """The name of the file, if `path` is a directory."""
+    size_bytes: int
+    digest: str
+
+
+class Connect(_Order, frozen=True):
+    """Connects to a TCP port of the server itself."""
+
+    port: int
+
+
+class Write(_Order, frozen=True):
+    """Sends the input from `offset` on. The session skips what it already has, so the order may be repeated."""
+
+    offset: int
+    data: bytes
+    is_last: bool = False
+    wait_s: float = 0.0
+    """How long to wait for space for further input."""
 
 
 class Read(_Order, frozen=True):

@@ -1,4 +1,4 @@
-"""Handles the coordinator's orders for `tiercast exec` and `tiercast cp`.
+"""Handles the coordinator's orders for `tiercast exec`, `cp` and `port-forward`.
 
 Invariants:
 
@@ -9,8 +9,10 @@ Invariants:
 
 import functools
 import os
+import pathlib
 import shlex
-from collections.abc import Callable, Coroutine
+import shutil
+from collections.abc import Callable, Coroutine, Mapping
 from typing import NamedTuple
 
 import anyio
@@ -19,22 +21,29 @@ import anyio.to_thread
 
 from coordinator import effects, errors, limits, role
 from coordinator.config import exec_policy, model, topology
-from coordinator.host import logs, settings
+from coordinator.host import clock, logs, machine_addresses, settings
 from coordinator.propagation import operations, site_reader
 from coordinator.propagation.protocol import exec_orders
 from coordinator.support import exec_messages
 from nodeagent.servershell import core
-from nodeagent.servershell.requests import exec_command, exec_file
+from nodeagent.servershell.requests import (
+    exec_command,
+    exec_file,
+    exec_port,
+    exec_role,
+    exec_stream,
+    exec_upload,
+)
 from nodeagent.supervision import accounts, orphans
 
 FORBIDDING_FILE = "no-exec"
 """The file in the server's directory by which the server's owner forbids sessions."""
-DIRECTORY = "exec"
+DIRECTORY, UPLOADS = "exec", "uploads"
 CHECK_S = 1.0
 TICKETS = 256  # unused ones; the oldest is forgotten first
 
 _LOG = logs.Log("exec")
-_Session = exec_command.Command | exec_file.File
+_Session = exec_stream.Stream | exec_file.File
 
 
 class Terms(NamedTuple):
@@ -42,10 +51,12 @@ class Terms(NamedTuple):
 
     server: str
     site: str
-    user: str
-    """The user that commands run as, or an empty string if the document allows no sessions."""
-    roles: frozenset[str]
-    """The roles whose files may be read. Tiercast's own roles keep keys in their directories."""
+    consent: exec_policy.Consent
+    roles: Mapping[str, str]
+    """The roles whose files may be copied, each with its identity. Tiercast's own roles keep keys in
+    their directories.
+    """
+    addresses: tuple[str, ...] = ()
 
 
 class AcceptedTerms:
@@ -63,11 +74,27 @@ class AcceptedTerms:
         if self._read_for != (digest, own):
             expanded = site_reader.read(body, own.name, own.site)
             site = topology.places(expanded.document).get(own.name)
-            user = "" if site is None else exec_policy.user(expanded.document, site)
+            consent = exec_policy.Consent() if site is None else exec_policy.consent(expanded.document, site)
             placed = expanded.by_server.get(own.name, ())
-            roles = frozenset(one.name for one in placed if one.type not in model.CORE_TYPES)
-            self._terms, self._read_for = Terms(own.name, site or "", user, roles), (digest, own)
+            roles: dict[str, str] = {
+                one.name: one.identity for one in placed if one.type not in model.CORE_TYPES
+            }
+            entry = expanded.document.servers.get(own.name)
+            addresses = () if entry is None else tuple(entry.interfaces.values())
+            self._terms, self._read_for = (
+                Terms(own.name, site or "", consent, roles, addresses),
+                (digest, own),
+            )
         return self._terms
+
+    def running(self, identity: str) -> exec_role.Running | None:
+        """Return a role of the revision that the server runs, which may be older than the accepted one."""
+        expanded = self._shell.expanded
+        for node in self._shell.nodes.values():
+            for placed in node.planned.roles if node.planned else ():
+                if placed.identity == identity and expanded is not None:
+                    return exec_role.Running(expanded, placed, node.name)
+        return None
 
 
 class ExecRequests:
@@ -79,25 +106,39 @@ class ExecRequests:
         launcher: effects.Launcher,
         random: effects.Random,
         terms: Callable[[], Terms | None],
+        running: Callable[[str], exec_role.Running | None] = lambda _identity: None,
     ) -> None:
-        self._layout, self._launcher, self._terms = layout, launcher, terms
+        self._layout, self._launcher, self._terms, self._running = layout, launcher, terms, running
         self._random = random
         self._directory = layout.root / DIRECTORY
         self._tickets: dict[str, float] = {}
         self._sessions: dict[str, _Session] = {}
         self._heard: dict[str, float] = {}
+        self._opening_upload = anyio.Lock()
         self._tasks: anyio.abc.TaskGroup | None = None
 
     async def run(self) -> None:
         """End the commands that an earlier agent has left, and then run the sessions until cancelled."""
-        if self._directory.exists():
-            await anyio.to_thread.run_sync(orphans.end, self._directory)
+        if self._directory.exists() or (self._layout.root / UPLOADS).exists():
+            await anyio.to_thread.run_sync(self._clean_up)
         async with anyio.create_task_group() as self._tasks:
             await anyio.sleep_forever()
 
+    def _clean_up(self) -> None:
+        self._expire_uploads()
+        for directory in (
+            self._directory,
+            *self._directory.glob("*"),
+        ):  # 0.4.0 had one directory for all commands
+            orphans.end(directory)
+        shutil.rmtree(self._directory, ignore_errors=True)
+
+    def _expire_uploads(self) -> None:
+        exec_upload.expire(self._layout.root / UPLOADS, clock.SystemClock().wall())
+
     async def ticket(self, _request: None) -> str:
         """Issue the ticket for one session."""
-        self._permitted()
+        self._permitted(exec_policy.Need())
         ticket = self._random.token(16)
         self._tickets[ticket] = anyio.current_time()
         if len(self._tickets) > TICKETS:
@@ -106,25 +147,72 @@ class ExecRequests:
 
     async def start(self, order: exec_orders.Start) -> None:
         """Start a command."""
-        terms = self._admit(order.ticket)
+        need = exec_policy.Need(role=order.role)
+        terms = self._admit(order.ticket, need)
         try:
-            account = accounts.find(terms.user, None)
+            setting = self._setting(terms, order.role)
         except role.RoleRefusedError as refusal:
             raise errors.RefusedError(refusal.detail) from None
-        _LOG.info("command started", user=terms.user, program=shlex.quote(order.command[0][:200]))
-        command = exec_command.Command(order, self._launcher, self._directory)
-        variables = {"TIERCAST_SERVER": terms.server, "TIERCAST_SITE": terms.site}
-        self._begin(order.ticket, command, terms, functools.partial(command.run, account, variables))
+        _LOG.info(
+            "command started",
+            user=order.role or terms.consent.user,
+            program=shlex.quote(order.command[0][:200]),
+        )
+        command = exec_command.Command(order, self._launcher, self._directory / order.ticket)
+        self._begin(order.ticket, command, terms, need, functools.partial(command.run, setting))
+
+    def _setting(self, terms: Terms, role_name: str) -> effects.Command:
+        if not role_name:
+            variables = {"TIERCAST_SERVER": terms.server, "TIERCAST_SITE": terms.site}
+            return exec_command.as_user(accounts.find(terms.consent.user, None), variables)
+        if (running := self._running(terms.roles.get(role_name, ""))) is None:
+            raise errors.NotFoundError(f"{terms.server} does not run the role {role_name}")
+        return exec_role.setting(running, self._layout, self._launcher)
 
     async def open(self, order: exec_orders.Open) -> None:
         """Open a file."""
-        terms = self._admit(order.ticket)
-        if order.role not in terms.roles:
-            raise errors.NotFoundError(f"{terms.server} does not run the role {order.role}")
-        directory = self._layout.state / order.role
+        need = exec_policy.Need()
+        terms = self._admit(order.ticket, need)
+        directory = self._state_directory(terms, order.role)
         file = exec_file.File(await anyio.to_thread.run_sync(exec_file.open_within, directory, order.path))
         _LOG.info("file opened", role=order.role, path=shlex.quote(order.path[:200]))
-        self._begin(order.ticket, file, terms, file.run)
+        self._begin(order.ticket, file, terms, need, file.run)
+
+    async def put(self, order: exec_orders.Put) -> None:
+        """Begin or resume an upload. An earlier session for the same upload is stopped."""
+        need, folder = exec_policy.Need(upload=True), self._layout.root / UPLOADS
+        terms = self._admit(order.ticket, need)
+        upload = exec_upload.Upload(order, self._state_directory(terms, order.role), folder)
+        async with self._opening_upload:
+            for earlier in tuple(self._sessions.values()):
+                if isinstance(earlier, exec_upload.Upload) and earlier.partial == upload.partial:
+                    earlier.stop(exec_messages.TAKEN_OVER)
+                    await earlier.ended()
+            await anyio.to_thread.run_sync(self._expire_uploads)
+            file = await anyio.to_thread.run_sync(upload.open)
+            _LOG.info("upload started", role=order.role, path=shlex.quote(order.path[:200]))
+            self._begin(order.ticket, upload, terms, need, functools.partial(upload.run, file))
+
+    def _state_directory(self, terms: Terms, role_name: str) -> pathlib.Path:
+        if role_name not in terms.roles:
+            raise errors.NotFoundError(f"{terms.server} does not run the role {role_name}")
+        return self._layout.state / terms.roles[role_name]
+
+    async def connect(self, order: exec_orders.Connect) -> None:
+        """Connect to a port of this server."""
+        need = exec_policy.Need(port=order.port)
+        terms = self._admit(order.ticket, need)
+        addresses = machine_addresses.ipv4() if model.AUTO in terms.addresses else ()
+        connected = await exec_port.connect((*terms.addresses, *addresses), order.port)
+        session = exec_port.Connection()
+        self._begin(order.ticket, session, terms, need, functools.partial(session.run, connected))
+
+    async def write(self, order: exec_orders.Write) -> exec_messages.Written:
+        """Pass input to a session."""
+        session = self._session(order.ticket)
+        if isinstance(session, exec_file.File):
+            return exec_messages.Written(0, 0, is_closed=True)
+        return await session.write(order)
 
     async def read(self, order: exec_orders.Read) -> exec_messages.Piece:
         """Return a part of a session's data."""
@@ -140,26 +228,28 @@ class ExecRequests:
         session = self._session(order.ticket)
         return session.type(order) if isinstance(session, exec_command.Command) else 0
 
-    def _permitted(self) -> Terms:
+    def _permitted(self, need: exec_policy.Need) -> Terms:
         terms = self._terms()
         if os.path.lexists(self._layout.root / FORBIDDING_FILE):
             reason = f"the server's owner has created the file {FORBIDDING_FILE} in its data directory"
             raise operations.RejectedError(exec_messages.FORBIDDEN, reason)
-        if terms is None or not terms.user:
+        if terms is None or not terms.consent.user:
             raise operations.RejectedError(
                 exec_messages.FORBIDDEN, "the server's revision has no `exec` for its site"
             )
+        if denial := terms.consent.denial(need):
+            raise operations.RejectedError(exec_messages.FORBIDDEN, f"in the server's revision, {denial}")
         return terms
 
-    def _admit(self, ticket: str) -> Terms:
+    def _admit(self, ticket: str, need: exec_policy.Need) -> Terms:
         issued = self._tickets.pop(ticket, None)
         if issued is None or anyio.current_time() - issued > limits.EXEC_ORDER_S or self._tasks is None:
             raise operations.RejectedError(exec_messages.NOT_STARTED)
         if sum(session.outcome is None for session in self._sessions.values()) >= limits.EXEC_SERVER_SESSIONS:
             raise errors.RefusedError(
-                f"too many commands and copies on the server (limit {limits.EXEC_SERVER_SESSIONS})"
+                f"too many commands, copies and connections on the server (limit {limits.EXEC_SERVER_SESSIONS})"
             )
-        return self._permitted()
+        return self._permitted(need)
 
     def _session(self, ticket: str) -> _Session:
         if ticket not in self._sessions:
@@ -171,14 +261,19 @@ class ExecRequests:
         return self._sessions[ticket]
 
     def _begin(
-        self, ticket: str, session: _Session, terms: Terms, run: Callable[[], Coroutine[None, None, None]]
+        self,
+        ticket: str,
+        session: _Session,
+        terms: Terms,
+        need: exec_policy.Need,
+        run: Callable[[], Coroutine[None, None, None]],
     ) -> None:
         assert self._tasks is not None
         self._sessions[ticket], self._heard[ticket] = session, anyio.current_time()
         self._tasks.start_soon(run)
-        self._tasks.start_soon(self._watch, ticket, session, terms.user)
+        self._tasks.start_soon(self._watch, ticket, session, terms.consent.user, need)
 
-    async def _watch(self, ticket: str, session: _Session, user: str) -> None:
+    async def _watch(self, ticket: str, session: _Session, user: str, need: exec_policy.Need) -> None:
         """Stop a session when its permission is withdrawn, and forget it when the coordinator has fallen silent."""
         while ticket in self._sessions:
             if anyio.current_time() - self._heard[ticket] > limits.EXEC_SILENT_S:
@@ -186,7 +281,7 @@ class ExecRequests:
                 del self._sessions[ticket], self._heard[ticket]
                 return
             try:
-                if self._permitted().user != user:
+                if self._permitted(need).consent.user != user:
                     session.stop("the document now names another user")
             except operations.RejectedError as rejection:
                 session.stop(rejection.message)

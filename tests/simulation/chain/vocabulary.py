@@ -90,7 +90,7 @@ KEYS = {
     "General": {"master_domain": STEP},
     "Domain": {"fqdn": STEP, "description": UNUSED},
     "Keys": {"publish": STEP},
-    "Exec": {"user": STEP},
+    "Exec": {**_all(STEP, "user upload"), **_all(NOT_SIMULATED, "roles ports")},
     **_all(NOT_SIMULATED, "File Http Limits"),
     **_all(UNUSED, "Aliases Requirements Override Transition PublicAddress PublicPorts Selection"),
     **_all(UNUSED, "Parameter GreeterParams WsParams"),

@@ -1,1 +1,1 @@
-"""The commands that look into a server: `tiercast exec` and `tiercast cp`."""
+"""The commands that reach into a server: `tiercast exec`, `cp` and `port-forward`."""

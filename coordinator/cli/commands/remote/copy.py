@@ -1,6 +1,6 @@
-"""Defines `tiercast cp`, which copies a file from the state directory of a role.
+"""Defines `tiercast cp`, and downloads a file from the state directory of a role.
 
-Invariants:
+Invariants of a download:
 
 - The destination is replaced only by a complete copy whose digest equals that of the file on the server.
 - The data that has arrived is kept beside the destination, so that a later command resumes from there.
@@ -20,45 +20,48 @@ import msgspec
 from coordinator import errors
 from coordinator.apitypes import remote
 from coordinator.cli import exits, interrupts, options, session
-from coordinator.cli.commands.remote import sessions
+from coordinator.cli.commands.remote import progress, sessions, upload
 from coordinator.client import api_client
-from coordinator.host import durations, transfer_rate, yes_option
+from coordinator.host import yes_option
 from coordinator.support import exec_messages, redaction, units
 
 PARTIAL = ".tiercast-partial"
 OVERLAP_BYTES = 1024  # fetched again when a copy resumes, to notice early that the file is another one
 RESTARTS = 2
-RETRY_S = 3.0
-PROGRESS_S, LOGGED_PROGRESS_S = 0.2, 5.0
-_INTERRUPTED = frozenset({exec_messages.OFFLINE, exec_messages.UNKNOWN, exec_messages.STOPPED})
 
 
 @click.command(
     name="cp",
     epilog=options.examples(
-        "tiercast cp b002-backup:dump.sql .", "tiercast cp b002-shop:reports/today.csv b002.csv --timeout 2h"
+        "tiercast cp b002-backup:dump.sql .",
+        "tiercast cp b002-shop:reports/today.csv b002.csv --timeout 2h",
+        "tiercast cp prices.csv b002-shop:import/",
     ),
 )
-@click.argument("source", metavar="ROLE:PATH")
+@click.argument("source")
 @click.argument("destination")
-@click.option("--on", default="", metavar="SERVER", help="Copy from the role's instance on this server.")
+@click.option("--on", default="", metavar="SERVER", help="Use the role's instance on this server.")
 @click.option("--timeout", type=options.Duration(), default="10m", show_default=True, metavar="DURATION",
               help="Give up if the server is unreachable for this long during the copy.")  # fmt: skip
 @options.system
 @yes_option.accepted
 def copy(*, source: str, destination: str, on: str, timeout: float) -> int:
-    """Copy a file from the state directory of a role to this machine.
+    """Copy a file from or to the state directory of a role.
 
-    PATH is relative to the role's state directory, and DESTINATION is a file or an existing directory. The copy resumes
-    after the line was cut. If the command is interrupted, run it again to resume.
+    Write SOURCE or DESTINATION as ROLE:PATH, where PATH is relative to the role's state directory. DESTINATION is a
+    file or a directory. The copy resumes after the line was cut. If the command is interrupted, run it again to resume.
     """
-    role, colon, path = source.partition(":")
-    if not (role and colon) or "/" in role:
-        raise errors.UsageError(
-            f"the source {source[:80]!r} must have the form ROLE:PATH",
-            hint="files can only be copied from a server",
-        )
     console = session.current()
+    if (place := _remote(source)) is None:
+        if (place := _remote(destination)) is None:
+            raise errors.UsageError(
+                "either the source or the destination must have the form ROLE:PATH",
+                hint="for example, `tiercast cp prices.csv b002-shop:import/`",
+            )
+        with interrupts.interruptible():
+            upload.upload(console, source, place, on, timeout)
+        return exits.Exit.OK
+    role, path = place
     target = _target(destination, pathlib.PurePosixPath(path).name)
     request = remote.Open(id="", role=role, path=path, on=on)
     try:
@@ -70,6 +73,11 @@ def copy(*, source: str, destination: str, on: str, timeout: float) -> int:
         raise errors.TiercastError(f"cannot write {target}: {redaction.reason(error)}") from None
     console.message(f"copied {source} to {target} ({units.written_size(size)})")
     return exits.Exit.OK
+
+
+def _remote(text: str) -> tuple[str, str] | None:
+    role, colon, path = text.partition(":")
+    return (role, path) if role and colon and "/" not in role else None
 
 
 def _target(destination: str, name: str) -> pathlib.Path:
@@ -113,11 +121,9 @@ class Copy:
         timeout_s: float,
     ) -> None:
         self._console, self._client, self._request = console, client, request
-        self._file, self._timeout_s = file, timeout_s
+        self._file = file
         self._source = f"{request.role}:{request.path}"
-        self._rate = transfer_rate.Rate()
-        self._shown_at = console.clock.monotonic()
-        self._heard_at: float | None = None
+        self._progress = progress.Progress(console, self._source, timeout_s)
 
     def perform(self) -> int:
         """Complete the copy, and return its size."""
@@ -135,14 +141,11 @@ class Copy:
                         f"{self._source} keeps changing", hint="copy it when nothing writes to it"
                     )
                 self._console.message(f"{self._source} has changed, so the copy starts again")
-            elif view.state in _INTERRUPTED:
-                self._check_patience(view)
-                self._console.sleep(RETRY_S)
+            elif view.state in progress.INTERRUPTED:
+                self._progress.check_patience(view.server, self._size)
+                self._console.sleep(progress.RETRY_S)
             else:
-                failure = (
-                    errors.NotAllowedError if view.state == exec_messages.FORBIDDEN else errors.TiercastError
-                )
-                raise failure(f"cannot copy {self._source} from {view.server}: {view.detail}")
+                raise progress.failure(view, f"copy {self._source} from")
 
     @property
     def _size(self) -> int:
@@ -157,7 +160,9 @@ class Copy:
         api, offset = sessions.Sessions(self._console, self._client), max(0, self._size - OVERLAP_BYTES)
         self._file.seek(offset)
         overlap = self._file.read()
-        view = self._open(api, offset)
+        view = self._progress.open(
+            api, "open", msgspec.structs.replace(self._request, id=api.id, offset=offset)
+        )
         try:
             while view.state == exec_messages.RUNNING:
                 (view,) = api.read({view.server: offset})
@@ -166,52 +171,12 @@ class Copy:
                 self._file.write(view.data[len(overlap) :])
                 self._file.flush()
                 offset, overlap = offset + len(view.data), overlap[len(view.data) :]
-                if view.connected and view.size and view.state not in _INTERRUPTED:
-                    self._heard_at = self._console.clock.monotonic()
+                if view.connected and view.size and view.state not in progress.INTERRUPTED:
+                    self._progress.advance(self._size, view.size)
                 elif not view.connected:
-                    self._check_patience(view)
-                self._show_progress(view)
+                    self._progress.check_patience(view.server, self._size)
         finally:
             if view.state == exec_messages.RUNNING:
                 with contextlib.suppress(errors.TiercastError):
                     api.read({view.server: offset}, stop=True)
         return view
-
-    def _open(self, api: sessions.Sessions, offset: int) -> remote.Session:
-        request = msgspec.structs.replace(self._request, id=api.id, offset=offset)
-        try:
-            (view,) = api.post("open", request).as_(remote.Sessions).sessions
-        except errors.TiercastError as error:
-            if self._heard_at is None or api_client.code_of(error) not in errors.TEMPORARY:
-                raise
-            return remote.Session("the coordinator", exec_messages.OFFLINE)
-        return view
-
-    def _check_patience(self, view: remote.Session) -> None:
-        """Raise `UnreachableError` if the server was never reached, or has been unreachable for too long."""
-        if self._heard_at is None:
-            raise errors.UnreachableError(
-                f"{view.server} is offline", hint="try again when the server is online"
-            )
-        if self._console.clock.monotonic() - self._heard_at > self._timeout_s:
-            raise errors.UnreachableError(
-                f"{view.server} has been unreachable for {durations.written(self._timeout_s)}",
-                hint=f"run the command again to resume after {units.written_size(self._size)}",
-            )
-        self._rate = transfer_rate.Rate()
-        self._show(f"{units.written_size(self._size)} copied; waiting for {view.server}")
-
-    def _show_progress(self, view: remote.Session) -> None:
-        if view.connected and view.size and view.state == exec_messages.RUNNING:
-            done = self._size
-            rate = self._rate.text(done, view.size, self._console.clock.monotonic())
-            amount = (
-                f"{units.written_size(done)} of {units.written_size(view.size)} ({100 * done // view.size}%)"
-            )
-            self._show(f"{amount}, {rate}" if rate else amount)
-
-    def _show(self, text: str) -> None:
-        now = self._console.clock.monotonic()
-        if now - self._shown_at >= (PROGRESS_S if self._console.terminal else LOGGED_PROGRESS_S):
-            self._shown_at = now
-            self._console.progress(f"{self._source}: {text}")

@@ -44,8 +44,7 @@ def attached(console: session.Session, session_id: str, server: str) -> Iterator
     """Forward standard input for the duration of the `with` block. A terminal is in raw mode during that time."""
     descriptor, done = console.stdin.fileno(), threading.Event()
     saved = termios.tcgetattr(descriptor) if os.isatty(descriptor) else None
-    api = sessions.Sessions(console, console.client())
-    api.id = session_id
+    api = sessions.Sessions(console, console.client(), session_id)
     try:
         if saved is not None:
             tty.setraw(descriptor, termios.TCSANOW)

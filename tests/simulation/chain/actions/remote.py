@@ -1,4 +1,4 @@
-"""The operator runs commands at a branch and copies files from it, while the line may be cut."""
+"""The operator runs commands at a branch and copies files from and to it, while the line may be cut."""
 
 import collections
 import os
@@ -23,7 +23,7 @@ def _require(condition, problem):
 
 def _allow(world):
     if "exec" not in world.document:
-        world.apply(lambda wanted: wanted.update(exec={"user": str(os.geteuid())}))
+        world.apply(lambda wanted: wanted.update(exec={"user": str(os.geteuid()), "upload": True}))
         world.wait(3)
 
 
@@ -87,3 +87,23 @@ def copy_file(world, site, cut_s):
                 not copy.exists() if status else copy.read_bytes() == content,
                 f"cp of {role} exits with {status}",
             )
+
+
+@registry.action(weight=1, site=registry.site, cut_s=(0, 12, 70))
+def upload_file(world, site, cut_s):
+    """The destination holds the old file or the whole new one, and the new one if the command has succeeded."""
+    _allow(world)
+    for role in document.roles_like(world.document, "shop", site)[:1]:
+        server = world.servers[document.places(world.document)[role][1]]
+        target, content = (
+            pathlib.Path(server.directory, "state", role, "prices"),
+            KERNEL.random.randbytes(FILE_BYTES),
+        )
+        if target.parent.is_dir():
+            target.write_bytes(b"old")
+            pathlib.Path("prices").write_bytes(content)
+            _cut_soon(world, site, KERNEL.random.uniform(0, 0.3), cut_s)
+            status = world.tiercast("cp", "prices", f"{role}:", "--timeout", "100s").status
+            if target.exists():
+                allowed = (content, b"old") if status else (content,)
+                _require(target.read_bytes() in allowed, f"cp to {role} exits with {status}")

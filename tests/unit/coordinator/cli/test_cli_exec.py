@@ -2,17 +2,19 @@
 
 import hashlib
 import io
+import os
 import types
 
 import msgspec
 import pytest
 
-from coordinator import errors
+from coordinator import errors, limits
 from coordinator.apitypes import remote
 from coordinator.cli import session
-from coordinator.cli.commands.remote import copy, results
+from coordinator.cli.commands.remote import copy, inputs, port_forward, results
 from coordinator.client import api_client
 from coordinator.host import clock
+from coordinator.support import exec_messages
 
 
 def console(out):
@@ -37,7 +39,7 @@ def test_equal_results_are_grouped_and_no_output_has_an_escape_sequence():
         "n2, n3 (2 servers): succeeded", "  up", "n1: failed", "  \ufffd]0;title\ufffd\ufffd2J", "  n9: succeeded",
         "offline: n4", "1 failed, 2 succeeded, 1 offline",
     ]  # fmt: skip
-    results.report(console(out), rows[:1], "table", is_plain=True)
+    results.Lines(console(out))(hostile + b"\n")
     results.report(console(out), rows, "json", is_plain=False)
     assert not {"\x1b", "\x07", "\x9b", "\r"} & set(out.getvalue())
 
@@ -57,7 +59,7 @@ def server_with(content, offsets):
     def call(ask):
         request = msgspec.json.decode(ask.body)
         if ask.path.endswith("/open"):
-            offsets.append(request["offset"])
+            offsets.append(request.get("offset", 0))
             view = remote.Session("n1", "running")
         else:
             data = content[offsets[-1] :][:3000]
@@ -92,3 +94,58 @@ def test_a_destination_must_be_a_file_or_an_existing_directory(tmp_path):
     for destination in ("-", f"{tmp_path}/missing/", "/dev/null"):
         with pytest.raises(errors.UsageError):
             copy._target(destination, "dump")
+
+
+def test_frames_are_separated_wherever_the_stream_is_split():
+    stream = b"".join(exec_messages.frame(*part) for part in ((1, b"\xff\r\n"), (2, b"oops"), (1, b"\0")))
+    for split in range(len(stream)):
+        result = results.Result("n1", "north", "succeeded")
+        for part in (stream[:split], stream[split:]):
+            result.add(part, is_framed=True)
+        assert (result.data, result.errors, result.output_bytes) == (b"\xff\r\n\0", b"oops", 8)
+    assert results._as_json(result)["output_base64"] == "/w0KAA=="
+
+
+def test_an_exact_stream_that_was_cut_is_a_failure():
+    result = finished("n1", "succeeded", b"part")
+    result.last = remote.Session("n1", "succeeded", size=9000, exit_code=0)
+    assert (results.exit_code([result], is_exact=True), results.exit_code([result])) == (5, 0)
+
+
+@pytest.mark.parametrize(
+    ("data", "is_open", "warns"), [(b"x", False, True), (b"", True, True), (b"", False, False)]
+)
+def test_redirected_input_is_noticed_without_being_read(data, is_open, warns):
+    reading, writing = os.pipe()
+    with os.fdopen(reading, "rb") as source, os.fdopen(writing, "wb", buffering=0) as sink:
+        sink.write(data)
+        if not is_open:
+            sink.close()
+        assert inputs.is_redirected(source) == warns
+        sink.close()
+        assert source.read() == data
+
+
+def test_shared_input_reaches_servers_of_different_speeds_and_has_a_limit(monkeypatch):
+    data, speeds, received = bytes(range(250)), {"n1": 100, "n2": 7}, {"n1": b"", "n2": b""}
+
+    def send(servers, offset, part, *, last):
+        for one in servers:
+            received[one] += part[len(received[one]) - offset :][: speeds[one]]
+        return {one: remote.Accepted(len(received[one]), last and received[one] == data) for one in servers}
+
+    api = types.SimpleNamespace(send=send, part_bytes=40)
+    shared = inputs.Shared(api, io.BytesIO(data))
+    while shared.advance(speeds):
+        pass
+    assert received == {"n1": data, "n2": data}
+    monkeypatch.setattr(limits, "EXEC_SHARED_INPUT_BYTES", 249)
+    with pytest.raises(errors.TooLargeError):
+        inputs.Shared(api, io.BytesIO(data))
+
+
+def test_ports_are_written_as_in_kubectl():
+    assert [port_forward._parse(text) for text in ("80", "8080:80", ":80")] == [(80, 80), (8080, 80), (0, 80)]
+    for text in ("", "0", "80:", "70000:80", "0.0.0.0:80:80", "80:host:80"):
+        with pytest.raises(errors.UsageError):
+            port_forward._parse(text)

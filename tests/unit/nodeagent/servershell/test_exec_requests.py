@@ -1,36 +1,42 @@
 """What a server does with the orders of `tiercast exec` and `tiercast cp`, with real processes and files."""
 
+import errno
 import hashlib
 import os
 import pathlib
+import random
+import socket
 
 import anyio
+import anyio.to_thread
 import pytest
 
 from coordinator import errors, limits
+from coordinator.config import exec_policy
 from coordinator.host import clock, settings
 from coordinator.propagation import operations
 from coordinator.propagation.protocol import exec_orders, orders
 from coordinator.support import exec_messages
-from nodeagent.servershell.requests import exec_requests
+from nodeagent.servershell.requests import exec_requests, exec_stream
 from nodeagent.supervision import launcher
 
 pytestmark = pytest.mark.anyio
 HEAD = ("id", 1, orders.Number())
+CONSENT = exec_policy.Consent(str(os.geteuid()), upload=True)
 
 
 class Server:
     def __init__(self, root):
         self.root, self.state = root, root / "state" / "backup"
         self.state.mkdir(parents=True)
-        self.terms = exec_requests.Terms("n1", "north", str(os.geteuid()), frozenset({"backup"}))
+        self.terms = exec_requests.Terms("n1", "north", CONSENT, {"backup": "backup"})
         self.requests = exec_requests.ExecRequests(
             settings.Layout(root), launcher.LinuxLauncher(), clock.SystemRandom(), lambda: self.terms
         )
 
-    async def start(self, *command, ticket="", timeout_s=60, terminal=None):
+    async def start(self, *command, ticket="", timeout_s=60, terminal=None, **more):
         ticket = ticket or await self.requests.ticket(None)
-        await self.requests.start(exec_orders.Start(*HEAD, ticket, command, timeout_s, terminal))
+        await self.requests.start(exec_orders.Start(*HEAD, ticket, command, timeout_s, terminal, **more))
         return ticket
 
     async def open(self, path, role="backup"):
@@ -38,8 +44,36 @@ class Server:
         await self.requests.open(exec_orders.Open(*HEAD, ticket, role, path))
         return ticket
 
+    async def put(self, path, content, role="backup"):
+        ticket, digest = await self.requests.ticket(None), hashlib.sha256(content).hexdigest()
+        await self.requests.put(
+            exec_orders.Put(*HEAD, ticket, role, path, "prices.csv", len(content), digest)
+        )
+        return ticket
+
+    async def connect(self, port):
+        ticket = await self.requests.ticket(None)
+        await self.requests.connect(exec_orders.Connect(*HEAD, ticket, port))
+        return ticket
+
+    async def write(self, ticket, data, *, is_last=True):
+        """Send data in pieces that overlap, as after lost responses."""
+        offset = 0
+        while True:
+            start = max(0, offset - 10)
+            piece = data[start : start + 50_000]
+            order = exec_orders.Write(
+                *HEAD, ticket, start, piece, is_last and start + len(piece) == len(data), 30
+            )
+            written = await self.requests.write(order)
+            offset = written.offset
+            if written.is_closed or (offset == len(data) and not is_last):
+                return
+
     async def read(self, ticket, offset=0):
-        return await self.requests.read(exec_orders.Read(*HEAD, ticket, offset, 4096, 30))
+        return await self.requests.read(
+            exec_orders.Read(*HEAD, ticket, offset, 4096 if offset < 65536 else 65536, 30)
+        )
 
     async def finish(self, ticket, data=b""):
         while (piece := await self.read(ticket, len(data))).data or piece.outcome is None:
@@ -101,7 +135,7 @@ async def test_a_withdrawn_permission_ends_every_process_and_rejects_earlier_tic
     if who == "owner":
         (server.root / "no-exec").touch()
     else:
-        server.terms = server.terms._replace(user="")
+        server.terms = server.terms._replace(consent=exec_policy.Consent())
     assert (await server.finish(ticket, daemon))[1].state == "stopped"
     assert not is_running(daemon)
     assert await rejection(server.start("true", ticket=earlier)) == "forbidden"
@@ -154,3 +188,118 @@ async def test_a_file_is_read_up_to_its_size_at_the_start(server, later, state):
     (server.state / "log").write_bytes(later)
     data, outcome = await server.finish(ticket, first)
     assert (data, outcome.state) == (later[:5000], state)
+
+
+DATA = random.Random(0).randbytes(1_500_000)
+
+
+async def test_input_and_unlimited_output_are_exact(server):
+    ticket = await server.start("cat", is_unlimited=True, has_input=True)
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(server.write, ticket, DATA)
+        output, outcome = await server.finish(ticket)
+    assert (output == DATA, outcome.dropped_bytes, outcome.input_bytes) == (True, 0, len(DATA))
+    assert not list((server.root / "exec").iterdir())
+
+
+async def test_a_command_waits_for_its_reader(server):
+    piece = await server.read(await server.start("yes", is_unlimited=True, timeout_s=0.3), offset=0)
+    (ticket,) = server.requests._sessions
+    while piece.outcome is None:
+        piece = await server.requests.read(exec_orders.Read(*HEAD, ticket, 0, 0, 30))
+    assert piece.size <= exec_stream.BUFFER_BYTES + 2 * exec_stream.READ_BYTES
+
+
+async def test_standard_error_has_frames_of_its_own_and_unread_input_is_counted(server):
+    ticket = await server.start("sh", "-c", "read a; echo $a >&2", has_input=True, separates_errors=True)
+    await server.write(ticket, b"one\ntwo\n")
+    output, outcome = await server.finish(ticket)
+    assert (output, outcome.input_bytes) == (exec_messages.frame(2, b"one\n"), 4)
+
+
+async def test_a_stopped_command_never_sees_the_end_of_its_input(server, monkeypatch):
+    monkeypatch.setattr(exec_requests.exec_command, "STOP_S", 0.3)
+    ticket = await server.start("sh", "-c", "trap '' TERM; cat; echo commit", has_input=True)
+    await server.write(ticket, b"half", is_last=False)
+    first = (await server.read(ticket)).data
+    (server.root / "no-exec").touch()
+    output, outcome = await server.finish(ticket, first)
+    assert (output, outcome.state) == (b"half", "stopped")
+
+
+@pytest.mark.parametrize(("script", "count"), [("setsid sleep 60 &", 1), ("true | true", 0)])
+async def test_the_outcome_counts_the_processes_that_were_left_running(server, script, count):
+    _, outcome = await server.finish(await server.start("sh", "-c", script))
+    assert (outcome.state, outcome.stopped_processes, bool(outcome.detail)) == (
+        "succeeded",
+        count,
+        bool(count),
+    )
+
+
+async def test_a_user_alone_allows_no_role_upload_or_port(server):
+    server.terms = server.terms._replace(consent=exec_policy.Consent(CONSENT.user))
+    assert await rejection(server.start("id", role="backup")) == "forbidden"
+    assert await rejection(server.put("x", b"")) == "forbidden"
+    assert await rejection(server.connect(8080)) == "forbidden"
+
+
+@pytest.mark.parametrize("is_mounted", [False, True])
+async def test_an_upload_resumes_and_replaces_its_destination_only_when_it_is_complete(
+    server, monkeypatch, is_mounted
+):
+    target, rename = server.state / "import" / "prices.csv", os.rename
+    target.parent.mkdir()
+    target.write_bytes(b"old")
+    target.chmod(0o640)
+
+    def within_one_file_system(source, destination, **folders):
+        if "src_dir_fd" not in folders:
+            raise OSError(errno.EXDEV, "another file system")
+        rename(source, destination, **folders)
+
+    if is_mounted:
+        monkeypatch.setattr(os, "rename", within_one_file_system)
+    first = await server.put("import", DATA)
+    await server.write(first, DATA[:1_000_000], is_last=False)
+    second = await server.put("import", DATA)
+    assert (await server.requests.write(exec_orders.Write(*HEAD, second, 0, b""))).offset > 500_000
+    assert {one.name: one.read_bytes() for one in target.parent.iterdir()} == {"prices.csv": b"old"}
+    await server.write(second, DATA)
+    assert [(await server.finish(one))[1].state for one in (first, second)] == ["stopped", "succeeded"]
+    assert (target.read_bytes() == DATA, target.stat().st_mode & 0o777) == (True, 0o640)
+    assert [*target.parent.iterdir(), *(server.root / "uploads").iterdir()] == [target]
+
+
+@pytest.mark.parametrize(("sent", "state"), [(b"", "succeeded"), (b"other", "changed")])
+async def test_an_upload_must_have_the_announced_digest(server, sent, state):
+    ticket = await server.put("new/", b"")
+    await server.write(ticket, sent)
+    assert (await server.finish(ticket))[1].state == state
+    assert (server.state / "new" / "prices.csv").exists() == (state == "succeeded")
+
+
+async def test_an_upload_stays_in_the_programs_part_of_the_state_directory(server):
+    (server.state / "out").symlink_to(server.root)
+    os.mkfifo(server.state / "pipe")
+    for path in ("out/", "out/key", "../other/", str(server.root), "files/", "files/.data", "pipe"):
+        assert await rejection(server.put(path, b"x")) == "refused", path
+    assert await rejection(server.put("missing/file", b"x")) == "not_found"
+    ticket = await server.put("late/", b"x")
+    (server.state / "late").symlink_to(server.root)
+    await server.write(ticket, b"x")
+    assert (await server.finish(ticket))[1].state == "failed"
+    assert not (server.root / "prices.csv").exists()
+
+
+async def test_a_connection_reaches_a_listed_port_and_passes_on_the_end_of_its_input(server):
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        port = listener.getsockname()[1]
+        server.terms = server.terms._replace(consent=CONSENT._replace(ports=frozenset({port})))
+        ticket = await server.connect(port)
+        await server.write(ticket, b"request")
+        with listener.accept()[0] as program, program.makefile("rb") as received:
+            program.sendall((await anyio.to_thread.run_sync(received.read)).upper())
+    output, outcome = await server.finish(ticket)
+    assert (output, outcome.state) == (b"REQUEST", "succeeded")
+    assert await rejection(server.connect(port)) == "refused"

@@ -1,0 +1,68 @@
+"""Shows the progress of `tiercast cp`, and decides how long a copy waits for an unreachable server."""
+
+import msgspec
+
+from coordinator import errors
+from coordinator.apitypes import remote
+from coordinator.cli import session
+from coordinator.cli.commands.remote import sessions
+from coordinator.client import api_client
+from coordinator.host import durations, transfer_rate
+from coordinator.support import exec_messages, units
+
+RETRY_S = 3.0
+PROGRESS_S, LOGGED_PROGRESS_S = 0.2, 5.0
+INTERRUPTED = frozenset({exec_messages.OFFLINE, exec_messages.UNKNOWN, exec_messages.STOPPED})
+"""The states of a session after which a copy resumes."""
+
+
+class Progress:
+    """The progress of one copy, over all its sessions."""
+
+    def __init__(self, console: session.Session, subject: str, timeout_s: float) -> None:
+        self._console, self._subject, self._timeout_s = console, subject, timeout_s
+        self._rate = transfer_rate.Rate()
+        self._shown_at = console.clock.monotonic()
+        self._heard_at: float | None = None
+
+    def open(self, api: sessions.Sessions, action: str, request: msgspec.Struct) -> remote.Session:
+        """Start a session. Once the copy has begun, an outage of the API counts as an offline server."""
+        try:
+            (view,) = api.post(action, request).as_(remote.Sessions).sessions
+        except errors.TiercastError as error:
+            if self._heard_at is None or api_client.code_of(error) not in errors.TEMPORARY:
+                raise
+            return remote.Session("the coordinator", exec_messages.OFFLINE)
+        return view
+
+    def advance(self, done_bytes: int, size_bytes: int) -> None:
+        """Note that the server has responded."""
+        self._heard_at = self._console.clock.monotonic()
+        if done_bytes < size_bytes:
+            rate = self._rate.text(done_bytes, size_bytes, self._heard_at)
+            amount = f"{units.written_size(done_bytes)} of {units.written_size(size_bytes)} ({100 * done_bytes // size_bytes}%)"
+            self._show(f"{amount}, {rate}" if rate else amount)
+
+    def check_patience(self, server: str, done_bytes: int) -> None:
+        """Raise `UnreachableError` if the server was never reached, or has been unreachable for too long."""
+        if self._heard_at is None:
+            raise errors.UnreachableError(f"{server} is offline", hint="try again when the server is online")
+        if self._console.clock.monotonic() - self._heard_at > self._timeout_s:
+            raise errors.UnreachableError(
+                f"{server} has been unreachable for {durations.written(self._timeout_s)}",
+                hint=f"run the command again to resume after {units.written_size(done_bytes)}",
+            )
+        self._rate = transfer_rate.Rate()
+        self._show(f"{units.written_size(done_bytes)} copied; waiting for {server}")
+
+    def _show(self, text: str) -> None:
+        now = self._console.clock.monotonic()
+        if now - self._shown_at >= (PROGRESS_S if self._console.terminal else LOGGED_PROGRESS_S):
+            self._shown_at = now
+            self._console.progress(f"{self._subject}: {text}")
+
+
+def failure(view: remote.Session, action: str) -> errors.TiercastError:
+    """Return the error for a session that cannot be resumed."""
+    kind = errors.NotAllowedError if view.state == exec_messages.FORBIDDEN else errors.TiercastError
+    return kind(f"cannot {action} {view.server}: {view.detail}")

@@ -1,0 +1,50 @@
+"""Compiles the `exec` setting of each site into labels."""
+
+import collections
+
+from coordinator.config import exec_policy, findings
+from coordinator.config.compiler import layout, source
+
+
+def labels(
+    document: source.SourceDocument, generated: layout.Layout, collector: findings.Findings
+) -> dict[str, dict[str, str]]:
+    """Return the labels of each site that has the setting, and warn of each listed role that no such site has."""
+    result: dict[str, dict[str, str]] = {}
+    listed: dict[findings.Path, source.Exec] = {}
+    known: dict[findings.Path, set[str]] = collections.defaultdict(set)
+    for name, site in generated.sites.items():
+        layers = (
+            ((*path, "exec"), layer.exec) for path, layer in site.blueprint.layers if layer.exec is not True
+        )
+        path, setting = next(layers, (("exec",), document.exec))
+        if not isinstance(setting, source.Exec):
+            continue
+        roles = _role_names(site) if setting.roles else {}
+        listed[path] = setting
+        known[path].update(*roles.values())
+        allowed = frozenset(
+            role for role, spellings in roles.items() if not spellings.isdisjoint(setting.roles)
+        )
+        result[name] = exec_policy.Consent(
+            setting.user, allowed, setting.upload, frozenset(setting.ports)
+        ).labels
+    for path, setting in listed.items():
+        for index, role in enumerate(setting.roles):
+            if role not in known[path]:
+                hint = findings.near(
+                    role[:80], sorted(known[path]), "name a role of the site, or remove the entry"
+                )
+                collector.warn(
+                    "S06",
+                    (*path, "roles", index),
+                    f"no site with this `exec` has the role {role[:80]!r}",
+                    hint,
+                )
+    return result
+
+
+def _role_names(site: layout.Site) -> dict[str, set[str]]:
+    """Return the full name of each role of a site, with the names by which the setting can list the role."""
+    placed = (role for server in site.servers.values() for role in (*server.roles, *server.selected.values()))
+    return {role.name: {role.name, role.definition.key} for role in (*site.roles.values(), *placed)}
