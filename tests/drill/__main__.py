@@ -41,7 +41,7 @@ def main():
         planned = [text.split() for text in options.replay.split(";") if text.strip()]
     print(f"seed {options.seed}", flush=True)
     try:
-        violations = play.play(chain, play.generate_branches(options.seed), planned)
+        violations = play.play(chain, options.seed, planned)
         code = 1 if violations else 0
     except chains.SetupError as error:
         violations, code = [f"a step could not be carried out: {error}"], 2

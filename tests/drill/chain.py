@@ -103,6 +103,7 @@ class Chain:
     def __init__(self, program, root, *, verbose):
         self.program, self.root, self.verbose = str(program), root, verbose
         self.branches, self.clients, self.writers = {}, {}, {}
+        self.coordinators = [COORDINATOR]
         self.record = record.Record(root / "journals")
         self.lines = {}
         """The state of each line that is not up."""
@@ -163,6 +164,10 @@ class Chain:
         redis = yaml.safe_load(example)["templates"]["redis"]
         single = {name: redis["params"][name] for name in ("user", "command", "files", "ready")}
         core = {f"{kind}1": {"type": kind, "order": 1} for kind in ("mic", "dc", "ws", "ic")}
+        head_office = {COORDINATOR: list(core)}
+        for order, server in enumerate(self.coordinators[1:], 2):
+            added = {f"{kind}{order}": {"type": kind, "order": order} for kind in ("mic", "ws")}
+            core, head_office[server] = core | added, list(added)
         shop_params = {
             "command": [os.path.realpath(sys.executable), "-IS", "{artifact:app}/shop.py"],
             "artifacts": {"app": "shop/{var:release}"},
@@ -184,10 +189,10 @@ class Chain:
             "keys": {"publish": ["flags/"]},
             "templates": {"redis": redis, "single-redis": {**redis, "params": single}, "shop": {"type": "process", "params": shop_params}, "report": report},
             "sites": {network.HEAD_OFFICE: {"type": "master_communication", "domains": ["acme"]}, **sites},
-            "servers": {COORDINATOR: {"interfaces": {"lan": network.address(network.HEAD_OFFICE, 1)}}},
+            "servers": {name: {"interfaces": {"lan": network.address(network.HEAD_OFFICE, number)}} for number, name in enumerate(head_office, 1)},
             "roles": core,
             **({"exec": {"user": "nobody"}} if self._has_exec else {}),
-            "structure": {network.HEAD_OFFICE: {COORDINATOR: list(core)}},
+            "structure": {network.HEAD_OFFICE: head_office},
         }  # fmt: skip
 
     def build_release(self, suffix=""):
@@ -240,9 +245,8 @@ class Chain:
             for word in self.must("token", "create", "--server", server).split()
             if word.startswith("tc1.")
         )
-        self.must(
-            "server", "join", token, "--at", f"{network.address(network.HEAD_OFFICE, 1)}:7401", on=server
-        )
+        addresses = [network.address(network.HEAD_OFFICE, 1 + at) for at in range(len(self.coordinators))]
+        self.must("server", "join", token, *(f"--at={address}:7401" for address in addresses), on=server)
         self.power_on(server)
 
     def power_on(self, server):

@@ -141,8 +141,10 @@ def repair_replication(chain, name):
 
 @step(always)
 def reboot_head_office(chain):
-    chain.power_off(chains.COORDINATOR)
-    chain.power_on(chains.COORDINATOR)
+    for server in chain.coordinators:
+        chain.power_off(server)
+    for server in chain.coordinators:
+        chain.power_on(server)
     chain.wait_for_head_office()
 
 

@@ -7,7 +7,7 @@ import random
 import time
 
 from tests.drill import chain as chains
-from tests.drill import changes, faults, promises, steps
+from tests.drill import changes, coordinators, faults, promises, steps
 
 for _file in sorted(pathlib.Path(__file__).parent.glob("[a-z]*.py")):
     importlib.import_module(f"tests.drill.{_file.stem}")  # registers the module's steps
@@ -34,11 +34,21 @@ def generate_branches(seed):
     ]
 
 
+def has_three_coordinators(seed):
+    return seed % 2 == 1
+
+
 def enabled_kinds(seed):
     """A small random subset of the kinds of step, so that rare combinations occur."""
     chance = random.Random(f"kinds {seed}")
-    weighted = [name for name, kind in sorted(steps.KINDS.items()) for _ in range(kind.weight)]
+    weighted = [
+        name
+        for name, kind in sorted(steps.KINDS.items())
+        if name != "lose-coordinator"
+        for _ in range(kind.weight)
+    ]
     enabled = {"release", *chance.sample(weighted, chance.randint(4, 9))}
+    enabled |= {"lose-coordinator"} if has_three_coordinators(seed) else set()
     return enabled | {RECOVERIES[name] for name in enabled if name in RECOVERIES}
 
 
@@ -55,16 +65,19 @@ def generate_steps(chain, seed, count):
         yield name, *chance.choice(choices[name])
 
 
-def play(chain, branches, planned):
+def play(chain, seed, planned):
     """Return the violations that the first failing step caused, or an empty list."""
     chain.start_head_office()
-    for branch in branches:
+    for branch in generate_branches(seed):
         print(
             f"{branch.name}: {branch.size} servers, {branch.relays} relays, standby: {bool(branch.standby_order)}"
         )
         chain.prepare_branch(branch)
     if _converge(chain):
         raise chains.SetupError(f"the first document did not converge:\n{chain.run('status').stdout}")
+    if has_three_coordinators(seed):
+        print("hq: three coordinators")
+        coordinators.add(chain)
     for name, *words in planned:
         promises.close_periods(chain)
         print(f"{chain.record.clock():>9}  {' '.join((name, *words))}", flush=True)

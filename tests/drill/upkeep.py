@@ -4,7 +4,7 @@ import shutil
 import time
 
 from tests.drill import chain as chains
-from tests.drill import changes, faults, promises
+from tests.drill import changes, coordinators, faults, promises
 from tests.drill.steps import always, site_of, step
 
 NO_ROTATION = "no rotation is in progress"
@@ -121,19 +121,19 @@ def back_up(chain):
 @step(lambda chain: [("keys",), ("ca",)] if "east" not in chain.clients else [])
 def rotate_keys(chain, what):
     """Replace the system's keys or its CA. If every server can be reached, the rotation must finish."""
-    if chain.run("server", f"rotate-{what}", on=chains.COORDINATOR).returncode:
+    if chain.run("server", f"rotate-{what}", on=coordinators.active(chain)).returncode:
         return
     if "backup" in chain.notes:  # the manual asks for a new backup after a rotation
         back_up(chain)
 
     def progress():
-        return chain.run("server", "rotation", on=chains.COORDINATOR).stdout
+        return chain.run("server", "rotation", on=coordinators.active(chain)).stdout
 
     if all(map(chain.is_calm, chain.branches)) and not chains.until(lambda: NO_ROTATION in progress(), 180):
         chain.record.violations.append(f"P7: the rotation does not finish: {progress()}")
 
 
-@step(lambda chain: [()] if "backup" in chain.notes else [], weight=2)
+@step(lambda chain: [()] if "backup" in chain.notes and len(chain.coordinators) == 1 else [], weight=2)
 def restore(chain):
     """Lose the head office and restore it from the last backup. No branch may go back to what the backup holds."""
     folder, data = chain.notes["backup"], chain.root / chains.COORDINATOR

@@ -1,23 +1,25 @@
-"""Seeds of the simulation of a chain, which checks the promises under generated actions and faults."""
+"""The search in the simulation of a chain, which checks the promises under generated actions and faults."""
 
 import pathlib
-import time
 
 from tests.simulation import test_chain
 from tests.soak import rounds
 
-SEEDS = 40  # in one round
+ROUND_CPU_S = 600  # a round forgets what earlier rounds have covered, so it must not be short
+SEEDS = 1000  # between the first seeds of two rounds
 
 
-def play(seed: int, base: pathlib.Path) -> rounds.Round:
-    begun = time.monotonic()
-    outcomes = test_chain.simulate(f"{seed * SEEDS}-{(seed + 1) * SEEDS - 1}", "--shrink")
+def play(seed: int, _base: pathlib.Path) -> rounds.Round:
+    (progress,) = test_chain.simulate((seed - 1) * SEEDS, "--search", ROUND_CPU_S, "--shrink")
     counts = {
-        "seeds": len(outcomes),
-        "simulated hours": sum(one["simulated_s"] for one in outcomes) / 3600,
-        rounds.CPU_S: sum(one["cpu_s"] for one in outcomes),
+        "chains": progress["chains"],
+        "sequences": progress["sequences"],
+        "combinations": sum(map(len, progress["coverage"]["tried"].values())),
+        rounds.CPU_S: progress["cpu_s"],
+        **{f"excused by {limit}": count for limit, count in progress["exemptions"].items()},
     }
-    return rounds.Round(seed, round(time.monotonic() - begun, 1), counts, tuple(test_chain.broken(outcomes)))
+    outcomes = [finding["outcome"] for finding in progress["findings"].values()]
+    return rounds.Round(seed, 0.0, counts, tuple(f"{one['problem']}\n{one['scenario']}" for one in outcomes))
 
 
-SUITE = rounds.Suite(f"the simulation of a chain, {SEEDS} seeds a round", play)
+SUITE = rounds.Suite(f"the search in the simulation of a chain, {ROUND_CPU_S} s of CPU time a round", play)

@@ -149,11 +149,13 @@ class Search:
 
 
 def _kind_of(outcome):
-    """Failures are of one kind if they have the same message, apart from names and numbers, after the same step."""
+    """Failures are of one kind if they have the same message, apart from names and numbers, after the same step
+    with the same options.
+    """
     lines = outcome.problem.strip().splitlines()
     message = lines[-1] if outcome.promise in {"crash", "error"} else lines[0].partition("] ")[2]
     steps = [line for line in outcome.scenario.splitlines() if not line.startswith(("settle", "wait "))] or [
         ""
     ]
-    step = re.match(r"\w*( what=\w+)?", steps[-1])[0]
+    step = re.match(r"\w*( what=\w+)?", steps[-1])[0] + "".join(re.findall(r"--[\w-]+", steps[-1]))
     return re.sub(r"\(.*?\)|\S*\d\S*", "", message)[:80] + step
