@@ -20,11 +20,11 @@ from tests.simulation.linux import folders
 
 STARTS = {1: 3, 3: 1}
 """How many starting states a chain gets, by its coordinators. Three of them make every step several times as costly."""
-WIDTHS = {registry.CHANGE: 3.0, registry.FAULT: 2.0, registry.UNDO: 1.0}
+WIDTHS = {registry.CHANGE: 6.0, registry.FAULT: 2.0, registry.UNDO: 1.0}
 """How many steps of each part start from a starting state. Fewer start from a later state."""
 FAMILIAR = 8
 """A situation gets twice as many steps until this many have been tried in it."""
-ENDINGS = 0.12
+ENDINGS = 0.05
 """The share of the sequences after which the faults end and the chain must converge."""
 
 
@@ -95,7 +95,7 @@ class Search:
         if is_new is None:
             return
         self.progress.sequences += 1
-        self._explore(parts[1:], rng, 0.4 if is_new else 0.1)
+        self._explore(parts[1:], rng, 0.2 if is_new else 0.08)
         if rng.random() < ENDINGS and not self._is_over():
             ending.finish(self._run.world)
 

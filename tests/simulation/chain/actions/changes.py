@@ -67,34 +67,36 @@ def prepare(world, options, seconds, then):
 @registry.action(weight=4, part=registry.UNDO, when=registry.has_changed)
 def rollback(world):
     words = ("rollback", "--yes", "--replace", "--wait", "none", "--allow-removals", len(world.servers))
-    result = world.request("rollback", words)
+    result = roll_back(world, words)
     if hint := re.search(r"an endpoint that remains: (--server \S+)", result.errors):
-        result = world.request("rollback", (*words, *hint[1].split()))
+        result = roll_back(world, (*words, *hint[1].split()))
     check_possible(result)
-    check_rollback_target(world)
 
 
-def check_rollback_target(world):
-    """P3: if nothing has failed, a rollback undoes the last change and no earlier one."""
-    *earlier, undo = world.records.accepted()
-    if undo is not world.records.requests[-1] or len(earlier) < 3 or not undo.is_certain:
-        return
-    has_failures = world.records.broken_versions or world.records.disturbed(0, ignoring={"handover"})
-    are_plain = all(
-        one.kind == "apply" and one.is_certain and "upgrade" not in one.words and "migration" not in one.output
-        and not (changes.can_undo(one) or one.option("stages") or one.option("by"))
-        for one in earlier[1:]
-    )  # fmt: skip
-    before, last = earlier[-2:]
-    if has_failures or not are_plain or "unchanged:" in last.output or last.at - before.at < looking.REST_S:
-        return
-    shown = looking.shown_document(world, "active")
-    older = [one.number for one in earlier[:-2] if looking.is_shown_as(world, one.document, shown)]
-    if older and not looking.is_shown_as(world, before.document, shown):
-        raise BrokenPromiseError(
-            "P3",
-            f"the rollback went back to change {older[-1]}, although change {before.number} has not failed",
-        )
+def roll_back(world, words):
+    """P3: if nothing has failed, a rollback undoes the active revision and no earlier one."""
+    *older, before, last = [None, *world.records.accepted()]
+    is_clear = _has_plain_history(world) and looking.is_active(world, last.document)
+    result = world.request("rollback", words)
+    if is_clear and result.status == 0 and not looking.is_active(world, before.document):
+        for one in (one for one in older[1:] if looking.is_active(world, one.document)):
+            raise BrokenPromiseError(
+                "P3",
+                f"the rollback went back to change {one.number}, although change {before.number} has not failed",
+            )
+    return result
+
+
+def _has_plain_history(world):
+    """Return whether at least two changes have followed the first, without stages, undos or failures."""
+    later = world.records.accepted()[1:]
+    if len(later) < 2 or world.records.broken_versions or world.records.disturbed(0, ignoring={"handover"}):
+        return False
+    are_applies = all(one.is_certain and one.words[0] == "apply" and one.kind == "apply" for one in later)
+    have_steps = any(one.option("stages") or one.option("by") or "migration" in one.output for one in later)
+    has_rested = later[-1].at - later[-2].at >= looking.REST_S
+    is_undone = any(map(changes.can_undo, later))
+    return are_applies and has_rested and not (have_steps or is_undone or "unchanged:" in later[-1].output)
 
 
 @registry.action(weight=3, part=registry.UNDO, when=registry.has_open_rollout)

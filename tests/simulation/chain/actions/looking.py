@@ -1,6 +1,7 @@
 """The operator waits, and looks at the status."""
 
 import datetime as dt
+import functools
 import json
 import zoneinfo
 
@@ -9,6 +10,7 @@ from tests.simulation.chain.promises import addresses, problems, service, status
 from tests.simulation.linux.kernel import KERNEL
 
 LOOK_AFTER_S = 15
+LOOKS = 2
 REST_S = 4.0  # longer than the stage time and the pause before a crashed program starts again
 
 
@@ -24,13 +26,18 @@ def settle(world, least, most):
     """Wait until nothing starts or stops any more, and look at the status."""
     began_at = KERNEL.now
     world.wait(least)
-    world.wait_for(most, lambda: _is_at_rest(world.records, began_at, KERNEL.now))
-    world.sight.servers = servers(world) or []
-    rollout = world.tiercast("rollout", "-o", "json") if world.sight.servers else None
-    world.sight.rollout = {} if rollout is None or rollout.status else rollout.json()
+    for _ in range(LOOKS):
+        world.wait_for(most, functools.partial(_is_at_rest, world.records, began_at))
+        result = world.tiercast("rollout", "-o", "json")
+        world.sight.rollout = {} if result.status else result.json()
+        if not most or world.sight.rollout.get("waiting_for") not in {"checks", "healthy_time"}:
+            break
+        began_at = KERNEL.now
+    world.sight.servers = (world.sight.rollout and servers(world)) or []
 
 
-def _is_at_rest(records, since, now):
+def _is_at_rest(records, since):
+    now = KERNEL.now
     runs = [run for run in records.runs if run.program != "report"]
     moments = [at for run in runs for at in (run.started_at, run.stopped_at, run.ended_at) if at <= now]
     failing = [run for run in runs if run.settings.get("version") in records.broken_versions]
@@ -80,12 +87,12 @@ def _programs(world, revision, server):
     """Return the programs of a server in the document that the operator is shown for a revision."""
     known = world.notes.setdefault("revisions", {})
     if revision not in known:
-        shown = shown_document(world, revision.rpartition("r")[2])
+        shown = _shown_document(world, revision.rpartition("r")[2])
         if shown is None or ("variables" in shown and is_migrating(world)):
             return {}  # the active revision is shown with the migration's final document
         if "site_templates" in shown:
             documents = [one.document for one in world.records.requests]
-            shown = next((one for one in documents if is_shown_as(world, one, shown)), {})
+            shown = next((one for one in documents if _is_shown_as(world, one, shown)), {})
         known[revision] = shown
     if "variables" not in known[revision]:  # a step of a migration is not a document of the operator
         return {}
@@ -95,14 +102,18 @@ def _programs(world, revision, server):
     }
 
 
-def shown_document(world, revision):
+def _shown_document(world, revision):
     shown = world.tiercast("show", revision, "--document", quiet=True)
     if shown.status:
         return None
     return json.loads(shown.output) if '"variables"' in shown.output else {}
 
 
-def is_shown_as(world, wanted, shown):
+def is_active(world, wanted):
+    return _is_shown_as(world, wanted, _shown_document(world, "active"))
+
+
+def _is_shown_as(world, wanted, shown):
     return json.loads(naming.translate(document.written(wanted), world.first_names)) == shown
 
 

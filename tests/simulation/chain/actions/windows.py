@@ -29,8 +29,7 @@ def set_site_window(world, site, window):
 )
 def rollback_with(world, options):
     words = ("rollback", "--yes", "--wait", "none", "--allow-removals", len(world.servers), *options.split())
-    changes.check_possible(world.request("rollback", words))
-    changes.check_rollback_target(world)
+    changes.check_possible(changes.roll_back(world, words))
 
 
 @registry.fault(
