@@ -66,6 +66,7 @@ KEYS = {
         "start_timeout": ("2m",),
         "restart": ("on-failure",),
         "drift": ("repair",),
+        "data_directory": STEP,
         "lease": ("50s",),
         "voters": ({"exclude": ["b1c"]},),
         **_all(OMITTED, "synced promote position stateful"),
