@@ -47,6 +47,14 @@ def close_branch(world, site, options, expel):
             world.wait(3.0)
             for server in servers:
                 _expel(world, world.servers[server])
+            world.at_end(lambda: _close_again(world, site))
+
+
+def _close_again(world, site):
+    """An undo may have brought the branch back, and its revoked servers can never connect."""
+    rows = world.tiercast("servers", "-o", "json")
+    if rows.status == 0 and any(row["site"] == site and row["sync"] != "expelled" for row in rows.json()):
+        world.apply(lambda _wanted: None, f"--replace --now --allow-removals {len(world.servers)}")
 
 
 def _expel(world, server):

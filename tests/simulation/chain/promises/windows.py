@@ -118,7 +118,8 @@ def _affects(records, request, server):
         one.is_certain and not changes.can_undo(one) and one.kind in {"apply", "rotate"}
         for one in earlier[1:]
     )
-    return not is_certain or _roles(earlier[-1], server) != _roles(request, server)
+    replaced = earlier[-2:] if "--replace" in request.words else earlier[-1:]  # the last may never be active
+    return not is_certain or any(_roles(one, server) != _roles(request, server) for one in replaced)
 
 
 def _roles(request, server):
@@ -190,7 +191,8 @@ def _local(records, run):
 
 
 def _wants_turns(request):
-    return any(request.option(name) for name in ("stages", "keep", "by", "window", "urgent"))
+    is_by_site = request.option("by") == "site"  # `server` is the default, and asks for nothing
+    return is_by_site or any(request.option(name) for name in ("stages", "keep", "window", "urgent"))
 
 
 def _must_keep(records, role, setting, old, new):
