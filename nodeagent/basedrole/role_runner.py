@@ -263,8 +263,8 @@ class Lane:
         name, data = f"{REMEMBERED}/{good.name}.json", msgspec.json.encode(good)
         try:
             await anyio.to_thread.run_sync(memory.write, name, data)
-        except OSError:
-            log.crashed("cannot store the last good parameters", role=self.name)
+        except OSError as problem:
+            log.warning("cannot store the last good parameters", role=self.name, reason=str(problem))
 
     def _background(self, life: Life, function: Callable[[], Awaitable[None]]) -> None:
         scope = anyio.CancelScope()
