@@ -85,7 +85,9 @@ def with_way_back(
         members = (signed.content for signed in admissions.values())
         servers &= {one.name for one in members if effective.is_early(lost, one.server_id, one.site)}
     is_overdue = lost.unconfirmed is not None
-    conditions = objects.Conditions("", *keep, restarts.REVERT, forced=is_overdue, overdue=is_overdue)
+    conditions = objects.Conditions(
+        "", keep.replicas, keep.per, restarts.REVERT, forced=is_overdue, overdue=is_overdue
+    )
     change = objects.Pending(_EARLIER_GENERATION, conditions, withdrawn=True)
     listed = (restarts.selecting(change, servers, sorted(document.servers)), *settings_or_new.pending)
     return msgspec.structs.replace(settings_or_new, pending=listed)

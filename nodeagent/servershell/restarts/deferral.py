@@ -329,11 +329,13 @@ def _describe(wait: restart_gate.Wait, waiting: planning.Schedule) -> str:
                 override += ", or `tiercast server open-window` if that replica is offline"
             return f"{revision} cannot start until {awaited} (--keep); to override this, run {override}"
         case _Reason.ROLLOUT:
-            cause = "the coordinator holds this server back; see `tiercast rollout`"
+            return _describe_turn(revision, "the coordinator holds this server back; see `tiercast rollout`")
         case _Reason.TURN | _Reason.DATA:  # `data_guard` reports its own waits
-            cause = (
-                f"after {wait.subject}" if wait.subject else "checking its programs and the other replicas"
-            )
+            checking = "checking its programs and the other replicas"
+            return _describe_turn(revision, f"after {wait.subject}" if wait.subject else checking)
+
+
+def _describe_turn(revision: str, cause: str) -> str:
     return f"waiting for its turn to start {revision} ({cause})"
 
 
