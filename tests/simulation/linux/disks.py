@@ -1,8 +1,9 @@
 """Full disks. While `Machine.full_folder` is set, the machine's processes get no further space in that folder."""
 
+import builtins
 import errno
+import io
 import os
-import pathlib
 
 from tests.simulation.linux.kernel import KERNEL
 
@@ -12,8 +13,7 @@ BLOCK_BYTES = 4096
 def install():
     for name in ("write", "pwrite", "pwritev", "posix_fallocate"):
         setattr(os, name, _limited(getattr(os, name), _END_OF[name]))
-    for name in ("write_bytes", "write_text"):
-        setattr(pathlib.Path, name, _emptying(getattr(pathlib.Path, name)))
+    builtins.open = io.open = _opening(open)
     mkdir, statvfs = os.mkdir, os.statvfs
 
     def make_folder(path, mode=0o777, *, dir_fd=None):
@@ -62,13 +62,29 @@ def _limited(write, end_of):
     return limited
 
 
-def _emptying(write):
-    """These methods truncate the file before they fail."""
+def _opening(open_file):
+    """Python's file objects do not call `os.write`."""
 
-    def emptying(path, data, *arguments, **options):
-        if data and _is_full(path):
-            write(path, data[:0])
-            raise _no_space()
-        return write(path, data, *arguments, **options)
+    def opening(file, mode="r", *arguments, **options):
+        stream = open_file(file, mode, *arguments, **options)
+        return _LimitedFile(stream) if set(mode) & set("wax+") and _is_full(stream.fileno()) else stream
 
-    return emptying
+    return opening
+
+
+class _LimitedFile:
+    def __init__(self, stream):
+        self._stream = stream
+        self._write = _limited(lambda _descriptor, data: stream.write(data), _END_OF["write"])
+
+    def write(self, data):
+        return self._write(self._stream.fileno(), data)
+
+    def __getattr__(self, name):
+        return getattr(self._stream, name)
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, *_exception):
+        self._stream.close()
