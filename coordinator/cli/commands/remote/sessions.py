@@ -41,7 +41,15 @@ class Sessions:
         except UnicodeEncodeError:
             raise errors.UsageError("the arguments must be valid UTF-8") from None
         ask = api_client.post(f"{EXEC}/{action}", body, self._console.random.token(16))
-        return self._client.call(msgspec.structs.replace(ask, timeout_s=timeout_s))
+        try:
+            return self._client.call(msgspec.structs.replace(ask, timeout_s=timeout_s))
+        except errors.TiercastError as error:
+            if api_client.unknown_field(error) not in {"stdin", "separate_stderr", "role"}:
+                raise
+            raise errors.RefusedError(
+                "the system runs an older version that does not support -i, --raw or --as",
+                hint="upgrade the servers that run the roles of type ws and mic",
+            ) from None
 
     def read(
         self, offsets: Mapping[str, int], *, stop: bool = False, wait_s: float = WAIT_S
