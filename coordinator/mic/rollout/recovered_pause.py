@@ -8,7 +8,7 @@ from coordinator.mic.rollout import cohorts, recovered_limits, transaction
 from coordinator.mic.state import rollout_record
 from coordinator.propagation.protocol import restarts
 
-REASON = "the rollout was paused or had stopped before the recovery"
+REASON = "the rollout was paused, stopped or frozen before the recovery"
 
 
 async def restore(ctx: context.RequestContext) -> None:
