@@ -44,7 +44,7 @@ async def _returning(ctx: context.RequestContext, added: set[names.RoleName]) ->
     known, result, records_ = ctx.component(_Renamed), _Identities(), ctx.state.records
     for digest in known.keys() - {record.digest for record in records_.values()}:
         del known[digest]
-    for revision in sorted(records_)[-1 - SEARCHED_BYTES // len(ctx.state.body) :] if added else ():
+    for revision in sorted(records_)[-1 - SEARCHED_BYTES // max(len(ctx.state.body), 1) :] if added else ():
         if (renamed := known.get(digest := records_[revision].digest)) is None:
             body = await ctx.body(revision) or b""
             renamed = known[digest] = (
