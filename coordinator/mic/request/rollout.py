@@ -190,9 +190,9 @@ def _between_steps(ctx: context.RequestContext) -> range:
 
 def _was_scheduled(rollout: state_records.Rollout | None) -> bool:
     """Return whether a revision had no fault, but was superseded while some servers waited for their time to start it."""
-    if rollout is None or rollout.overtaken != convergence.RolloutState.RUNNING:
+    if rollout is None or (rollout.overtaken or rollout.state) != convergence.RolloutState.RUNNING:
         return False
-    # An older release has only recorded `keep`, which a rollout with a window has unless the user turned it off.
+    # An older release, or a backup from before the next revision, has only recorded `keep`, which a window implies.
     return bool(rollout.keep) if rollout.was_scheduled is None else rollout.was_scheduled
 
 

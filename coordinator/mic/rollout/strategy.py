@@ -200,9 +200,8 @@ def warnings(
             message = f"the stages are omitted, because {obstacle}; to stage the rest of the change, apply that part separately"
             yield transition.Warned("stages", message)
     elif new := sorted(document.sites.keys() - ctx.state.document.sites.keys()):
-        yield transition.Warned(
-            "stages", f"new sites start their roles in the last stage: {wording.listing(new)}"
-        )
+        message = f"new sites start their roles in the last stage: {wording.listing(new)}"
+        yield transition.Warned("stages", f"{message}; to open them earlier, apply them before the rest")
 
 
 def _for_cohort(template: rollout_record.Step, cohort: records.Cohort) -> rollout_record.Step:

@@ -42,7 +42,7 @@ class Rollout(msgspec.Struct, frozen=True, array_like=True):
     keep_per: str = ""
     was_scheduled: bool | None = None
     """Whether servers were waiting for a window or a thaw when the next rollout superseded this one. The value is None
-    if release 0.4.0 or an older one wrote the entry.
+    if that was not recorded, for example by release 0.4.0.
     """
     is_step: bool = False
     """Whether the revision is an intermediate document of a migration."""

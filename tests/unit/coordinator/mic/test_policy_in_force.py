@@ -59,7 +59,7 @@ async def test_replicas_restart_together_if_nothing_asks_for_keep(chain, rollout
 async def test_a_release_keeps_its_canary_beside_a_new_site(chain, options):
     response = await chain.change(document("v2", rollout=PILOT, change=with_new_site), 30, **options)
     assert chain.versions() == "v2 v2 v1 v1 v1 v1"
-    assert "stages: new sites start their roles in the last stage: e" in response["warnings"]
+    assert any("in the last stage: e;" in warning for warning in response["warnings"])
     await chain.run(700, tick_s=20.0)
     assert (chain.versions(), "e" in chain.ctx.state.document.sites) == ("v2 v2 v2 v2 v2 v2", True)
 

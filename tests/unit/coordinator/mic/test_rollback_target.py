@@ -1,5 +1,6 @@
 """Which revision a rollback restores if the user names none."""
 
+import msgspec
 import pytest
 
 from coordinator.apitypes import base, holds
@@ -40,6 +41,19 @@ async def test_a_revision_that_waits_for_a_thaw_has_not_failed(chain):
     await chain.ask(Verb.FREEZE, holds.Freeze(seconds=1e5, site="b", message="stocktaking"))
     await chain.change(document("v2"), 10, skip_frozen=True)
     await chain.change(document("v2", change=with_shops(a="typo")), 10)
+    assert await target_of(chain) == 3
+
+
+@pytest.mark.parametrize(
+    "fields", [{}, {"state": "running", "overtaken": ""}], ids=["release 0.4.0", "restored from a backup"]
+)
+async def test_a_waiting_revision_is_recognised_in_an_incomplete_history(chain, fields):
+    await chain.change(document("v2"), 10, window=NIGHT)
+    waiting = chain.ctx.state.rollout
+    await chain.change(document("v2", change=with_shops(b="typo")), 20, urgent=True)
+    entries = chain.ctx.state.rollouts
+    entry = msgspec.structs.replace(entries[waiting], was_scheduled=None, **fields)
+    chain.ctx.state = msgspec.structs.replace(chain.ctx.state, rollouts={**entries, waiting: entry})
     assert await target_of(chain) == 3
 
 
