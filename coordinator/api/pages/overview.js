@@ -21,7 +21,7 @@ const failedCount = (state) => sum(state.sites.flatMap((site) => statesOf(site).
 
 // Lists the servers that have not converged or are offline, including the canaries of a staged rollout.
 export function unconverged({ rollout, next_revision: next }) {
-  const of = (view) => [...(view?.blocking ?? []), ...(view?.absent ?? [])].map((server) => ({ ...server, sync: serverState(server.sync) }));
+  const of = (view) => [...(view?.blocking ?? []), ...(view?.absent ?? [])].map((server) => ({ ...server, sync: server.sync === "held" ? "scheduled" : serverState(server.sync) }));
   return [...of(next).map((server) => ({ ...server, reason: `revision ${next.version[1]}: ${server.reason || look(server.sync).meaning}` })), ...of(rollout)];
 }
 
@@ -93,6 +93,12 @@ function notices(state) {
   ];
 }
 
+// The staff of a branch see their failed programs and jobs in a list of their own, with buttons.
+function withoutPrograms({ problems }) {
+  const others = (problems ?? []).filter(({ kind }) => kind !== "role" && kind !== "job");
+  return { problems: others, problems_count: others.length };
+}
+
 export function overview(main, { who }) {
   const [content, columns, alert] = [h("div", {}), h("div", { class: "columns" }), h("div", { role: "alert" })];
   const programs = who.central ? null : staffPrograms(who);
@@ -101,7 +107,7 @@ export function overview(main, { who }) {
   const draw = perFrame(() => {
     const { state } = live;
     if (!state) return refresh(content, heading("Waiting for the coordinator", { about: "The state of the system appears as soon as the coordinator responds." }));
-    refresh(content, headline(state, !who.central), notices(state), problemCard(state, isExpanded, expand), figures(state), current?.inProgress() && current.card(true), holdList(who, alert), unconvergedCard(state));
+    refresh(content, headline(state, !who.central), notices(state), problemCard(who.central ? state : withoutPrograms(state), isExpanded, expand), figures(state), current?.inProgress() && current.card(true), holdList(who, alert), unconvergedCard(state));
     refresh(columns, siteCard(state), who.central && card("Recent events", eventList()));
   });
   const current = who.central ? watchRollout(who, alert, draw) : null;
