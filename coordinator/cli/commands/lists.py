@@ -67,16 +67,18 @@ def servers(selector: selection.Selector, form: str, *, not_converged: bool) -> 
         console.say("\n".join(item.server for item in result))
     else:
         wide = form == "wide"
-        rows = [
-            (
-                *status.server_row(item),
-                *((", ".join(item.roles), status.versions(item), *machine_text.cells(item)) if wide else ()),
-            )
-            for item in result
-        ]
-        head = (*status.SERVER_HEAD, *(("ROLES", "VERSION", *machine_text.HEAD) if wide else ()))
+        rows = [(*status.server_row(item), *(_wide_cells(item) if wide else ())) for item in result]
+        head = (
+            *status.SERVER_HEAD,
+            *(("LEVEL", "ONLINE", "ROLES", "VERSION", *machine_text.HEAD) if wide else ()),
+        )
         console.say_coloured(condition_text.table(console, head, rows))
     return exits.Exit.OK
+
+
+def _wide_cells(server: base.ServerView) -> tuple[str, ...]:
+    online = "yes" if server.linked else "no"
+    return server.level, online, ", ".join(server.roles), status.versions(server), *machine_text.cells(server)
 
 
 @click.command()

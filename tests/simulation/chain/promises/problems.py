@@ -36,7 +36,7 @@ def _down(records, status, rows, now):
         site, server = row["site"], row["server"]
         runs = [run for run in records.runs if run.server == server]
         faults = records.disturbed(now, server=server, only={"power"})
-        if runs and any(fault.began_at < now - NOTICE_S for fault in faults):
+        if row["revision"] and any(fault.began_at < now - NOTICE_S for fault in faults):
             yield site, server, "", f"{server} is switched off"
         if records.disturbed(now - CRASH_LOOP_S, site=site, ignoring={"maintenance", "clock"}):
             continue  # the server's reports may be late, and its programs may have just started
