@@ -12,9 +12,10 @@ Invariants:
 """
 
 import enum
+import itertools
 import math
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 
 import msgspec
 
@@ -24,6 +25,7 @@ from coordinator.propagation.protocol import objects, restarts
 from coordinator.support import wording
 
 Reason = restarts.Reason
+LISTED = 3  # replicas of each kind in a shortfall, so that a set of thousands costs no more than a small one
 
 
 class Health(enum.StrEnum):
@@ -71,7 +73,7 @@ class Shortfall(msgspec.Struct, frozen=True):
     remaining: int
     keep: int
     missing: tuple[Replica, ...]
-    """The replicas on other servers that are not ready."""
+    """Some of the replicas on other servers that are not ready, including the kinds for which a restart waits."""
 
     def __str__(self) -> str:
         scope = f"{self.replica_set}{self.site and f' at {self.site}'}"
@@ -80,7 +82,7 @@ class Shortfall(msgspec.Struct, frozen=True):
             if self.remaining
             else "no working replica"
         )
-        return f"leaves {left} of {scope} without {wording.listing(map(str, self.missing), 2)}"
+        return f"leaves {left} of {scope} without {named(self.missing)}"
 
 
 class Go(msgspec.Struct, frozen=True):
@@ -107,7 +109,8 @@ class Budget:
     def __init__(self, replicas: Iterable[Replica] = ()) -> None:
         self._replicas: dict[tuple[names.RoleName, str], Replica] = {}
         self._ready = Counter[replica_sets.Key]()
-        self._missing: dict[replica_sets.Key, dict[names.RoleName, Replica]] = {}
+        self._down: dict[replica_sets.Key, list[Replica]] = {}
+        self._offline: dict[replica_sets.Key, list[Replica]] = {}
         for replica in replicas:
             self._add(replica)
 
@@ -117,7 +120,8 @@ class Budget:
             if replica.health is Health.READY:
                 self._ready[key] += 1
             else:
-                self._missing.setdefault(key, {})[replica.role] = replica
+                missing = self._offline if replica.health is Health.OFFLINE else self._down
+                missing.setdefault(key, []).append(replica)
 
     def _serving(self, restart: Restart) -> Iterator[Replica]:
         """Yield the replicas that serve until this restart stops them. A role that the budget does not know, because
@@ -144,9 +148,13 @@ class Budget:
                 stopped[key] += replica.health is Health.READY
         for key, count in stopped.items():
             remaining, keep = self._ready[key] - count, replica_sets.to_keep(key, owed.keep, owed.keep_per)
-            others = self._missing.get(key, {}).values() if remaining < keep else ()
-            if missing := tuple(replica for replica in others if replica.server != restart.server):
+            if remaining < keep and (missing := self._missing(key, restart)):
                 yield Shortfall(*key, remaining, keep, missing)
+
+    def _missing(self, key: replica_sets.Key, restart: Restart) -> tuple[Replica, ...]:
+        kinds = (self._down.get(key), self._offline.get((key[0], restart.site)), self._offline.get(key))
+        others = ((one for one in kind or () if one.server != restart.server) for kind in kinds)
+        return tuple(dict.fromkeys(one for kind in others for one in itertools.islice(kind, LISTED)))
 
 
 class Situation(msgspec.Struct, frozen=True, kw_only=True):
@@ -186,7 +194,7 @@ def may_restart(restart: Restart, situation: Situation) -> Go | Wait:
     shortfalls = () if situation.budget is None else tuple(situation.budget.shortfalls(restart))
     for shortfall in shortfalls:
         if awaited := [replica for replica in shortfall.missing if _is_awaited(replica, restart)]:
-            return Wait(Reason.KEEP, wording.listing(map(str, awaited), 2), shortfall=shortfall)
+            return Wait(Reason.KEEP, named(awaited), shortfall=shortfall)
     return Go(shortfalls)
 
 
@@ -209,3 +217,8 @@ def _is_awaited(replica: Replica, restart: Restart) -> bool:
     if replica.health is not Health.OFFLINE:
         return True
     return replica.site == restart.site and restarts.awaits_offline(restart.conditions)
+
+
+def named(replicas: Sequence[Replica]) -> str:
+    """Name the missing replicas of a shortfall. The list may be incomplete, so the others are not counted."""
+    return ", ".join(map(str, replicas[:2])) + (" and others" if replicas[2:] else "")

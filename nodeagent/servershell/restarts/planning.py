@@ -13,6 +13,8 @@ from coordinator.propagation.parent import restart_permits
 from coordinator.propagation.protocol import objects, restarts
 from nodeagent.servershell.restarts import postponement
 
+AWAITED_SERVERS = 32  # of the latest turns before its own, so that a request stays small at a large site
+
 
 class Schedule(msgspec.Struct, frozen=True):
     """The conditions under which this server may start a revision: its maintenance window, its position in the
@@ -130,7 +132,7 @@ def _in_turn(
     whole = switch.counting(owed.keep_per)
     turns = replica_sets.turns(whole, owed.keep, owed.keep_per, window.promoted)
     turn = turns.get(server, 0)
-    earlier = tuple(sorted(other for other in others if turns[other] < turn))
+    earlier = tuple(sorted((one for one in others if turns[one] < turn), key=lambda one: (turns[one], one)))
     needs_clearance = bool(owed.period and turn) and not replica_sets.Layout(whole, window.promoted).is_local(
         server, sets, owed.keep, owed.keep_per
     )
@@ -147,7 +149,7 @@ def _in_turn(
     is_uncertain = planned.is_cleared or (window.cleared is None and not is_cut_off)
     permit = msgspec.structs.replace(
         permit,
-        after=earlier if owed.period else (),
+        after=earlier[-AWAITED_SERVERS:] if owed.period else (),
         awaits_offline=restarts.awaits_offline(owed) and not is_uncertain,
     )
     replicas = restart_permits.other_replicas(wanted, server, permit)

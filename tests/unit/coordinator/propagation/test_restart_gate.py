@@ -40,7 +40,7 @@ def test_the_first_condition_that_is_not_met_is_the_reason():
     for name in list(facts):
         reasons.append(may_restart(restart(period="22:00-05:00"), Situation(**facts)).reason)
         del facts[name]
-    assert reasons == list(Reason)
+    assert reasons == [reason for reason in Reason if reason is not Reason.DATA]
     assert may_restart(restart(period="22:00-05:00"), Situation()) == Go()
 
 
@@ -85,6 +85,13 @@ def test_a_change_passes_the_conditions_that_it_overrides(conditions, situation)
 def test_only_ready_replicas_count_towards_keep(replicas, conditions, expected):
     verdict = may_restart(restart(**conditions), Situation(budget=budget(**{"a1": "ready", **replicas})))
     assert ("wait" if not isinstance(verdict, Go) else "short" if verdict.shortfalls else "go") == expected
+
+
+def test_an_offline_replica_of_the_own_site_is_found_among_many_of_other_sites():
+    replicas = budget(**{f"b{n}": "offline" for n in range(100)}, a1="ready", a2="offline")
+    verdict = may_restart(restart(keep_per="system"), Situation(budget=replicas))
+    assert verdict.subject == "shopa2 on a2 (offline)"
+    assert len(verdict.shortfall.missing) <= 2 * restart_gate.LISTED
 
 
 def test_two_restarts_cannot_rely_on_each_other():
