@@ -23,6 +23,7 @@ READ_S = 1.0
 ASK_S = 2.0  # between requests for a permit
 TURN_S = 60.0  # how long a turn is assumed to take if nobody can confirm that it has ended
 QUICK_TURN_S = 3.0  # the head start of each turn, so that the servers ask for their permits in order
+PERMIT_S = restart_permits.UNUSED_S / 2  # the relay may soon give an unused permit to another server
 GRACE_S = 600.0  # a server that was held for another replica still follows that replica just after the window closes
 
 _Reason = restart_gate.Reason
@@ -78,6 +79,8 @@ class Deferral:
         """When to ask for a permit next. It is infinite during a request."""
         self._silent_since = math.inf
         """Since when the requests for a permit have failed."""
+        self._granted_at: list[float] = []
+        """When the server has received a permit for this turn."""
         self._denial = ""
         """What the server had to wait for when its permit was last denied."""
 
@@ -107,6 +110,7 @@ class Deferral:
 
     def _give_up_turn(self) -> None:
         self._turns_began, self._ask_at, self._silent_since, self._denial = None, -math.inf, math.inf, ""
+        self._granted_at.clear()
         self._postponement.start_again()
 
     # --- time ----------------------------------------------------------------------------------------------------------
@@ -268,11 +272,21 @@ class Deferral:
         if replicas_down is None:
             replicas_down = self._decide_without_relay(waiting, now, reported)
         if replicas_down == "":
+            self._granted_at.append(now)
             self.state = State.DUE
             return
         self._denial = (replicas_down or self._denial)[: limits.DETAIL_CHARACTERS // 2]
         self._postponement.start_again()
         self._advance(waiting, now)
+
+    def renews_permit(self, now: float) -> bool:
+        """Return whether the permit has expired while the server handed its data over, and if so, ask for it again.
+        This happens only once, so that slow handovers cannot delay the restart permanently.
+        """
+        if not self.is_due or len(self._granted_at) != 1 or now < self._granted_at[0] + PERMIT_S:
+            return False
+        self.state = State.AWAITING_PERMIT
+        return True
 
     def _decide_without_relay(
         self, waiting: planning.Schedule, now: float, reported: Mapping[names.RoleName, bool] | None

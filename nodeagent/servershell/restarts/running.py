@@ -151,7 +151,11 @@ class Running:
             self.content = accepted.running(
                 effective.running(accepted.target.content, self._server, names.SiteName(""), expired=True)
             )
-        elif is_due and self.data_guard.allows(own, current, wanted, now):
+        elif (
+            is_due
+            and self.data_guard.allows(own, current, wanted, now)
+            and not self.deferral.renews_permit(now)
+        ):
             self.deferral.follow(None, now)
             self.content = wanted
         else:

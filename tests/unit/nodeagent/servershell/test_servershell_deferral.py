@@ -167,6 +167,16 @@ def test_a_revision_passes_through_the_states_in_order():
     assert [*states, machine.state] == list(deferral.State)
 
 
+def test_a_permit_that_was_not_used_in_time_is_requested_once_more():
+    machine, late = deferral.Deferral(), restart_permits.UNUSED_S
+    machine.follow(WITH_PEER, 0.0)
+    machine.read(utc("2026-01-10 01:00"), 0.0)
+    machine.answered(machine.next_request(0.0)[0], "", 0.0)
+    assert (machine.renews_permit(1.0), machine.renews_permit(late), machine.is_due) == (False, True, False)
+    machine.answered(machine.next_request(late)[0], "", late)
+    assert (machine.renews_permit(3 * late), machine.is_due) == (False, True)
+
+
 def test_a_permit_for_an_earlier_schedule_is_ignored():
     machine, schedule = deferral.Deferral(), replace(NIGHTLY, permit=restart_permits.Request(5, "", 1, ()))
     machine.follow(schedule, 0.0)
