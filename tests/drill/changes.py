@@ -114,6 +114,23 @@ def _calm_branches(chain):
     return [(name,) for name in chain.branches if chain.is_calm(name)]
 
 
+@step(lambda chain: [(name,) for (name,) in _calm_branches(chain) if len(chain.branches[name].servers) == 2])
+def lose_a_replica_before_the_window(chain, name):
+    """Switch a server off after the plan. The other replica is then the last one, and must not restart."""
+    last, lost = chain.branches[name].servers
+    if chain.off or _has_waiting_release(chain):
+        return  # an earlier plan may have announced the restart
+    release(chain, name, "window-nowhere")
+    faults.power_cut(chain, lost)
+    time.sleep(promises.SEEN_S)
+    starts = len(chain.record.starts(last))
+    chain.record.lift_windows()
+    chain.run("rollout", "resume", "--now")
+    if chains.until(lambda: len(chain.record.starts(last)) > starts, 10):
+        chain.record.violations.append(f"P2: {last} restarted the last working replica while {lost} was off")
+    faults.power_on(chain, lost)
+
+
 @step(_calm_branches)
 def broken_release(chain, name):
     """Release a program that does not start, in a window that is open only at one branch."""
