@@ -201,8 +201,8 @@ class Node:
         state = self._layout.state / wanted.identity
         state.mkdir(mode=0o700, parents=True, exist_ok=True)
         log_path = str(self._layout.logs / f"{wanted.name}.log")
-        is_unchanged = wanted.name not in self._started and hooks.view().version == self._spec.version
-        self._started.add(wanted.name)
+        is_unchanged = wanted.identity not in self._started and hooks.view().version == self._spec.version
+        self._started.add(wanted.identity)
         return role.Context(
             role=wanted.name,
             server=wanted.server,

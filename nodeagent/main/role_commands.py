@@ -186,7 +186,7 @@ def run_job(directory: str | None, role: str, parameters: Mapping[str, str] | No
     role = state.role
     if state.type not in references.JOBS:
         raise errors.RefusedError(f"{role} is a role of type {state.type}, and only jobs can be run")
-    folder = job_folder.Folder(server.layout.root, role)
+    folder = job_folder.Folder(server.layout.root, state.identity or role)
     request = job_folder.Request(
         clock.SystemClock().wall(), clock.SystemRandom().token(8), job_messages.LOCAL, parameters or {}
     )

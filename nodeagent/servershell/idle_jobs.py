@@ -66,7 +66,8 @@ class IdleJobs:
         return is_confirmed and item.name not in self._attended and self._shell.crew.may_become_dormant(item)
 
     def _folders(self, item: node.Node) -> list[job_folder.Folder]:
-        return [job_folder.Folder(self._directory, role) for role in item.roles]
+        roles = () if item.planned is None else item.planned.roles
+        return [job_folder.Folder(self._directory, placed.identity) for placed in roles]
 
     def _last_runs(self, folders: Sequence[job_folder.Folder]) -> object | None:
         """Return a value that changes with every run, or None if one of the jobs is not idle."""

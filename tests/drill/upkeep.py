@@ -27,6 +27,15 @@ def add_standby(chain, name, order):
         result(chain.apply(wait="40s"))
 
 
+@step(_groups, weight=2)
+def remove_standby(chain, name):
+    """If the standby is the active instance, it must hand over first."""
+    with changes.requested(chain) as result:
+        changes.plain(chain)
+        chain.branches[name].standby_order = 0
+        result(chain.apply(wait="40s"))
+
+
 @step(lambda chain: [(name, seconds) for name in chain.branches for seconds in ("5", "10", "20")])
 def change_lease(chain, name, stop_timeout_s):
     with changes.requested(chain) as result:

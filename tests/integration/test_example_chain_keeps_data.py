@@ -109,6 +109,7 @@ def branch():
                 memory_directory.remove_all(world.directory(name))
 
 
+@pytest.mark.timeout(900)
 def test_no_acknowledged_write_is_lost_when_the_branch_is_renamed_and_its_database_is_rebuilt(branch):
     branch.apply("b001")
     branch.visitors.start()

@@ -32,6 +32,7 @@ States = Mapping[tuple[names.ServerName, names.RoleName], str]
 """The state of each reachable instance of a standby set, such as `active` or `synced`, by server and role."""
 _Role = expansion.PlacedRole
 _Obstacle = change_rules.Obstacle
+RULES = frozenset({"D14", "D15"})
 _DIRECTORIES = ("data_directory", "directory")
 _PATH = re.compile(r"(?:\{state\}|(?<![\w:/}]))/[\w./{}-]*")
 
@@ -66,7 +67,7 @@ def obstacles(
         elif len(set(map(_set_of, heirs))) > 1:
             yield _split(members, heirs)
         elif states is not None:
-            yield from _handed_over(pair, (members, heirs), states, older)
+            yield from _handed_over(members, heirs, states, older)
         for before in members:
             if (after := new.roles.get(_key(before))) is not None:
                 yield from _renamed(pair, before, after, older)
@@ -269,13 +270,9 @@ def _how_to_state(pair: document_pair.Pair, lost: _Role, successors: list[_Role]
 
 
 def _handed_over(
-    pair: document_pair.Pair,
-    roles: tuple[list[_Role], list[_Role]],
-    states: States,
-    older: Collection[names.ServerName],
+    members: list[_Role], heirs: list[_Role], states: States, older: Collection[names.ServerName]
 ) -> Iterator[_Obstacle]:
-    """Check a standby set that loses an instance. `roles` holds its instances, and those that remain."""
-    members, heirs = roles
+    """Check a standby set of whose instances only `heirs` remain."""
     remaining = set(map(_key, heirs))
     state = {_key(one): states.get((_key(one).server, one.name), "") for one in members}
     active = next((one for one in members if state[_key(one)] == "active"), None)
@@ -292,8 +289,6 @@ def _handed_over(
     if outdated and "standby" not in heirs[0].params:
         message = f"{subject}, and {wording.listing(outdated)} must run {features.release(features.HANDOVER.since)} to hand it over first"
         yield _Obstacle("D15", title, message, steps)
-    elif active is not None and active.server not in pair.new_places and not is_synced:
-        yield _Obstacle("D15", title, f"{subject}, and no remaining standby is synced", steps)
     elif not all(one.second for one in leaving):  # the last step of a move has waited for its handover
         condition = "" if is_synced else " once that instance is synced"
         message = f"{_listed(leaving)} stops{' and, if it is active,' if active is None else ' and'} hands over to {_listed(heirs)}{condition}"

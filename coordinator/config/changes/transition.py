@@ -164,6 +164,15 @@ def plan(  # noqa: PLR0913 the state of the world, each part by name
     )
 
 
+def of_adoption(change: Plan) -> Plan:
+    """Return the plan for a revision that a site already runs. The restored document that it replaces is older, so
+    that document's instances no longer have the data, and rules D14 and D15 would protect the wrong copy.
+    """
+    refusals = tuple(one for one in change.refusals if one.rule not in data_sets.RULES)
+    verdict: Verdict = "direct" if change.refusals and not refusals else change.verdict
+    return msgspec.structs.replace(change, verdict=verdict, refusals=refusals)
+
+
 def _warn_of_data_loss(
     difference: diff.Difference, older: versions.Older
 ) -> tuple[diff.Difference, tuple[Warned, ...]]:

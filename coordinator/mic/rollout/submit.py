@@ -285,6 +285,8 @@ async def _propose(
     restored = change.source.revision if change.is_rollback else 0
     is_known = restored and not history.was_never_active(ctx, restored)
     change_plan = await planning.plan(ctx, document, caller.entry, restored=restored if is_known else 0)
+    if change.adopted is not None:
+        change_plan = transition.of_adoption(change_plan)
     if change_plan.verdict != "unchanged" and not (change.is_rollback or change.source.revision):
         warnings = (*change_plan.warnings, *await undone.warnings(ctx, document))
         warnings += tuple(await receiver_warnings.of(ctx, document.document))

@@ -10,7 +10,7 @@ The servers of a site vote if all of these conditions hold:
 If the number of voting servers is even, the coordinator votes too. If any condition does not hold, the coordinator
 decides alone.
 
-The members and the lease follow the revisions that the servers report, which can differ from the active document.
+The members, their addresses and the lease follow the revisions that the servers report, which can differ from the active document.
 """
 
 from collections.abc import Container, Iterator, Mapping, Sequence
@@ -95,6 +95,8 @@ def settings_of(
     voters, and the lease of the instances whose servers do not report one.
     """
     record, lease_s = participant.record, _lease_s(contest, participant, now)
+    seen = participant.view(now).seen
+    wanted = tuple(_at_running_address(member, record, seen.get(member.instance)) for member in wanted)
     instances = tuple(member.instance for member in wanted)
     contest = msgspec.structs.replace(contest, instances=instances, lease_s=lease_s)
     servers = candidates(contest, record, fleet)
@@ -139,6 +141,14 @@ def members(contest: standby.Contest) -> tuple[records.Member, ...]:
         moves_to = None if home == instance.server else standby.Instance(home, instance.role)
         result.append(records.Member(instance, contest.addresses[instance], moves_to))
     return tuple(result)
+
+
+def _at_running_address(
+    member: records.Member, record: records.Record, seen: succession.Seen | None
+) -> records.Member:
+    """Return a member with the address that it has in its server's revision, as far as that is known."""
+    address = (record.member(member.instance) or member).address if seen is None else seen.told.address
+    return msgspec.structs.replace(member, address=address or member.address)
 
 
 def _lingering(

@@ -22,13 +22,15 @@ def desired_successor(
     """
     if intent.request is not None and intent.request.applies_to(record):
         return intent.request.to
-    member = record.member(record.holder)
-    if member is not None and member.moves_to is not None:
+    member, seen = record.member(record.holder), {} if view is None else view.seen
+    # A move waits until the holder's own server has started the revision, for example in its maintenance window.
+    is_home = member is not None and member.instance in seen and seen[member.instance].told.is_home
+    if member is not None and member.moves_to is not None and not is_home:
         return member.moves_to
-    for seen in view.seen.values() if view is not None else ():
-        heirs = [one for one in seen.told.heirs if record.member(one) is not None]
+    for one in seen.values():
+        heirs = [heir for heir in one.told.heirs if record.member(heir) is not None]
         if view is not None and heirs and record.holder not in heirs:
-            return min(heirs, key=lambda one: bool(obstacle(record, one, view)))
+            return min(heirs, key=lambda heir: bool(obstacle(record, heir, view)))
     return None
 
 

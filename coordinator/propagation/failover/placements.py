@@ -21,6 +21,7 @@ def described(
     """
     if placed is None:
         return replace(told, placement=activity.ABSENT, revision=revision)
+    told = replace(told, address=placed.address, is_home=not placed.second)
     if "standby" not in placed.params:  # the program runs without asking for a lease
         mode = activity.ACTIVE if told.mode == activity.UNKNOWN and told.has_run else told.mode
         return replace(told, mode=mode, placement=activity.PLAIN, revision=revision)

@@ -135,6 +135,10 @@ class Told(msgspec.Struct, frozen=True, array_like=True):
     """How far the files of a stopped instance have gone back in time. Infinity means that the data is certainly outdated."""
     heirs: tuple[standby.Instance, ...] = ()
     """If the server is waiting to start a revision that dissolves or shrinks the set, the instances that remain."""
+    address: str = ""
+    """The instance's address in the running revision."""
+    is_home: bool = False
+    """Whether the running revision places the role on this server, rather than only its `standby_on` instance."""
 
     @property
     def is_synced(self) -> bool:

@@ -51,7 +51,7 @@ class JobRole:
         `RoleRefusedError` if the program cannot run on this server.
         """
         self._context, self._params, self._program = context, params, program.Program(params, context)
-        self._folder = job_folder.Folder(pathlib.Path(context.server_directory), context.role)
+        self._folder = job_folder.Folder(pathlib.Path(context.server_directory), self._program.identity)
         self._planner = planner.Planner(
             self._folder.record(), is_resumed=context.is_resumed, boot_id=procfs.boot_id()
         )

@@ -47,7 +47,7 @@ class JobRequests:
         }
 
     def _folders(self) -> dict[str, job_folder.Folder]:
-        return {role: job_folder.Folder(self._directory, role) for role in self._jobs()}
+        return {role: job_folder.Folder(self._directory, job.identity) for role, job in self._jobs().items()}
 
     def _report(self, folders: dict[str, job_folder.Folder], known: Mapping[str, str]) -> job_messages.Report:
         jobs = {role: _since(folder.status(), known.get(role)) for role, folder in folders.items()}
@@ -80,7 +80,7 @@ class JobRequests:
             job_parameters.environment(job_parameters.of_role(job.params), order.parameters)
         except errors.RefusedError as error:
             raise operations.RejectedError(job_messages.BAD_PARAMETERS, error.message) from error
-        folder = job_folder.Folder(self._directory, order.role)
+        folder = job_folder.Folder(self._directory, job.identity)
         request = job_folder.Request(self._clock.wall(), order.run, job_messages.REQUEST, order.parameters)
         async with self._submitting:
             if code := await anyio.to_thread.run_sync(folder.submit, request):

@@ -11,7 +11,7 @@ from coordinator.apitypes import listed_steps
 from coordinator.cli import session, sources
 from coordinator.cli.commands.configuration import defaults
 from coordinator.cli.output import findings, plan_text, printing
-from coordinator.config import equivalence, model, reading
+from coordinator.config import equivalence, expansion, identities, model, reading
 from coordinator.config.changes import excerpt, rendering, transition
 from coordinator.config.migration import offline
 from coordinator.config.migration import rendering as way_rendering
@@ -36,7 +36,8 @@ def show(
     target = reading.check(
         sources.read(tuple(source)), catalogue, defaults.offline(shown, model.canonical(old))
     )
-    new = equivalence.kept(old, _document(target), target.texts.values())
+    new = identities.carried_over(expansion.expand(old), expansion.expand(_document(target)))
+    new = equivalence.kept(old, new, target.texts.values())
     today = dt.datetime.fromtimestamp(shown.clock.wall(), dt.UTC).date()
     change_plan = transition.plan([transition.Live(None, old)], new, catalogue, today=today)
     migration = offline.way(old, new, catalogue, today) if change_plan.verdict == "refused" else None

@@ -20,9 +20,25 @@ def check(records, now):
         if age_s > int(timeout.removesuffix("s")) + LATE_S:
             if is_disturbed and records.excuse("P6: the agent was not running at the deadline"):
                 continue
+            if _awaits_handover(records, request, run, now) and records.excuse("P6: a handover comes first"):
+                continue
             raise BrokenPromiseError(
                 "P6", f"{run} still runs {age_s:.0f} s after an unconfirmed change with --confirm {timeout}"
             )
+
+
+def _awaits_handover(records, request, run, now):
+    """Return whether the server has an instance of a database that the change has given a standby, and that standby
+    has the current data or the site's voters cannot say who has.
+    """
+    before = [one for one in records.accepted() if one.number < request.number][-1]
+    instances = [one for one in records.runs if (one.site, one.program) == (run.site, "db")]
+    added = [one for one in instances if one.role not in before.programs]
+    has_data = any(one.is_active and one.ended_at > now - LATE_S for one in added)
+    is_undecided = records.disturbed(
+        now - LATE_S, site=run.site, only={"power", "cut", "pause", "agent", "disk"}
+    )
+    return any(one.server == run.server for one in instances) and added and (has_data or is_undecided)
 
 
 def unconfirmed(records, now):

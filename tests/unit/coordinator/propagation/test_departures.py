@@ -4,7 +4,8 @@ import pytest
 from msgspec.structs import replace
 
 from coordinator.config import active_references, expansion, standby
-from coordinator.propagation.failover import departures, electorate, records
+from coordinator.propagation.failover import departures, electorate, evidence, handovers, placements, records
+from coordinator.propagation.protocol import activity
 from tests.support import source_documents
 from tests.unit.coordinator.config.test_data_sets import GROUP
 
@@ -55,3 +56,25 @@ def test_a_shop_follows_an_instance_that_its_own_revision_does_not_have():
     }
     shop = active_references.following(ALONE, ALONE.roles["b001-shop1"], active)
     assert shop.references == {"address:b001-pg": "10.1.1.11"}
+
+
+def test_a_move_hands_over_only_once_the_server_of_the_holder_runs_its_revision():
+    def moved(home, other):
+        pair = {
+            "templates": {"pg": {"params": {"standby": ["follow"], "synced": ["true"], "standby_on": other}}}
+        }
+        roles = {"a": ["ic", "shop1"], "b": ["shop2"]}
+        roles[home].append("pg")
+        return expansion.expand(
+            source_documents.compiled(pair, {"site_templates": {"branch": {"structure": roles}}})
+        )
+
+    before, after = moved("b", "a"), moved("a", "b")
+    members = electorate.members(standby.recorded_contests(after)["b001-pg"])
+    state = records.Record("b001-pg", settings=records.Settings(members), holder=FIRST)
+    for running, successor in ((before, None), (after, standby.Instance("b001-a", "b001-pg"))):
+        told = placements.described(
+            activity.Told(FIRST.role, "active"), state.name, standby.role_of(running, FIRST), 1
+        )
+        view = evidence.View({FIRST: evidence.Seen(told, True, True, False, 30.0)})
+        assert handovers.desired_successor(state, evidence.Intent(), view) == successor
