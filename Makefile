@@ -4,7 +4,7 @@ SHELL := /bin/bash
 .SHELLFLAGS := -eu -o pipefail -c
 .NOTPARALLEL:
 .DEFAULT_GOAL := help
-.PHONY: help demo dist check test test-system soak lint packages lock clean
+.PHONY: help demo dist docs check test test-system soak lint packages lock clean
 
 PYTHON ?= python3
 # Only the command line sets VERSION, because many environments have a variable of this name.
@@ -19,6 +19,7 @@ PIP := -m pip --disable-pip-version-check --no-input --quiet --quiet
 help:
 	@echo "make demo         Run two sites on this machine: apply a change, disconnect a site and let it catch up"
 	@echo "make dist         Build the release archive in dist/; PYTHONS, ARCHITECTURES and VERSION change what it contains"
+	@echo "make docs         Build the manual as a site with search in build/docs"
 	@echo "make check        Run the static checks and the fastest test suites"
 	@echo "make test         Run the static checks, the in-process tests and a system on loopback; needs no root"
 	@echo "make test-system  Run all other deterministic tests; as root, install the packages of packages.txt first"
@@ -33,6 +34,10 @@ demo: $(INSTALLED)
 
 dist: $(INSTALLED)
 	@$(BIN)/python -m distribution --pythons "$(PYTHONS)" --architectures "$(ARCHITECTURES)" --version "$(VERSION)"
+
+docs: $(INSTALLED)
+	@$(BIN)/python -m distribution.manual build/docs
+	@echo "built build/docs; to read it with search, run: python3 -m http.server --bind 127.0.0.1 --directory build/docs"
 
 check: lint
 	@$(BIN)/pytest --quiet --numprocesses 3 --dist loadscope tests/unit tests/scenarios tests/tidy

@@ -12,7 +12,7 @@ import click
 from coordinator import program
 from coordinator.artifacts import release
 from coordinator.support import units
-from distribution import archive, wheels
+from distribution import archive, manual, wheels
 from nodeagent.installer import install
 
 CHECKOUT = pathlib.Path(__file__).parent.parent
@@ -46,6 +46,7 @@ def main(pythons: str, architectures: str, version: str) -> None:
     with tempfile.TemporaryDirectory(dir=CHECKOUT / "build") as scratch:
         folder = pathlib.Path(scratch)
         archive.assemble(CHECKOUT, by_platform, version, folder)
+        manual.build(folder / "lib" / "any" / "coordinator" / "api" / "manual")
         index = archive.write_index(folder, version, platforms)
         path = archive.write(folder, index, CHECKOUT / "dist")
     name = path.relative_to(CHECKOUT)

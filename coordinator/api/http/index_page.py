@@ -8,6 +8,7 @@ from coordinator.apitypes import routes
 
 _TEXT = """\
 This is the web role of a Tiercast system. Open this address in a browser to use the web UI.
+The manual is at /docs/.
 
 From a terminal, on a machine that has a context for this system:
 

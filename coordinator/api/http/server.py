@@ -21,6 +21,7 @@ from coordinator.api.http import (
     event_stream,
     forwarding,
     index_page,
+    manual,
     pages,
     prometheus,
     request_log,
@@ -96,6 +97,7 @@ def application(  # noqa: PLR0913 what the process gives the HTTP side, each by 
     web_ui = pages.Pages()
     app.router.add_get("/", functools.partial(_serve_index, web_ui, index_page.text()))
     app.router.add_get("/pages/{name}", functools.partial(_page, web_ui))
+    app.router.add_get("/docs/{page:.*}", manual.Manual(manual.FOLDER).respond)
     if admin:
         sessions = session.Sessions(forwarder, random)
         app.router.add_get(sso.CALLBACK, functools.partial(_callback, web_ui))
