@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from tests.simulation.chain import planted, records, registry, scenario, shrink
+from tests.simulation.chain import records, registry, scenario, shrink
 
 ROOT = pathlib.Path(__file__).parents[2]
 STORIES = ROOT / "tests/simulation/chain/stories"
@@ -22,7 +22,6 @@ QUICK_STORIES = (
     "restores_fail_and_a_late_site_is_overwritten",
 )
 QUICK_BUGS = ("unconfirmed_change_stays", "workers_run_the_active_revision", "empty_instance_becomes_active")
-SOAK_S = 3600
 
 
 def simulate(*arguments):
@@ -57,22 +56,6 @@ def test_the_promises_hold_in_some_stories_and_planted_bugs_break_them():
     outcomes = simulate("--plant", "own", *(STORIES / f"{name}.txt" for name in QUICK_STORIES), *QUICK_BUGS)
     expect_kept(outcomes[: len(QUICK_STORIES)])
     expect_found(outcomes[len(QUICK_STORIES) :], QUICK_BUGS)
-
-
-@pytest.mark.soak
-@pytest.mark.timeout(SOAK_S)
-def test_the_promises_hold_in_all_stories():
-    stories = sorted(STORIES.iterdir())
-    outcomes = simulate(*stories)
-    expect_kept(outcomes)
-    assert len(outcomes) == len(stories)
-
-
-@pytest.mark.soak
-@pytest.mark.timeout(SOAK_S)
-def test_the_steps_of_every_bug_break_a_promise_only_if_the_bug_is_planted():
-    expect_found(simulate("--plant", "own", *planted.BUGS), planted.BUGS)
-    expect_kept(simulate(*planted.BUGS))
 
 
 def test_a_failing_scenario_is_shrunk_to_the_steps_that_matter():

@@ -6,7 +6,6 @@ import pytest
 from coordinator.apitypes import base, compatibility
 from coordinator.config import model
 from coordinator.config.changes import removal_guard
-from coordinator.mic import compatibility_mode
 from coordinator.mic.state import keys
 from coordinator.propagation import signed_revision
 from coordinator.store import commands
@@ -206,9 +205,8 @@ async def after_0_3(world, served):
 async def test_a_system_from_0_3_renders_its_templates_as_that_release_did_until_the_mode_is_turned_off():
     async def applied(served):
         assert (await world.ask(served, base.Verb.APPLY, base.Apply(source=source)))[0] == ""
-        return compatibility_mode.of_system(served.ctx, ""), served.ctx.state.expanded.roles["web1"].params[
-            "files"
-        ]["f"]
+        _, status = await world.ask(served, base.Verb.STATUS, base.Status())
+        return status["compatibility"], served.ctx.state.expanded.roles["web1"].params["files"]["f"]
 
     world, source = World(), with_template({"template": "{{ false | string }}"})
     served = await lead(world)
