@@ -5,6 +5,7 @@ import pytest
 
 from coordinator.apitypes import base, holds, stages
 from coordinator.config import document_keys, expansion
+from coordinator.config.changes import data_sets
 from coordinator.mic.restarts import pending
 from coordinator.mic.rollout import decide
 from coordinator.mic.state import failover, keys, records, rollout_store, rollout_summaries
@@ -237,8 +238,12 @@ async def test_waiting_servers_are_held_back(chain, cause):
 
 
 @pytest.mark.parametrize(("active", "promoted"), [("a1", ()), ("a2", ("a2",))])
-async def test_a_window_names_the_servers_on_which_a_standby_has_taken_over(chain, active, promoted):
+async def test_a_window_names_the_servers_on_which_a_standby_has_taken_over(
+    chain, monkeypatch, active, promoted
+):
     # The role types of the test world accept no standby commands, so the group bypasses the validation.
+    # The applied document therefore lacks the group, which the rules for data would reject.
+    monkeypatch.setattr(data_sets, "obstacles", lambda *_: ())
     expanded = expansion.expand(document(change=branches.with_standby))
     chain.ctx.state = msgspec.structs.replace(chain.ctx.state, expanded=expanded)
     chain.ctx.component(failover.Board).instances = {(active, f"shop{active}"): "active"}
