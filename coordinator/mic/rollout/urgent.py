@@ -120,16 +120,20 @@ async def without_rollout(ctx: context.RequestContext, record: Record) -> _Prepa
     own = await ctx.document(record.activated_as) if record.activated_as else None
     if own is None:
         return previous
-    with contextlib.suppress(merging.OverlapError, msgspec.ValidationError):
-        result, _ = await plan.beside(previous, merge.merged, own, own, previous.document, ctx.state.document)
-        released, active = (
-            await document_source.kept_revision(ctx, record.activated_as),
-            await secret_pins.active_document(ctx),
-        )
-        return await _with_source(
-            ctx,
-            _with_release_of(previous, result.base),
-            previous,
-            await _from_sources(ctx, released, previous, active),
-        )
+    released = await document_source.kept_revision(ctx, record.activated_as)
+    active = await secret_pins.active_document(ctx)
+    from_sources = await _from_sources(ctx, released, previous, active)
+    # If both have changed a value, the urgent change keeps it, unless the document is then invalid.
+    for winner, other in ((active, previous), (previous, active)):
+        with contextlib.suppress(merging.OverlapError, msgspec.ValidationError):
+            result, overlap = await plan.beside(
+                previous, merge.merged, own, winner.document, own, other.document
+            )
+            merged = await _with_source(ctx, _with_release_of(previous, result.goal), previous, from_sources)
+            if not overlap or from_sources is None:
+                return merged
+            separate = await plan.beside(
+                from_sources, document_source.with_release_of, ctx, from_sources, previous.document
+            )
+            return await plan.beside(separate, _with_pins, ctx, separate, (previous, merged), ())
     return previous

@@ -4,9 +4,10 @@ import msgspec
 import pytest
 
 from coordinator import names
-from coordinator.apitypes import base, migration, views
+from coordinator.apitypes import base, migration, stages, views
 from coordinator.config import model
 from coordinator.mic.state import migrations
+from coordinator.propagation.protocol import messages
 from tests.support import builders, mic_world
 
 pytestmark = pytest.mark.anyio
@@ -160,3 +161,22 @@ async def test_an_edit_that_cannot_be_merged_into_the_earlier_source_is_announce
     await system.ask(base.Verb.MIGRATE, migration.Act(act="cancel"))
     await system.settle()
     assert model.SOURCE_SCHEMA not in await system.text()
+
+
+async def test_an_abort_separates_an_urgent_change_from_the_rollout_within_one_parameter():
+    def priced(version, tax):
+        plain = msgspec.json.decode(source(greeting="{var:version} {var:tax}"))
+        plain["variables"] = {"version": version, **plain["variables"], "tax": tax}
+        return msgspec.json.format(msgspec.json.encode(plain), indent=1).decode()
+
+    system = await System().begin()
+    await system.apply(priced("v1", "7%"))
+    await system.settle()
+    content = system.state.content
+    ready = content.version, content.digest, messages.Level.READY, messages.Outcome.OK, names.Epoch(2, 1)
+    system.tree.say(system.servers[1], messages.AckState(*ready, speaks=messages.PROTOCOL))
+    await system.apply(priced("v2", "7%"), auto_revert=True)
+    await system.apply(priced("v2", "9%"), urgent=True)
+    await system.ask(base.Verb.STEER, stages.Steer(action="abort", any_kind=True))
+    assert system.state.document.roles["web1"].params["environment"] == {"GREETING": "v1 9%"}
+    assert await system.text() == priced("v1", "9%")

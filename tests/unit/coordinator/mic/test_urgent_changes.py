@@ -62,6 +62,14 @@ async def test_an_abort_keeps_the_urgent_change(chain, options):
     assert chain.versions() == "v1 v1 fix fix v1 v1"
 
 
+async def test_an_abort_keeps_an_urgent_change_of_the_same_value(chain):
+    await chain.change(document("v2"), 10, window=NIGHT)
+    await chain.change(document("v3"), urgent=True)
+    assert (await chain.steer("abort"))[0] == ""
+    await chain.run(20)
+    assert chain.versions() == "v3 v3 v3 v3 v3 v3"
+
+
 async def test_an_urgent_change_must_not_modify_what_the_staged_rollout_modifies(chain):
     await chain.change(document("v2"), 10, stages=("1",), stage_s=1.0)
     code, problem = await chain.apply(document("v3"), urgent=True)
