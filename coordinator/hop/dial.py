@@ -48,7 +48,10 @@ async def dial(
             connected = await resolver.connect(address, port, local_address)
         timeout_s = response_s(connected)
         async with asyncio.timeout(max(timeout_s, limits.HANDSHAKE_S)):
-            await tls_transport.start(connected, client, connection, server_side=False, response_s=timeout_s)
+            with resolver.handshake(connected):
+                await tls_transport.start(
+                    connected, client, connection, server_side=False, response_s=timeout_s
+                )
     except tls_transport.BusyError as error:
         raise BusyError(f"the server at {address}:{port} is too busy to accept another connection") from error
     except ssl.SSLCertVerificationError as error:

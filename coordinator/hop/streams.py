@@ -190,7 +190,8 @@ async def connecting(
             except BaseException:
                 connected.close()
                 raise
-            yield connected  # the TLS transport owns the socket from here on
+            with resolver.handshake(connected):
+                yield connected  # the TLS transport owns the socket from here on
     except OSError as error:
         raise errors.UnreachableError(
             f"{address[0]}:{address[1]} cannot be reached: {redaction.reason(error)}"

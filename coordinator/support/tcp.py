@@ -10,7 +10,7 @@ call is being cancelled.
 import asyncio  # noqa: TID251 the sockets of hop, api and store are asyncio's
 import socket
 import struct
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final
 
 FIRST_S: Final = 1.0
@@ -127,3 +127,36 @@ class Accepting:
 
     def _again(self) -> None:
         self._loop.add_reader(self._listener, self._ready)
+
+
+async def race(
+    attempts: Sequence[tuple[float, Callable[[], Awaitable[socket.socket]]]],
+) -> tuple[int, socket.socket]:
+    """Overlap connection attempts as in RFC 8305, and return the index and the socket of the first that succeeds.
+
+    Each attempt comes with the time that it leaves to the earlier ones. It starts sooner if one of them fails. If all
+    fail, the error of the last attempt is raised.
+    """
+    tasks: list[asyncio.Future[socket.socket]] = []
+    winner: asyncio.Future[socket.socket] | None = None
+    try:
+        while winner is None:
+            if len(tasks) < len(attempts):
+                tasks.append(asyncio.ensure_future(attempts[len(tasks)][1]()))
+            elif all(task.done() for task in tasks):
+                return len(tasks) - 1, tasks[-1].result()
+            delay_s = attempts[len(tasks)][0] if len(tasks) < len(attempts) else None
+            pending = [task for task in tasks if not task.done()]
+            await asyncio.wait(pending, timeout=delay_s, return_when=asyncio.FIRST_COMPLETED)
+            winner = next((task for task in tasks if task.done() and task.exception() is None), None)
+        return tasks.index(winner), winner.result()
+    finally:
+        for task in tasks:
+            if task is not winner:
+                task.cancel()
+                task.add_done_callback(_discard)
+
+
+def _discard(attempt: asyncio.Future[socket.socket]) -> None:
+    if not attempt.cancelled() and attempt.exception() is None:
+        attempt.result().close()

@@ -91,6 +91,7 @@ def _settings(directory: str | None) -> tuple[settings.Settings, settings.Layout
     help="Also try this address to reach the system. Use this option if none of the server's stored addresses is still valid. Can be repeated.",
 )
 @join_commands.LOCAL_ADDRESS
+@join_commands.PROXY
 @click.option(
     "--stop-nodes",
     is_flag=True,
@@ -103,6 +104,7 @@ def run(
     local_address: str | None,
     *,
     stop_nodes: bool,
+    proxy: str | None = None,
 ) -> None:
     """Run this server in the foreground. SIGTERM stops the server agent and leaves the worker processes running."""
     from nodeagent.main import run_server  # noqa: PLC0415 heavy, and only this command needs it
@@ -112,6 +114,8 @@ def run(
         run_server.adopt_identity(layout, identity)
     if places:
         run_server.look_at(layout, places)
+    if proxy is not None:
+        run_server.use_proxy(layout, proxy)
     raise SystemExit(run_server.run(layout, local_address, result.log_level, stop_nodes=stop_nodes))
 
 

@@ -17,7 +17,7 @@ import msgspec
 from coordinator import errors, limits, names
 from coordinator.hop import streams
 from coordinator.propagation.protocol import join_messages
-from coordinator.support import endpoints, redaction
+from coordinator.support import endpoints, http_proxy, redaction
 from coordinator.trust import join_lines, tls
 
 _Outcome = TypeVar("_Outcome")
@@ -94,20 +94,35 @@ class _TlsSession:
                 return outcome
 
 
+def _connect(place: Place, local_address: str | None, proxy: http_proxy.Proxy | None) -> socket.socket:
+    """Connect through the proxy, or directly if there is none or the proxy fails. Raises `OSError` on failure."""
+    source, failure = (local_address, 0) if local_address else None, ""
+    if proxy is not None:
+        try:
+            return proxy.tunnel(http_proxy.target(place.address, place.port), limits.HELLO_S)
+        except OSError as error:
+            failure = f"{proxy.label} failed: {redaction.reason(error)}"
+    try:
+        return socket.create_connection((place.address, place.port), limits.DIAL_TIMEOUT_S, source)
+    except OSError as error:
+        if failure:
+            raise http_proxy.ProxyError(f"{failure}; a direct connection also failed") from error
+        raise
+
+
 class Knock:
     """A connection from a joining machine to one server. Use it as a context manager."""
 
-    def __init__(self, place: Place, local_address: str | None = None) -> None:
+    def __init__(
+        self, place: Place, local_address: str | None = None, proxy: http_proxy.Proxy | None = None
+    ) -> None:
         """Connect to the server. Raises `UnreachableError` if the connection fails, and `ProtocolError` if the
         peer does not speak the join protocol.
         """
         self.place = place
-        source = (local_address, 0) if local_address else None
         with contextlib.ExitStack() as opened:
             try:
-                self._plain = opened.enter_context(
-                    socket.create_connection((place.address, place.port), limits.DIAL_TIMEOUT_S, source)
-                )
+                self._plain = opened.enter_context(_connect(place, local_address, proxy))
                 self._plain.settimeout(limits.HELLO_S)
                 self._plain.sendall(streams.JOIN.preface)
                 self._talk = _TlsSession(self._plain, tls.stranger_context())

@@ -34,6 +34,13 @@ LOCAL_ADDRESS = click.option(
     callback=_validate_address,
     help="Use this source address for outgoing connections. This option is needed if several servers share one machine.",
 )
+PROXY = click.option(
+    "--proxy",
+    default=None,
+    envvar="TIERCAST_PROXY",
+    metavar="URL",
+    help="Reach other sites through this HTTP proxy (or TIERCAST_PROXY). The server stores the setting; an empty value removes it.",
+)
 STDIN = "-"
 LINE_CHARACTERS = 4096  # a pipe holds that much without a reader; our lines have 147
 
@@ -59,6 +66,7 @@ def _layout(directory: str | None) -> settings.Layout:
 @click.option("--quiet", is_flag=True, help="Do not print the command that starts the server.")
 @click.option("-o", "output", type=click.Choice(["table", "json"]), default="table")
 @LOCAL_ADDRESS
+@PROXY
 @_DIR
 @yes_option.accepted
 def join(  # noqa: PLR0913 one parameter per option
@@ -71,6 +79,7 @@ def join(  # noqa: PLR0913 one parameter per option
     output: str,
     local_address: str | None,
     directory: str | None,
+    proxy: str | None = None,
 ) -> None:
     """Join this machine to a system as a server. LINE is a join token from `tiercast token create`; pass `-` to
     read it from standard input.
@@ -82,7 +91,7 @@ def join(  # noqa: PLR0913 one parameter per option
         (line,) = secret_input.piped(sys.stdin.buffer, new=True)
     elif line in sys.argv and len(line) < LINE_CHARACTERS and pathlib.Path(sys.argv[0]).is_file():
         _reexec_without_token(line)
-    from coordinator.host import clock, durations  # noqa: PLC0415 heavy from here on, and only this needs it
+    from coordinator.host import clock, durations, proxy_setting  # noqa: PLC0415 heavy from here on
     from coordinator.trust import join_lines  # noqa: PLC0415
     from nodeagent.main import disk_space, join_client, join_server  # noqa: PLC0415 as above
 
@@ -93,6 +102,7 @@ def join(  # noqa: PLR0913 one parameter per option
         tuple(dict.fromkeys(join_client.place(place) for place in places)),
         durations.seconds(timeout),
         any_clock=any_clock,
+        proxy=proxy_setting.parse(proxy),
         local_address=local_address,
     )
     dependencies = join_server.Means(clock.SystemClock(), clock.SystemRandom(), time.sleep, _print)

@@ -15,17 +15,17 @@ from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
 from coordinator import effects, errors, limits, names
-from coordinator.host import disk, settings, staging
+from coordinator.host import disk, proxy_setting, settings, staging
 from coordinator.propagation import mirror
 from coordinator.propagation.protocol import join_messages, objects
-from coordinator.support import backoff, redaction, wording
+from coordinator.support import backoff, http_proxy, redaction, wording
 from coordinator.trust import authority, certificates, join_lines, signing
 from nodeagent.main import join_client, leave_system, run_server
 
 KEY_FILE = "joining/server.key"
 LINE_FILE = "identity/line"
 """The file that holds the id of the join token with which this server joined."""
-LEFT_OVER = frozenset({"joining", "lock", "logs", "state", *staging.FOUND})
+LEFT_OVER = frozenset({"joining", "lock", "logs", "state", proxy_setting.FILE, *staging.FOUND})
 """The entries that a directory may already contain before a join, including those that `server leave` keeps."""
 PAUSE_MIN_S, PAUSE_MAX_S = 0.2, 5.0
 """Codes of temporary errors, after which the request is repeated."""
@@ -52,6 +52,7 @@ class Wanted(msgspec.Struct, frozen=True):
     timeout_s: float
     any_clock: bool = False
     local_address: str | None = None
+    proxy: http_proxy.Proxy | None = None
 
 
 class Means(msgspec.Struct, frozen=True):
@@ -105,6 +106,7 @@ def join(layout: settings.Layout, wanted: Wanted, means: Means) -> Joined:
     others = tuple(item for item in wanted.places if item != place)
     addresses = ((place.address, place.port), *((item.address, item.port) for item in others), *grant.parents)
     bundle = authority.Bundle(identity, grant.trust, grant.admission, tuple(dict.fromkeys(addresses)))
+    proxy_setting.store(layout.root, wanted.proxy)
     root.write(LINE_FILE, wanted.line.id.encode())
     run_server.adopt(layout, bundle)
     root.remove(KEY_FILE)
@@ -204,7 +206,7 @@ def _request_grant(
     rejects the request.
     """
     try:
-        with join_client.Knock(place, wanted.local_address) as knock:
+        with join_client.Knock(place, wanted.local_address, wanted.proxy) as knock:
             cluster, ca_pem = knock.vouched(wanted.line.pin)
             request, public = _request(wanted, key_pem, cluster, clock)
             answer = knock.ask(request)
