@@ -10,22 +10,24 @@ from collections.abc import Callable
 
 import anyio
 import anyio.abc
+import anyio.to_thread
 import msgspec
 
 from coordinator import effects, errors, names
 from coordinator.hop import credentials, driver, resolver
-from coordinator.host import clock, disk, event_loop, lock, logs, settings
+from coordinator.host import clock, disk, event_loop, lock, logs, proxy_setting, settings
 from coordinator.propagation.protocol import events as hop
 from coordinator.propagation.protocol import server_status
 from coordinator.support import redaction, syscalls, wording
 from coordinator.trust import authority, certificates, signing
 from nodeagent.installer import launcher as installed
-from nodeagent.main import disk_space, join_client, leave_system, mend_identity, service_manager
+from nodeagent.main import disk_space, join_client, leave_system, mend_identity, reserve, service_manager
 from nodeagent.servershell import shell
 from nodeagent.servershell.upgrades import installation
 from nodeagent.supervision import child_setup, fork_client, launcher
 
 ROOM_S = 5.0  # between two checks whether a full disk has space again
+REFILL_S = 600.0  # between two attempts to complete the reserve of disk space
 
 _LOG = logs.Log("servershell")
 
@@ -110,6 +112,13 @@ def look_at(layout: settings.Layout, places: tuple[str, ...]) -> None:
     root.write(authority.JOINED_FILE, msgspec.json.encode(tuple(wanted)))
 
 
+def use_proxy(layout: settings.Layout, url: str) -> None:
+    """Store or remove the server's proxy (`server run --proxy`). Raises `UsageError` for an invalid URL."""
+    proxy = proxy_setting.parse(url)
+    if layout.identity.is_dir():  # otherwise, `run` reports that there is no server
+        proxy_setting.store(layout.root, proxy)
+
+
 def clock_behind_s(identity: authority.Identity, wall_s: float) -> float:
     """Check whether this machine's clock is behind. If the current time `wall_s` is earlier than the creation of
     the server's identity, return the difference in seconds. Otherwise return 0. A wrong clock causes only a
@@ -144,6 +153,8 @@ def run(
     if installation.is_launched():
         syscalls.signal_on_parent_exit(signal.SIGKILL)  # the service manager knows only the launcher
     logs.configure(level=log_level)
+    if reserve.release(layout.root):
+        _LOG.error("the disk is full, so the server starts with its reserve", directory=str(layout.root))
     with disk_space.wanted(layout.root, f"run `tiercast server run --dir {layout.word}` again"):
         for folder in (layout.run, layout.logs, layout.nodes, layout.state):
             folder.mkdir(mode=0o700, exist_ok=True)
@@ -217,6 +228,7 @@ async def _serve(
 
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(_end_on_signal, agent, tasks.cancel_scope, manager)
+        tasks.start_soon(_keep_reserve, layout)
         if manager.present:
             tasks.start_soon(_report, agent, place.ground.clock, manager)
         await agent.run(ready)
@@ -225,6 +237,12 @@ async def _serve(
         else:
             manager.stopping("all worker processes have exited")
         tasks.cancel_scope.cancel()
+
+
+async def _keep_reserve(layout: settings.Layout) -> None:
+    while True:
+        await anyio.to_thread.run_sync(reserve.fill, layout.root)
+        await anyio.sleep(REFILL_S)
 
 
 async def _end_on_signal(

@@ -26,6 +26,7 @@ from nodeagent.roles.programs import (
     duty,
     finished,
     judging,
+    own_address,
     probes,
     process_tree,
     program,
@@ -87,6 +88,7 @@ class ProcessRole:
             return
         self._tree = process_tree.ProcessTree(context, params.stop)
         await self._tree.clean_up()
+        await own_address.wait(self._program)
         await startup.install(self._program)
         await server_order.wait_for_dependencies(self._program, durations.seconds(params.start_timeout))
         self._record = run_record.Record(context.log_path, context.clock)

@@ -8,6 +8,8 @@ import msgspec
 
 from coordinator import names
 
+HAD_ADDRESS = "had-address"
+"""An empty file in the folder of a worker process. It exists once the machine has had the address of that process."""
 FILE = "node.json"
 
 

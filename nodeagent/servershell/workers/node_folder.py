@@ -31,6 +31,7 @@ from nodeagent.supervision import active_state, control_group, orphans, ready_ma
 
 OWN = (
     spec.FILE,
+    spec.HAD_ADDRESS,
     "node.new",
     "process.json",
     "process.json.new",

@@ -1,0 +1,60 @@
+"""Keeps some disk space in reserve, so that a server can start after a reboot with a full disk.
+
+A start writes many small files, such as the boot counter and the records of the worker processes. The reserve consists
+of several files, so that it holds inodes too. Each start uses only what it needs, because whatever has filled the disk
+may take the rest before the next reboot.
+"""
+
+import contextlib
+import errno
+import os
+import pathlib
+import tempfile
+
+FOLDER = "reserve"
+FILES, FILE_BYTES = 64, 64 * 1024
+NEEDED_FILES = 16
+"""The part of the reserve that one start may use."""
+PLENTY_BYTES, PLENTY_INODES = 64 * 1024 * 1024, 1024
+"""The reserve is filled only if this much is free."""
+
+
+def release(root: pathlib.Path) -> bool:
+    """Give up a part of the reserve if the disk is full. Return whether that was necessary and possible."""
+    try:
+        files = sorted((root / FOLDER).iterdir())[:NEEDED_FILES]
+        if not files or not _is_full(root / FOLDER):
+            return False
+        for file in files:
+            file.unlink()
+    except OSError:
+        return False
+    return True
+
+
+def fill(root: pathlib.Path) -> None:
+    """Complete the reserve if the disk has plenty of space. This function blocks."""
+    with contextlib.suppress(OSError):
+        missing = [path for number in range(FILES) if not (path := root / FOLDER / str(number)).exists()]
+        if missing and _has_plenty(root):
+            (root / FOLDER).mkdir(mode=0o700, exist_ok=True)
+            for path in missing:
+                with path.open("wb") as file:
+                    os.posix_fallocate(file.fileno(), 0, FILE_BYTES)
+
+
+def _has_plenty(root: pathlib.Path) -> bool:
+    disk = os.statvfs(root)
+    return disk.f_bavail * disk.f_frsize >= PLENTY_BYTES and (
+        not disk.f_files or disk.f_favail >= PLENTY_INODES
+    )
+
+
+def _is_full(folder: pathlib.Path) -> bool:
+    """Try to allocate what a start needs, because the free space does not show quotas or the blocks kept for root."""
+    try:
+        with tempfile.TemporaryFile(dir=folder) as file:
+            os.posix_fallocate(file.fileno(), 0, NEEDED_FILES * FILE_BYTES)
+    except OSError as error:
+        return error.errno in {errno.ENOSPC, errno.EDQUOT}
+    return False

@@ -1,0 +1,57 @@
+"""Lets a program that uses its server's address wait for that address, which may arrive late after a boot.
+
+A program waits only for an address that the machine has had before. Any other address is either a mistake, which must
+be reported at once, or one that the program only announces, such as that of a router.
+"""
+
+import contextlib
+import errno
+import pathlib
+import socket
+
+import anyio
+
+from coordinator import role
+from coordinator.host import logs
+from coordinator.support import units
+from nodeagent.roles import process_params
+from nodeagent.roles.programs import program
+from nodeagent.supervision import spec
+
+PAUSE_S = 0.25
+SHARE_OF_TIMEOUT = 0.9
+"""The wait ends before `start_timeout`, so that the role reports the address rather than a timeout."""
+_LOG = logs.Log("process")
+
+
+async def wait(target: program.Program) -> None:
+    """Return when the program can start. Raises `RoleRefusedError` if its address does not come back in time."""
+    address, note = target.context.address, pathlib.Path(target.context.node_directory, spec.HAD_ADDRESS)
+    if not _is_used(target.params, address):
+        return
+    if not _is_missing(address):
+        with contextlib.suppress(OSError):
+            note.touch()  # noqa: ASYNC240 an empty file in a local folder
+    elif note.exists():  # noqa: ASYNC240 one look at a local folder
+        _LOG.info("waiting for the server's address", role=target.context.role, address=address)
+        with anyio.move_on_after(SHARE_OF_TIMEOUT * units.seconds(target.params.start_timeout)):
+            while _is_missing(address):  # noqa: ASYNC110 only a bind shows that an address is usable
+                await anyio.sleep(PAUSE_S)
+            return
+        raise role.RoleRefusedError("address_missing", f"this machine no longer has the address {address}")
+
+
+def _is_used(params: process_params.ProcessParams, address: str) -> bool:
+    text = repr(params)
+    return bool(process_params.ports(params)) or any(
+        word in text for word in ("{address}", "TIERCAST_ADDRESS", address)
+    )
+
+
+def _is_missing(address: str) -> bool:
+    try:
+        with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET) as probe:
+            probe.bind((address, 0))
+    except OSError as error:
+        return error.errno == errno.EADDRNOTAVAIL
+    return False
