@@ -1,16 +1,14 @@
 """The templates of the manual keep the data of a real Redis and a real PostgreSQL."""
 
-import os
 import pathlib
 import re
 import shutil
-import signal
 
 import pytest
 import yaml
 
 from tests.soak import replacements, standbys
-from tests.support import standby_site
+from tests.support import conditions, standby_site
 from tests.support.outage_system import until
 
 pytestmark = [pytest.mark.integration, pytest.mark.root, pytest.mark.system]
@@ -42,7 +40,7 @@ def test_redis_keeps_its_snapshot_and_is_replaced_when_it_is_suspended():
         second = replacements.add_standby(site)
         until(lambda: not second.lost("n1"), "the standby has every write")
         (pid,) = (pid for pid, (name, _) in standbys.processes(site, "n2").items() if name == "redis-server")
-        os.kill(pid, signal.SIGSTOP)
+        conditions.stopped([pid])
         until(lambda: site.ask("n1", site.database.write, 1) == "1", "the standby has taken over", 90.0)
         assert (first.lost("n1"), second.lost("n1")) == (0, 0)
 

@@ -82,7 +82,7 @@ def name_data_directory(world):
                 params = wanted["roles"][role].setdefault("params", {})
                 params["data_directory"] = params.get("directory", "{state}")
 
-    changes.apply(world, edit, "--now", 0)
+    changes.apply(world, edit, "--now")
 
 
 @registry.at_founding

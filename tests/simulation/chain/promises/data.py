@@ -31,7 +31,7 @@ def _is_documented(records, run, writer, lost):
     if writer.role != run.role and not all(document.roles_like(one, "db", run.site) for one in later):
         return records.excuse("P1: the operator has removed the whole database")
     if records.disturbed(lost[0], site=run.site, only={"image"}):
-        return records.excuse("P1: an old image of a disk cannot always be detected")
+        return records.excuse("P1: nothing shows that the disk is an old image")
     was_alone = any("group" not in request.document["roles"].get(run.role, {}) for request in requests)
     if (
         was_alone
