@@ -27,6 +27,7 @@ from nodeagent.supervision import (
     ready_marks,
     reaping,
     secret_cache,
+    server_time,
     spec,
 )
 
@@ -121,7 +122,7 @@ class Node:
             await self._host.stop(is_pause=True)
 
     def _are_jobs_idle(self) -> bool:
-        until = self._clock.wall() + IDLE_AHEAD_S
+        until = server_time.ServerClock(self._layout.root, self._clock).wall() + IDLE_AHEAD_S
         return all(job_folder.Folder(self._layout.root, name).is_idle_until(until) for name in self._started)
 
     async def _rotate_log(self) -> None:

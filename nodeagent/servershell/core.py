@@ -457,9 +457,11 @@ class Shell:
                 return self._route_outputs(self._scheduler.peers_answered(event, now), now)
             case events.Upgrading():
                 return []  # only the ack changes
-            case events.WallClock(wall):
+            case events.WallClock(wall, is_doubtful):
                 outputs = self._route_outputs(self._scheduler.check_line(now), now)
-                checked = self._scheduler.check_time(wall, now, self._verdict().roles)
+                checked = self._scheduler.check_time(
+                    wall, now, self._verdict().roles, is_doubtful=is_doubtful
+                )
                 return outputs + self._route_outputs(checked, now)
 
     def _retry(self, now: float) -> list[Output]:

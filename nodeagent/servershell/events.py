@@ -127,9 +127,10 @@ class PeersAsked(msgspec.Struct, frozen=True):
 
 
 class WallClock(msgspec.Struct, frozen=True):
-    """The outcome of `ReadClock`: the number of seconds since 1970."""
+    """The outcome of `ReadClock`: the number of seconds since 1970, and whether that time is in doubt."""
 
     wall: float
+    is_doubtful: bool = False
 
 
 NodeInput = (

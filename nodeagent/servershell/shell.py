@@ -49,7 +49,16 @@ from nodeagent.servershell.restarts import peer_replicas
 from nodeagent.servershell.standbys import failover, promotion
 from nodeagent.servershell.upgrades import compatibility_mode, installation
 from nodeagent.servershell.workers import node_folder
-from nodeagent.supervision import active_state, fork_client, fork_protocol, machine, orphans, reaping, spec
+from nodeagent.supervision import (
+    active_state,
+    fork_client,
+    fork_protocol,
+    machine,
+    orphans,
+    reaping,
+    server_time,
+    spec,
+)
 
 _LOG = logs.Log("servershell")
 PROCESS_FILE = "process.json"
@@ -130,6 +139,7 @@ class ServerShell:
         """Set up the agent inside the running event loop."""
         self._place = place
         self._layout, self._book = place.layout, book
+        self._clock = server_time.KeptClock(place.layout.root, place.ground.clock)
         content, bodies, floor = load(place, self._book)
         me = subscriber.Me(place.identity.cluster, messages.ChildKind.SHELL, "", place.identity.server_id)
         boot = self._book.next_boot()
@@ -151,7 +161,7 @@ class ServerShell:
         self._keys = local_keys.LocalKeys(place.layout, self.machine, place.ground)
         self._window = view_socket.Window(self._outlook, self._keys)
         self._programs = programs.Programs(place.layout, lambda: self.machine.nodes)
-        self._jobs = job_requests.JobRequests(place.layout.root, self.machine, place.ground.clock)
+        self._jobs = job_requests.JobRequests(place.layout.root, self.machine, self._clock)
         terms = exec_requests.AcceptedTerms(self.machine)
         self._exec = exec_requests.ExecRequests(
             place.layout, place.launcher, place.ground.random, terms, terms.running
@@ -201,7 +211,7 @@ class ServerShell:
         error is raised.
         """
         await self.driver.listen_unix(self._layout.socket(SOCKET))
-        idle = idle_jobs.IdleJobs(self._layout.root, self.machine, self._place.ground.clock, self.driver.feed)
+        idle = idle_jobs.IdleJobs(self._layout.root, self.machine, self._clock, self.driver.feed)
         try:
             async with anyio.create_task_group() as tasks:
                 self._tasks = tasks
@@ -227,6 +237,7 @@ class ServerShell:
                 tasks.start_soon(reaping.run)
                 tasks.start_soon(self._upgrade)
                 tasks.start_soon(idle.run)
+                tasks.start_soon(self._keep_time)
                 if self._place.forks is not None:
                     tasks.start_soon(self._place.forks.close_when_idle)
                 ready()
@@ -242,6 +253,18 @@ class ServerShell:
                 await anyio.to_thread.run_sync(
                     node_folder.leave_links, self._layout.nodes, self._layout.state
                 )
+
+    async def _keep_time(self) -> None:
+        while True:
+            self._observe_time()
+            await anyio.to_thread.run_sync(self._clock.store)
+            await anyio.sleep(limits.FRESH_S)
+
+    def _observe_time(self) -> None:
+        freshness, now = self.machine.subscriber.freshness, self._clock.monotonic()
+        heard = freshness.coordinator_time(now)
+        is_current = heard and freshness.is_live and not freshness.is_quiet(now)
+        self._clock.observe(heard, current_since=freshness.received if is_current else None)
 
     async def _upgrade(self) -> None:
         if self._upgrader is not None:
@@ -473,7 +496,8 @@ class ServerShell:
         `AskPeers` asks other servers about their replicas, and `Keep` stores which revision the server is running.
         """
         if isinstance(output, events.ReadClock):
-            self.driver.feed(events.WallClock(self._place.ground.clock.wall()))
+            self._observe_time()
+            self.driver.feed(events.WallClock(self._clock.wall(), self._clock.is_doubtful))
             return
         if isinstance(output, events.AskPeers):
             self._tasks.start_soon(self._ask_peers, output)

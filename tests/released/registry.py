@@ -98,7 +98,7 @@ from nodeagent.servershell.restarts import peer_replicas
 from nodeagent.servershell.standbys import failover, promotion, votes
 from nodeagent.servershell.upgrades import upgrade
 from nodeagent.servershell.workers import node_folder
-from nodeagent.supervision import active_state, instance_data, job_folder, ready_marks, spec
+from nodeagent.supervision import active_state, instance_data, job_folder, ready_marks, server_time, spec
 
 
 class Format(NamedTuple):
@@ -318,6 +318,7 @@ _JSON: dict[str, Any] = {
     "state of a role": active_state.State,
     "marker of a role's data": instance_data.Marked,
     "newest file of a role": data_watch.Note,
+    "time of a server": server_time.Record,
     "planned stop of a role": instance_data.PlannedStop,
 }
 _TOLD: dict[str, Any] = {

@@ -81,6 +81,10 @@ class Freshness(msgspec.Struct):
             return int(fresh.order > self.order)
         return 0 if self.interval_s and self.wall - fresh.wall <= self.interval_s else -1
 
+    def coordinator_time(self, now: float) -> float:
+        """Return the coordinator's wall-clock time according to its newest heartbeat, or 0 if that is unknown."""
+        return self.wall + now - self.received if self.received is not None and self.wall else 0.0
+
     def ahead_s(self, wall: float, now: float) -> float:
         """Return by how many seconds the local time `wall` is ahead of the coordinator's clock. The result is
         negative if `wall` is behind, and 0 if the coordinator's time is unknown.
@@ -90,7 +94,7 @@ class Freshness(msgspec.Struct):
         """
         if self.received is None or not self.wall:
             return 0.0
-        ahead_s = wall - (self.wall + now - self.received)
+        ahead_s = wall - self.coordinator_time(now)
         return (
             ahead_s if self.is_live else min(ahead_s, 0.0)
         )  # an old heartbeat makes a correct clock seem ahead

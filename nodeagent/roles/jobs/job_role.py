@@ -1,4 +1,4 @@
-"""The role type `job`: runs a program on a schedule and on request, by this server's own clock.
+"""The role type `job`: runs a program on a schedule and on request, by this server's clock.
 
 The role is healthy as soon as the program is able to run. The results of the runs do not affect its health, so a
 failed run never fails a rollout. New parameters apply to the next run.
@@ -6,6 +6,7 @@ failed run never fails a rollout. New parameters apply to the next run.
 
 import contextlib
 import datetime as dt
+import functools
 import os
 import pathlib
 
@@ -20,7 +21,7 @@ from coordinator.support import job_messages, redaction, units
 from nodeagent.roles.jobs import execution, planner, schedule
 from nodeagent.roles.jobs import params as job_params
 from nodeagent.roles.programs import judging, process_tree, program, startup
-from nodeagent.supervision import job_folder
+from nodeagent.supervision import job_folder, server_time
 
 CLOCK_CHECK_S = 10.0  # a step of the clock is noticed within this time
 _LOG = logs.Log("job")
@@ -119,6 +120,10 @@ class JobRole:
             return role.Report(role.Health.DEGRADED, "time_zone_unknown", detail)
         return role.Report(role.Health.HEALTHY)
 
+    @functools.cached_property
+    def _clock(self) -> server_time.ServerClock:
+        return server_time.ServerClock(pathlib.Path(self._context.server_directory), self._context.clock)
+
     def _schedule(self, params: job_params.JobParams, view: role.View) -> schedule.Schedule | None:
         if params.schedule is None:
             self._unknown_zone = ""
@@ -135,7 +140,7 @@ class JobRole:
         return schedule.Schedule(params.schedule, zone or dt.UTC, offset_s)
 
     def _plan(self, times: schedule.Schedule | None) -> None:
-        self._planner.configure(times, self._context.clock.wall(), catch_up=self._params.catch_up)
+        self._planner.configure(times, self._clock.wall(), catch_up=self._params.catch_up)
         self._wake.cancel()
 
     async def _loop(self, pipe: int) -> None:
@@ -147,7 +152,7 @@ class JobRole:
                 if await self._run_next():
                     continue
             due = self._planner.record.status.next_run
-            pause_s = min(due - self._context.clock.wall(), CLOCK_CHECK_S) if due else CLOCK_CHECK_S
+            pause_s = min(due - self._clock.wall(), CLOCK_CHECK_S) if due else CLOCK_CHECK_S
             with self._wake, anyio.move_on_after(max(pause_s, 0.0)):
                 await anyio.wait_readable(pipe)
 
@@ -155,7 +160,7 @@ class JobRole:
         """Run the job if a scheduled or requested run is due, and return whether one was due."""
         if self._stopping or self._context.is_leaving():
             return False
-        clock = self._context.clock
+        clock = self._clock
         requests = self._folder.requests()
         run = self._planner.start_next(clock.wall(), requests, self._context.random.token(8))
         if run is None:

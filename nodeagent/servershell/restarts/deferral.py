@@ -27,6 +27,7 @@ PERMIT_S = restart_permits.UNUSED_S / 2  # the relay may soon give an unused per
 GRACE_S = 600.0  # a server that was held for another replica still follows that replica just after the window closes
 
 _Reason = restart_gate.Reason
+_CLOCK = "the correct time"
 
 
 class State(enum.Enum):
@@ -68,7 +69,7 @@ class Deferral:
         """Why the revision has not started, once that is known."""
         self.deadline: float | None = None
         """When the wall clock must be read next, or None if nothing is waiting."""
-        self._wall = 0.0
+        self._wall, self._is_doubtful = 0.0, False
         self._failed: Collection[names.RoleName] = ()
         self._open_until = -math.inf
         self._turns_began: float | None = None
@@ -124,16 +125,19 @@ class Deferral:
         self.deadline = now + READ_S
         return True
 
-    def read(self, wall: float, now: float, failed: Collection[names.RoleName] = ()) -> None:
+    def read(
+        self, wall: float, now: float, failed: Collection[names.RoleName] = (), *, is_doubtful: bool = False
+    ) -> None:
         """Check the conditions of the restart. `wall` is the wall-clock time, `now` is the monotonic time, and
-        `failed` holds the roles that have failed on this server.
+        `failed` holds the roles that have failed on this server. If `is_doubtful` is set, the time may be wrong,
+        so no window opens.
 
         Once the servers have begun to restart one after another, they continue even if the window closes. However,
         if a server gets no restart permit within `GRACE_S` of its turn, it waits for the next window.
         """
         if self.schedule is None:
             return
-        self._wall, self._failed = wall, failed
+        self._wall, self._failed, self._is_doubtful = wall, failed, is_doubtful
         if self.schedule.lacks or wall < self.schedule.frozen_until:
             self._open_until, self._turns_began = -math.inf, None
         elif self._is_in_window(self.schedule):
@@ -141,6 +145,8 @@ class Deferral:
         self._advance(self.schedule, now)
 
     def _is_in_window(self, waiting: planning.Schedule) -> bool:
+        if self._is_doubtful and waiting.period:
+            return False
         situation = restart_gate.Situation(wall=self._wall, zone=waiting.zone)
         return isinstance(restart_gate.may_restart(_restart(waiting), situation), restart_gate.Go)
 
@@ -177,6 +183,8 @@ class Deferral:
             busy=self._postponement.remark,
         )
         verdict = restart_gate.may_restart(_restart(waiting), situation)
+        if self._is_doubtful and waiting.period and not situation.is_overtime:
+            verdict = restart_gate.Wait(_Reason.WINDOW, _CLOCK, math.inf)
         if isinstance(verdict, restart_gate.Wait):
             self.state = _STATES[verdict.reason]
             is_queued = self.state is State.HELD and waiting.is_queued
@@ -354,6 +362,11 @@ def _describe_turn(revision: str, cause: str) -> str:
 
 
 def _describe_window(wait: restart_gate.Wait, waiting: planning.Schedule) -> str:
+    if wait.subject == _CLOCK:
+        return (
+            f"revision {waiting.revision} waits for its window, but this server's clock is wrong; "
+            "set the clock, connect the server, or run `tiercast server open-window`"
+        )
     if (zone := rollout_settings.zone_named(waiting.zone)) is None:
         return (
             f"revision {waiting.revision} cannot start, because this server does not know the time zone {waiting.zone}; "

@@ -47,10 +47,12 @@ class Scheduler:
         self._running.is_cut_off = self._parent.stale_since(now) is not None
         return [] if self._running.is_cut_off == was_cut_off else [Reconsider()]
 
-    def check_time(self, wall: float, now: float, roles: Iterable[messages.RoleAck]) -> list[Output]:
+    def check_time(
+        self, wall: float, now: float, roles: Iterable[messages.RoleAck], *, is_doubtful: bool = False
+    ) -> list[Output]:
         """Check whether the waiting revision may start. `roles` are the roles that the server's ack lists."""
         failed = {ack.role for ack in roles if not ack.serves and ack.outcome is not messages.Outcome.OK}
-        self._deferral.read(wall, now, failed)
+        self._deferral.read(wall, now, failed, is_doubtful=is_doubtful)
         return self._advance(now)
 
     def stocked(self, event: events.Stocked) -> list[Output]:

@@ -60,6 +60,16 @@ def test_an_unknown_time_zone_is_reported_and_never_guessed():
     assert "install the package tzdata" in start_time(replace(NIGHTLY, zone="No/Where"), "2026-01-10 11:00")
 
 
+@pytest.mark.parametrize("has_window", [True, False])
+def test_no_window_opens_while_the_clock_is_in_doubt(has_window):
+    machine, night = deferral.Deferral(), utc("2026-01-10 03:00")
+    machine.follow(NIGHTLY if has_window else replace(NIGHTLY, period=""), 0.0)
+    machine.read(night, 0.0, is_doubtful=True)
+    assert machine.is_due != has_window
+    machine.read(night, 1.0)
+    assert machine.is_due
+
+
 @pytest.mark.parametrize(("held_s", "is_due"), [(120, True), (3600, False)])
 def test_a_held_server_follows_only_shortly_after_the_window(held_s, is_due):
     machine, last_minute = deferral.Deferral(), utc("2026-01-10 03:59")
