@@ -5,7 +5,7 @@ import msgspec
 
 from coordinator.apitypes import backups, base
 from coordinator.cli import exits, options, session
-from coordinator.cli.output import status_summary
+from coordinator.cli.output import printing, status_summary
 from coordinator.client import api_client
 from coordinator.host import command_group
 
@@ -37,7 +37,8 @@ def _is_confirmed(console: session.Session, question: str, *, yes: bool, dry_run
 @options.dry_run
 @options.yes
 @options.system
-def adopt(*, dry_run: bool, yes: bool) -> int:
+@printing.output("table", "json", "yaml")
+def adopt(form: str, *, dry_run: bool, yes: bool) -> int:
     """Roll the newest revision of the sites out to the whole system.
 
     The revision replaces the active one, including any changes that were applied after the restore. The site that
@@ -46,17 +47,20 @@ def adopt(*, dry_run: bool, yes: bool) -> int:
     console = session.current()
     sites = _post(console, "overwrite", backups.Decide(dry_run=True)).as_(backups.Overwritten).sites
     revision = max(sites.values(), default=0)
-    console.say(status_summary.newer_sites(sites))
-    console.say(_post(console, "adopt", backups.Decide(revision, dry_run=True)).as_(base.Applied).plan_text)
-    console.say(
-        f"the plan compares the two revisions; servers that already run revision {revision} do not restart"
-    )
+    show = console.say if form == "table" else console.message
+    show(status_summary.newer_sites(sites))
+    planned = _post(console, "adopt", backups.Decide(revision, dry_run=True))
+    show(planned.as_(base.Applied).plan_text)
+    show(f"the plan compares the two revisions; servers that already run revision {revision} do not restart")
     if not _is_confirmed(console, f"adopt revision {revision}?", yes=yes, dry_run=dry_run):
+        printing.say_structured(console, form, planned.body)
         return exits.Exit.OK
-    applied = _post(console, "adopt", backups.Decide(revision)).as_(base.Applied)
+    response = _post(console, "adopt", backups.Decide(revision))
+    applied = response.as_(base.Applied)
     for warning in applied.warnings:
         console.message(f"warning: {warning}")
-    console.say(f"adopted revision {revision} of the sites as revision {applied.version.revision}")
+    printing.say_structured(console, form, response.body)
+    show(f"adopted revision {revision} of the sites as revision {applied.version.revision}")
     console.message("run `tiercast status` to follow the rollout, and to see which secrets must be set again")
     return exits.Exit.OK
 
