@@ -10,6 +10,7 @@ import msgspec
 
 CHANGE: Final = "change"
 EARLY: Final = "early"
+HANDOVER: Final = "handover"
 RESCHEDULED: Final = "rescheduled"
 WAITING: Final = "waiting"
 
@@ -60,7 +61,8 @@ class Restarts(msgspec.Struct, frozen=True, kw_only=True):
 
     cause: str
     """Why the servers restart: `change` for this change, or else for an earlier change that keeps its time (`waiting`),
-    gets another window (`rescheduled`) or no longer waits for its window (`early`).
+    gets another window (`rescheduled`) or no longer waits for its window (`early`). With `handover`, programs follow
+    a standby group whose active instance leaves.
     """
     when: str
     """What the restart waits for: nothing (`now`), the `window`, the end of a `freeze`, a `rollout` that an operator
@@ -90,7 +92,7 @@ class Note(msgspec.Struct, frozen=True):
     """Something that can delay a restart or interrupt a service."""
 
     kind: str
-    """One of `last_replica`, `keep`, `busy`, `older_agent` and `rollout`. Later versions may add values."""
+    """One of `last_replica`, `keep`, `busy`, `older_agent`, `rollout` and `revert`. Later versions may add values."""
     message: str
     servers: tuple[str, ...] = ()
 

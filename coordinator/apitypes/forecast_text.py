@@ -85,7 +85,7 @@ def _policy(settings: Sequence[forecast.Setting]) -> str:
 
 def _is_news(group: forecast.Restarts) -> bool:
     """Return whether a group says more than the list of changed roles and the list of offline servers do."""
-    if group.when != forecast.NOW or group.cause in {forecast.EARLY, forecast.RESCHEDULED}:
+    if group.when != forecast.NOW or group.cause not in {forecast.CHANGE, forecast.WAITING}:
         return True
     actions = {program.action for server in group.servers for program in server.programs}
     return group.cause == forecast.CHANGE and not actions <= _UNINTERRUPTED
@@ -118,8 +118,9 @@ def _programs(group: forecast.Restarts, *, full: bool) -> str:
     if full or group.program_count <= PROGRAMS:
         by_action: dict[str, list[str]] = {}
         for program, server in listed:
-            by_action.setdefault(program.action, []).append(f"{program.role} on {server}")
-        return doubt + "; ".join(f"{action} {', '.join(items)}" for action, items in by_action.items())
+            action = program.action if program.certain else f"possibly {program.action}"
+            by_action.setdefault(action, []).append(f"{program.role} on {server}")
+        return "; ".join(f"{action} {', '.join(items)}" for action, items in by_action.items())
     servers = wording.listing((one.server for one in group.servers), PROGRAMS, total=group.server_count)
     is_upgrade = all(program.action == forecast.UPGRADE for program, _ in listed)
     return f"{doubt}{'upgrade tiercast' if is_upgrade else wording.count(group.program_count, 'program')} on {servers}"
@@ -139,6 +140,7 @@ def _why(group: forecast.Restarts, prediction: forecast.Forecast) -> str:
     return {
         forecast.CHANGE: waiting and f"; takes along the waiting {waiting}",
         forecast.EARLY: f"; starts the waiting {waiting} ahead of the window",
+        forecast.HANDOVER: "; to follow the new active instance of a standby group",
         forecast.RESCHEDULED: f"; the waiting {waiting} moves to the window {group.window}",
     }.get(group.cause, f"; already scheduled{waiting and f' for {waiting}'}")
 

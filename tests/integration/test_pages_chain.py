@@ -1,6 +1,7 @@
 """The web UI with a real coordinator and a simulated chain of branches, so that both must agree on every field."""
 
 import csv
+import datetime as dt
 import io
 
 import anyio
@@ -8,7 +9,8 @@ import pytest
 from playwright.async_api import expect
 
 from coordinator.apitypes import base, kv, secrets
-from tests.support import browser, simulated_chain
+from coordinator.mic.restarts import outlook
+from tests.support import browser, mic_world, simulated_chain
 
 pytestmark = [
     pytest.mark.anyio,
@@ -154,3 +156,48 @@ async def test_an_operator_finds_a_failure_steers_a_rollout_and_exports_the_audi
         assert any("a;'=1+1" in row["detail"] for row in rows)
         assert person.wrong == []
         await work_at_one_site(person)
+
+
+async def test_a_hotfix_and_its_rollback_leave_the_other_branches_waiting(anyio_backend):
+    async with simulated_chain.running(3) as chain, browser.opened(chain) as person:
+        page, state = person.page, lambda: chain.mic.ctx.state
+        later = dt.datetime.fromtimestamp(chain.world.clock.wall(), dt.UTC) + dt.timedelta(days=3)
+        release = simulated_chain.source(3).replace('version: "1"', 'version: "2"')
+        number = (await chain.apply(release, window=f"{later:%a} 12:00-13:00", message="prices"))["version"][
+            1
+        ]
+        chain.report()
+        await mic_world.until(lambda: state().version.revision == number)
+        await person.login()
+        await person.go("change")
+        hotfix = release.replace('tax: "7"', 'tax: "8"').encode()
+        await page.get_by_label("Files to upload").set_input_files({"name": "c.yaml", "mimeType": "", "buffer": hotfix})  # fmt: skip
+        await page.get_by_label("now, everywhere").check()
+        await page.get_by_role("button", name="Plan").click()
+        await expect(page.get_by_role("row").filter(has_text="ahead of the window")).to_contain_text(
+            "b001, b003"
+        )
+        await page.get_by_role("button", name="Apply").click()
+        await expect(page.get_by_role("dialog")).to_contain_text("waiting changes at 2 other sites")
+        await page.get_by_role("button", name="Cancel").click()
+        await page.get_by_label("Urgent").check()
+        await page.get_by_role("button", name="Plan").click()
+        await expect(page.get_by_role("row").filter(has_text="already scheduled")).to_contain_text(
+            "b001, b003"
+        )
+        await page.get_by_role("button", name="Apply").click()
+        await mic_world.until(lambda: state().version.revision == number + 1)
+        await person.go(f"revision/{number}")
+        await page.get_by_text("Preview the changes").click()
+        await expect(page.get_by_text("This also starts waiting changes at 2 other sites")).to_be_visible()
+        await page.get_by_label("Urgent").check()
+        await page.get_by_role("button", name="Roll back to revision").click()
+        await page.get_by_role("dialog").get_by_role("textbox").fill(str(number))
+        await page.keyboard.press("Enter")
+        await mic_world.until(lambda: state().version.revision == number + 2)
+        asked = chain.mic.ctx.master.convergence.asked
+        assert {asked[server].site for server in outlook.waiting_for_windows(chain.mic.ctx)} == {
+            "b001",
+            "b003",
+        }
+        assert person.wrong == []

@@ -13,7 +13,7 @@ import msgspec
 
 from coordinator import features, names, role
 from coordinator.apitypes import forecast
-from coordinator.config import model, release_labels, rollout_settings, topology
+from coordinator.config import expansion, model, release_labels, rollout_settings, topology
 from coordinator.config.changes import diff
 from coordinator.mic.restarts import pending
 from coordinator.mic.state import rollout_record
@@ -107,19 +107,32 @@ class Restart(msgspec.Struct, frozen=True, gc=False):
         return self.owed is not None and not self.owed.forced
 
 
-def programs_of(difference: diff.Difference) -> dict[names.ServerName, Programs]:
-    """Return what a difference does to the programs of each server."""
-    result: dict[names.ServerName, list[forecast.Program]] = {}
+def programs_of(
+    difference: diff.Difference, before: model.Document, after: model.Document
+) -> dict[names.ServerName, Programs]:
+    """Return what the difference between two documents does to the programs of each server."""
+    result: dict[names.ServerName, dict[str, forecast.Program]] = {}
+    kept: dict[names.RoleName, str] = {}
     for change in difference.roles:
-        old, new = change.old and change.old.server, change.new and change.new.server
-        if old and old == new:
-            action = forecast.RELOAD if change.action is diff.Action.HOT else forecast.RESTART
-            result.setdefault(old, []).append(forecast.Program(change.role, action))
-            continue
-        for server, action in ((old, forecast.STOP), (new, forecast.START)):
+        old, new = (None if spot is None else spot.server for spot in (change.old, change.new))
+        kept[change.role] = forecast.RELOAD if change.action is diff.Action.HOT else forecast.RESTART
+        actions = {old: kept[change.role]} if old == new else {old: forecast.STOP, new: forecast.START}
+        for server, action in actions.items():
             if server:
-                result.setdefault(server, []).append(forecast.Program(change.role, action))
-    return {server: tuple(programs) for server, programs in result.items()}
+                result.setdefault(server, {})[change.role] = forecast.Program(change.role, action)
+    # A difference does not list the second instances of `standby_on`.
+    were, are = (
+        {(one.server, one.name) for one in expansion.expand(side).seconds} for side in (before, after)
+    )
+    for server, name in sorted(were | are):
+        if server and name in kept:
+            is_kept, programs = (server, name) in were & are, result.setdefault(server, {})
+            action = kept[name] if is_kept else forecast.START if (server, name) in are else forecast.STOP
+            changes_places = name in programs  # the first instance becomes the second, or the reverse
+            programs[name] = forecast.Program(
+                name, forecast.RESTART if changes_places else action, not changes_places
+            )
+    return {server: tuple(programs.values()) for server, programs in result.items()}
 
 
 class Revisions:
@@ -130,7 +143,17 @@ class Revisions:
         self.digests: dict[int, names.Digest] = {}
         self.documents: dict[names.Digest, model.Document] = {}
         self.differences: dict[_Pair, diff.Difference] = {}
-        self._programs: dict[_Pair, Mapping[names.ServerName, Programs]] = {}
+        self.comparisons: dict[_Pair, Mapping[names.ServerName, Programs]] = {}
+
+    def reuse(self, earlier: "Revisions") -> None:
+        """Take over the documents and comparisons that `earlier` has for the revisions in `digests`."""
+        needed = set(self.digests.values())
+        self.documents = {
+            key: one for key, one in earlier.documents.items() if key in needed
+        } | self.documents
+        self.comparisons = {
+            key: one for key, one in list(earlier.comparisons.items()) if needed.issuperset(key)
+        }
 
     def document(self, revision: int) -> model.Document:
         return self.documents[self.digests[revision]]
@@ -146,16 +169,13 @@ class Revisions:
         key = self.digests[old], self.digests[new]
         if key[0] == key[1]:
             return ()
-        if key not in self._programs:
-            before, after, found = (
-                self.document(old),
-                self.document(new),
-                programs_of(self.difference(old, new)),
-            )
+        if key not in self.comparisons:
+            before, after = self.document(old), self.document(new)
+            found = programs_of(self.difference(old, new), before, after)
             if release_labels.current(before) != release_labels.current(after):
                 found |= {name: (*found.get(name, ()), _UPGRADE) for name in topology.places(after)}
-            self._programs[key] = found
-        return self._programs[key].get(server.name, ())
+            self.comparisons[key] = found
+        return self.comparisons[key].get(server.name, ())
 
 
 class Instructions:
@@ -228,13 +248,16 @@ class Instructions:
 
 
 class Staged(msgspec.Struct, frozen=True):
-    """A rollout whose revision becomes active later."""
+    """A revision that becomes active later: that of a staged rollout, or the first step of a migration."""
 
     record: rollout_record.Record
+    revision: int
     activation: Instructions
     """The target that will activate the revision."""
     is_new: bool
     """Whether the change starts this rollout, as opposed to passing or joining it."""
+    is_prompt: bool
+    """Whether the activation waits for neither a stage nor a precondition."""
 
 
 class Step(msgspec.Struct, frozen=True):
@@ -242,11 +265,13 @@ class Step(msgspec.Struct, frozen=True):
 
     number: int
     document: model.Document
-    difference: diff.Difference
+    programs: Mapping[names.ServerName, Programs]
     activation: Instructions
     is_own: bool
     """Whether the change starts or reverses this migration, as opposed to joining it."""
     is_paused: bool
+    is_ready: bool
+    """Whether the preconditions of the step are met."""
 
 
 class Projection:
@@ -264,10 +289,10 @@ class Projection:
         wanted, staged = self._after.revision(server), self._staged
         own = self._revisions.programs(server, self._before.revision(server), wanted)
         first = self._restart(server, self._after, wanted, own)
-        if staged is None or wanted == staged.record.version.revision:
+        if staged is None or wanted == staged.revision:
             yield from filter(None, (first,))
             return
-        final = staged.record.version.revision
+        final = staged.revision
         staged_programs = self._revisions.programs(server, wanted, final)
         if own and first is not None and first.timing.when == forecast.NOW:
             yield first  # an urgent change passes the rollout, or a canary leaves the rollout that is replaced
@@ -279,7 +304,7 @@ class Projection:
         if first is not None and not staged_programs and (later is None or later.timing == first.timing):
             yield first
             return
-        if first is not None and len(staged.record.steps) > 1:  # its time may come before the stage does
+        if first is not None and not staged.is_prompt:  # its time may come before the stage does
             yield msgspec.structs.replace(first, programs=_uncertain(first.programs))
         if later is not None:
             yield self._in_stage(later, staged)
@@ -296,14 +321,12 @@ class Projection:
         if not programs:
             return None
         restart = self._switch(server, target, wanted, programs, is_own=bool(own))
-        numbers = {one.revision for one in self._before.changes(server, expected) if not one.withdrawn} or {
-            expected
-        }
+        numbers = {one.revision for one in self._before.changes(server, expected) if not one.withdrawn}
         return msgspec.structs.replace(
             restart,
             cause=_cause(server, own, earlier, restart.timing),
             is_changed=_changes_roles(own),
-            waiting_revisions=tuple(sorted(numbers)),
+            waiting_revisions=tuple(sorted(numbers or {expected})),
             earlier_window=earlier.window,
         )
 
@@ -311,21 +334,20 @@ class Projection:
         self, server: Server, target: Instructions, wanted: int, programs: Programs, *, is_own: bool
     ) -> Restart:
         timing = target.timing(server, wanted, self._revisions.document(wanted))
-        cause, is_changed = (
-            forecast.CHANGE if is_own else forecast.WAITING,
-            is_own and _changes_roles(programs),
-        )
+        cause = forecast.CHANGE if is_own else forecast.WAITING
+        is_changed = is_own and _changes_roles(programs)
         return Restart(server, programs, timing, cause, *target.conditions(server, wanted), is_changed)
 
     def _stays_put(self, server: Server, earlier: Timing, target: Instructions) -> bool:
         """Return whether a server is sure to receive `target` before it starts the change that it waits for."""
-        is_prompt = target is self._after or (
-            self._staged is not None and len(self._staged.record.steps) == 1
-        )
+        is_prompt = target is self._after or (self._staged is not None and self._staged.is_prompt)
         return is_prompt and server.online and server.is_waiting and earlier.when != forecast.NOW
 
     def _in_stage(self, restart: Restart, staged: Staged) -> Restart:
         record, timing = staged.record, restart.timing
+        if not record.steps:
+            timing = timing if staged.is_prompt else msgspec.structs.replace(timing, when=forecast.STEP)
+            return msgspec.structs.replace(restart, timing=timing)
         index = self._stages.get(restart.server.id, len(record.steps) - 1)
         step = record.steps[index]
         if step.is_gradual and restart.server.id in self._stages and not timing.window:
@@ -355,7 +377,7 @@ def in_first_step(restart: Restart) -> Restart:
 
 def in_step(step: Step, servers: Sequence[Server]) -> Iterator[Restart]:
     """Yield the restarts of a later step of a migration."""
-    by_server, wanted = programs_of(step.difference), step.activation.target.active.revision
+    by_server, wanted = step.programs, step.activation.target.active.revision
     when = forecast.ROLLOUT if step.is_paused else forecast.STEP
     cause = forecast.CHANGE if step.is_own else forecast.WAITING
     for server in servers:

@@ -11,19 +11,25 @@ import msgspec
 
 from coordinator import limits, names
 from coordinator.apitypes import forecast
-from coordinator.config import model
+from coordinator.config import expansion, model
 from coordinator.config.changes import diff
 from coordinator.mic.config import document_source, plan
 from coordinator.mic.request import context
 from coordinator.mic.request import rollout as history
-from coordinator.mic.restarts import pending, projection
+from coordinator.mic.restarts import handovers, pending, projection
 from coordinator.mic.rollout import conditions, engine, forecast_notes, policy, request, transaction
-from coordinator.mic.state import holds, membership
+from coordinator.mic.state import failover, holds, membership
 from coordinator.mic.state import state as mic_state
 from coordinator.mic.state.rollout_record import State
-from coordinator.propagation.protocol import effective, messages, objects
+from coordinator.propagation.protocol import activity, effective, messages, objects
 
-_CAUSES = (forecast.CHANGE, forecast.EARLY, forecast.RESCHEDULED, forecast.WAITING)
+_CAUSES = (forecast.CHANGE, forecast.EARLY, forecast.HANDOVER, forecast.RESCHEDULED, forecast.WAITING)
+
+
+class _Recent:
+    """The revisions of the last forecast. While a release waits, every forecast compares the same old documents."""
+
+    revisions: projection.Revisions | None = None
 
 
 async def of(
@@ -62,15 +68,44 @@ async def _restarts(
     old, new = (_instructions(ctx, _target(state), state.document) for state in (before, after))
     staged = await _staged(ctx, after, revisions)
     steps = [step async for step in _later_steps(ctx, after, proposal, is_staged=staged is not None)]
+    starts_migration = any(step.is_own for step in steps) or bool(proposal and proposal.migration_steps)
+    if steps and steps[0].number == 1 and steps[0].is_own:
+        staged = _first_step(after, steps.pop(0), revisions)
+    final = (
+        steps[-1].document
+        if steps
+        else after.document
+        if staged is None
+        else revisions.document(staged.revision)
+    )
+    standbys = {
+        key
+        for key, state in ctx.component(failover.Board).instances.items()
+        if state not in {activity.ACTIVE, activity.UNKNOWN}
+    }
 
     def project() -> list[projection.Restart]:
         projected = projection.Projection(revisions, old, new, staged)
         found = [restart for server in servers for restart in projected.restarts(server)]
-        if proposal is not None and proposal.migration_steps:
+        if starts_migration:
             found = [projection.in_first_step(restart) for restart in found]
-        return found + [restart for step in steps for restart in projection.in_step(step, servers)]
+        found += (restart for step in steps for restart in projection.in_step(step, servers))
+        return [*found, *handovers.followers(found, servers, _documents(revisions, servers, final), standbys)]
 
-    return await plan.beside(max(before, after, key=lambda state: len(state.body)), project)
+    found = await plan.beside(max(before, after, key=lambda state: len(state.body)), project)
+    revisions.differences.clear()
+    ctx.component(_Recent).revisions = (
+        revisions if any(one.timing.at or not one.server.online for one in found) else None
+    )
+    return found
+
+
+def _documents(
+    revisions: projection.Revisions, servers: Sequence[projection.Server], final: model.Document
+) -> tuple[list[expansion.Expanded], expansion.Expanded]:
+    running = sorted({server.runs for server in servers}, reverse=True)
+    documents = {revisions.digests[number]: revisions.document(number) for number in running}
+    return list(map(expansion.expand, documents.values())), expansion.expand(final)
 
 
 def _target(state: mic_state.State) -> objects.Target:
@@ -129,6 +164,8 @@ async def _revisions(
     pointers = (pointer for target in targets for pointer in (target.active, target.prepared) if pointer)
     revisions.digests = {number: before.records[number].digest for number in {one.runs for one in servers}}
     revisions.digests |= {pointer.revision: pointer.digest for pointer in pointers}
+    if (recent := ctx.component(_Recent).revisions) is not None:
+        revisions.reuse(recent)
     prepared = after.prepared
     for number, digest in revisions.digests.items():
         if digest not in revisions.documents:
@@ -176,7 +213,18 @@ async def _staged(
     )
     change = engine.change_of(record, transaction.Revision(document, difference, ""))
     is_new = earlier is None or earlier.id != record.id
-    return projection.Staged(record, _activation(ctx, after, change), is_new)
+    return projection.Staged(record, number, _activation(ctx, after, change), is_new, len(record.steps) == 1)
+
+
+def _first_step(
+    after: mic_state.State, step: projection.Step, revisions: projection.Revisions
+) -> projection.Staged:
+    """Treat a first step that has not begun like a staged revision, because waiting servers go straight to it."""
+    record, number = after.latest_rollout.in_progress, step.activation.target.active.revision
+    assert record is not None
+    digest = revisions.digests[number] = names.Digest(f"first step {number}")
+    revisions.documents[digest] = step.document
+    return projection.Staged(record, number, step.activation, is_new=True, is_prompt=step.is_ready)
 
 
 async def _later_steps(
@@ -188,19 +236,26 @@ async def _later_steps(
         return
     migration, steps = record.migration, () if proposal is None else proposal.migration_steps
     has_begun = is_staged or (bool(steps) and migration.done > 0)
-    is_own = bool(steps) or (proposal is None and migration.back)
+    earlier = ctx.state.latest_rollout.migration
+    is_own = bool(steps) or earlier is None or earlier.back != migration.back
     if not steps:
-        steps = (await engine.way_to(ctx, documents.ends(migration)[1], migration.stranded)).steps
-    for number, step in enumerate(steps[has_begun:], migration.done + is_staged + 1):
-        if step.plan is not None:
+        destination, is_abort = documents.ends(migration)[1], migration.back and not migration.done
+        steps = (await engine.way_to(ctx, destination, migration.stranded, is_abort=is_abort)).steps
+    previous = [ctx.state.document, *(step.document for step in steps)]
+    for index, step in enumerate(steps):
+        number = migration.done + is_staged + 1 + index - has_begun
+        if step.plan is not None and index >= has_begun:
             revision = max(after.records) + number
             difference = step.plan.difference
+            programs = await plan.beside(
+                after, projection.programs_of, difference, previous[index], step.document
+            )
             change = conditions.Change(
                 revision, step.document, _of_active_roles(ctx, difference), record.policy
             )
             is_paused = record.state is not State.RUNNING or migration.done < migration.pause_after < number
-            activation = _activation(ctx, after, change)
-            yield projection.Step(number, step.document, difference, activation, is_own, is_paused)
+            activation, is_ready = _activation(ctx, after, change), all(gate.is_open for gate in step.gates)
+            yield projection.Step(number, step.document, programs, activation, is_own, is_paused, is_ready)
 
 
 def _of_active_roles(ctx: context.RequestContext, difference: diff.Difference) -> diff.Difference:
@@ -224,11 +279,14 @@ def _grouped(found: Iterable[projection.Restart]) -> tuple[tuple[forecast.Restar
         alike, key=lambda key: (key[0].order, key[2], _CAUSES.index(key[1]))
     ):
         members, listed = alike[timing, cause, offline], list[forecast.Server]()
+        by_server: dict[projection.Server, projection.Programs] = {}
         for one in members:
-            room -= len(one.programs)
+            by_server[one.server] = (*by_server.get(one.server, ()), *one.programs)
+        for server, programs in by_server.items():
+            room -= len(programs)
             if room >= 0 or not listed:
-                listed.append(forecast.Server(one.server.name, one.server.site, one.programs))
-        left_out += len(members) - len(listed)
+                listed.append(forecast.Server(server.name, server.site, programs))
+        left_out += len(by_server) - len(listed)
         groups.append(
             forecast.Restarts(
                 cause=cause,
@@ -242,7 +300,7 @@ def _grouped(found: Iterable[projection.Restart]) -> tuple[tuple[forecast.Restar
                 offline=offline,
                 waiting_revisions=tuple(sorted({n for one in members for n in one.waiting_revisions})),
                 sites=tuple(dict.fromkeys(one.server.site for one in members)),
-                server_count=len(members),
+                server_count=len(by_server),
                 program_count=sum(len(one.programs) for one in members),
                 servers=tuple(listed),
             )

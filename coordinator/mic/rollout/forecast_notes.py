@@ -6,17 +6,19 @@ import msgspec
 
 from coordinator import features, names
 from coordinator.apitypes import forecast
-from coordinator.config import replica_sets
+from coordinator.config import expansion, model, replica_sets, topology
 from coordinator.host import durations
 from coordinator.mic.request import context
 from coordinator.mic.restarts import projection
 from coordinator.mic.rollout import replicas, request
+from coordinator.mic.state import rollout_record
 from coordinator.mic.state import state as mic_state
 from coordinator.propagation import restart_gate
-from coordinator.propagation.protocol import restarts
+from coordinator.propagation.protocol import objects, restarts
 from coordinator.support import wording
 
-LAST_REPLICA, KEEP, BUSY, OLDER_AGENT, ROLLOUT = "last_replica", "keep", "busy", "older_agent", "rollout"
+LAST_REPLICA, KEEP, BUSY, OLDER_AGENT = "last_replica", "keep", "busy", "older_agent"
+ROLLOUT, REVERT = "rollout", "revert"
 
 
 def of(
@@ -26,12 +28,16 @@ def of(
     proposal: request.Proposal | None,
 ) -> Iterator[forecast.Note]:
     """Yield the notes about the restarts that a change causes or moves, the most serious first."""
-    moved = [one for one in found if one.cause != forecast.WAITING]
-    yield from _replicas(ctx, [one for one in moved if one.server.online and one.stopped])
+    moved = [one for one in found if one.cause not in {forecast.WAITING, forecast.HANDOVER}]
+    documents = (ctx.state.document, after.document if proposal is None else proposal.document.document)
+    stopping = [one for one in moved if one.server.online and one.stopped]
+    yield from dict.fromkeys(note for document in documents for note in _replicas(ctx, stopping, document))
     yield from _older_agents(moved)
     yield from _busy(ctx, moved)
     if proposal is not None and not proposal.is_unchanged:
         yield from (forecast.Note(ROLLOUT, message) for message in _rollout(after, proposal))
+    if (record := after.latest_rollout.in_progress) is not None:
+        yield from (forecast.Note(REVERT, message) for message in _reverts(record))
 
 
 def _note(kind: str, message: str, concerned: Iterable[projection.Restart]) -> Iterator[forecast.Note]:
@@ -39,35 +45,37 @@ def _note(kind: str, message: str, concerned: Iterable[projection.Restart]) -> I
         yield forecast.Note(kind, f"{message}: {wording.listing(servers)}", tuple(servers))
 
 
-def _replicas(ctx: context.RequestContext, found: Sequence[projection.Restart]) -> Iterator[forecast.Note]:
-    """Ask the gate about each restart while other replicas of its site are not ready."""
-    expanded, view = ctx.state.expanded, ctx.master.convergence
-    troubled = {
-        entry.site for server, entry in view.asked.items() if replicas.down(view.facts[server]) != frozenset()
+def _replicas(
+    ctx: context.RequestContext, found: Sequence[projection.Restart], document: model.Document
+) -> Iterator[forecast.Note]:
+    """Ask the gate about each restart at a site where some of the replicas in `document` may not be ready."""
+    active, view = ctx.state.expanded, ctx.master.convergence
+    working = {
+        entry.name
+        for server, entry in view.asked.items()
+        if not replicas.is_offline(view, server) and replicas.down(view.facts[server]) == frozenset()
     }
+    troubled = {site for server, site in topology.places(document).items() if server not in working}
     stops = [
-        (one, tuple((role, replica_sets.name_of(expanded, expanded.roles[role])) for role in roles))
+        (one, tuple((role, replica_sets.name_of(active, active.roles[role])) for role in roles))
         for one in found
-        if one.server.site in troubled and (roles := [role for role in one.stopped if role in expanded.roles])
+        if one.server.site in troubled and (roles := [role for role in one.stopped if role in active.roles])
     ]
-    situation = restart_gate.Situation(
-        budget=replicas.budget(ctx, {name for _, own in stops for _, name in own})
-    )
+    if not stops:
+        return
+    budget = replicas.budget(ctx, {name for _, own in stops for _, name in own}, expansion.expand(document))
     for one, own in stops:
-        restart = restart_gate.Restart(one.server.name, one.server.site, one.conditions, own)
-        verdict = restart_gate.may_restart(restart, situation)
+        name = one.server.name
+        restart = restart_gate.Restart(name, one.server.site, one.conditions, own)
+        verdict = restart_gate.may_restart(restart, restart_gate.Situation(budget=budget))
         if isinstance(verdict, restart_gate.Wait):
-            message = f"{one.server.name} does not restart until {verdict.subject} is ready (--keep)"
-            yield forecast.Note(KEEP, message, (one.server.name,))
-            continue
-        assert situation.budget is not None
-        at_site = msgspec.structs.replace(one.conditions, keep=1, keep_per=replica_sets.SITE)
-        for shortfall in situation.budget.shortfalls(msgspec.structs.replace(restart, conditions=at_site)):
-            message = (
-                f"{one.server.name} stops the last working replica of {shortfall.replica_set} at {one.server.site}; "
-                f"not ready: {wording.listing(map(str, shortfall.missing), 2)}"
+            yield forecast.Note(
+                KEEP, f"{name} does not restart until {verdict.subject} is ready (--keep)", (name,)
             )
-            yield forecast.Note(LAST_REPLICA, message, (one.server.name,))
+            continue
+        at_site = msgspec.structs.replace(restart, conditions=objects.Conditions("", 1, replica_sets.SITE))
+        for shortfall in list(budget.shortfalls(at_site)) or verdict.shortfalls:
+            yield forecast.Note(LAST_REPLICA, f"the restart of {name} {shortfall}", (name,))
 
 
 def _older_agents(found: Sequence[projection.Restart]) -> Iterator[forecast.Note]:
@@ -115,7 +123,14 @@ def _rollout(after: mic_state.State, proposal: request.Proposal) -> Iterator[str
             yield f"omitted because they would add no server: stage {', stage '.join(dropped)}"
     if policy.origins.get("stage_time") == "option" and not (policy.stages or policy.auto_revert):
         yield "--stage-time has no effect, because the change has neither stages nor --auto-revert"
+
+
+def _reverts(record: rollout_record.Record) -> Iterator[str]:
+    policy, reverted = (
+        record.policy,
+        f"{'the migration' if record.migration else f'revision {record.version.revision}'} is reverted, and its programs restart again,",
+    )
     if policy.auto_revert:
-        yield f"the change is reverted if a server fails before it has been healthy for {durations.written(policy.healthy_s)}"
-    if policy.confirm_s:
-        yield f"the change is reverted unless it is confirmed within {durations.written(policy.confirm_s)} of its start"
+        yield f"{reverted} if a server fails before it has been healthy for {durations.written(policy.healthy_s)}"
+    if record.awaits_confirmation:
+        yield f"{reverted} unless it is confirmed within {durations.written(policy.confirm_s)} of its start"

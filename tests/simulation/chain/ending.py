@@ -55,6 +55,7 @@ def finish(world):
     )
     for check in world.final_checks:
         _await(world, "after the faults", check)
+    world.checker.finished(KERNEL.now)
 
 
 def _await_convergence(world):

@@ -50,6 +50,7 @@ class Request(msgspec.Struct, eq=False, kw_only=True):
     """Whether the command has reported that the change was made."""
     confirmed_at: float = math.inf
     output: str = ""
+    forecast: dict | None = None
 
     def option(self, name):
         """Return the value of an option, or else its default from the document's `rollout` section."""
@@ -131,6 +132,8 @@ class Records:
         self.postponed = []
         """The role and the time of each `restart_when` check that has failed."""
         self.freezes = []
+        self.pauses = []
+        """The time of each `rollout pause`."""
         self.exemptions = collections.Counter()
 
     def excuse(self, limit):

@@ -11,6 +11,7 @@ import msgspec
 
 from coordinator.cli import main, session
 from tests.simulation.chain import database, document, naming, programs, promises, records, registry, servers
+from tests.simulation.chain.promises import forecasts
 from tests.simulation.linux import kernel, standard_library
 from tests.simulation.linux.kernel import KERNEL
 from tests.simulation.linux.network import NETWORK
@@ -124,7 +125,9 @@ class World:
             programs=document.programs(wanted, secrets),
         )
         self.records.requests.append(request)
-        result = how.pop("run", self.tiercast)(*words, **how)
+        as_json = ("-o", "json") if forecasts.has_forecast(request.words) else ()
+        result = how.pop("run", self.tiercast)(*words, *as_json, **how)
+        request.forecast = forecasts.read(result.output)
         request.is_refused, request.is_certain = result.status in REFUSED, result.status == 0
         request.output = result.output + result.errors
         if not request.is_refused:

@@ -131,6 +131,7 @@ def confirm(world):
     weight=1, part=registry.UNDO, when=registry.has_open_rollout, how=("pause", "resume", "retry")
 )
 def steer(world, how):
+    world.records.pauses += [KERNEL.now] if how == "pause" else []
     world.tiercast("rollout", how)
 
 

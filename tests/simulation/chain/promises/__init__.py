@@ -8,6 +8,7 @@ from tests.simulation.chain.promises import (
     addresses,
     data,
     deadlines,
+    forecasts,
     freezes,
     restarts,
     service,
@@ -37,6 +38,9 @@ class Checker:
         service.check(self._records, now)
         service.check_failover(self._records, now)
         addresses.check(self._records, now)
+
+    def finished(self, now):
+        forecasts.check(self._records, now)
 
     def everything_serves(self, now):
         return not service.missing(self._records, self._records.accepted()[-1], now)

@@ -4,9 +4,10 @@ import json
 import pathlib
 import stat
 
+import msgspec
 import pytest
 
-from coordinator.apitypes import base
+from coordinator.apitypes import base, forecast
 from tests.support import fake_mic, terminal
 
 Verb = base.Verb
@@ -40,6 +41,22 @@ def test_the_plan_of_a_draft_names_the_draft(driven: terminal.Terminal) -> None:
     driven.run("plan", "d-7f3a", "--out", "draft.plan")
     driven.run("apply", "draft.plan", "--yes")
     assert driven.system.request(Verb.APPLY).source.draft == "d-7f3a"
+
+
+@pytest.mark.parametrize("verdict", ["direct", "unchanged"])
+def test_the_question_counts_the_other_sites_and_offers_the_command_that_spares_them(driven, verdict):
+    predicted = forecast.Forecast(
+        revision=42, early=forecast.Early(sites=99, servers=198, instead="--urgent")
+    )
+    driven.system.answers[Verb.PLAN] = msgspec.structs.replace(
+        fake_mic.PLANNED, verdict=verdict, forecast=predicted
+    )
+    done = driven.run("apply", "system.yaml", "--now", "-m", "tax rate", typed="n\n")
+    assert "`tiercast apply system.yaml -m 'tax rate' --urgent`" in done.talk
+    assert "and start waiting changes at 99 other sites (198 servers)? [y/N]" in done.talk
+    assert Verb.APPLY not in dict(driven.system.asked)
+    driven.run("plan", "system.yaml", "--now", "--out", "now.plan")
+    assert "at 99 other sites" in driven.run("apply", "now.plan", typed="n\n").talk
 
 
 def test_a_plan_is_not_applied_without_a_word(driven: terminal.Terminal) -> None:

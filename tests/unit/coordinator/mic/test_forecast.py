@@ -203,6 +203,19 @@ async def test_an_abort_has_a_forecast_and_a_dry_run(chain):
     assert (await chain.steer("pause", dry_run=True))[0] == "usage"
 
 
+async def test_aborting_a_migration_that_waits_for_its_window_restarts_nothing(chain):
+    await chain.change(document("v2", hosts={"a1": 21}), 10, steps=-1, **NIGHT)
+    _, aborted = await chain.steer("abort")
+    roles = [
+        one["role"]
+        for group in aborted["forecast"]["restarts"]
+        for server in group["servers"]
+        for one in server["programs"]
+    ]
+    await chain.at_utc(21, 200)
+    assert (roles, chain.versions()) == ([], "v1 v1 v1 v1 v1 v1")
+
+
 async def test_a_large_forecast_counts_the_servers_that_it_does_not_list(chain, monkeypatch):
     monkeypatch.setattr(limits, "FORECAST_PROGRAMS", 4)
     predicted = (await plan(chain, document("v2")))["forecast"]

@@ -1,0 +1,58 @@
+"""Adds the programs that follow a standby group to a forecast. The module is pure.
+
+If a change removes or moves the active instance of a group, another instance becomes active. The standbys and the
+programs that refer to the group then restart with its address, although their definitions have not changed.
+"""
+
+from collections.abc import Container, Iterator, Sequence
+
+import msgspec
+
+from coordinator import names
+from coordinator.apitypes import forecast
+from coordinator.config import active_references, expansion, standby
+from coordinator.mic.restarts import projection
+
+
+def followers(
+    found: Sequence[projection.Restart],
+    servers: Sequence[projection.Server],
+    documents: tuple[Sequence[expansion.Expanded], expansion.Expanded],
+    standbys: Container[tuple[names.ServerName, names.RoleName]],
+) -> Iterator[projection.Restart]:
+    """Yield the restarts that the handovers in `found` may cause. `documents` holds the documents that servers run,
+    and the last document of the change. `standbys` are the instances that are known not to be active.
+    """
+    (running, final), by_name, seen = documents, {server.name: server for server in servers}, set()
+    staying = {
+        (one.server, one.identity) for one in final.roles.values() if "standby" in one.params and one.running
+    }
+    for restart in found:
+        name = restart.server.name
+        for role in restart.stopped:
+            current = next(
+                (one for one in running if role in one.roles and one.roles[role].server == name), None
+            )
+            if current is None or "standby" not in (placed := current.roles[role]).params:
+                continue
+            if (name, placed.identity) in staying or (name, role) in standbys or (name, role) in seen:
+                continue
+            seen.add((name, role))
+            timing = msgspec.structs.replace(restart.timing, keep=0)
+            for other in _following(current, placed):
+                if (server := by_name.get(names.ServerName(other.server or ""))) is not None:
+                    programs = (forecast.Program(other.name, forecast.RESTART, certain=False),)
+                    yield projection.Restart(
+                        server, programs, timing, forecast.HANDOVER, None, None, is_changed=False
+                    )
+
+
+def _following(expanded: expansion.Expanded, leaving: expansion.PlacedRole) -> Iterator[expansion.PlacedRole]:
+    subjects = {leaving.identity, standby.identity_of(leaving)} if leaving.lease else {leaving.identity}
+    for other in (*expansion.programs(expanded), *expanded.seconds):
+        is_instance = bool(leaving.lease and other.lease) and other.contest == leaving.contest
+        is_client = bool(other.references) and not subjects.isdisjoint(
+            active_references.subjects(expanded, other)
+        )
+        if (is_instance or is_client) and (other.server, other.name) != (leaving.server, leaving.name):
+            yield other
