@@ -33,7 +33,7 @@ PAGES = {
     )
 }
 TEXT = "\n".join(PAGES.values())
-SOURCE_PAGES = ("site-templates", "variables", "file-templates", "private-networks")
+SOURCE_PAGES = ("site-templates", "private-networks")
 TABLES = re.compile(r"(<!-- fields: ([\w ]+) -->\n)(.*?)(<!-- end -->)", re.DOTALL)
 BLOCKS = re.compile(r"^```yaml\n(.*?)^```", re.MULTILINE | re.DOTALL)
 STATIC = re.compile(r"^\| (S\d\d) \|.*\| `([^|]+)` \| `([^|]+)` \|$", re.MULTILINE)
