@@ -220,3 +220,13 @@ async def test_a_restart_that_waits_for_an_offline_replica_says_so_and_is_a_warn
     )
     assert "shopa2 on a2 (offline)" in server.reason
     assert await listed(chain, site="a") == {"server_offline/a2": "critical", "server/a1": "warning"}
+
+
+async def test_the_expiring_certificate_of_a_healthy_web_role_reaches_the_list():
+    chain, detail = await quiet_chain(), "its HTTPS certificate is valid until 2023-11-20"
+    web = messages.RoleAck(
+        "ws1", messages.Level.READY, messages.Outcome.OK, "certificate_expires", detail, "healthy"
+    )
+    assert acks._is_trouble(web)
+    report(chain, "c1", code=web.code, detail=f"ws1: {detail}", roles=(web,))
+    assert await listed(chain) == {"certificate/c1/ws1": "warning"}
