@@ -197,6 +197,8 @@ class Survey:
                 ack.detail,
             )
         is_slow = self._ctx.clock.monotonic() - max(facts.since, observed.activated) > STUCK_S
+        if is_slow and restarts.wait_reason(ack) is restarts.Reason.DATA:
+            return problems.WARNING, f"{name} keeps an earlier revision to protect data", ack.detail
         if (
             is_slow
             and not is_explained
