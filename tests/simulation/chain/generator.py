@@ -30,10 +30,12 @@ class Coverage(msgspec.Struct):
         return counts[label]
 
     def appeal(self, situation, step):
+        """A step is worth repeating in a situation if it has options, because they are drawn anew."""
         times, total_s = self.costs.get(step.name, (1, 0.0))
+        repeats = self.tried.get(situation, {}).get(_label(step), 0)
         return (
             1
-            / (1 + self.tried.get(situation, {}).get(_label(step), 0)) ** 2
+            / (1 + repeats) ** (1 if step.arguments.get("options") else 3)
             / max(1, total_s / times / CHEAP_S)
         )
 
@@ -49,17 +51,17 @@ def situation(world):
 
 def _phase(world):
     states, rollout = {row["sync"] for row in world.sight.servers}, world.sight.rollout
-    if not rollout:
+    if not states:
         return "no coordinator"
     if "failed" in states:
         return "failed"
     if registry.is_frozen(world):
         return "frozen"
-    if rollout["state"] == "paused":
+    if rollout.get("state") == "paused":
         return "paused"
     if "held" in states:
         return "waiting"
-    if rollout["state"] not in {"done", "aborted"}:
+    if registry.has_open_rollout(world):
         return "in progress"
     return "offline" if states & {"lost", "pending", "unknown"} else "quiet"
 
@@ -101,6 +103,7 @@ class Generator:
         return None
 
     def _candidates(self, part, here):
+        """The weights are squared, so that a short search tries the central steps in every situation first."""
         draw, steps, weights = self._draw(), [], []
         for name, kind in sorted(registry.STEPS.items()):
             if kind.part != part or not kind.weight or not kind.needs(draw):
@@ -108,9 +111,9 @@ class Generator:
             for _ in range(ATTEMPTS):
                 step = _drawn(name, draw)
                 if kind.when(self._world, **step.arguments):
-                    weight = kind.weight * (1 + 2 * kind.often(draw)) * (20 if name in self._favoured else 1)
+                    weight = kind.weight * (1 + 2 * kind.often(draw)) * (6 if name in self._favoured else 1)
                     steps.append(step)
-                    weights.append(weight * self.coverage.appeal(here, step))
+                    weights.append(weight**2 * self.coverage.appeal(here, step))
                     break
         return steps, weights
 
@@ -161,7 +164,7 @@ class Generator:
             if name == start or (name in self.starts() and start != "quiet" and self.rng.random() < 0.2):
                 way()
                 self._take("settle", least=8 if name == "offline" else 0)
-        if not self._world.sight.rollout:
+        if not self._world.sight.servers:
             self._take("settle", most=0)
 
     def _fail_over(self):

@@ -29,11 +29,11 @@ def settle(world, least, most):
     for _ in range(LOOKS):
         world.wait_for(most, functools.partial(_is_at_rest, world.records, began_at))
         result = world.tiercast("rollout", "-o", "json")
-        world.sight.rollout = {} if result.status else result.json()
+        world.sight.rollout = result.json() if result.output else {}
         if not most or world.sight.rollout.get("waiting_for") not in {"checks", "healthy_time"}:
             break
         began_at = KERNEL.now
-    world.sight.servers = (world.sight.rollout and servers(world)) or []
+    world.sight.servers = servers(world) or []
 
 
 def _is_at_rest(records, since):

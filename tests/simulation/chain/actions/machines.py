@@ -55,7 +55,7 @@ def kill_program(world, server, program):
         KERNEL.end(process)
 
 
-@registry.fault(weight=4, server=registry.any_server, seconds=(1000, 1000, 12, 45))
+@registry.fault(weight=5, server=registry.any_server, seconds=(1000, 1000, 12, 45))
 def fill_disk(world, server, seconds):
     """The disk with the server's directory is full. The programs can still write."""
     machine = world.servers[server].machine
