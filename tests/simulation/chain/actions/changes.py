@@ -9,6 +9,7 @@ from tests.simulation.chain.records import BrokenPromiseError
 from tests.simulation.linux.kernel import KERNEL
 
 ROLLOUT_S = 900.0
+MIGRATION_ID = r"\bm\d+-[0-9a-f]+"
 SHORTEST_WINDOW_S = 7200
 
 
@@ -93,10 +94,15 @@ def _has_plain_history(world):
     if len(later) < 2 or world.records.broken_versions or world.records.disturbed(0, ignoring={"handover"}):
         return False
     are_applies = all(one.is_certain and one.words[0] == "apply" and one.kind == "apply" for one in later)
-    have_steps = any(one.option("stages") or one.option("by") or "migration" in one.output for one in later)
+    have_steps = any(one.option("stages") or one.option("by") for one in later)
+    have_steps = have_steps or any(re.search(MIGRATION_ID, one.output) for one in later)
     has_rested = later[-1].at - later[-2].at >= looking.REST_S
     is_undone = any(map(changes.can_undo, later))
-    return are_applies and has_rested and not (have_steps or is_undone or "unchanged:" in later[-1].output)
+    return (
+        are_applies
+        and has_rested
+        and not (have_steps or is_undone or later[-1].document == later[-2].document)
+    )
 
 
 @registry.action(weight=3, part=registry.UNDO, when=registry.has_open_rollout)

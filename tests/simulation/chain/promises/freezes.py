@@ -28,7 +28,7 @@ def _holds(records, freeze, request, run, moment):
     """A freeze holds every later change, and an earlier one that waits for its window once the server knows of it."""
     if records.disturbed(request.at, server=run.server, only={"ledger"}):
         return not records.excuse("P2: the server has lost its ledger")
-    if request.at > freeze.began_at:
+    if request.at >= freeze.began_at:
         return True
     if not windows.window_of(request, run.site) or moment < freeze.began_at + windows.BEGUN_S:
         return False

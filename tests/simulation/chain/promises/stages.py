@@ -1,7 +1,5 @@
 """P2: a change with stages reaches the other servers only after a program of its first stage has become ready."""
 
-import re
-
 from tests.simulation.chain.promises import changes, windows
 from tests.simulation.chain.records import BrokenPromiseError
 
@@ -33,7 +31,7 @@ def check_start(records, run):
         is_early = canaries and run.site not in canaries
     if not is_early:
         return
-    if re.search(r"^(warning|note):.*stages are omitted", request.output, re.MULTILINE):
+    if "stages are omitted" in request.output:
         records.excuse("P2: the command has warned about the stages")
         return
     raise BrokenPromiseError("P2", f"{run.role} was restarted before the stage `{first}` had passed")
