@@ -299,7 +299,9 @@ def _role(change: diff.RoleChange) -> str:
 
 
 def _data_note(change: diff.RoleChange) -> str:
-    """Describe where the data of a removed role stays."""
+    """Describe where the data of a removed role stays, and which data a renamed role takes over."""
+    if change.old is None and change.placed is not None and change.placed.identity != change.role:
+        return f"; it uses the data in state/{change.placed.identity}/"
     if not change.keeps or change.old is None:
         return ""
     return f"; its data stays in {change.keeps} on {change.old.server}"

@@ -6,7 +6,7 @@ import pytest
 
 from coordinator import names
 from coordinator.config import expansion, identities, model, reading, standby
-from coordinator.config.changes import data_sets, transition
+from coordinator.config.changes import data_sets, rendering, transition
 from coordinator.config.compiler import running
 from coordinator.config.rules import versions
 from tests.support import source_documents
@@ -95,6 +95,7 @@ def test_a_role_that_only_changes_its_name_keeps_its_data_and_its_old_name_is_fr
     renamed = after(active, SHOP_ALONE, role())
     assert (identity(renamed, "b001-sales"), rules(active, renamed)) == ("b001-pg", [])
     assert rules(renamed, active) == []
+    assert "it uses the data in state/b001-pg/" in rendering.plan_page(plan(active, renamed), full=True).text
     both = {"site_templates": {"branch": {"roles": {"sales": {"like": "pg"}}, "structure": {"a": ["ic", "shop1", "pg"], "b": ["shop2", "sales"]}}}}  # fmt: skip
     target = after(renamed, SHOP_ALONE, both)
     assert (identity(target, "b001-sales"), identity(target, "b001-pg")) == ("b001-pg", "b001-pg-2")
