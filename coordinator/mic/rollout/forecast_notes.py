@@ -30,7 +30,9 @@ def of(
     """Yield the notes about the restarts that a change causes or moves, the most serious first."""
     moved = [one for one in found if one.cause not in {forecast.WAITING, forecast.HANDOVER}]
     documents = (ctx.state.document, after.document if proposal is None else proposal.document.document)
-    stopping = [one for one in moved if one.server.online and one.stopped]
+    stopping = [
+        one for one in moved if one.server.online and one.stopped and one.server.site in documents[1].sites
+    ]
     yield from dict.fromkeys(note for document in documents for note in _replicas(ctx, stopping, document))
     yield from _older_agents(moved)
     yield from _busy(ctx, moved)

@@ -156,6 +156,18 @@ async def test_the_last_working_replica_of_a_branch_is_named(chain, options):
     assert notes(planned, "last_replica") + notes(planned, "keep") == [["a1"]]
 
 
+async def test_closing_a_branch_needs_no_warning_about_its_last_replica(chain):
+    def close(plain):
+        for role in (role for roles in plain["structure"].pop("a").values() for role in roles):
+            del plain["roles"][role]
+        del plain["sites"]["a"], plain["servers"]["a1"], plain["servers"]["a2"]
+
+    chain.agents["a2"].line_is_up = False
+    await chain.run(2 * limits.SILENT_S, tick_s=limits.SILENT_S)
+    planned = await plan(chain, document(change=close))
+    assert (rows(planned)[0], notes(planned, "last_replica")) == (("change", "now", None, "a1"), [])
+
+
 async def test_programs_that_can_postpone_their_restart_are_named():
     def ask_first(plain):
         plain["schema"] = "tiercast/2"
