@@ -73,7 +73,7 @@ class ProcessRole:
         """Whether the last run exited and left other processes running."""
 
     async def start(self, params: process_params.ProcessParams, context: role.Context) -> None:
-        """Start the program. Raises `RoleRefusedError` with one of the codes in docs/reference/program-codes.md."""
+        """Start the program. Raises `RoleRefusedError` with one of the status codes in docs/reference/programs.md."""
         self._program = program.Program(params, context)
         try:
             await self._start(params, context)
