@@ -58,8 +58,6 @@ class Built(msgspec.Struct, frozen=True):
     txn: transaction.Transaction
     """The transaction, whose `state` is the state after the commit."""
     response: base.Applied
-    record: rollout_record.Record | None = None
-    """The rollout of the change. It is None if the change starts no rollout, or joins the one in progress."""
 
 
 async def apply(ctx: context.RequestContext, caller: context.Caller, arguments: base.Apply) -> base.Applied:
@@ -425,19 +423,18 @@ async def build(ctx: context.RequestContext, proposal: request.Proposal) -> Buil
             engine.open_window(txn)
         return Built(txn, base.Applied(ctx.state.version, document.digest, ctx.state.rollout, unchanged=True))
     if running is not None and proposal.passes:
-        record = _record(ctx, proposal)
         txn.save(await engine.pass_rollout(txn, running, revision, proposal.policy, proposal.staged))
         state = txn.state
         traceparent = trace_context.of_rollout(proposal.caller.trace, state.rollout)
         response = base.Applied(state.version, document.digest, state.rollout, False, traceparent=traceparent)
-        return Built(txn, response, record)
+        return Built(txn, response)
     if running is not None:
         engine.supersede(txn, running, document)
     if change.prepare_only:
         return Built(txn, await _prepare(txn, revision))
     record = await _begin(txn, proposal, revision)
     await planning.pause(document)
-    return Built(txn, _response(proposal.caller, record, txn.state.rollout), record)
+    return Built(txn, _response(proposal.caller, record, txn.state.rollout))
 
 
 async def _with_plan(ctx: context.RequestContext, proposal: request.Proposal, built: Built) -> base.Applied:
