@@ -251,6 +251,11 @@ def now_has_no_effect_with_a_new_source_text():
     )
 
 
+@bug("branch name=b1; branch name=b2; freeze site=b1; release options=--skip-frozen; settle")
+def frozen_site_restarts():
+    replace(restarts, "frozen_until", returning(0.0))
+
+
 # --- secrets --------------------------------------------------------------------------------------------------------
 
 
