@@ -26,9 +26,7 @@ PAGES = {
     for name in (
         "document",
         "document-fields",
-        "core-roles",
-        "validation-rules",
-        "change-rules",
+        "document-rules",
         "site-templates",
     )
 }
