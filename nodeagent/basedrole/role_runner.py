@@ -264,7 +264,9 @@ class Lane:
         try:
             await anyio.to_thread.run_sync(memory.write, name, data)
         except OSError as problem:
-            log.warning("cannot store the last good parameters", role=self.name, reason=str(problem))
+            log.warning(
+                "cannot store the last good parameters", role=self.name, reason=redaction.reason(problem)
+            )
 
     def _background(self, life: Life, function: Callable[[], Awaitable[None]]) -> None:
         scope = anyio.CancelScope()

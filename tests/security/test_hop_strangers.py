@@ -106,11 +106,19 @@ class Stage:
         return await self.raw(tls.client_context(self.identity(name)))
 
     async def child(self, name: str) -> Raw:
-        """Welcomed."""
-        reader, writer = await self.known(name)
-        writer.write(wire.encode(self.made.hello(KINDS.SHELL, "", name)))
-        assert isinstance(await heard(reader), messages.Welcome)
-        return reader, writer
+        """Connect and be welcomed. On a busy machine the hello can miss its deadline, and is then repeated."""
+        while True:
+            deadline = asyncio.get_running_loop().time() + limits.HELLO_S
+            reader, writer = await self.known(name)
+            writer.write(wire.encode(self.made.hello(KINDS.SHELL, "", name)))
+            try:
+                assert isinstance(await heard(reader), messages.Welcome)
+            except (asyncio.IncompleteReadError, ConnectionError):
+                writer.transport.abort()
+                if asyncio.get_running_loop().time() < deadline:
+                    raise
+            else:
+                return reader, writer
 
 
 async def heard(reader: asyncio.StreamReader) -> messages.AnyFrame:

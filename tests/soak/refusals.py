@@ -187,12 +187,7 @@ CASES: tuple[Case, ...] = (
         _other_id,
         (
             Act(("keep `id: 7`",), documents=(lambda plain: None,)),
-            Act(
-                (
-                    "or rename the role as well, and apply; greet then stops, and the new role starts without its data",
-                ),
-                documents=(_other_name,),
-            ),
+            Act(("or rename the role as well, and apply",), documents=(_other_name,)),
         ),
     ),
     Case(

@@ -3,6 +3,7 @@
 import msgspec
 import pytest
 
+from coordinator import features
 from coordinator.config import expansion, topology
 from coordinator.config.rules import versions
 from coordinator.host import role_types
@@ -46,7 +47,7 @@ def test_only_a_connected_server_blocks_a_feature_and_only_when_it_is_introduced
 def test_an_old_worker_process_blocks_the_features_that_its_roles_must_know(role, blocked):
     server = BEFORE.roles[role].server
     (node,) = (node for node in topology.nodes(BEFORE, server) if BEFORE.roles[role] in node.roles)
-    older = {server: versions.Installed(5, {node.name: 3})}
+    older = {server: versions.Installed(max(features.RELEASES), {node.name: 3})}
     assert {feature for feature in CHANGES if verdicts(feature, older) == [True]} == blocked
     (obstacle,) = versions.obstacles(BEFORE, expanded("keys"), CATALOGUE, older)
     assert "refresh --all" in obstacle.steps[0]
