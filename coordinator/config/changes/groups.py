@@ -6,7 +6,8 @@ Every changed role belongs to exactly one group.
 
 import functools
 import operator
-from collections.abc import Hashable, Iterable, Sequence
+import re
+from collections.abc import Container, Hashable, Iterable, Sequence
 
 import msgspec
 
@@ -49,12 +50,13 @@ def of_roles(difference: diff.Difference) -> Sequence[Group]:
     largest.
     """
     alike: dict[Hashable, dict[Hashable, list[diff.RoleChange]]] = {}
+    shared = shared_values(difference)
     for change in difference.roles:
         paths, values = tuple(map(_path_of, change.changes)), tuple[str, ...]()
         if not _OF_THE_PLACE.issuperset(paths):
             site = spot(change).site
             paths = tuple([general_path(item, site) for item in change.changes])
-            values = tuple([essence(item, site) for item in change.changes])
+            values = tuple([essence(item, site, shared) for item in change.changes])
         alike.setdefault((change.action, _kind(change), paths), {}).setdefault(values, []).append(change)
     result: list[Group] = []
     for variants in alike.values():
@@ -95,21 +97,45 @@ def general_path(change: diff.Change, site: str) -> str:
     """Return the path of a changed value in a form that is the same on every site. In a reference such as
     `{address:b001-pg}`, the site's name is replaced with `*`.
     """
-    return change.path.replace(site, "*") if change.path.startswith("{") else change.path
+    return _without_site(change.path, site) if change.path.startswith("{") else change.path
 
 
-def essence(change: diff.Change, site: str) -> str:
+def essence(change: diff.Change, site: str, shared: Container[str] = ()) -> str:
     """Return a key for grouping changed values. Two roles have the same change if their keys are equal. The key
-    ignores the site's name, unchanged lines and the role's placement.
+    ignores the site's name, unchanged lines and the role's placement. A key in `shared` stays as it is.
     """
+    text = _changed_part(change)
+    return text if text in shared else _without_site(text, site)
+
+
+@model.derived
+def shared_values(difference: diff.Difference) -> set[str]:
+    """Return the changed values that some role has although they lack the name of its site. If such a value contains
+    the name of another site, as a digest may, that is a coincidence.
+    """
+    found = (
+        (_changed_part(item), spot(change).site) for change in difference.roles for item in change.changes
+    )
+    return {text for text, site in found if site not in text}
+
+
+def _without_site(text: str, site: str) -> str:
+    """Replace a site's name with `*`: where it is a word of its own or, if it never is, wherever it occurs."""
+    if site not in text:
+        return text
+    result, count = re.subn(rf"(?<![A-Za-z0-9]){re.escape(site)}(?![A-Za-z0-9])", "*", text)
+    return result if count else text.replace(site, "*")
+
+
+def _changed_part(change: diff.Change) -> str:
     if change.path in _OF_THE_PLACE or change.path.startswith("{"):
         return ""
     old, new = change.old, change.new
     if isinstance(old, str) and isinstance(new, str):
-        return _changed_lines(old, new).replace(site, "*")
+        return _changed_lines(old, new)
     if isinstance(old, list) and isinstance(new, list):
         old, new = _without_common(old, new)
-    return repr((old, new)).replace(site, "*")
+    return repr((old, new))
 
 
 @functools.lru_cache(64)  # the roles of a template share their texts

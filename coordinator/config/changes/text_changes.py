@@ -132,7 +132,9 @@ def _of_roles(difference: diff.Difference) -> dict[Hashable, Shared]:
     for role in difference.roles:
         for change in role.changes:
             if is_text(change):
-                essence = groups.essence(change, groups.spot(role).site) or (
+                essence = groups.essence(
+                    change, groups.spot(role).site, groups.shared_values(difference)
+                ) or (
                     _key(change.old),
                     _key(change.new),
                 )

@@ -1,6 +1,7 @@
 """Plans and errors for a chain of branches: identical changes are one line, and rare ones stay visible."""
 
 import msgspec
+import pytest
 
 from bench import chain_document
 from coordinator.config import expansion, old_addresses, taken_addresses, topology
@@ -34,6 +35,15 @@ def test_stops_and_rare_changes_come_before_one_line_for_the_rest():
     ]
     assert page.left_out == 36
     assert rendering.render_plan(result, full=True).count("restart b0") == 37
+
+
+@pytest.mark.parametrize("value", ["7fb003c1b017", "for b003 and b017", "{site}@7fb003c1b017"])
+def test_a_value_that_happens_to_contain_the_name_of_a_site_does_not_single_the_site_out(value):
+    old, new = (compiled(BRANCHES, shop(environment={"RELEASE": one})) for one in ("none", value))
+    text = rendering.render_plan(transition.plan([transition.Live(None, old)], new, CATALOGUE))
+    assert [line.partition(": params")[0] for line in text.splitlines()[:-1]] == [
+        "restart shop: 40 roles on 20 sites"
+    ]
 
 
 def test_a_change_of_a_file_is_shown_once_although_the_file_differs_by_site():
