@@ -8,7 +8,7 @@ import { table } from "./table.js";
 import { count, listing, sum } from "./words.js";
 
 const ACTIONS = {
-  start: ["good", "start"], added: ["good", "add"], stop: ["bad", "stop"], removed: ["bad", "remove"],
+  start: ["good", "start"], added: ["good", "add"], stop: ["bad", "stop"], removed: ["bad", "remove"], renamed: ["busy", "rename"],
   restart: ["warn", "restart"], move: ["warn", "move"], hot: ["busy", "reload in place"], changed: ["busy", "change"],
 };
 const OPEN_TEXTS = 3; // further texts start collapsed

@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 
 from coordinator.config import receivers, rollout_settings
-from coordinator.config.changes import diff
+from coordinator.config.changes import diff, renames
 
 _LABELS = "labels"
 _INTERNAL = f"{_LABELS}.tiercast."
@@ -20,7 +20,10 @@ _SECTIONS = {
 
 
 def difference(stored: diff.Difference) -> diff.Difference:
-    """Return a difference without internal labels. A changed `rollout` or `notify` section becomes a changed setting."""
+    """Return a difference without internal labels. A changed `rollout` or `notify` section becomes a changed setting,
+    and a rename becomes one change.
+    """
+    stored = renames.merged(stored)
     sites, servers = _items(stored.sites), _items(stored.servers)
     if (sites, servers) == (stored.sites, stored.servers):
         return stored

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator
 import msgspec
 
 from coordinator import names
-from coordinator.config.changes import as_written, diff
+from coordinator.config.changes import as_written, diff, renames
 from coordinator.support import name_lists, wording
 
 CHARACTERS = 200
@@ -35,7 +35,7 @@ class Summary(msgspec.Struct, frozen=True, array_like=True):
 def summary(difference: diff.Difference) -> Summary:
     """Summarise the difference between two documents."""
     lines: dict[str, list[names.ServerName]] = {}
-    for server, descriptions in sorted(_by_server(difference).items()):
+    for server, descriptions in sorted(_by_server(renames.merged(difference)).items()):
         lines.setdefault(_joined(descriptions), []).append(server)
     return Summary(
         _joined(_whole(as_written.difference(difference))),
@@ -45,7 +45,7 @@ def summary(difference: diff.Difference) -> Summary:
 
 def _whole(difference: diff.Difference) -> Iterator[str]:
     for kind, items in (("site", difference.sites), ("server", difference.servers)):
-        for action in ("added", "removed", "changed"):
+        for action in ("added", "removed", "renamed", "changed"):
             item_names = [one.name for one in items if one.action == action]
             if item_names:
                 yield (

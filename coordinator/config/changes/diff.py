@@ -14,7 +14,7 @@ from typing import Any, Literal
 import msgspec
 
 from coordinator import names, role
-from coordinator.config import expansion, model, release_labels, topology
+from coordinator.config import expansion, identities, model, release_labels, topology
 
 _PLAIN = {
     "site": "site",
@@ -93,7 +93,8 @@ class ItemChange(msgspec.Struct, frozen=True):
     """A site or a server that is added, removed or changed."""
 
     name: str
-    action: Literal["added", "removed", "changed"]
+    action: Literal["added", "removed", "changed", "renamed"]
+    """Only a difference that has been prepared for display has `renamed`; see `renames`."""
     changes: tuple[Change, ...] = ()
 
 
@@ -111,6 +112,8 @@ class Difference(msgspec.Struct, frozen=True, dict=True):
     templates: tuple[ItemChange, ...] = ()
     idle: tuple[ItemChange, ...] = ()
     """The changes to roles that run under neither the old nor the new document."""
+    renamed_sites: tuple[tuple[names.SiteName, names.SiteName], ...] = ()
+    """The old and the new name of each renamed site. `sites` lists these names as removed and added."""
 
     @property
     def unused_templates(self) -> tuple[ItemChange, ...]:
@@ -200,6 +203,7 @@ def between(old: expansion.Expanded, new: expansion.Expanded, catalogue: role.Ca
             {name: old.document.roles[name] for name in idle if name in old.document.roles},
             {name: new.document.roles[name] for name in idle if name in new.document.roles},
         ),
+        renamed_sites=tuple(sorted(identities.renamed_sites(old, new).items())),
     )
 
 

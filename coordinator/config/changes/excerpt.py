@@ -81,7 +81,7 @@ def of_difference(difference: diff.Difference, room_bytes: int) -> msgspec.Raw:
 def _difference(difference: diff.Difference, budget: "_SizeBudget") -> _Difference:
     fields, written = _fields(difference), as_written.difference(difference)
     groups = budget.groups(group_summary.summaries(written))
-    for name in ("sites", "servers", "settings", "templates", "idle"):
+    for name in ("sites", "servers", "settings", "templates", "idle", "renamed_sites"):
         fields[name] = budget.first(name, getattr(difference, name))
     texts = budget.texts(text_changes.found(written))
     for name in ("nodes", "roles"):

@@ -9,7 +9,7 @@ from typing import Literal
 
 import msgspec
 
-from coordinator.config.changes import diff, groups, text_changes
+from coordinator.config.changes import diff, groups, renames, text_changes
 from coordinator.support import redaction
 
 EXAMPLES = 5  # names of one group
@@ -59,7 +59,8 @@ def _items(kind: Kind, items: Sequence[diff.ItemChange]) -> Iterator[Summary]:
         )
         name = first.name if len(group) == 1 else f"{kind}s"
         examples = tuple(item.name for item in group[:EXAMPLES])
-        yield Summary(kind, name, first.action, len(group), examples, values, note=_more(first.changes))
+        note = f"{renames.CARRIED_OVER.capitalize()}." if first.action == "renamed" else _more(first.changes)
+        yield Summary(kind, name, first.action, len(group), examples, values, note=note)
 
 
 def _roles(group: groups.Group) -> Summary:
@@ -74,7 +75,8 @@ def _roles(group: groups.Group) -> Summary:
     notes = (
         _more(first.changes),
         "" if group.same_values else "The values differ between the roles.",
-        "The data stays on the old server." if first.keeps else "",
+        first.keeps
+        and f"The data {'carries over' if renames.former_name(first) else 'stays on the old server'}.",
     )
     return Summary(
         kind="role",

@@ -10,7 +10,15 @@ from typing import TypeVar
 import msgspec
 
 from coordinator.config import findings
-from coordinator.config.changes import as_written, diff, groups, text_changes, text_rendering, transition
+from coordinator.config.changes import (
+    as_written,
+    diff,
+    groups,
+    renames,
+    text_changes,
+    text_rendering,
+    transition,
+)
 from coordinator.support import redaction, wording
 
 LINE_CHARACTERS = 120  # of a quoted line; JSON may be one line of megabytes
@@ -220,7 +228,7 @@ def summary(plan: transition.Plan) -> str:
 
 
 def _counts(difference: diff.Difference) -> str:
-    count = difference.count
+    count = renames.merged(difference).count
     return (
         f"{count(diff.Action.START)} to start, {count(diff.Action.STOP)} to stop, "
         f"{count(diff.Action.HOT)} to reload, {count(diff.Action.RESTART)} to restart, "
@@ -261,6 +269,10 @@ def _difference(stored: diff.Difference, page: _Page) -> Iterator[str]:
 
 
 def _items(items: Sequence[diff.ItemChange], noun: str) -> str:
+    if items[0].action == "renamed":
+        pairs = wording.listing(f"{item.name} to {item.changes[0].new}" for item in items)
+        subject = noun if len(items) == 1 else wording.count(len(items), noun)
+        return f"{subject} renamed: {pairs}; {renames.CARRIED_OVER}"
     if len(items) == 1:
         return f"{noun} {_item(items[0])}"
     paths = f" ({', '.join(change.path for change in items[0].changes)})" if items[0].changes else ""
@@ -272,6 +284,8 @@ def _roles(group: groups.Group) -> str:
     if len(group.changes) == 1:
         return _role(first)
     line = f"{_verb(first.action):<8}{group.name}: {wording.count(len(group.changes), 'role')} on {wording.count(group.sites, 'site')}"
+    if renames.former_name(first):
+        return f"{line}: renamed{first.keeps and '; they keep their data'}"
     if first.action in {diff.Action.STOP, diff.Action.MOVE}:
         line += f" ({wording.listing((change.role for change in group.changes), 3)})"
     site = groups.spot(first).site
@@ -293,6 +307,9 @@ def _item(item: diff.ItemChange) -> str:
 def _role(change: diff.RoleChange) -> str:
     spot = groups.spot(change)
     where = f"{spot.server} ({spot.site})"
+    if former := renames.former_name(change):
+        data = change.keeps and f"; it keeps its data in {change.keeps}"
+        return f"{_verb(change.action):<8}{change.role} on {where}: renamed from {former}{data}"
     if change.action is diff.Action.MOVE and change.old is not None:
         where = f"{change.old.server} -> {where}"
     return f"{_verb(change.action):<8}{change.role} on {where}{_format_changes(_shown_changes(change))}{_data_note(change)}"

@@ -159,7 +159,7 @@ class ActiveRoles:
     def _names(self) -> naming.Names:
         expanded = self._ctx.state.expanded
         if self._named[0] is not expanded:
-            self._named = expanded, naming.Names.of(expanded)
+            self._named = expanded, naming.Names.of(expanded, self._named[1])
         return self._named[1]
 
     async def _current_contests(self) -> Mapping[str, standby.Contest]:

@@ -3,6 +3,7 @@ sets. A record uses only identities, so a rename never changes it. This module d
 """
 
 from collections.abc import Mapping
+from typing import TypeVar
 
 import msgspec
 from msgspec.structs import replace
@@ -10,6 +11,14 @@ from msgspec.structs import replace
 from coordinator import names
 from coordinator.config import expansion, references, standby
 from coordinator.propagation.failover import evidence, records
+
+_Name = TypeVar("_Name", bound=str)
+
+
+def _renamed(current: Mapping[_Name, _Name], earlier: Mapping[_Name, _Name]) -> dict[_Name, _Name]:
+    taken = set(current.values())
+    removed = {identity: name for identity, name in earlier.items() if name not in taken}
+    return {identity: name for identity, name in {**removed, **current}.items() if identity != name}
 
 
 class Names(msgspec.Struct, frozen=True):
@@ -19,13 +28,16 @@ class Names(msgspec.Struct, frozen=True):
     sets: Mapping[str, str] = {}
 
     @classmethod
-    def of(cls, expanded: expansion.Expanded) -> "Names":
-        """Return the names of one revision."""
+    def of(cls, expanded: expansion.Expanded, earlier: "Names | None" = None) -> "Names":
+        """Return the names of one revision. A record outlives a removal for a while, so a role or a set that the
+        revision no longer has keeps its name from `earlier`.
+        """
         programs = expanded.by_type.get(references.PROCESS, ())
-        sets = ((standby.identity_of(one), standby.name_of(one)) for one in programs if one.lease)
+        members = (one for one in programs if one.lease or (one.group and "standby" in one.params))
+        earlier = earlier or cls()
         return cls(
-            {one.identity: one.name for one in programs if one.identity != one.name},
-            {identity: name for identity, name in sets if identity != name},
+            _renamed({one.identity: one.name for one in programs}, earlier.roles),
+            _renamed({standby.identity_of(one): standby.name_of(one) for one in members}, earlier.sets),
         )
 
     def inverse(self) -> "Names":

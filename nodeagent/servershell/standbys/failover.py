@@ -66,6 +66,7 @@ class Failover:
         """
         self._followed: dict[records.Contact, list[str]] = {}
         self._followed_for: expansion.Expanded | None = None
+        self._names = naming.Names()
         self._known: dict[str, activity.Active] = {}
         self._connected: set[records.Contact] = set()
         self._wake, self._advanced = anyio.Event(), anyio.Event()
@@ -123,7 +124,9 @@ class Failover:
         self.votes.is_leaving = self.votes.is_leaving or machine.crew.is_stopping
         self.votes.departures = machine.running.data_guard.departures
         await self.votes.advance()
-        current = naming.Names.of(expanded) if expanded and self.votes.participants else naming.Names()
+        if expanded and self.votes.participants:
+            self._names = naming.Names.of(expanded, self._names)
+        current = self._names
         machine.groups = tuple(
             protection.describe(
                 current.record(one.record),

@@ -6,9 +6,10 @@ import pytest
 
 from coordinator import names
 from coordinator.config import expansion, identities, model, reading, standby
-from coordinator.config.changes import data_sets, rendering, transition
+from coordinator.config.changes import data_sets, excerpt, rendering, transition
 from coordinator.config.compiler import running
 from coordinator.config.rules import versions
+from coordinator.propagation.failover import naming
 from tests.support import source_documents
 
 GROUP = """
@@ -84,6 +85,30 @@ def test_sites_that_share_their_addresses_must_state_their_former_names():
     assert (identity(stated, "east-pg"), rules(active, stated)) == ("b002-pg", [])
 
 
+def test_the_plan_of_a_rename_neither_removes_nor_stops_anything():
+    active = after(None, GROUP)
+    result = plan(active, after(active, GROUP, site("b001", "harbour")))
+    lines = rendering.plan_page(result).text.splitlines()
+    assert lines[0].startswith("site renamed: b001 to harbour; the data and the generated secrets")
+    assert {line.split()[0] for line in lines[1:-1]} == {"restart"}
+    assert lines[-1].startswith("0 to start, 0 to stop")
+    data = json.loads(bytes(excerpt.plan(result, full=False).data))["difference"]
+    assert {row["action"] for row in data["groups"]} == {"renamed", "restart"}
+    assert {item["action"] for item in data["sites"]} == {"added", "removed"}, "scripts read these"
+
+
+def test_a_removed_instance_and_its_group_are_still_shown_under_their_last_names():
+    active = after(None, GROUP)
+    renamed = after(active, GROUP, site("b001", "harbour"))
+    alone = after(
+        renamed, GROUP, site("b001", "harbour", roles={"pg2": None}, structure={"a": ["ic", "shop1"]})
+    )
+    assert naming.Names.of(expansion.expand(alone)).set("group:b001-db") == "group:harbour-db"
+    known = naming.Names.of(expansion.expand(alone), naming.Names.of(expansion.expand(renamed)))
+    assert known.roles["b001-pg2"] == "harbour-pg2"
+    assert naming.Names.of(expansion.expand(active), known) == naming.Names()
+
+
 def test_a_branch_can_be_closed_while_another_one_opens():
     active = after(None)
     target = after(active, site("b001", "b003", number=3))
@@ -95,7 +120,8 @@ def test_a_role_that_only_changes_its_name_keeps_its_data_and_its_old_name_is_fr
     renamed = after(active, SHOP_ALONE, role())
     assert (identity(renamed, "b001-sales"), rules(active, renamed)) == ("b001-pg", [])
     assert rules(renamed, active) == []
-    assert "it uses the data in state/b001-pg/" in rendering.plan_page(plan(active, renamed), full=True).text
+    text = rendering.plan_page(plan(active, renamed), full=True).text
+    assert "renamed from b001-pg; it keeps its data in state/b001-pg/" in text
     both = {"site_templates": {"branch": {"roles": {"sales": {"like": "pg"}}, "structure": {"a": ["ic", "shop1", "pg"], "b": ["shop2", "sales"]}}}}  # fmt: skip
     target = after(renamed, SHOP_ALONE, both)
     assert (identity(target, "b001-sales"), identity(target, "b001-pg")) == ("b001-pg", "b001-pg-2")
