@@ -209,6 +209,7 @@ def _site_names(between: document_pair.Pair) -> Iterator[Obstacle]:
             old,
             f"the site {old!r} would be renamed to {new!r}, but offline servers know only the old name",
             IN_STEPS,
+            concerns=frozenset(between.old.document.structure.get(old, ())),
         )
 
 

@@ -278,6 +278,8 @@ async def _propose(
     # This is not a resolver: it applies to rollbacks too, and a rotation must not be committed after it.
     requested = change.adopted or await secret_pins.pinned(ctx, requested, change.rotations, caller.name)
     record = ctx.state.latest_rollout.in_progress
+    if change.options.urgent and not (change.adopted or (record and record.migration)):
+        requested = await planning.beside(requested, urgent.in_one_step, ctx, requested)
     passes = urgent.passes(record, change)
     document, merged, staged = await _beside_running(ctx, change, requested, passes=passes)
     restored = change.source.revision if change.is_rollback else 0

@@ -11,7 +11,7 @@ import msgspec
 from coordinator import errors
 from coordinator.apitypes import base
 from coordinator.config import expansion, model, release_labels, secret_references, validation
-from coordinator.config.migration import merge
+from coordinator.config.migration import merge, site_names
 from coordinator.mic.artifacts import pinning
 from coordinator.mic.config import document_source, kept_source, plan, secret_pins
 from coordinator.mic.migration import merging
@@ -32,6 +32,17 @@ def passes(record: Record | None, change: request.ChangeRequest) -> bool:
     first = record.activated_as or record.version.revision
     undoes_it = change.is_rollback and record.activated and change.source.revision < first
     return not (undoes_it or record.migration or record.awaits_confirmation)
+
+
+def in_one_step(ctx: context.RequestContext, requested: _Prepared) -> _Prepared:
+    """Let the sites that an urgent change renames keep their old names in `former`. The change would otherwise need a
+    migration, which can neither pass a rollout nor finish while one of those sites is offline.
+    """
+    document = site_names.with_former_names(ctx.state.expanded, requested.document)
+    if document is requested.document:
+        return requested
+    body = model.canonical(document)
+    return msgspec.structs.replace(requested, document=document, body=body, digest=model.digest(body))
 
 
 async def separated(
