@@ -48,9 +48,12 @@ class Replica(msgspec.Struct, frozen=True):
     server: names.ServerName
     site: names.SiteName
     health: Health
+    is_installed: bool = True
+    """False if the replica's server has never connected. Such a replica matters only to its own site."""
 
     def __str__(self) -> str:
-        return f"{self.role} on {self.server}{' (offline)' if self.health is Health.OFFLINE else ''}"
+        absence = " (offline)" if self.is_installed else " (not installed)"
+        return f"{self.role} on {self.server}{absence if self.health is Health.OFFLINE else ''}"
 
 
 class Restart(msgspec.Struct, frozen=True):
@@ -119,7 +122,7 @@ class Budget:
         for key in replica_sets.keys(replica.replica_set, replica.site, ""):
             if replica.health is Health.READY:
                 self._ready[key] += 1
-            else:
+            elif replica.is_installed or key[1]:
                 missing = self._offline if replica.health is Health.OFFLINE else self._down
                 missing.setdefault(key, []).append(replica)
 

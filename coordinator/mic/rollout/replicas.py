@@ -8,10 +8,11 @@ from coordinator import names
 from coordinator.config import expansion, model, replica_sets, topology
 from coordinator.config.changes import diff
 from coordinator.mic.config import document_source, kept_source
-from coordinator.mic.request import context
+from coordinator.mic.request import context, health
 from coordinator.mic.state import membership, rollout_record
 from coordinator.propagation import convergence, restart_gate, role_states
 from coordinator.propagation.protocol import objects
+from coordinator.support import conditions
 
 _Health = restart_gate.Health
 
@@ -80,20 +81,26 @@ def census(
             continue
         is_missing = server is None or is_offline(view, server)
         down = not_ready(server) if server is not None and view.facts[server].links else None
+        is_installed = not is_missing or _is_installed(ctx, server)
         for role in roles:
-            health = _Health.DOWN if down is None or role.name in down else _Health.READY
+            state = _Health.DOWN if down is None or role.name in down else _Health.READY
             result += (
                 restart_gate.Replica(
                     role.name,
                     one,
                     name,
                     names.SiteName(role.site or ""),
-                    _Health.OFFLINE if is_missing else health,
+                    _Health.OFFLINE if is_missing else state,
+                    is_installed,
                 )
                 for one in _counted_in(expanded, role)
                 if one in sets and role.running
             )
     return tuple(result)
+
+
+def _is_installed(ctx: context.RequestContext, server: names.ServerId | None) -> bool:
+    return server is not None and health.of_server(ctx, server).presence != conditions.NOT_INSTALLED
 
 
 def is_offline(view: convergence.Convergence, server: names.ServerId) -> bool:

@@ -97,6 +97,8 @@ class _Round:
         self._degraded = _degraded_sites(self._view) if self._owing else set()
         self._unseen = _unseen_sites(self._view, state.expanded) | self._degraded if self._owing else set()
         self._restarts: dict[names.ServerId, restart_gate.Restart] = {}
+        self._guarded: dict[names.ServerId, set[str]] = {}
+        """For each server, the replica sets of which its relay keeps enough replicas up for the whole system."""
         self._budget = restart_gate.Budget()
         self.remarks: dict[names.ServerId, str] = {}
 
@@ -125,12 +127,42 @@ class _Round:
             if self._due or entry.site in self._degraded:
                 stops = await _changing(self._ctx, self._state, server, owed)
                 self._restarts[server] = restart_gate.Restart(entry.name, entry.site, owed.conditions, stops)
+                self._guarded[server] = await self._guarded_sets(self._restarts[server], owed.revision)
         sets = {name for restart in self._restarts.values() for _, name in restart.stops}
         self._budget = replicas.budget(self._ctx, sets, self._state.expanded)
 
+    async def _guarded_sets(self, restart: restart_gate.Restart, revision: int) -> set[str]:
+        """Return the sets for which one replica suffices, and of which the site has another one. Queueing a server for
+        these sets would only make it depend on its line.
+        """
+        if restart.site in self._unseen or (restart.conditions.keep, restart.conditions.keep_per) != (1, ""):
+            return set()
+        wanted = await _expanded(self._ctx, self._state, revision)
+        return {
+            name
+            for _, name in restart.stops
+            if any(replica_sets.others_at_site(wanted, restart.server, name))
+        }
+
+    def _unguarded(self, server: names.ServerId) -> restart_gate.Restart:
+        restart = self._restarts[server]
+        stops = tuple(stop for stop in restart.stops if stop[1] not in self._guarded[server])
+        return msgspec.structs.replace(restart, stops=stops)
+
+    def _spend(self, server: names.ServerId) -> None:
+        """Count a server's replicas as restarting, except for the last one that its relay keeps up."""
+        restart = self._restarts[server]
+        at_site = msgspec.structs.replace(restart, conditions=objects.Conditions("", 1, replica_sets.SITE))
+        kept = self._guarded[server] & {one.replica_set for one in self._budget.shortfalls(at_site)}
+        self._budget.spend(
+            msgspec.structs.replace(
+                restart, stops=tuple(stop for stop in restart.stops if stop[1] not in kept)
+            )
+        )
+
     def _verdict(self, server: names.ServerId) -> restart_gate.Go | restart_gate.Wait:
         """Judge a restart, but leave the count within a site to a relay that sees the whole site."""
-        restart = self._restarts[server]
+        restart = self._unguarded(server)
         if restart.site not in self._unseen:
             if restart.conditions.keep_per == replica_sets.SITE:
                 return restart_gate.Go()
@@ -173,7 +205,7 @@ class _Round:
             if self._must_wait(server):
                 queued.add(server)
                 continue
-            self._budget.spend(restart)
+            self._spend(server)
             may_give_way = bool(waiting and restart.stops) and gave_way.get(server) != revision
             if self._reasons[server] is _Reason.BUSY and (server in waiting or may_give_way):
                 gave_way[server] = revision
@@ -195,7 +227,7 @@ class _Round:
             if self._is_open(server, wall) or self._is_open(server, wall + SKEW_S)
         }
         for server in opening:  # their reports may still be on the way
-            self._budget.spend(self._restarts[server])
+            self._spend(server)
         layout = replica_sets.Layout(self._state.expanded, self._window.promoted)
         unfinished = {
             self._view.asked[server].name

@@ -28,6 +28,7 @@ GRACE_S = 600.0  # a server that was held for another replica still follows that
 
 _Reason = restart_gate.Reason
 _CLOCK = "the correct time"
+_CLEARANCE = f"the coordinator reports that enough other replicas are ready, or has been silent for {limits.STALE_S:.0f} s"
 
 
 class State(enum.Enum):
@@ -343,9 +344,7 @@ def _describe(wait: restart_gate.Wait, waiting: planning.Schedule) -> str:
         case _Reason.BUSY:
             return f"{wait.subject}, which delays {revision}"
         case _Reason.KEEP:
-            awaited = (
-                f"{wait.subject} is ready" if wait.subject else "another replica has restarted or recovered"
-            )
+            awaited = f"{wait.subject} is ready" if wait.subject else _CLEARANCE
             override = f"`tiercast rollout skip --on {waiting.server}` while the site is online"
             if waiting.is_cut_off:
                 override += ", or `tiercast server open-window` if that replica is offline"

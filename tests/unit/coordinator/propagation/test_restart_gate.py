@@ -44,6 +44,15 @@ def test_the_first_condition_that_is_not_met_is_the_reason():
     assert may_restart(restart(period="22:00-05:00"), Situation()) == Go()
 
 
+@pytest.mark.parametrize(("server", "cited"), [("b1", []), ("a2", ["shopa2 on a2 (not installed)"])])
+def test_a_replica_that_was_never_installed_matters_only_to_its_own_site(server, cited):
+    planned = restart_gate.Replica(
+        f"shop{server}", "shop", server, server[0], Health.OFFLINE, is_installed=False
+    )
+    verdict = may_restart(restart(ignores_offline=True), Situation(budget=restart_gate.Budget([planned])))
+    assert {str(one) for shortfall in verdict.shortfalls for one in shortfall.missing} == set(cited)
+
+
 @pytest.mark.parametrize(("zone", "until"), [("Europe/Berlin", NOON + 9 * HOUR), ("No/Where", math.inf)])
 def test_a_closed_window_says_when_it_opens(zone, until):
     assert may_restart(restart(period="22:00-05:00"), Situation(wall=NOON, zone=zone)).until == until
