@@ -39,16 +39,21 @@ def _lines(prediction: forecast.Forecast, *, full: bool) -> Iterator[str]:
 
 
 def restart_lines(prediction: forecast.Forecast, *, full: bool = False) -> Iterator[str]:
-    """Yield two lines for each group of restarts, and then the notes. With `full`, no list is shortened."""
+    """Yield a line for each group of restarts, under a heading for its time and place, and then the notes. With
+    `full`, no list is shortened.
+    """
     groups = [group for group in prediction.restarts if _is_news(group)]
     scheduled = [group for group in groups if group.cause == forecast.WAITING]
     if full or len(scheduled) <= SCHEDULED_GROUPS:
         scheduled = []
     groups = [group for group in groups if not (scheduled and group.cause == forecast.WAITING)]
     by_site = any(one.name == "by" and one.value == "site" for one in prediction.policy)
+    blocks: dict[tuple[str, tuple[str, ...]], list[str]] = {}
     for group in groups if full else groups[:GROUPS]:
-        yield f"{_when(group)}: {_where(group, by_site=by_site, full=full)}"
-        yield f"    {_programs(group, full=full)}; {_how(group)}{_why(group, prediction)}"
+        heading = f"{_when(group)}: {_where(group, by_site=by_site, full=full)}"
+        lines = blocks.setdefault((heading, group.sites), [heading])
+        lines.append(f"    {_programs(group, full=full)}; {_how(group)}{_why(group, prediction)}")
+    yield from (line for lines in blocks.values() for line in lines)
     if not full and (rest := groups[GROUPS:]):
         yield f"later restarts: {_sites(rest)}; `-o json` lists them all"
     if scheduled:
