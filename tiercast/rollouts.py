@@ -36,7 +36,7 @@ def wait(
             )
         if applied.staged or applied.auto_revert:
             return _of_stages(poller, applied, deadline)
-        return _of_rollout(poller, applied.rollout, deadline)
+        return _of_rollout(poller, applied.rollout, deadline, is_unchanged=applied.unchanged)
     except errors.TiercastError as error:
         raise transport.typed(error) from None
     finally:
@@ -44,9 +44,12 @@ def wait(
             on_move(poller.moved)
 
 
-def _of_rollout(poller: polling.Poller, rollout: str, deadline: float) -> outcome.Outcome:
+def _of_rollout(
+    poller: polling.Poller, rollout: str, deadline: float, *, is_unchanged: bool = False
+) -> outcome.Outcome:
     result = outcome.Outcome("running", "the coordinator did not respond")
-    for view in waiting.rollout_views(poller, rollout, max(deadline, poller.clock.monotonic() + _LEAST_S)):
+    deadline = max(deadline, poller.clock.monotonic() + _LEAST_S)
+    for view in waiting.rollout_views(poller, rollout, deadline, for_interrupted=not is_unchanged):
         result = outcome.Outcome(view.state, rollout=view)
     return result
 

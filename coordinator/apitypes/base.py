@@ -347,6 +347,10 @@ class RolloutView(msgspec.Struct, frozen=True):
     """
     not_installed: int = 0
     """How many of the servers that are not reachable have never connected. They come last in `absent`."""
+    interrupted: tuple[str, ...] = ()
+    """The servers that went offline during this rollout while their restart was due, so that they may still run an
+    earlier revision. The list may be truncated.
+    """
 
 
 class NextRevision(msgspec.Struct, frozen=True):

@@ -46,13 +46,16 @@ class Waiter:
         *,
         for_window: bool = True,
         leaves_waiting: bool = False,
+        for_interrupted: bool = True,
     ) -> None:
         """Create a waiter for one rollout. If `for_window` is false, the waiter returns as soon as the remaining
         servers are only waiting for their maintenance windows. If `leaves_waiting` is set, the rollout is complete
-        without the servers that wait for an earlier change or for the end of a freeze.
+        without the servers that wait for an earlier change or for the end of a freeze. For `for_interrupted`, see
+        `waiting.rollout_views`.
         """
         self._for_window = for_window
         self._leaves_waiting = leaves_waiting
+        self._for_interrupted = for_interrupted
         self._console = console
         self._poller = polling.Poller(console, client)
         self._rollout = rollout
@@ -81,7 +84,12 @@ class Waiter:
         clock, is_terminal = self._console.clock, self._console.terminal
         started, poll_s = clock.monotonic(), POLL_S if is_terminal else waiting.POLL_S
         for view in waiting.rollout_views(
-            self._poller, self._rollout, started + timeout_s, for_offline=level is Level.ALL, poll_s=poll_s
+            self._poller,
+            self._rollout,
+            started + timeout_s,
+            for_offline=level is Level.ALL,
+            for_interrupted=self._for_interrupted,
+            poll_s=poll_s,
         ):
             self._view = view
             self._report(view, clock.monotonic() - started)
@@ -95,7 +103,7 @@ class Waiter:
         if level is Level.SCHEDULED and waiting.is_scheduled(view):
             return True
         is_rest_waiting = view.state == "running" and 0 < view.left_waiting == view.reachable - view.ready
-        return self._leaves_waiting and is_rest_waiting and level is not Level.ALL
+        return self._leaves_waiting and is_rest_waiting and not view.interrupted and level is not Level.ALL
 
     def _report(self, view: base.RolloutView, elapsed_s: float) -> None:
         first = view.blocking[0] if view.blocking else None

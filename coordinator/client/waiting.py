@@ -30,13 +30,20 @@ def rollout_views(
     deadline: float,
     *,
     for_offline: bool = False,
+    for_interrupted: bool = True,
     poll_s: float = POLL_S,
 ) -> Iterator[base.RolloutView]:
     """Yield the states of a rollout until all reachable servers run its revision, or until the monotonic time
     `deadline`. If `for_offline` is set, wait for the offline servers too.
+
+    A server that goes offline while its restart is due keeps the rollout `running`. A caller that has changed nothing
+    unsets `for_interrupted`, because that server may have been offline for days.
     """
     path = f"{api_client.CFG}/rollouts/{urllib.parse.quote(rollout, safe='')}?by_site=false"
-    for view in poller.watch(path, base.RolloutView, deadline, lambda: poll_s):
+    for reported in poller.watch(path, base.RolloutView, deadline, lambda: poll_s):
+        view = reported if for_interrupted else msgspec.structs.replace(reported, interrupted=())
+        if view.interrupted and view.state == "reached":
+            view = msgspec.structs.replace(view, state="running")
         yield view
         if view.state in _ENDED or (view.state == "reached" and not for_offline):
             return
@@ -45,7 +52,7 @@ def rollout_views(
 def is_scheduled(view: base.RolloutView) -> bool:
     """Return whether the reachable servers that do not run the revision yet have all stored it for their window."""
     scheduled = view.waiting_for_window if view.scheduled is None else view.scheduled
-    return view.state == "running" and 0 < scheduled == view.reachable - view.ready
+    return view.state == "running" and not view.interrupted and 0 < scheduled == view.reachable - view.ready
 
 
 def is_distributed(poller: polling.Poller) -> bool:

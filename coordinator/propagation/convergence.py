@@ -611,7 +611,7 @@ class Convergence:
                 return "disconnected while applying the revision"
             case Sync.UNKNOWN:
                 return "has not reported yet"
-            case Sync.PENDING if self.defers(server):
+            case Sync.PENDING if ack is not None and restarts.awaited_revision(ack) == version.revision:
                 return "not connected; it has the revision and was still waiting to start it"
             case Sync.PENDING:
                 return "not connected"

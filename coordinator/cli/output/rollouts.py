@@ -9,6 +9,8 @@ from coordinator.support import states, wording
 def progress(view: base.RolloutView, elapsed_s: float) -> str:
     """Return a line such as `12.3 s  running: 4/6 servers ready, 1 offline; waiting for n2 (north): applying, ...`."""
     line = f"{durations.written(elapsed_s)}  {view.state}: {numbers(view)}"
+    if view.interrupted:
+        return line + _interrupted(view)
     if view.blocking and view.state != "converged":
         return f"{line}; waiting for {_blocking(view, 1)}"
     return line + _offline(view, 1)
@@ -19,6 +21,8 @@ def glance(view: base.RolloutView, elapsed_s: float) -> str:
     that it stays visible if the terminal cuts the line off.
     """
     line = f"{durations.written(elapsed_s)}  {view.ready}/{view.asked} ready"
+    if view.interrupted:
+        return line + _interrupted(view)
     if view.blocking:
         first, others = view.blocking[0], wording.and_more(view.reachable - view.ready - 1)
         state = f"{states.label(first.sync)}{first.reason and f', {first.reason}'}"
@@ -45,12 +49,12 @@ def closing(view: base.RolloutView, took_s: float | None = None) -> str:
         line += f"; {_blocking(view, wording.NAMES_LISTED)}"
     if view.state == "superseded" and view.outcome not in {"", "superseded"}:
         line += f"; its last state was {view.outcome}"
-    return line + _offline(view, wording.NAMES_LISTED)
+    return line + _interrupted(view) + _offline(view, wording.NAMES_LISTED)
 
 
 def waits_for_windows(view: base.RolloutView) -> bool:
     """Return whether the reachable servers are waiting only for their maintenance windows to open."""
-    return 0 < view.waiting_for_window == view.reachable - view.ready
+    return not view.interrupted and 0 < view.waiting_for_window == view.reachable - view.ready
 
 
 def ways_on(view: base.RolloutView, undo: str = "tiercast rollback") -> str:
@@ -89,6 +93,11 @@ def _blocking(view: base.RolloutView, limit: int) -> str:
     return wording.listing(
         map(blocker, view.blocking), limit, total=view.reachable - view.ready, separator="; "
     )
+
+
+def _interrupted(view: base.RolloutView) -> str:
+    servers = wording.listing(view.interrupted)
+    return servers and f"; {servers} went offline before starting the change"
 
 
 def _offline(view: base.RolloutView, limit: int) -> str:

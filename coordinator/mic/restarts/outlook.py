@@ -10,6 +10,8 @@ from coordinator.mic.restarts import pending
 from coordinator.propagation.protocol import messages, objects, restarts
 from coordinator.support import wording
 
+_NOT_DUE = frozenset({restarts.Reason.FREEZE, restarts.Reason.WINDOW, restarts.Reason.ROLLOUT})
+
 
 def of_server(ctx: context.RequestContext, server: names.ServerId) -> str:
     """Describe the restart that a server owes, as in `will start revision 4 between 22:00 and 05:00, one replica at a
@@ -18,20 +20,45 @@ def of_server(ctx: context.RequestContext, server: names.ServerId) -> str:
     return of_servers(ctx, (server,))
 
 
-def of_servers(ctx: context.RequestContext, servers: Iterable[names.ServerId]) -> str:
-    """Describe the restarts that the servers of one site owe. If they differ, each is preceded by its servers."""
+def of_servers(
+    ctx: context.RequestContext, servers: Iterable[names.ServerId], *, is_delivered: bool = False
+) -> str:
+    """Describe the restarts that the servers of one site owe. If they differ, each is preceded by its servers.
+    `is_delivered` assumes that even the offline servers have the current instructions, as after the import of a bundle.
+    """
     asked, by_text = ctx.master.convergence.asked, dict[str, list[str]]()
     for server in servers if pending.exists(ctx) else ():
         if (restart := pending.restart_of(ctx, server)) is not None:
-            by_text.setdefault(_describe(ctx, restart, asked[server].site), []).append(asked[server].name)
+            text = f"will start revision {restart.revision}{_when(ctx, restart, asked[server].site)}"
+            if not (is_delivered or ctx.master.convergence.facts[server].links):
+                text = _undelivered(ctx, server, restart) or text
+            by_text.setdefault(text, []).append(asked[server].name)
     if len(by_text) == 1:
         return next(iter(by_text))
     return "; ".join(f"{wording.listing(sorted(listed))} {text}" for text, listed in sorted(by_text.items()))
 
 
-def _describe(ctx: context.RequestContext, restart: pending.Restart, site: names.SiteName) -> str:
+def _undelivered(ctx: context.RequestContext, server: names.ServerId, restart: pending.Restart) -> str:
+    """Describe the restart of an offline server whose last ack shows that it lacks the revision or its conditions.
+    Return an empty string if the server has both, and will therefore restart without reconnecting.
+    """
+    ack, site = ctx.master.convergence.facts[server].ack, ctx.master.convergence.asked[server].site
+    awaited, when = 0 if ack is None else restarts.awaited_revision(ack), _when(ctx, restart, site)
+    if ack is None or awaited != restart.revision:
+        text = (
+            f"had not received revision {restart.revision} when last seen; once it arrives, it starts{when}"
+        )
+        return text + (f"; until then, the waiting revision {awaited} keeps its schedule" if awaited else "")
+    is_frozen = bool(frozen_until(ctx, restart.conditions, site))
+    is_opened = ack.code == messages.WINDOW_CLOSED and not restart.conditions.period
+    if is_opened or is_frozen != (restarts.wait_reason(ack) is restarts.Reason.FREEZE):
+        return f"keeps its earlier schedule until it reconnects, and will then start revision {awaited}{when}"
+    return ""
+
+
+def _when(ctx: context.RequestContext, restart: pending.Restart, site: names.SiteName) -> str:
     owed, zone = restart.conditions, rollout_settings.zone_name(ctx.state.document, site)
-    text = f"will start revision {restart.revision}"
+    text = ""
     if until := frozen_until(ctx, owed, site):
         text += f" after the freeze (until {dt.datetime.fromtimestamp(until, dt.UTC):%Y-%m-%d %H:%M:%SZ})"
     if owed.period:
@@ -39,16 +66,20 @@ def _describe(ctx: context.RequestContext, restart: pending.Restart, site: names
         text += "" if zone == rollout_settings.UTC else f" ({zone})"
     elif not until:
         text += " without waiting for a window"
-    window = None if ctx.state.content.target is None else ctx.state.content.target.content.window
-    if (
-        window is not None
-        and window.hold.everyone
-        and not (window.hold.for_replicas or restarts.passes(owed))
-    ):
+    if _is_halted(ctx, owed):
         text += ", once the rollout continues"
     if owed.keep:
         text += ", one replica at a time" if owed.keep == 1 else f", keeping {owed.keep} replicas up"
     return text
+
+
+def _is_halted(ctx: context.RequestContext, owed: objects.Conditions) -> bool:
+    window = None if ctx.state.content.target is None else ctx.state.content.target.content.window
+    return (
+        window is not None
+        and window.hold.everyone
+        and not (window.hold.for_replicas or restarts.passes(owed))
+    )
 
 
 def frozen_until(ctx: context.RequestContext, owed: objects.Conditions, site: names.SiteName) -> float:
@@ -99,3 +130,24 @@ def left_waiting(ctx: context.RequestContext) -> int:
             is_delayed = is_earlier and bool(restart.conditions.period or is_halted)
             count += is_delayed or bool(frozen_until(ctx, restart.conditions, view.asked[server].site))
     return count
+
+
+def interrupted(ctx: context.RequestContext) -> list[names.ServerName]:
+    """Return the offline servers that were connected during the active rollout, and whose restart was due when they
+    disconnected. A server that was offline from the start, or that waits for a window or a thaw, is not among them.
+    """
+    view, result = ctx.master.convergence, []
+    for server, restart in pending.owing(ctx).items():
+        facts, owed = view.facts[server], restart.conditions
+        if facts.links or facts.ack is None or not view.defers(server):
+            continue
+        if server in view.excused or view.expected.is_ahead(server):
+            continue
+        has_revision = restarts.awaited_revision(facts.ack) == restart.revision
+        # A new coordinator knows only from the ack that the server was connected after the activation.
+        was_connected = not facts.silent and (has_revision or facts.since >= view.activated)
+        is_in_window = not owed.period or (has_revision and restarts.wait_reason(facts.ack) not in _NOT_DUE)
+        is_held = _is_halted(ctx, owed) or frozen_until(ctx, owed, view.asked[server].site)
+        if was_connected and is_in_window and not is_held:
+            result.append(view.asked[server].name)
+    return sorted(result)

@@ -75,7 +75,7 @@ async def create(
         detail = f"created a bundle of revision {content.version.revision} for the site {site}"
         await ctx.commit(context.Change((), ctx.state, caller=caller, detail=detail))
     artifacts = tuple(sorted(bundle.artifacts.values()))
-    servers, owes = tuple(sorted(members.values())), outlook.of_servers(ctx, members)
+    servers, owes = tuple(sorted(members.values())), outlook.of_servers(ctx, members, is_delivered=True)
     has_window = not members.keys().isdisjoint(outlook.waiting_for_windows(ctx))
     return api.BundleView(
         site, content.version, servers, signed, artifacts, tuple(warnings), owes, has_window

@@ -105,6 +105,7 @@ def view(ctx: context.RequestContext, held: records.Rollout) -> base.RolloutView
         outcome=request_rollout.outcome(ctx, now.version.revision),
         scheduled=outlook.scheduled(ctx) if blocking else 0,
         not_installed=_count_planned(ctx) if absent else 0,
+        interrupted=tuple(outlook.interrupted(ctx)[:NAMED]) if absent else (),
         left_waiting=outlook.left_waiting(ctx) if blocking else 0,
         waiting_for_window=_waiting_for_window(ctx)
         if blocking and blocking[0].sync in {"held", "failed"}

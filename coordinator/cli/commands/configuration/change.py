@@ -313,6 +313,7 @@ class Change:
             applied.rollout,
             for_window=_has_timeout(),
             leaves_waiting=self._leaves_waiting and not applied.unchanged,
+            for_interrupted=not applied.unchanged,
         )
         waited = waiter.wait(self._choice.level, self._choice.timeout if timeout_s is None else timeout_s)
         line = (

@@ -47,14 +47,40 @@ async def test_a_revert_at_one_site_leaves_the_window_of_the_others_in_force(cha
     assert chain.versions() == "v2 v2 v2 v2 v1 v1"
 
 
+async def owed(chain):
+    sites = (await chain.ask(Verb.STATUS, base.Status()))[1]["sites"]
+    return {site["site"]: site["owes"] for site in sites if site["owes"]}
+
+
+@pytest.mark.parametrize("missed", ["revision", "freeze", "resume"])
+async def test_status_promises_only_the_restart_that_an_offline_branch_knows_of(chain, missed):
+    await chain.change(document("v2"), 10, window=NIGHT)
+    await chain.set_line("b", is_up=False)
+    assert (await owed(chain))["b"].startswith("will start revision 3 between 22:00")
+    if missed == "revision":
+        await chain.change(document("v3"), window=NIGHT)
+    elif missed == "freeze":
+        await chain.ask(Verb.FREEZE, holds.Freeze(seconds=1e5, site="b", message="stocktaking"))
+    else:
+        await chain.change(document("v2"), at_once=True)
+    await chain.run(10)
+    expected = (
+        "the waiting revision 3 keeps its schedule" if missed == "revision" else "keeps its earlier schedule"
+    )
+    assert expected in (await owed(chain))["b"]
+
+
 async def test_status_plan_and_bundle_say_what_an_offline_branch_owes(chain):
     await chain.set_line("b", is_up=False)
     await chain.change(document("v2"), 10, window=NIGHT)
     await chain.fail_over()
-    owes = "will start revision 3 between 22:00 and 05:00 (Europe/Berlin), one replica at a time"
-    sites = (await chain.ask(Verb.STATUS, base.Status()))[1]["sites"]
-    assert {site["site"]: site["owes"] for site in sites if site["owes"]} == {"b": owes}
-    assert (await chain.ask(Verb.BUNDLE, bundles.CreateBundle("b")))[1]["owes"] == owes
+    when = "between 22:00 and 05:00 (Europe/Berlin), one replica at a time"
+    assert await owed(chain) == {
+        "b": f"had not received revision 3 when last seen; once it arrives, it starts {when}"
+    }
+    assert (await chain.ask(Verb.BUNDLE, bundles.CreateBundle("b")))[1][
+        "owes"
+    ] == f"will start revision 3 {when}"
     rehearsal = await chain.change(document("v2", change=with_shops(a="v3")), dry_run=True)
     early = [one for one in rehearsal["forecast"]["restarts"] if one["cause"] == "early"]
     assert [(one["sites"], one["offline"]) for one in early] == [(["d"], False), (["b"], True)]

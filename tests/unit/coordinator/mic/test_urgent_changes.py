@@ -113,3 +113,20 @@ async def test_a_frozen_site_is_skipped_and_catches_up_after_the_thaw(chain, opt
         set() if options else {"b"},
         "v3 v3 v2 v2 v2 v2",
     )
+
+
+async def interrupted(chain):
+    return (await chain.ask(Verb.ROLLOUT, base.WaitRollout(rollout="active")))[1]["interrupted"]
+
+
+async def test_only_a_server_that_goes_offline_while_its_restart_is_due_interrupts_a_change(chain):
+    await chain.change(document("v2"), 10, window=NIGHT)
+    await chain.set_line("a", is_up=False)
+    await chain.change(document("v2", change=with_shops(a="fix", b="fix")), 2, urgent=True)
+    assert await interrupted(chain) == []
+    await chain.set_line("b", is_up=False)
+    await chain.set_line("d", is_up=False)
+    assert await interrupted(chain) == ["b2"]
+    await chain.set_line("b", is_up=True)
+    await chain.run(10)
+    assert await interrupted(chain) == []
