@@ -21,7 +21,7 @@ import anyio.to_thread
 import msgspec
 
 from coordinator import errors, names
-from coordinator.host import disk, logs
+from coordinator.host import disk, logs, ticks
 from coordinator.propagation import bundles
 from coordinator.propagation.child import intake
 from coordinator.propagation.parent import requests
@@ -115,7 +115,7 @@ class Courier:
                 await self._step()
             except (OSError, errors.TiercastError) as error:
                 _LOG.info("the imported bundle is not used", reason=redaction.reason(error))
-            with anyio.move_on_after(IDLE_S if self.bundle is None else BUSY_S):
+            with anyio.move_on_after(ticks.delay_s(IDLE_S) if self.bundle is None else BUSY_S):
                 await self._wake.wait()
 
     async def _read(self, name: str) -> bundles.Bundle:

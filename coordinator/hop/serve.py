@@ -22,7 +22,7 @@ from typing import Protocol
 
 from coordinator import errors, limits
 from coordinator.hop import link, tls_transport
-from coordinator.host import logs, unix_socket
+from coordinator.host import logs, ticks, unix_socket
 from coordinator.support import redaction
 from coordinator.trust import connection_limit
 
@@ -97,7 +97,7 @@ class Server:
         address = listener.getsockname()
         self._path = address if isinstance(address, str) else ""
         if self._path:
-            self._loop.call_later(unix_socket.LOOK_S, self._check_socket_file)
+            self._loop.call_later(ticks.delay_s(unix_socket.LOOK_S), self._check_socket_file)
 
     @property
     def port(self) -> int:
@@ -152,7 +152,7 @@ class Server:
                 self._listener.close()
                 self._listener = listener
                 self._loop.add_reader(listener.fileno(), self._accept)
-        self._loop.call_later(unix_socket.LOOK_S, self._check_socket_file)
+        self._loop.call_later(ticks.delay_s(unix_socket.LOOK_S), self._check_socket_file)
 
     def _accept(self) -> None:
         """Accept at most `ACCEPT_BATCH` pending connections, so that a flood of new connections cannot starve the

@@ -4,6 +4,7 @@ The module changes nothing. A process that exits while it is being read counts a
 """
 
 import functools
+import os
 import pathlib
 from collections.abc import Iterator
 
@@ -39,7 +40,8 @@ def boot_id() -> str:
 def stat(pid: int | str) -> Stat | None:
     """Return the status of a process, or None if the process does not exist."""
     try:
-        text = (PROC / str(pid) / "stat").read_bytes()
+        with open(f"{PROC}/{pid}/stat", "rb", buffering=0) as file:  # noqa: PTH123 pathlib would double the cost
+            text = file.read()
     except (FileNotFoundError, ProcessLookupError):
         return None
     # The command name may hold spaces and brackets; what follows its last bracket is plain.
@@ -69,9 +71,17 @@ def environment(pid: int) -> tuple[bytes, ...]:
         return ()
 
 
-def processes() -> Iterator[Stat]:
-    """Yield all running processes, excluding zombies."""
-    for entry in PROC.iterdir():
-        result = stat(int(entry.name)) if entry.name.isdigit() else None
-        if result is not None and result.running:
+def processes(session: int | None = None) -> Iterator[Stat]:
+    """Yield all running processes, excluding zombies. If `session` is given, yield only its members."""
+    for name in os.listdir(PROC):  # noqa: PTH208 this runs after every probe
+        result = stat(name) if name.isdigit() and _may_be_in(int(name), session) else None
+        if result is not None and result.running and session in {None, result.session}:
             yield result
+
+
+def _may_be_in(pid: int, session: int | None) -> bool:
+    """Rule out the processes of other sessions, at a fraction of the cost of reading their status."""
+    try:
+        return session is None or os.getsid(pid) == session
+    except OSError:
+        return True

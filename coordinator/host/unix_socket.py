@@ -1,6 +1,6 @@
 """Serves and connects to Unix sockets, and recovers if a temporary-file cleaner deletes a socket's file.
 
-The listener checks its file once per second, and recreates a missing file. Open connections are unaffected. If the
+The listener checks its file every two seconds, and recreates a missing file. Open connections are unaffected. If the
 listening process is still running, a client waits briefly for the file to reappear.
 """
 
@@ -15,10 +15,10 @@ import anyio
 import anyio.abc
 
 from coordinator import limits
-from coordinator.host import lock, logs
+from coordinator.host import lock, logs, ticks
 from coordinator.support import redaction
 
-LOOK_S = 1.0
+LOOK_S = 2.0
 BACK_S = 5.0  # on a busy machine
 PAUSE_S = 0.05
 
@@ -69,7 +69,7 @@ async def _recreate_when_removed(path: str, mode: int) -> anyio.abc.SocketListen
     """Wait until the socket file has been deleted, then create the file again and return its listener."""
     report = False
     while True:
-        await anyio.sleep(LOOK_S)
+        await ticks.sleep(LOOK_S)
         if there(path):
             continue
         try:

@@ -19,7 +19,7 @@ import msgspec
 from coordinator import effects, errors
 from coordinator.config import core_params, topology
 from coordinator.hop import ledger, mic_client
-from coordinator.host import disk, logs, settings
+from coordinator.host import disk, logs, settings, ticks
 from coordinator.mic.request import context
 from coordinator.mic.servers import rotate_keys
 from coordinator.mic.state import keys
@@ -63,7 +63,7 @@ async def follow(
     """
     seen: object = None
     while True:
-        stamps = await anyio.to_thread.run_sync(_file_stamps, layout)
+        stamps = _file_stamps(layout)  # not in a thread, which would cost several wake-ups
         if stamps != seen:
             with contextlib.suppress(
                 OSError, errors.TiercastError
@@ -76,7 +76,7 @@ async def follow(
                     here.own.renew(current.identity)
                 here.own.trust(current.trust.content.roots, current.trust.content.revoked)
                 on_change(current)
-        await anyio.sleep(LOOK_S)
+        await ticks.sleep(LOOK_S)
 
 
 def _file_stamps(layout: settings.Layout) -> object:

@@ -41,6 +41,16 @@ def fix_allocation_thresholds(mapped_bytes: int) -> None:
         _LIBC.mallopt(_M_TRIM_THRESHOLD, 2 * mapped_bytes)
 
 
+def inotify_init() -> int:
+    """Return a non-blocking inotify(7) descriptor that child programs do not inherit."""
+    return _checked(_LIBC.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC))
+
+
+def inotify_add_watch(descriptor: int, path: bytes, mask: int) -> int:
+    """Watch `path` for the events in `mask`, and return the number of the watch. A repeated call has no effect."""
+    return _checked(_LIBC.inotify_add_watch(descriptor, path, mask))
+
+
 def pidfd_open(pid: int) -> int:
     """Return a file descriptor that refers to the process."""
     return os.pidfd_open(pid) if hasattr(os, "pidfd_open") else _call(_PIDFD_OPEN, pid, 0)

@@ -15,7 +15,7 @@ import anyio.abc
 import msgspec
 
 from coordinator import effects, names, role
-from coordinator.host import logs
+from coordinator.host import logs, ticks
 from nodeagent.basedrole import acks, events, lifecycle, role_runner, role_state, start_gate
 from nodeagent.supervision import secret_cache
 
@@ -133,7 +133,7 @@ class Host:
         a server with a hundred worker processes stays idle.
         """
         while True:
-            await anyio.sleep(LOOK_EVERY_S)
+            await ticks.sleep(LOOK_EVERY_S)
             for lane in tuple(self._lanes.values()):
                 lane.look()
 

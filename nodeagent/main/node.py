@@ -3,6 +3,7 @@
 The process keeps running while the server agent restarts. On SIGTERM, it stops its roles and exits.
 """
 
+import contextlib
 import functools
 import importlib.metadata
 import os
@@ -15,12 +16,13 @@ import anyio.abc
 from coordinator import errors, limits, role
 from coordinator.config import active_references
 from coordinator.hop import driver, resolver
-from coordinator.host import clock, compatibility, disk, event_loop, logs, role_types, settings
+from coordinator.host import clock, compatibility, disk, event_loop, logs, role_types, settings, ticks
 from coordinator.propagation.protocol import messages
 from nodeagent.basedrole import acks, events, follower, host, role_runner
 from nodeagent.supervision import (
     active_state,
     child_setup,
+    file_watch,
     job_folder,
     launcher,
     output,
@@ -33,7 +35,8 @@ from nodeagent.supervision import (
 
 _LOG = logs.Log("node")
 LOG_LOOKED_AT_S = 10.0
-ACTIVE_LOOKED_AT_S = 0.5
+ACTIVE_LOOKED_AT_S = 0.5  # without inotify
+ACTIVE_READ_AGAIN_S = 10.0  # in case a read has failed
 IDLE_LOOKED_AT_S, IDLE_AHEAD_S = 1.0, 10.0
 
 
@@ -131,16 +134,18 @@ class Node:
         """
         while True:
             output.rotate(self._layout.logs / f"{self._spec.node}.log", limits.LOG_ROTATE_BYTES)
-            await anyio.sleep(LOG_LOOKED_AT_S)
+            await ticks.sleep(LOG_LOOKED_AT_S)
 
     async def _follow_active(self) -> None:
-        """Poll which instances are active, so that a role that refers to a program with standbys gets the address
+        """Watch which instances are active, so that a role that refers to a program with standbys gets the address
         of the active instance.
         """
-        while True:
-            await self._referring.wait()
-            await anyio.sleep(ACTIVE_LOOKED_AT_S)
-            self._look_at_active()
+        watch = file_watch.FileWatch(self._layout.root / active_state.FOLLOWED, ACTIVE_LOOKED_AT_S)
+        with contextlib.closing(watch):
+            while True:
+                await self._referring.wait()
+                await watch.wait(ticks.delay_s(ACTIVE_READ_AGAIN_S))
+                self._look_at_active()
 
     def _look_at_active(self) -> bool:
         """Check which instance of each program with standbys is active. If that has changed, reconfigure the roles

@@ -15,7 +15,7 @@ import msgspec
 
 from coordinator import effects, errors, names
 from coordinator.hop import credentials, driver, resolver
-from coordinator.host import clock, disk, event_loop, lock, logs, proxy_setting, settings
+from coordinator.host import clock, disk, event_loop, lock, logs, proxy_setting, settings, ticks
 from coordinator.propagation.protocol import events as hop
 from coordinator.propagation.protocol import server_status
 from coordinator.support import redaction, syscalls, wording
@@ -267,7 +267,7 @@ async def _report(agent: shell.ServerShell, clock_: effects.Clock, manager: serv
     """
     while True:
         manager.alive(_status_line(agent.machine.status(clock_.monotonic())))
-        await anyio.sleep(manager.pause_s)
+        await ticks.sleep(manager.pause_s)
 
 
 def _status_line(result: server_status.Status) -> str:

@@ -17,7 +17,7 @@ import pathlib
 import anyio
 
 from coordinator import effects, limits, role
-from coordinator.host import logs
+from coordinator.host import logs, ticks
 from coordinator.support import redaction
 from nodeagent.roles import durations, process_params
 from nodeagent.roles.programs import (
@@ -304,7 +304,7 @@ class ProcessRole:
     async def _watch_drift(self) -> None:
         """Report or repair files that were modified on the server."""
         while True:
-            await anyio.sleep(DRIFT_INTERVAL_S)
+            await ticks.sleep(DRIFT_INTERVAL_S)
             current = self._program
             drifted = current.files.changed(current.texts())
             if drifted and current.params.drift == "repair":

@@ -18,7 +18,7 @@ import msgspec
 
 from coordinator import errors
 from coordinator.hop import credentials, driver
-from coordinator.host import disk, logs, settings
+from coordinator.host import disk, logs, settings, ticks
 from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import join_messages
 from coordinator.support import backoff, redaction
@@ -26,7 +26,8 @@ from coordinator.trust import authority, certificate_renewal, certificates, sign
 from nodeagent.servershell import core
 from nodeagent.servershell.monitoring import status
 
-LOOK_S = 1.0
+LOOK_S = 1.0  # while a renewal is due
+IDLE_LOOKS = 4  # otherwise only the clocks can change without a notification
 SKEW_S = 300.0  # as at a join; reported in steps, so that a drift does not cause an ack every second
 SPREAD_S = 5.0  # so that a thousand servers that learn of another CA do not send requests at once
 AGAIN_MIN_S, AGAIN_MAX_S = 2.0, 60.0
@@ -73,6 +74,8 @@ class Renewing:
         """The newest trusted CA at the time of the last renewal. If the coordinator lacks that CA's key, it issues
         the certificate under another CA, and this field keeps the server from renewing again and again.
         """
+        self._notified_of: object = None
+        self._parsed: tuple[authority.Identity, float, float, str] | None = None
         self._failures = 0
         self._last_warning = ""
         if self._own is not None:
@@ -90,6 +93,13 @@ class Renewing:
         self._new_key = self._new_key or new_key
         self._wake.set()
 
+    def notify(self) -> None:
+        """Check the certificate now if the trust bundle or the server's membership record has changed."""
+        current = self._machine.content.trust.raw, self._machine.admission
+        if current != self._notified_of:
+            self._notified_of = current
+            self._wake.set()
+
     async def run(self) -> None:
         """Renew the certificate whenever a renewal is due, until the task is cancelled."""
         while self._own is not None:
@@ -104,7 +114,11 @@ class Renewing:
                 await self._try(self._own)
                 continue
             self._wake = anyio.Event()
-            with anyio.move_on_after(0.0 if self._due_at is not None and now >= self._due_at else LOOK_S):
+            if self._due_at is None:
+                pause_s = ticks.delay_s(IDLE_LOOKS * LOOK_S)
+            else:
+                pause_s = 0.0 if now >= self._due_at else LOOK_S
+            with anyio.move_on_after(pause_s):
                 await self._wake.wait()
 
     # --- when to renew -------------------------------------------------------------------------------------------------
@@ -119,11 +133,17 @@ class Renewing:
 
     def _certificate_details(self, own: credentials.Credentials) -> status.Papers:
         identity, wall = own.identity, self._ground.clock.wall()
-        until = certificates.validity(identity.cert_pem)[1]
-        public = certificates.public_pem(identity.key_pem).decode()
+        _begins, until, public = self._parse(identity)
         ahead_s = self._machine.subscriber.freshness.ahead_s(wall, self._ground.clock.monotonic())
         minutes = round(ahead_s / SKEW_S) * round(SKEW_S / 60)
         return status.Papers(signing.root_id(identity.ca_pem), public, until, until < wall, minutes)
+
+    def _parse(self, identity: authority.Identity) -> tuple[float, float, str]:
+        """Return the start and the end of the certificate's validity, and the public key."""
+        if self._parsed is None or self._parsed[0] is not identity:
+            begins, ends = certificates.validity(identity.cert_pem)
+            self._parsed = identity, begins, ends, certificates.public_pem(identity.key_pem).decode()
+        return self._parsed[1:]
 
     def _is_due(self, own: credentials.Credentials) -> bool:
         roots, membership = self._machine.content.trust.content.roots, self._machine.admission
@@ -132,7 +152,7 @@ class Renewing:
             return True
         if membership is not None and membership.former and self._ground.clock.monotonic() >= self._says_from:
             return True  # the cluster waits for a report that the new key is used
-        begins, ends = certificates.validity(own.identity.cert_pem)
+        begins, ends, _public = self._parse(own.identity)
         is_past_half = self._ground.clock.wall() > (begins + ends) / 2
         return is_past_half and self._ground.clock.monotonic() >= self._settled_until
 
@@ -150,6 +170,7 @@ class Renewing:
             longest_s = backoff.delay_s(self._failures, AGAIN_MIN_S, AGAIN_MAX_S)
             pause = self._ground.random.uniform(AGAIN_MIN_S, longest_s)
             self._due_at = self._ground.clock.monotonic() + pause
+            self._wake = anyio.Event()
             with anyio.move_on_after(min(pause, LOOK_S)):
                 await self._wake.wait()
             return

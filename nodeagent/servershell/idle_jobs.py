@@ -14,7 +14,7 @@ import anyio
 import anyio.to_thread
 
 from coordinator import effects, limits, names
-from coordinator.host import logs
+from coordinator.host import logs, ticks
 from coordinator.propagation.protocol import messages
 from coordinator.support import redaction
 from nodeagent.servershell import core, events
@@ -47,7 +47,7 @@ class IdleJobs:
         before: dict[names.NodeName, object] = {}
         async with anyio.create_task_group() as tasks:
             while True:
-                await anyio.sleep(LOOK_S)
+                await ticks.sleep(LOOK_S)
                 idle = {}
                 for item in tuple(filter(self._is_candidate, self._shell.nodes.values())):
                     activity = await anyio.to_thread.run_sync(self._last_runs, self._folders(item))
@@ -116,7 +116,7 @@ class IdleJobs:
             latest = self._clock.wall()
             while item.dormancy.is_dormant and latest - PAUSE_S < (wall := self._clock.wall()) < due - LEAD_S:
                 latest = max(latest, wall)
-                await anyio.sleep(min(CHECK_S, due - wall))
+                await anyio.sleep(min(ticks.delay_s(CHECK_S), due - wall))
             tasks.cancel_scope.cancel()
 
 

@@ -30,7 +30,7 @@ from coordinator.hop import (
     streams,
     voter_links,
 )
-from coordinator.host import disk, logs, procfs, role_types, settings
+from coordinator.host import disk, logs, procfs, role_types, settings, ticks
 from coordinator.propagation import mirror, operations, stopwatch
 from coordinator.propagation.child import prepared_body, subscriber
 from coordinator.propagation.parent import requests
@@ -258,7 +258,7 @@ class ServerShell:
         while True:
             self._observe_time()
             await anyio.to_thread.run_sync(self._clock.store)
-            await anyio.sleep(limits.FRESH_S)
+            await ticks.sleep(limits.FRESH_S)
 
     def _observe_time(self) -> None:
         freshness, now = self.machine.subscriber.freshness, self._clock.monotonic()
@@ -479,6 +479,7 @@ class ServerShell:
             case requests.Answered(number, code, data):
                 self._upward.answered(number, code, data)
             case events.ContentChanged():
+                self._renewing.notify()
                 self._window.notify()
                 self._keys.notify()
                 self._listeners.notify()

@@ -11,6 +11,7 @@ grant with a finite lease is valid only until the machine restarts.
 """
 
 import enum
+import functools
 import os
 import pathlib
 import time
@@ -139,6 +140,12 @@ def write_grant(node: pathlib.Path, role: str, grant: Grant, *, durable: bool = 
     _write(node, f"{role}.grant", msgspec.json.encode(grant), durable=durable)
 
 
+@functools.lru_cache(maxsize=256)
+def grant_path(node: pathlib.Path, role: str) -> pathlib.Path:
+    """Return the path of a role's grant file."""
+    return node / FOLDER / f"{role}.grant"
+
+
 def read_grant(node: pathlib.Path, role: str) -> Grant | None:
     """Read a role's grant file, in which the server agent tells the instance to be active, a standby or stopped.
     `node` is the directory of the role's worker process.
@@ -147,7 +154,7 @@ def read_grant(node: pathlib.Path, role: str) -> Grant | None:
     file cannot be read.
     """
     try:
-        return msgspec.json.decode((node / FOLDER / f"{role}.grant").read_bytes(), type=Grant)
+        return msgspec.json.decode(grant_path(node, role).read_bytes(), type=Grant)
     except FileNotFoundError:
         return None
     except msgspec.DecodeError:

@@ -134,6 +134,6 @@ def session_of(process: effects.ProcessId) -> tuple[effects.ProcessId, ...]:
         return ()
     return tuple(
         effects.ProcessId(stat.pid, stat.start_ticks, process.boot_id)
-        for stat in procfs.processes()
-        if stat.session == process.pid and stat.start_ticks >= process.start_ticks
+        for stat in procfs.processes(process.pid)
+        if stat.start_ticks >= process.start_ticks
     )

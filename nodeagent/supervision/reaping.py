@@ -12,9 +12,7 @@ import contextlib
 import os
 import pathlib
 
-import anyio
-
-from coordinator.host import process_tree
+from coordinator.host import process_tree, ticks
 
 ROUND_S = 5.0
 _own: list[pathlib.Path] = []
@@ -36,7 +34,7 @@ async def run() -> None:
     """Reap orphaned processes periodically until the task is cancelled."""
     waited: frozenset[int] = frozenset()
     while True:
-        await anyio.sleep(ROUND_S)
+        await ticks.sleep(ROUND_S)
         waited = reap(waited)
 
 

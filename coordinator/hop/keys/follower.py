@@ -12,7 +12,7 @@ import msgspec
 from coordinator import errors, names
 from coordinator.hop import driver, streams
 from coordinator.hop.keys import connection, replica
-from coordinator.host import logs
+from coordinator.host import logs, ticks
 from coordinator.propagation import mirror
 from coordinator.propagation.child import parent_search
 from coordinator.propagation.keys import messages, receiver
@@ -29,7 +29,7 @@ choice, or has published keys that are out of date.
 
 The time exceeds the longest `heartbeat` interval that a site can have.
 """
-PARENT_CHECK_S = 1.0  # how soon the connection follows the configuration's connection to another parent
+PARENT_CHECK_S = 2.0  # how soon the connection follows the configuration's connection to another parent
 
 _LOG = logs.Log("keys")
 _FAILURES = (errors.TiercastError, OSError, msgspec.DecodeError, UnicodeDecodeError)
@@ -261,7 +261,7 @@ async def _next_ack_request(
             "the connection for published keys was lost: the parent has stopped responding"
         )
     try:
-        async with asyncio.timeout(PARENT_CHECK_S):
+        async with asyncio.timeout(ticks.delay_s(PARENT_CHECK_S)):
             question = await questions.get()
     except TimeoutError:
         return None

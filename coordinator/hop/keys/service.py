@@ -20,14 +20,14 @@ import msgspec
 from coordinator import effects, errors, limits, names
 from coordinator.hop import link, streams, tls_transport
 from coordinator.hop.keys import connection
-from coordinator.host import logs
+from coordinator.host import logs, ticks
 from coordinator.propagation import mirror
 from coordinator.propagation.keys import flow, messages, sender, snapshot
 from coordinator.propagation.protocol import objects
 from coordinator.support import redaction
 from coordinator.trust import peers
 
-TICK_S = 1.0
+TICK_S = 2.0
 KEEPALIVE_S = 2 * limits.PUBLISHED_CONFIRM_S
 HELLO_S = 120.0  # a summary of all buckets has up to 1.6 MB
 SLOWEST_BYTES_PER_S = 4000
@@ -222,7 +222,9 @@ class Service:
                 child.line.transport.abort()
             elif now > child.due:
                 self._send_next(child, must_ack=True)
-        self._timer = asyncio.get_running_loop().call_later(TICK_S, self._tick) if children else None
+        self._timer = (
+            asyncio.get_running_loop().call_later(ticks.delay_s(TICK_S), self._tick) if children else None
+        )
 
     def _recheck(self) -> None:
         """Authorize all children again if the trust bundle or a membership record has changed."""

@@ -24,15 +24,17 @@ import msgspec
 
 from coordinator import effects, limits, role
 from coordinator.config import standby
-from coordinator.host import compatibility, logs, procfs
+from coordinator.host import compatibility, logs, procfs, ticks
 from coordinator.support import redaction, units
 from nodeagent.roles import process_params
 from nodeagent.roles.programs import captured, data_watch, duty, program, watching
 from nodeagent.roles.programs.duty import ACTIVE, STOPPED, Part
-from nodeagent.supervision import active_state, instance_data, lease_timer, machine
+from nodeagent.supervision import active_state, file_watch, instance_data, lease_timer, machine
 from nodeagent.supervision.active_state import Mode
 
 LOOK_S = 0.2
+REST_LOOKS = 10
+"""An instance whose mode is settled sleeps this many times as long, unless its grant or its program changes."""
 SYNCED_EVERY_S = 1.0
 COMMAND_S = 10.0
 FIRST_SYNC_S = 15.0
@@ -71,6 +73,7 @@ class Activity:
         """Why the program could not be promoted."""
         self._hands = hands
         self._directory = pathlib.Path(hands.now().context.state_directory)
+        self._node = pathlib.Path(hands.now().context.node_directory)
         interrupted = None if present == ACTIVE else self._read_interrupted_fence()
         self._duty = duty.Duty(present, procfs.boot_id(), interrupted)
         self._timer = timer or lease_timer.LeaseTimer()
@@ -86,7 +89,7 @@ class Activity:
         self._planned = None if present == ACTIVE else instance_data.read_stop(self._directory)
         """The role's last planned stop, until the program has been ready again."""
         context = hands.now().context
-        self._files = data_watch.DataWatch(pathlib.Path(context.node_directory), context.role)
+        self._files = data_watch.DataWatch(self._node, context.role)
         self._setback_s = 0.0
         """How far the files of the stopped program have gone back in time; infinite if the data is certainly outdated."""
         self._blocked_s = 0.0
@@ -104,6 +107,7 @@ class Activity:
         self._written: active_state.State | None = None
         self._process = active_state.own_process()
         self._scope = anyio.CancelScope()
+        self._wake = anyio.Event()
 
     @property
     def present(self) -> Part:
@@ -237,6 +241,7 @@ class Activity:
         self._set_timer()
         self._setback_s, self._blocked_s, self._is_starting = 0.0, 0.0, False
         self._files.accept(self._data())
+        self._wake.set()
 
     def start_failed(self) -> None:
         """Record that the program is down. If it had no process at all, for example because `pre_start` has failed,
@@ -250,12 +255,14 @@ class Activity:
         expected to sync, so they may still take over when the program has been killed.
         """
         self._is_hanging = True
+        self._wake.set()
 
     def exited(self, status: int | None, *, requested: bool, is_hung: bool = False) -> bool:
         """Record that the program has exited, and return whether its restart must wait. The restart waits if the
         active instance has crashed and a standby may take over. `is_hung` means that the program was stopped because
         its probe had failed.
         """
+        self._wake.set()
         self._group, self._ready_s, self._position = 0, 0.0, duty.UNKNOWN_POSITION
         self._replication = duty.Replication(active_state.now_s())
         self._is_ending, self._is_hanging = requested and not is_hung, False
@@ -313,6 +320,7 @@ class Activity:
         checked_s = 0.0
         while True:
             wanted = self._wanted()
+            self._wake = anyio.Event()
             if wanted != self.present:
                 await self._change(wanted)
             else:
@@ -326,8 +334,27 @@ class Activity:
                 elif self._duty.in_handover or active_state.now_s() >= checked_s + SYNCED_EVERY_S:
                     checked_s = active_state.now_s()
                     await self._check_unless_changed()
-                self._write_state(wanted.mode)
+                if self._write_state(wanted.mode) and self._is_settled():
+                    await self._rest(self._files.due_s if wanted == ACTIVE else checked_s + SYNCED_EVERY_S)
+                    continue
             await anyio.sleep(SYNCED_EVERY_S if self.problem else LOOK_S)
+
+    def _is_settled(self) -> bool:
+        """Return whether the program runs in its mode, and neither a handover nor the end of its lease is near."""
+        if self.problem or not self._group or self._duty.in_handover or self._duty.has_crashed:
+            return False
+        if self.present != ACTIVE:
+            return self.present != STOPPED
+        stop_s = units.seconds(self._hands.now().params.stop.timeout)
+        return bool(self._ready_s) and active_state.now_s() + REST_LOOKS * LOOK_S < self._duty.stop_at_s(
+            stop_s
+        )
+
+    async def _rest(self, until_s: float) -> None:
+        """Sleep until `until_s`, but wake up if the grant or the program changes."""
+        pause_s = min(max(until_s - active_state.now_s(), 0.0) + ticks.EARLY_S, REST_LOOKS * LOOK_S)
+        with anyio.move_on_after(pause_s):
+            await self._wake.wait()
 
     def _sample_files(self) -> None:
         if self._group:
@@ -356,12 +383,19 @@ class Activity:
         Each renewal of the lease postpones a kernel timer that kills the program. If the program is still running
         shortly before the lease expires, this task kills it without waiting for the timer.
         """
-        while True:
-            self._read_grant()
-            self._set_timer()
-            if self._may_be_active and active_state.now_s() >= self._duty.lease_s - duty.MARGIN_S:
-                self._hands.kill()
-            await anyio.sleep(LOOK_S)
+        watch = file_watch.FileWatch(active_state.grant_path(self._node, self._identity), LOOK_S)
+        with contextlib.closing(watch):
+            while True:
+                self._read_grant()
+                self._set_timer()
+                left_s = self._duty.lease_s - duty.MARGIN_S - active_state.now_s()
+                pause_s = ticks.delay_s(REST_LOOKS * LOOK_S)
+                if left_s > 0:
+                    pause_s = min(pause_s, left_s + ticks.EARLY_S)
+                elif self._may_be_active:
+                    self._hands.kill()
+                    pause_s = LOOK_S
+                await watch.wait(pause_s)
 
     def _set_timer(self) -> None:
         try:
@@ -376,13 +410,13 @@ class Activity:
         return current.params.identity or current.context.role
 
     def _read_grant(self) -> None:
-        current = self._hands.now()
-        with contextlib.suppress(
-            OSError
-        ):  # such as too many open files: the last grant applies until it expires
-            self._duty.take(
-                active_state.read_grant(pathlib.Path(current.context.node_directory), self._identity)
-            )
+        try:
+            grant = active_state.read_grant(self._node, self._identity)
+        except OSError:
+            return  # such as too many open files: the last grant applies until it expires
+        if not self._duty.is_only_renewed_by(grant):
+            self._wake.set()
+        self._duty.take(grant)
 
     def _wanted(self) -> Part:
         self._read_grant()

@@ -96,6 +96,19 @@ class Duty:
             is_void = grant.until_s and grant.boot_id != self._boot_id
             self.lease_s = 0.0 if is_void else grant.until_s or math.inf
 
+    def is_only_renewed_by(self, grant: Grant | None) -> bool:
+        """Return whether `grant` equals the current grant, except that its lease may last longer."""
+        old = self.grant
+        if old is not None and grant is not None and 0 < old.until_s < grant.until_s:
+            old = msgspec.structs.replace(old, until_s=grant.until_s)
+        return old == grant
+
+    def stop_at_s(self, stop_s: float) -> float:
+        """Return when an active program that takes `stop_s` to stop must begin to stop, unless its lease is renewed."""
+        if self.grant is not None and self.grant.lease_s:
+            stop_s = min(stop_s, self.grant.lease_s - RENEWAL_S)
+        return self.lease_s - stop_s - MARGIN_S
+
     def crash(self) -> bool:
         """Record that the active instance has crashed. Return whether the program must stay stopped so that a
         standby can take over.
@@ -123,8 +136,7 @@ class Duty:
             return ACTIVE if not has_rivals or self.present == ACTIVE else STOPPED
         if grant.mode is Mode.STANDBY:
             return Part(Mode.STANDBY, grant.active)
-        stop_s = min(stop_s, grant.lease_s - RENEWAL_S) if grant.lease_s else stop_s
-        if grant.mode is not Mode.ACTIVE or now_s >= self.lease_s - stop_s - MARGIN_S:
+        if grant.mode is not Mode.ACTIVE or now_s >= self.stop_at_s(stop_s):
             return STOPPED
         if grant.boot_id != self._boot_id and self.present != ACTIVE:
             self._resume_s = min(self._resume_s, now_s + REBOOT_WAIT_S)

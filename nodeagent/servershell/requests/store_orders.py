@@ -19,7 +19,7 @@ import msgspec
 
 from coordinator import effects, errors
 from coordinator.config import core_params
-from coordinator.host import logs, settings
+from coordinator.host import logs, settings, ticks
 from coordinator.propagation.protocol import orders
 from coordinator.support import redaction
 from nodeagent.servershell import core
@@ -116,15 +116,16 @@ class StoreOrders:
         The restart cannot wait for a new instruction from the coordinator. Once the old store members have stopped,
         no coordinator can start until this copy is complete.
         """
+        order = self._layout.root / ORDER
         while True:
-            async with self._turn:
-                try:
-                    ordered = (self._layout.root / ORDER).exists()
-                    if ordered and self._process() is None and not self._has_mic():
-                        await anyio.to_thread.run_sync(self._start)
-                except OSError as error:
-                    _LOG.warning("could not resume copying the store", reason=redaction.reason(error))
-            await anyio.sleep(AGAIN_S)
+            try:
+                if order.exists():
+                    async with self._turn:
+                        if order.exists() and self._process() is None and not self._has_mic():
+                            await anyio.to_thread.run_sync(self._start)
+            except OSError as error:
+                _LOG.warning("could not resume copying the store", reason=redaction.reason(error))
+            await ticks.sleep(AGAIN_S)
 
     def _start(self) -> None:
         """Start the process that copies the store, and record it on disk. Raises `OSError` on failure."""

@@ -18,6 +18,7 @@ from coordinator.hop.artifacts import depot
 from coordinator.host import event_loop, lock, logs, machine_addresses, process_tree, procfs
 from coordinator.mic.config import compiling
 from coordinator.store.backends.raft.disk import disk_thread
+from coordinator.support import syscalls
 from nodeagent.supervision import (
     child_setup,
     control_group,
@@ -56,7 +57,7 @@ def _install_processes():
     lease_timer.LeaseTimer = launcher.LeaseTimer
     procfs.boot_id = lambda: KERNEL.current.machine.boot_id
     procfs.stat, procfs.environment = _stat, _environment
-    procfs.processes = lambda: map(_stat, list(KERNEL.current.machine.processes))
+    procfs.processes = _processes
     procfs.memory_bytes = lambda _pid, _page_bytes: None
     procfs.PROC = pathlib.Path(os.devnull, "proc")
     process_tree.send = launcher.send
@@ -65,7 +66,16 @@ def _install_processes():
     process_tree.exited_children = frozenset
     control_group.root = lambda: None
     child_setup.heed_signals, child_setup.permits = (lambda: None), (lambda _bounds: True)
+    syscalls.inotify_init = _deny_inotify
     lock.holder = _lock_holder
+
+
+def _processes(session=None):
+    return (_stat(pid) for pid in list(KERNEL.current.machine.processes) if session in {None, pid})
+
+
+def _deny_inotify():
+    raise OSError("the simulated kernel has no inotify")
 
 
 def _stat(pid):

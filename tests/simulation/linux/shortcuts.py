@@ -21,6 +21,7 @@ NEVER_S, RARELY_S = 1e6, 30.0
 def install():
     # These loops look for damage that nobody does here, or repeat work that a notification has already caused.
     unix_socket.LOOK_S = reaping.ROUND_S = node.LOG_LOOKED_AT_S = process.DRIFT_INTERVAL_S = NEVER_S
+    certificate_renewal.IDLE_LOOKS = 1
     certificate_renewal.LOOK_S = credentials.LOOK_S = store_orders.AGAIN_S = RARELY_S
     derive, cheap = passwords._kdf, passwords.Cost(8, 1)
     passwords._kdf = lambda _cost, salt: derive(cheap, salt)

@@ -1,0 +1,57 @@
+"""Waits for a file to be replaced or deleted, so that a process need not poll the file.
+
+The module uses inotify(7). If the kernel denies a watch, or the file's folder does not exist yet, it polls instead.
+"""
+
+import os
+import pathlib
+
+import anyio
+
+from coordinator.support import syscalls
+
+_MOVED_TO, _DELETE, _CLOSE_WRITE = 0x80, 0x200, 0x8
+_EVENT_BYTES = 16 * 1024
+
+
+class FileWatch:
+    """Watches one file. The owner reads the file after each `wait`, and calls `close` at the end."""
+
+    def __init__(self, path: pathlib.Path, poll_s: float) -> None:
+        self._folder, self._name = os.fsencode(path.parent), os.fsencode(path.name) + b"\0"
+        self._poll_s = poll_s
+        self._descriptor: int | None = None
+        self._watch: int | None = None
+
+    async def wait(self, timeout_s: float) -> None:
+        """Return when the file may have changed since the previous call returned, and after `timeout_s` at the latest."""
+        before, self._watch = self._watch, self._add_watch()
+        if self._descriptor is None or self._watch is None:
+            await anyio.sleep(min(timeout_s, self._poll_s))
+        elif self._watch == before:  # a change before the watch began has left no event
+            with anyio.move_on_after(timeout_s):
+                while not self._has_event(self._descriptor):
+                    await anyio.wait_readable(self._descriptor)
+
+    def close(self) -> None:
+        """Release the kernel's watch."""
+        if self._descriptor is not None:
+            os.close(self._descriptor)
+        self._descriptor = self._watch = None
+
+    def _add_watch(self) -> int | None:
+        """Return the number of the folder's watch, which changes if the folder has been replaced."""
+        try:
+            if self._descriptor is None:
+                self._descriptor = syscalls.inotify_init()
+            return syscalls.inotify_add_watch(
+                self._descriptor, self._folder, _MOVED_TO | _DELETE | _CLOSE_WRITE
+            )
+        except OSError:
+            return None
+
+    def _has_event(self, descriptor: int) -> bool:
+        try:
+            return self._name in os.read(descriptor, _EVENT_BYTES)
+        except BlockingIOError:
+            return False
