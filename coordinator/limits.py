@@ -1,4 +1,4 @@
-"""Defines every limit of the system, each with its reason. The unit is part of the name."""
+"""Defines the limits that several modules share, each with its reason. The unit is part of the name."""
 
 # The document (rule S19). These limits are three times what a system of 10,000 servers needs.
 DOCUMENT_BYTES = 32 * 1024 * 1024
