@@ -78,6 +78,8 @@ class AckBatch:
         """The arrival times of all waiting acks, whether complete or compact."""
         self._beats: dict[names.LinkId, tuple[bytes, float]] = {}
         """The waiting heartbeats, at most one per connection."""
+        self.collects_beats = True
+        """Whether heartbeats wait for others. With few children, the timer would cost more than the batch saves."""
         self.counters = link.Counters()
 
     def add(self, link_id: names.LinkId, data: bytes) -> bool:
@@ -112,9 +114,11 @@ class AckBatch:
         return True
 
     def _add_beat(self, link_id: names.LinkId, data: bytes, now: float) -> None:
-        if not self._beats:
+        is_first, self._beats[link_id] = not self._beats, (data, now)
+        if not self.collects_beats and not self._arrivals:
+            self.end()
+        elif is_first:
             self._wait(BEATS_WAIT_S)
-        self._beats[link_id] = (data, now)
 
     def _pause(self) -> None:
         """Sleep briefly if acks are arriving in quick succession, so that the next read picks up many acks. This

@@ -25,6 +25,7 @@ from coordinator.trust import peers
 
 WEED_S = 5.0  # a parent of 1,000 children then has 200 handshakes a second
 PROGRESS_S = 0.5  # the shortest time between two checks for frames that arrive slowly
+POSTPONED_S = 0.75  # a timer that is less early stays, because replacing it after every input would cost more
 
 _LOG = logs.Log("hop")
 
@@ -199,7 +200,7 @@ class Driver:
         finally:
             self._busy = False
         due = self._machine.deadline
-        if self._timer is None or due < self._due:  # the timer may fire too early, which is harmless
+        if self._timer is None or not self._due <= due < self._due + POSTPONED_S:
             self._wake_at(due)
 
     def _refuse(self, link_id: names.LinkId, data: bytes) -> None:
@@ -315,6 +316,7 @@ class Driver:
     def opened(self, made: link.Link, dial_number: int | None) -> None:
         """Register a new connection and report it to the state machine."""
         self._links[made.id] = made
+        self._acks.collects_beats = len(self._links) > ack_batch.FEW
         if dial_number is not None:
             self._dialled.add(made.id)
         peer, proof = _peer_identity(made)
@@ -369,6 +371,8 @@ class Driver:
                 self._older[link_id] = protocol
 
     def _send(self, output: events.Send) -> None:
+        if output.shares_packet and self._share_packet(output):
+            return
         if output.encoded:
             self._write(output.links, output.frame, output.encoded)
             return
@@ -380,6 +384,15 @@ class Driver:
             return
         for links, frame in versions.addressed(output.links, output.frame, self._older):
             self._write(links, frame, wire.encode(frame))
+
+    def _share_packet(self, output: events.Send) -> bool:
+        """Send a frame compressed and together with others. Return False if the connection is unsuitable."""
+        (link_id,) = output.links
+        connection = self._links.get(link_id)
+        if connection is None or connection.local or connection.piling or link_id in self._older:
+            return False
+        connection.send_shared(wire.encode(output.frame))
+        return True
 
     def _write(self, links: tuple[names.LinkId, ...], frame: messages.AnyFrame, encoded: bytes) -> None:
         connections = self._links

@@ -173,6 +173,7 @@ class Link(asyncio.Protocol):
         "_reason",
         "_recognise",
         "_resting",
+        "_shared",
         "_taken",
         "_transport",
         "_unpacker",
@@ -223,6 +224,7 @@ class Link(asyncio.Protocol):
         self._unpacker: packing.Unpacker | None = None
         self._progress = (0, 0)
         """The numbers of received frames and bytes at the last call of `is_receiving`."""
+        self._shared: list[bytes] = []
         self._resting = False
         self._frames = rate_limit.Bucket(PACE, self._loop.time())
         self._taken, self._free = 0, limits.FRAMES_AT_ONCE - 1
@@ -305,6 +307,18 @@ class Link(asyncio.Protocol):
         """
         self._packer = self._packer or packing.Packer()
         self.send_encoded(self._packer.pack(data))
+
+    def send_shared(self, data: bytes) -> None:
+        """Like `send_packed`, but send all such frames of one iteration of the event loop in one write."""
+        if not self._shared:
+            self._loop.call_soon(self._write_shared)
+        self._shared.append(data)
+
+    def _write_shared(self) -> None:
+        frames, self._shared = self._shared, []
+        packer = self._packer = self._packer or packing.Packer()
+        self.counters.frames_out += len(frames) - 1
+        self.send_encoded(b"".join(map(packer.pack, frames)))
 
     async def drained(self) -> None:
         """Wait until the write buffer has space or the connection has closed."""
@@ -438,6 +452,8 @@ class Link(asyncio.Protocol):
         except wire.UnknownFrameError as unknown:
             self._skip(unknown)
         else:
+            if type(frame) is messages.Heartbeat:  # the next check may be a whole heartbeat interval away
+                self._progress = (self.counters.frames_in, self.counters.bytes_in)
             self._events.received(self, frame)
         self._taken += 1
         if self._taken > self._free:

@@ -20,6 +20,7 @@ from coordinator.propagation import convergence, mirror, operations, store_signs
 from coordinator.propagation.parent import (
     authorization,
     drain,
+    failover_polls,
     offered_revisions,
     parked_servers,
     publisher,
@@ -323,9 +324,15 @@ class Master:
         """Send a request to a server, directly or through its relay. The result arrives as `Answered(number,
         ...)`.
         """
-        return self._process(
-            self.asks.ask(requests.Owner(None, number), self.route_to(server), verb, server, data, now), now
+        link = self.route_to(server)
+        outputs = self.asks.ask(requests.Owner(None, number), link, verb, server, data, now)
+        child = (
+            None if link is None or verb != operations.ACTIVITY.name else self.publisher.children.get(link)
         )
+        if child is not None and child.hello.kind is messages.ChildKind.IC and len(outputs) == 1:
+            polls = (failover_polls.shared(one) if isinstance(one, events.Send) else one for one in outputs)
+            outputs = (*polls, *self.publisher.beat_early(child.link, now))
+        return self._process(outputs, now)
 
     def ask_relay(
         self, number: int, link: names.LinkId, verb: str, now: float, data: bytes = b""

@@ -20,6 +20,7 @@ from coordinator.propagation.parent import (
     ack_table,
     authorization,
     drain,
+    failover_polls,
     publisher,
     requests,
     restart_permits,
@@ -92,6 +93,7 @@ class Relay:
         self._unanswered: set[names.ServerId] = set()
         self._expected = expected.Expected()
         self._drain = drain.Drain()
+        self._polls = failover_polls.Gathering()
         self._permits = restart_permits.Permits()
         self._refusal = ""
         """Why this relay rejected the newest revision, or an empty string."""
@@ -122,6 +124,8 @@ class Relay:
             due = flush
         if drain is not None and drain < due:
             due = drain
+        if self._polls.deadline is not None:
+            due = min(due, self._polls.deadline)
         request = self.asks.deadline
         return request if request is not None and request < due else due
 
@@ -133,6 +137,8 @@ class Relay:
         match event:
             case events.Tick():
                 self.table.note(self._problem, now)
+                if self._polls.deadline is not None and now >= self._polls.deadline:
+                    outputs += self._polls.release()
                 outputs += self._process(self.asks.tick(now), now)
                 outputs += self._process(self.subscriber.handle(event, now), now)
                 outputs += self._process(self.publisher.handle(event, now), now)
@@ -300,7 +306,9 @@ class Relay:
             return []
         outputs: list[Output] = []
         for output in inner:
-            if isinstance(output, _OUTWARD):
+            if self._polls.deadline is not None and isinstance(output, events.Send):
+                outputs += self._polls.pass_on(output)
+            elif isinstance(output, _OUTWARD):
                 outputs.append(output)
             elif isinstance(output, requests.Asked):
                 outputs += self._route_request(output, now)
@@ -447,6 +455,8 @@ class Relay:
             return self._process(self.asks.answer(request.link, request.id, "", data), now)
         if not request.server:
             return [request]
+        if request.verb == operations.ACTIVITY.name:
+            self._polls.expect(request.link, request.id, now)
         child = self.publisher.by_peer(names.ServerId(request.server), messages.ChildKind.SHELL)
         down = None if child is None else child.link
         return self._process(self.asks.ask(owner, down, request.verb, request.server, request.data, now), now)

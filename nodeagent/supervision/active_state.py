@@ -172,9 +172,14 @@ def states(nodes: pathlib.Path, role: str) -> Iterator[State]:
     """Yield the failover states that running worker processes have reported for the role. Files of processes that
     have exited are ignored.
     """
-    for path in nodes.glob(f"*/{FOLDER}/{role}.state"):
+    try:
+        workers = os.listdir(nodes)  # noqa: PTH208 this runs every second, and a glob is slow
+    except (FileNotFoundError, NotADirectoryError, PermissionError):
+        return
+    for worker in workers:
         try:
-            state = msgspec.json.decode(path.read_bytes(), type=State)
+            with open(f"{nodes}/{worker}/{FOLDER}/{role}.state", "rb", buffering=0) as file:  # noqa: PTH123 as above
+                state = msgspec.json.decode(file.read(), type=State)
         except (OSError, msgspec.DecodeError):
             continue
         if _is_running(state.node):

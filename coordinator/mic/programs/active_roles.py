@@ -5,15 +5,15 @@ The module `failover.coordinating` makes the decisions. Only the current leader 
 only after the decision has been stored.
 """
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 import anyio
 import anyio.abc
 import msgspec
 
-from coordinator import names
+from coordinator import limits, names
 from coordinator.config import expansion, model, standby, topology
-from coordinator.host import logs
+from coordinator.host import logs, ticks
 from coordinator.mic.programs import group_events, live_groups
 from coordinator.mic.request import change_events, context, server_requests
 from coordinator.mic.state import failover, keys, leadership, membership
@@ -36,6 +36,8 @@ from coordinator.support import redaction
 EVERY_S = 1.5
 """The interval between two polls of a server. The interval is several times shorter than the shortest lease."""
 TURN_S = 0.25
+STEADY_S = limits.HEARTBEAT_S + 2 * TURN_S
+"""While all servers of a set have responded within this time and all is well, they are polled with the heartbeats."""
 ANSWER_S = 3.0
 SETS_PER_COMMIT = 30
 """The maximum number of standby groups per commit, which keeps a transaction below the store's limit on
@@ -43,6 +45,7 @@ operations.
 """
 EVENT = group_events.KIND
 _LOG = logs.Log("mic.active")
+_SharedRequest = server_requests.Shared[activity.Decisions]
 
 
 class ActiveRoles:
@@ -78,7 +81,9 @@ class ActiveRoles:
             await self._load_votes(ctx.may_change())
         if self._revisions.have_changed or anyio.current_time() >= self._next_turn:
             await self.turn(tasks)
-            self._next_turn = anyio.current_time() + (TURN_S if self._machine.sets_of else EVERY_S)
+            self._next_turn = anyio.current_time() + (
+                ticks.delay_s(TURN_S) if self._machine.sets_of else EVERY_S
+            )
         return max(0.0, self._next_turn - anyio.current_time())
 
     async def turn(self, tasks: anyio.abc.TaskGroup) -> None:
@@ -99,17 +104,20 @@ class ActiveRoles:
         machine.tick(contests, fleet, requests, set(map(identities.set, board.retries)), now)
         changed = {name for name, vote in machine.votes.items() if vote != self._stored.get(name)}
         messages = {}
+        steady = {name for name, one in machine.participants.items() if one.is_steady(now, STEADY_S)}
         for server, sets in machine.sets_of.items():
             is_urgent = any(name in changed or machine.participants[name].is_changing for name in sets)
-            is_due = is_urgent or now >= self._polled_at.get(server, 0.0) + EVERY_S
+            is_steady = steady.issuperset(sets) and requests.keys().isdisjoint(sets)
+            is_due = is_urgent or is_poll_due(self._polled_at.get(server, 0.0), now, is_steady=is_steady)
             if is_due and server not in self._polling and (boot := self._boot(server, fleet)) is not None:
                 messages[server] = (boot, machine.message(server, boot, now))
         await self._store()
         self._publish(contests, fleet)
+        shared = self._shared_requests(messages, fleet)
         for server, (boot, message) in messages.items():
             self._polling.add(server)
             self._polled_at[server] = now
-            tasks.start_soon(self._poll, fleet.contacts[server], boot, message)
+            tasks.start_soon(self._poll, fleet.contacts[server], boot, message, shared.get(server))
         await self._events.record(board.groups)
 
     def _publish(self, contests: Mapping[str, standby.Contest], fleet: electorate.Fleet) -> None:
@@ -212,7 +220,32 @@ class ActiveRoles:
         facts = None if contact is None else self._ctx.master.convergence.facts.get(contact.server_id)
         return None if facts is None or facts.ack is None else facts.ack.epoch.boot
 
-    async def _poll(self, contact: records.Contact, boot: int, message: coordinating.Message) -> None:
+    def _shared_requests(
+        self, messages: Mapping[names.ServerName, tuple[int, coordinating.Message]], fleet: electorate.Fleet
+    ) -> dict[names.ServerName, _SharedRequest]:
+        """Return one request for each group of servers that get the same reports, and that accept a shared request."""
+        groups: dict[tuple[str, ...], list[names.ServerName]] = {}
+        for server in messages:
+            ack = self._ctx.servers.ack(fleet.contacts[server].server_id)
+            if (
+                ack is not None
+                and ack.speaks >= activity.SHARED_PROTOCOL
+                and self._machine.can_vote.get(server)
+            ):
+                groups.setdefault(tuple(self._machine.sets_of[server]), []).append(server)
+        shared: dict[names.ServerName, _SharedRequest] = {}
+        for servers in groups.values():
+            agents = [(fleet.contacts[server].server_id, messages[server][0]) for server in servers]
+            shared |= dict.fromkeys(servers, _shared_request(agents, messages[servers[0]][1]))
+        return shared
+
+    async def _poll(
+        self,
+        contact: records.Contact,
+        boot: int,
+        message: coordinating.Message,
+        shared: _SharedRequest | None,
+    ) -> None:
         ctx, server = self._ctx, contact.server
         decisions = tuple(decision for group_decisions in message.decisions for decision in group_decisions)
 
@@ -222,7 +255,9 @@ class ActiveRoles:
                 server_id, boot, number, message.heard_s, decisions, reports=records.encode(message.reports)
             )
 
-        answer = await ctx.servers.try_call(operations.ACTIVITY, contact.server_id, request, ANSWER_S)
+        answer = await ctx.servers.try_call(
+            operations.ACTIVITY, contact.server_id, shared or request, ANSWER_S
+        )
         self._polling.discard(server)
         if isinstance(answer, server_requests.Failure):
             if answer.is_unsupported:  # release 0.1.0 does not know the request
@@ -291,6 +326,29 @@ class ActiveRoles:
         return stored.Event(
             self._ctx.clock.wall(), EVENT, state.version, site, server, now=activity.ACTIVE, reason=reason
         )
+
+
+def is_poll_due(polled_at: float, now: float, *, is_steady: bool) -> bool:
+    """Return whether a server must be polled. A steady server is polled in the last turn before each heartbeat, which
+    then travels with the poll.
+    """
+    if not is_steady:
+        return now >= polled_at + EVERY_S - ticks.EARLY_S
+    lead_s = TURN_S + ticks.EARLY_S
+    return (now + lead_s) // limits.HEARTBEAT_S > (polled_at + lead_s) // limits.HEARTBEAT_S
+
+
+def _shared_request(
+    agents: Sequence[tuple[names.ServerId, int]], message: coordinating.Message
+) -> _SharedRequest:
+    """Return the request that carries `message` to several agents, each given by its server's id and its boot counter."""
+    (server_id, boot), *others = agents
+    reports = records.encode(message.reports)
+    return server_requests.Shared(
+        lambda _server_id, _boot, number: activity.Decisions(
+            server_id, boot, number, 0.0, (), reports=reports, others=tuple(others)
+        )
+    )
 
 
 def _operations(vote: records.Vote) -> tuple[commands.Operation, ...]:

@@ -11,7 +11,7 @@ Invariants:
 import itertools
 import weakref
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, TypeVar, cast
+from typing import Any, Generic, TypeVar, cast
 
 import anyio
 import msgspec
@@ -88,6 +88,17 @@ class Failure(msgspec.Struct, frozen=True):
         if code == errors.ProtocolError.code:
             return errors.ProtocolError(f"the response from {server} cannot be read")
         return errors.ProtocolError(f"{server} responded with the unexpected error {self.detail or code}")
+
+
+class Shared(Generic[Request]):
+    """Wraps a signed request that names several servers, so that it is built and signed only once."""
+
+    def __init__(self, build: Signed[Request]) -> None:
+        self._build = build
+        self.encoded: bytes | None = None
+
+    def __call__(self, server: names.ServerId, boot: int, number: orders.Number) -> Request:
+        return self._build(server, boot, number)
 
 
 class _Budget:
@@ -260,9 +271,14 @@ class ServerRequests:
         ack, authority = self.ack(peer), self._authority()
         if ack is None or authority is None:
             return None
+        if isinstance(request, Shared) and request.encoded is not None:
+            return request.encoded
         signer, generation, term = authority
         number = orders.Number(generation, term, next(self._numbers))
-        return operation.encode_request(request(peer, ack.epoch.boot, number), signer)
+        data = operation.encode_request(request(peer, ack.epoch.boot, number), signer)
+        if isinstance(request, Shared):
+            request.encoded = data
+        return data
 
     def _response(
         self, call: _Call, operation: operations.Operation[Any, Response], peer: Peer

@@ -37,6 +37,10 @@ UNGREETED = (
 """The message to report when a parent closes the connection without an explanation. This happens if the parent
 rejects a certificate from a retired CA, because the TLS handshake cannot carry a reason.
 """
+PHASE_S = limits.HEARTBEAT_S / 4
+"""A child sends its heartbeat in reply to the parent's, unless it has sent one within this time. The reply needs no
+timer, and carries the TCP acknowledgement. If the parent's heartbeat is this late, the child sends its own anyway.
+"""
 REASON_CHARACTERS = 200  # limit for text from a parent whose identity has not been verified yet
 
 Me = handshake.Me
@@ -240,8 +244,10 @@ class Subscriber:
         return self._check_at
 
     def _tick(self, now: float) -> tuple[Output, ...]:
-        if now < self._check_at:
-            return ()
+        return () if now < self._check_at else self._check(now, is_reply=False)
+
+    def _check(self, now: float, *, is_reply: bool) -> tuple[Output, ...]:
+        """Do the periodic work. While the parent's heartbeats arrive on time, they trigger it instead of a timer."""
         self._check_at = now + limits.HEARTBEAT_S / 2
         outputs: list[Output] = []
         for attempt in self._search.attempts:
@@ -258,10 +264,13 @@ class Subscriber:
             own_numbers, unserved=parked or self.intake.refusing(announced.target), now=now
         )
         if (main := self._search.linked) is not None:
-            outputs += self._beat(main, now)
-        return (*outputs, *self._seek(now))
+            outputs += self._beat(main, now, limits.HEARTBEAT_S - PHASE_S if is_reply else 0.0)
+        outputs += self._seek(now)
+        if is_reply and self._search.linked is not None and self._search.candidate is None:
+            self._check_at = max(self._check_at, self._last_beat_at + limits.HEARTBEAT_S + PHASE_S)
+        return tuple(outputs)
 
-    def _beat(self, main: _Attempt, now: float) -> tuple[Output, ...]:
+    def _beat(self, main: _Attempt, now: float, early_s: float) -> tuple[Output, ...]:
         """Send a heartbeat to the parent if one is due, and repeat unanswered requests.
 
         A heartbeat tells the parent which objects the child has. If a frame from the parent is still arriving, the
@@ -270,7 +279,7 @@ class Subscriber:
         """
         is_receiving = now - main.receiving_at <= limits.HEARTBEAT_S
         is_idle = not (is_receiving or self._unreported_freshness or self.intake.busy)
-        if now < self._last_beat_at + (
+        if now + early_s < self._last_beat_at + (
             main.interval_s if is_idle and main.interval_s else limits.HEARTBEAT_S
         ):
             return ()
@@ -339,6 +348,7 @@ class Subscriber:
         return (*self._lost(attempt, reason, now), *self._seek(now))
 
     def _lost(self, attempt: _Attempt, reason: str, now: float) -> tuple[Output, ...]:
+        self._check_at = min(self._check_at, now + limits.HEARTBEAT_S / 2)
         self.intake.gone(attempt.link)
         return (Down(reason),) if self._search.forget(attempt, now) else ()
 
@@ -500,7 +510,7 @@ class Subscriber:
         if attempt.ahead >= 2:  # the offer was lost, or the parent has lost its objects
             attempt.ahead = 0
             outputs += self._offer_upward(attempt.link)
-        return tuple(outputs)
+        return tuple(outputs) if self.intake.busy else (*outputs, *self._check(now, is_reply=True))
 
     def _on_coordinator_heartbeat(self, raw: bytes, now: float) -> tuple[Output, ...]:
         try:

@@ -155,6 +155,32 @@ class Participant:
         is_starting = bool(record.settings.members) and not record.started
         return self.vote.promised != records.NO_BALLOT or record.successor is not None or is_starting
 
+    def is_steady(self, now: float, within_s: float) -> bool:
+        """Return whether the site's servers run the vote, the holder is active with only synced standbys beside it,
+        and every server of the set has reported within `within_s`.
+        """
+        record = self.record
+        if self.is_changing or self.is_leaving or not record.is_site_run:
+            return False
+        for contact in record.settings.contacts:
+            received = self._heard.get(contact.server)
+            if contact.server != self.me and (
+                received is None
+                or now - received.at >= within_s
+                or received.report.vote != self.vote
+                or received.report.cut_off
+                or received.report.departed
+            ):
+                return False
+        states = self.states(now)
+        return all(
+            (told := states.get(one)) is not None
+            and (
+                told.mode == activity.ACTIVE and not told.starting if one == record.holder else told.is_synced
+            )
+            for one in record.instances
+        )
+
     @property
     def departed(self) -> tuple[names.ServerName, ...]:
         """Return the servers whose latest report says that they are stopping."""

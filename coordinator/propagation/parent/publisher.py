@@ -76,6 +76,8 @@ Parts = child_acks.Parts
 Beats = Sequence[tuple[names.LinkId, messages.Heartbeat, float]]
 """Heartbeats from children, each with its connection and arrival time."""
 
+EARLY_S = limits.HEARTBEAT_S / 4
+"""How much earlier than usual a child may get its heartbeat, so that the heartbeat shares a packet with a request."""
 SILENT = "silent"
 """The reason for closing the connection of a child that has stopped sending."""
 
@@ -112,6 +114,7 @@ class Publisher:
         self.deadline = 0.0
         """The time at which the next `Tick` is due."""
         self._beat_at = 0.0
+        self._served_early: set[names.LinkId] = set()
         self.metered = metered_sites.Schedule()
         self.fresh = b""
         self._referrals: tuple[objects.ParentAddress, ...] = ()
@@ -244,7 +247,6 @@ class Publisher:
     def _tick(self, now: float) -> tuple[Output, ...]:
         if now < self.deadline:
             return ()
-        self.deadline = now + limits.HEARTBEAT_S / 2
         outputs: list[Output] = []
         for link, since in list(self._waiting.items()):
             if now - since > limits.HELLO_S:
@@ -259,12 +261,33 @@ class Publisher:
             beat = messages.Heartbeat(self.fresh, missing_objects.due(self.content, child), interval_s)
             outputs.append(events.Send((child.link,), beat))
         if now >= self._beat_at:
-            self._beat_at = now + limits.HEARTBEAT_S
+            self._beat_at = (now // limits.HEARTBEAT_S + 1) * limits.HEARTBEAT_S  # see `host.ticks`
             outputs += self._beat()
+        self.deadline = self._next_tick(now)
         return (*outputs, *self._bodies.tick(now))
 
+    def _next_tick(self, now: float) -> float:
+        """Return the time of the next heartbeat, or an earlier time if a connection may time out before then."""
+        if self._waiting or self.metered.intervals_s:
+            return min(self._beat_at, now + limits.HEARTBEAT_S / 2)
+        heard = min((child.heard for child in self.children.values()), default=now)
+        # The delay lets one tick find all the children that have fallen silent together.
+        return min(self._beat_at, max(heard + limits.SILENT_S, now) + EARLY_S)
+
+    def beat_early(self, link: names.LinkId, now: float) -> tuple[events.Send, ...]:
+        """Send a child its next heartbeat now, if that is almost due, for a packet that is being sent anyway."""
+        if not self._beat_at - EARLY_S <= now < self._beat_at or link in self._served_early:
+            return ()
+        groups = missing_objects.announced(self.content, self.metered.others([self.children[link]]))
+        self._served_early.add(link)
+        beats = (messages.Heartbeat(self.fresh, numbers, 0) for numbers in groups)
+        return tuple(events.Send((link,), beat, shares_packet=True) for beat in beats)
+
     def _beat(self) -> list[Output]:
-        groups = missing_objects.announced(self.content, self.metered.others(self.children.values()))
+        due = self.metered.others(self.children.values())
+        if served := self._served_early:
+            due, self._served_early = [child for child in due if child.link not in served], set()
+        groups = missing_objects.announced(self.content, due)
         return [
             events.Send(tuple(links), messages.Heartbeat(self.fresh, numbers, 0))
             for numbers, links in groups.items()

@@ -1,7 +1,7 @@
 """Defines the signed message in which the coordinator tells one server which program instances are active, and the
 server's response. This module does no I/O.
 
-A message is addressed to one server agent, and becomes invalid when that agent restarts. The agent accepts each
+A message names the server agents that it is for, and becomes invalid for an agent that restarts. An agent accepts each
 message at most once, and only in ascending order of message number.
 
 A message carries the reports of `failover.voting`. For agents of release 0.2.0, it also carries plain decisions.
@@ -17,6 +17,8 @@ from coordinator.propagation.protocol import orders
 
 KIND = "activity"
 """The object kind under which the coordinator's failover message is signed. It differs from every `objects.Kind`."""
+SHARED_PROTOCOL = 6
+"""The first protocol version in which an agent reads `Decisions.others`."""
 ACTIVE, STANDBY, STOPPED = "active", "standby", "stopped"
 UNKNOWN = "unknown"
 """The mode that is reported for an instance whose real mode is not known. Such an instance may be active."""
@@ -80,6 +82,10 @@ class Decisions(msgspec.Struct, frozen=True, array_like=True):
     reports: bytes | None = None
     """The coordinator's `failover.records.Report` for each failover set. A server agent that supports these
     reports ignores `roles`.
+    """
+    others: tuple[tuple[names.ServerId, int], ...] = ()
+    """The id and the boot counter of each further server agent for which the message is valid. The servers of a set
+    thus share one signature. Agents before protocol 6 ignore this field.
     """
 
 

@@ -146,6 +146,10 @@ class Send(msgspec.Struct, frozen=True):
     frame: messages.AnyFrame
     encoded: bytes = b""
     """The result of `wire.encode` for the frame, if it is already available."""
+    shares_packet: bool = False
+    """Whether the frame is compressed, and sent in one packet with other such frames. Set it only between a site relay
+    and the coordinator, for a frame that contains no secret and that other frames may overtake.
+    """
 
 
 class Authenticated(msgspec.Struct, frozen=True):

@@ -3,7 +3,7 @@ role. The coordinator signs each command, so a relay cannot forge commands.
 
 Invariants:
 
-- A command is valid for only one server, and becomes invalid when that server's agent restarts.
+- A command is valid only for the servers that it names, and becomes invalid for a server whose agent restarts.
 - A command cannot be replayed, because its number must be higher than that of every earlier command of its kind.
 """
 
@@ -110,7 +110,8 @@ class Orders:
             raise errors.SignatureError(
                 f"the coordinator's command cannot be read: {redaction.reason(error)}"
             ) from error
-        is_for_this_agent = (order.server_id, order.boot) == (self._server_id, boot)
+        recipients = ((order.server_id, order.boot), *getattr(order, "others", ()))
+        is_for_this_agent = (self._server_id, boot) in recipients
         if not is_for_this_agent or order.number <= self._last.get(kind, Number()):
             raise errors.ConflictError(
                 "the coordinator's command is out of date or was meant for another server"

@@ -11,7 +11,8 @@ A *failover set* consists of the active instance of a program and its standbys.
   same way.
 """
 
-from collections.abc import Container, Iterable
+import math
+from collections.abc import Container, Iterable, Sequence
 
 import anyio
 import anyio.abc
@@ -21,7 +22,7 @@ import msgspec
 from coordinator import errors, names
 from coordinator.config import active_references, expansion, standby
 from coordinator.hop import driver, streams, voter_links
-from coordinator.host import logs, settings
+from coordinator.host import logs, settings, ticks
 from coordinator.propagation.failover import naming, protection, records, site
 from coordinator.propagation.protocol import activity
 from coordinator.support import redaction
@@ -31,6 +32,9 @@ from nodeagent.supervision import active_state
 
 EVERY_S = 1.0
 CHANGING_S = 0.25
+STEADY_S = 1.5 * EVERY_S
+"""While all servers of a set have reported within this time and all is well, this server omits redundant work."""
+KEEP_OPEN_S = streams.VOTES.silent_s / 3
 FOLLOW_RETRY_S = 20.0
 """The delay between attempts to poll a server that has never responded. Such a server may run an older release
 that does not support failover votes.
@@ -71,6 +75,7 @@ class Failover:
         self._connected: set[records.Contact] = set()
         self._wake, self._advanced = anyio.Event(), anyio.Event()
         self._following = anyio.Lock()
+        self._advanced_at = -math.inf
 
     def notify(self) -> None:
         """Wake the failover task immediately, because the document or a vote has changed or a promotion was
@@ -86,6 +91,7 @@ class Failover:
                 await self._advance()
                 self._withdraw_grants()
                 self._connect(tasks)
+                await self._note_holders(self._own_records(), self._followed_sets)
                 self._advanced, advanced = anyio.Event(), self._advanced
                 advanced.set()
                 live = [
@@ -94,7 +100,7 @@ class Failover:
                     if participant.record.settings.members
                 ]
                 is_urgent = self.votes.is_leaving or any(participant.is_changing for participant in live)
-                pause_s = CHANGING_S if is_urgent else EVERY_S
+                pause_s = CHANGING_S if is_urgent else ticks.delay_s(EVERY_S)
                 with anyio.move_on_after(pause_s if live or self._followed else None):
                     await self._wake.wait()
 
@@ -124,6 +130,7 @@ class Failover:
         self.votes.is_leaving = self.votes.is_leaving or machine.crew.is_stopping
         self.votes.departures = machine.running.data_guard.departures
         await self.votes.advance()
+        self._advanced_at = active_state.now_s()
         if expanded and self.votes.participants:
             self._names = naming.Names.of(expanded, self._names)
         current = self._names
@@ -148,13 +155,15 @@ class Failover:
             reports = records.decode(decisions.reports)
             before = [participant.vote for participant in self.votes.participants.values()]
             self.votes.from_coordinator(own.name, reports)
-            await self._advance()
+            is_unchanged = before == [participant.vote for participant in self.votes.participants.values()]
+            if not (is_unchanged and self._is_steady(self.votes.participants)):
+                await self._advance()  # in a steady set, the next regular step is soon enough
             if before != [participant.vote for participant in self.votes.participants.values()]:
                 self.notify()
             data = await self.votes.reports(
                 (*(report.vote.record.name for report in reports), *self.votes.held)
             )
-            answer = activity.Answer(active_state.now_s(), (), reports=data)
+            answer = activity.Answer(0.0, (), reports=data)  # the reports have their own timestamps
         if decisions.followed is None:
             return answer
         self._known.clear()
@@ -175,6 +184,12 @@ class Failover:
         if self.votes.from_server(sender, records.decode(request.reports)) or is_invited:
             self.notify()
         return await self.votes.reports(request.sets)
+
+    def _is_steady(self, sets: Iterable[str]) -> bool:
+        now, participants = active_state.now_s(), self.votes.participants
+        return now - self._advanced_at < STEADY_S and all(
+            name in participants and participants[name].is_steady(now, STEADY_S) for name in sets
+        )
 
     def _check(self, server: names.ServerId) -> None:
         if server in self._machine.intake.keyring.revoked:
@@ -199,7 +214,11 @@ class Failover:
 
     def _connect(self, tasks: anyio.abc.TaskGroup) -> None:
         self._find_followed()
-        self._shared = {contact: list(sets) for contact, sets in self._followed.items()}
+        self._shared = {
+            contact: polled
+            for contact, sets in self._followed.items()
+            if (polled := [name for name in sets if not self._votes_with(contact.server, name)])
+        }
         for name, participant in self.votes.participants.items():
             for contact in participant.record.settings.contacts if participant.local_instances() else ():
                 if contact.server != participant.me and contact.address:
@@ -209,6 +228,23 @@ class Failover:
         for contact in self._shared.keys() - self._connected:
             self._connected.add(contact)
             tasks.start_soon(self._keep_connected, contact)
+
+    def _votes_with(self, server: names.ServerName, name: str) -> bool:
+        """Return whether this server learns what `server` knows about a set from their exchange of votes."""
+        participant = self.votes.participants.get(name)
+        if participant is None or not participant.local_instances():
+            return False
+        return server == participant.me or (
+            any(server == contact.server for contact in participant.record.settings.contacts)
+            and participant.heard(server, active_state.now_s()) is not None
+        )
+
+    @property
+    def _followed_sets(self) -> set[str]:
+        return {name for sets in self._followed.values() for name in sets}
+
+    def _own_records(self) -> list[records.Record]:
+        return [one.record for one in self.votes.participants.values() if one.local_instances()]
 
     def _find_followed(self) -> None:
         """Find the servers to poll for failovers. A role on this server may refer to a program with standbys, and
@@ -269,13 +305,20 @@ class Failover:
         self._connected.discard(contact)
 
     async def _talk(self, contact: records.Contact, connection: streams.Stream) -> None:
+        sent_at = -math.inf
         while (sets := self._shared.get(contact)) is not None:
             advanced = self._advanced
+            if active_state.now_s() < sent_at + KEEP_OPEN_S and self._is_polled_by(contact, sets):
+                await advanced.wait()
+                continue
+            sent_at = active_state.now_s()
             request = Request(tuple(sets), await self.votes.reports(sets if contact.server_id else ()))
             reports = records.decode(await voter_links.exchange(connection, msgspec.msgpack.encode(request)))
             self._check(connection.peer.server_id)
             if not contact.server_id:
-                await self._note_holders(reports, self._followed.get(contact, ()))
+                await self._note_holders(
+                    (one.vote.record for one in reports), self._followed.get(contact, ())
+                )
                 identified = msgspec.structs.replace(contact, server_id=connection.peer.server_id)
                 if self.votes.from_address(identified, reports):
                     self.notify()
@@ -283,8 +326,15 @@ class Failover:
                 self.notify()
             await advanced.wait()
 
-    async def _note_holders(self, reports: Iterable[records.Report], sets: Container[str]) -> None:
-        for record in (report.vote.record for report in reports):
+    def _is_polled_by(self, contact: records.Contact, sets: Sequence[str]) -> bool:
+        """Return whether the lease holder's own requests, which carry reports both ways, make a request to it redundant."""
+        if not contact.server_id or not self._is_steady(sets):
+            return False
+        holders = (self.votes.participants[name].record.holder for name in sets)
+        return all(holder is not None and holder.server == contact.server for holder in holders)
+
+    async def _note_holders(self, known: Iterable[records.Record], sets: Container[str]) -> None:
+        for record in known:
             active = record.announcement() if record.name in sets and record.started else None
             is_news = active is not None and active != self._known.get(record.name)
             if active is not None and is_news and await self._follow((active,), complete=False):

@@ -168,7 +168,7 @@ def test_a_heartbeat_waits_with_the_acks_and_keeps_its_place_among_those_of_its_
 def test_heartbeats_wait_for_those_of_others_and_come_before_any_other_input() -> None:
     async def main() -> None:
         machine = Machine(awaited=0)
-        made, (a, b) = linked(machine, 2)
+        made, (a, b, *_) = linked(machine, ack_batch.FEW + 1)
         a.data_received(wire.encode(BEAT))
         b.data_received(wire.encode(BEAT))
         assert machine.told == []
@@ -183,12 +183,22 @@ def test_heartbeats_wait_for_those_of_others_and_come_before_any_other_input() -
     anyio.run(main)
 
 
+def test_the_heartbeats_of_a_few_children_need_no_timer() -> None:
+    async def main() -> None:
+        machine = Machine(awaited=0)
+        _, (a, _b) = linked(machine, 2)
+        a.data_received(wire.encode(BEAT))
+        assert machine.told == [[(a.id, BEAT)]]
+
+    anyio.run(main)
+
+
 def test_acks_wait_no_longer_because_heartbeats_do(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ack_batch, "BEATS_WAIT_S", 3600.0)
 
     async def main() -> None:
         machine = Machine(awaited=2)
-        _, (a, b) = linked(machine, 2)
+        _, (a, b, *_) = linked(machine, ack_batch.FEW + 1)
         b.data_received(wire.encode(BEAT))
         received(a, 1)
         with anyio.fail_after(60):

@@ -44,8 +44,8 @@ class Child:
             now += 1.0
             assert self.machine.link is not None
             beat = messages.Heartbeat(b"", objects.Numbers(), 0)
-            self.machine.handle(events.Heard(self.machine.link, beat), now)
-            self._carry_out(self.machine.handle(events.Tick(), now), names.ServerId("elsewhere"), now)
+            for event in (events.Heard(self.machine.link, beat), events.Tick()):
+                self._carry_out(self.machine.handle(event, now), names.ServerId("elsewhere"), now)
 
 
 def test_it_leaves_its_ic_for_a_server_that_knows_a_newer_target() -> None:
