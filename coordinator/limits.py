@@ -144,6 +144,19 @@ PUBLISHED_PART_BYTES = (
     64 * 1024
 )  # in flight on one connection, and so the most that can queue ahead of a revision
 PUBLISHED_CONFIRM_S = 5.0  # between two signed confirmations of unchanged keys
+UPWARD_PREFIXES = 16  # in `keys.report`, and again in `keys.outbox`; every receipt lists them all
+UPWARD_POOL_BYTES = (
+    KV_QUOTA_BYTES // 2
+)  # for the keys that servers write, so that users' keys always have room
+UPWARD_RESERVE_BYTES = (
+    KV_QUOTA_BYTES // 16
+)  # besides the pool: once in equal shares, and once for large entries
+OUTBOX_ENTRY_BYTES = 1024 * 1024  # also of a reported value; it fits into a store value
+OUTBOX_BYTES = 256 * 1024 * 1024  # undelivered, in one outbox of a server: 250,000 entries of 1 KiB
+OUTBOX_KEPT_S = 7 * 86400.0  # after the delivery, so that a weekly backup of the head office is enough
+OUTBOX_KEPT_BYTES = 1024**3  # of the delivered entries of one outbox; beyond it, the oldest go sooner
+REPORT_KEYS = 1000  # under one prefix of a server; one transaction can replace them all
+REPORT_BYTES = OUTBOX_ENTRY_BYTES + 64 * 1024  # under one prefix of a server; each change rewrites their file
 KV_REPEATABLE = (
     200_000  # request ids remembered at a time, about 150 MB at every member: 220 a second continuously
 )

@@ -9,6 +9,8 @@ schema: tiercast/2
 
 variables: {tax: "19", version: "1"}     # a site, a server or a role can override these
 
+keys: {outbox: ["sales/{site}/{server}/"]}   # at the head office: `tiercast kv take sales/ -- cat`
+
 templates:
   shop:
     type: process
@@ -20,6 +22,7 @@ templates:
       command: [python3, "{artifact:app}/shop.py"]
       environment:                       # `{address:db1}` follows the active database of the shop's own branch
         {BIND: "{address}", TAX: "{var:tax}", DB: "{address:db1}"}
+      keys: [sales/]                     # each POST is a sale, whose receipt waits while the branch is offline
       ready: {tcp: 8000}
   web:                                   # spreads the requests over the shops of the branch
     type: process

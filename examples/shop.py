@@ -1,8 +1,12 @@
-"""A tiny shop for the example `chain`. It counts its visitors in Redis, and needs only the standard library."""
+"""A tiny shop for the example `chain`. It counts its visitors in Redis, sends its receipts to the head office, and
+needs only the standard library.
+"""
 
 import http.server
+import json
 import os
 import socket
+from collections.abc import Callable
 
 
 def redis(*commands: list[str]) -> str:
@@ -21,10 +25,29 @@ def redis(*commands: list[str]) -> str:
     return response[1:]
 
 
+def send(receipt: dict[str, str]) -> str:
+    """Put a receipt into the server's outbox, and return its ID once the receipt is on disk."""
+    request = {"write": "send", "key": "sales/", "value": json.dumps(receipt)}
+    with socket.socket(socket.AF_UNIX) as link, link.makefile("rb") as responses:
+        link.settimeout(30)
+        link.connect(os.environ["TIERCAST_SOCKET"])
+        link.sendall(json.dumps(request).encode() + b"\n")
+        response = json.loads(responses.readline() or '{"error": "the server agent has stopped"}')
+    if "error" in response:
+        raise ConnectionError(response["error"])
+    return str(response["id"])
+
+
 class Shop(http.server.BaseHTTPRequestHandler):
     def do_GET(self) -> None:
+        self.respond(lambda: f"Visitor {redis(['INCR', 'visitors'])} pays {os.environ['TAX']}% tax\n")
+
+    def do_POST(self) -> None:
+        self.respond(lambda: f"Receipt {send({'article': self.path[1:], 'tax': os.environ['TAX']})}\n")
+
+    def respond(self, make_page: Callable[[], str]) -> None:
         try:
-            page = f"Visitor {redis(['INCR', 'visitors'])} pays {os.environ['TAX']}% tax\n"
+            page = make_page()
         except OSError as error:
             self.send_error(503, explain=str(error))
             return

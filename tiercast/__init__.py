@@ -4,7 +4,7 @@
 on which the program runs. The module `tiercast.aio` provides both classes for asyncio.
 """
 
-from coordinator.apitypes.kv import Event, Item
+from coordinator.apitypes.kv import Event, Item, LocalWrite
 from coordinator.errors import (
     ConflictError,
     NoCoordinatorError,
@@ -20,6 +20,7 @@ from coordinator.errors import (
     UsageError,
 )
 from tiercast.client import Changes, Client
+from tiercast.entries import Entry
 from tiercast.leases import Lease, Lock
 from tiercast.local import Local
 from tiercast.outcome import Outcome
@@ -30,5 +31,5 @@ __all__ = [
     "Client", "Local", "Lease", "Lock", "Changes", "Event", "Item", "Compare", "Put", "Delete", "Get", "Outcome",
     "TiercastError", "ConflictError", "InvalidDocumentError", "NoCoordinatorError", "NoSpaceError", "NotAllowedError",
     "NotFoundError", "RefusedError", "TimedOutError", "TooLargeError", "UnknownOutcomeError", "UnreachableError",
-    "UsageError",
+    "UsageError", "Entry", "LocalWrite",
 ]  # fmt: skip

@@ -100,6 +100,7 @@ class Client:
     txn = _awaitable(client.Client.txn)
     poll = _awaitable(client.Client.poll)
     wait_published = _awaitable(client.Client.wait_published)
+    take = _awaitable(client.Client.take)
     leader = _awaitable(client.Client.leader)
     status = _awaitable(client.Client.status)
     apply = _awaitable(client.Client.apply)
@@ -151,6 +152,9 @@ class Local:
     read = _awaitable(local.Local.read)
     get = _awaitable(local.Local.get)
     view = _awaitable(local.Local.view)
+    put = _awaitable(local.Local.put)
+    delete = _awaitable(local.Local.delete)
+    send = _awaitable(local.Local.send)
 
     async def watch(self, key: str, *, prefix: bool = False) -> AsyncIterator[kv.LocalChanges]:
         """Yield the current published keys and then their changes. This is the asyncio form of

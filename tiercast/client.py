@@ -3,7 +3,7 @@
 import os
 import pathlib
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 
 import msgspec
 
@@ -12,7 +12,7 @@ from coordinator.apitypes import base, kv
 from coordinator.client import api_client, key_requests, selection
 from coordinator.host import contexts
 from coordinator.support import decoding, wording
-from tiercast import items, leases, outcome, transactions, transport
+from tiercast import entries, items, leases, outcome, transactions, transport
 
 _ALL_STEPS = -1
 
@@ -137,6 +137,21 @@ class Client:
         seconds.
         """
         return key_requests.delivery(self._api, key, revision, timeout, time.monotonic)
+
+    def take(
+        self,
+        prefix: str,
+        process: Callable[[entries.Entry], object],
+        *,
+        follow: bool = False,
+        ttl: float = 30.0,
+    ) -> int:
+        """Call `process` for each outbox entry under `prefix`, and remove the entry after the call has returned. If
+        `process` raises an exception, the entry stays. Return the number of entries when none is left, or continue for
+        ever with `follow`.
+        """
+        transactions.check_key(prefix)
+        return entries.take(self._api, prefix, process, ttl, follow=follow)
 
     # --- leases, locks and elections ----------------------------------------------------------------------------------
 

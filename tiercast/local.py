@@ -1,4 +1,6 @@
-"""Reads the published keys and the configuration from the server agent on this machine, without a token."""
+"""Reads the published keys and the configuration from the server agent on this machine, and writes reported keys and
+outbox entries to it, without a token.
+"""
 
 import os
 from collections.abc import Iterator
@@ -12,8 +14,8 @@ from tiercast import items, transactions
 
 
 class Local:
-    """Reads published keys and the configuration from the server agent on this machine. Reading works even while
-    the server cannot reach the coordinator.
+    """Reads published keys and the configuration from the server agent on this machine. It also writes reported keys and
+    outbox entries. Both work even while the server cannot reach the coordinator.
     """
 
     def __init__(self, directory: str | os.PathLike[str] | None = None) -> None:
@@ -37,6 +39,28 @@ class Local:
         """
         transactions.check_key(key)
         return (items.in_batch(batch) for batch in local_socket.watch(self.path, key, prefix=prefix))
+
+    def put(self, key: str, value: str | bytes, *, wait: float = 0.0) -> kv.LocalWrite:
+        """Set a key that this server reports, and return when it is on the server's disk. With `wait`, also wait up to
+        that many seconds for the coordinator to commit it. The result's `committed` says whether it has.
+        """
+        return self._write("put", key, value, wait)
+
+    def delete(self, key: str, *, wait: float = 0.0) -> kv.LocalWrite:
+        """Delete a key that this server reports. It returns like `put`."""
+        return self._write("delete", key, b"", wait)
+
+    def send(self, prefix: str, value: str | bytes, *, wait: float = 0.0) -> kv.LocalWrite:
+        """Append an entry to the outbox whose prefix begins with `prefix`. It returns like `put`, and the result has
+        the entry's `id`. Raises `NoSpaceError` if the outbox is full.
+        """
+        return self._write("send", prefix, value, wait)
+
+    def _write(self, kind: str, key: str, value: str | bytes, wait_s: float) -> kv.LocalWrite:
+        transactions.check_key(key)
+        return local_socket.write(
+            self.path, kind, key, value.encode() if isinstance(value, str) else value, wait_s
+        )
 
     def view(self, *, document: bool = False) -> dict[str, Any]:
         """Return the configuration that this server has accepted. If `document` is set, the result includes the

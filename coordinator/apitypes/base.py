@@ -18,7 +18,7 @@ from coordinator.apitypes import stages as apitypes_stages
 from coordinator.apitypes import steps as change_steps
 from coordinator.apitypes import verbs
 from coordinator.config import findings as faults
-from coordinator.support import group_states, job_messages, machine_facts
+from coordinator.support import backlog, group_states, job_messages, machine_facts
 
 Verb = verbs.Verb
 
@@ -577,6 +577,8 @@ class Described(msgspec.Struct, frozen=True):
     reason: str
     last_roles: tuple[RoleView, ...] = ()
     """If the server is unreachable, its roles and their states as the server last reported them."""
+    outbox: backlog.Backlog | msgspec.UnsetType = msgspec.UNSET
+    """The last known backlog, if the server uses an outbox."""
 
 
 class History(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -65,6 +65,17 @@ class Item(msgspec.Struct, frozen=True, kw_only=True):
         )
 
 
+class Reporter(msgspec.Struct, frozen=True, kw_only=True):
+    """Says how old the keys are that one server has reported. A time is null if it is unknown."""
+
+    server: str
+    online: bool
+    age_s: float | None
+    """For how long the server has been unable to report changes, which is 0 while it is online."""
+    received_s: float | None
+    """The time since the server's last change arrived."""
+
+
 class Ranged(msgspec.Struct, frozen=True, kw_only=True):
     """The keys that a range request found at the store revision `revision`, in sorted order. If `more` is set,
     there is another page. To get that page, repeat the request at the same revision, with `after` set to the last
@@ -74,6 +85,8 @@ class Ranged(msgspec.Struct, frozen=True, kw_only=True):
     revision: int
     items: tuple[Item, ...]
     more: bool = False
+    reporters: tuple[Reporter, ...] | msgspec.UnsetType = msgspec.UNSET
+    """If some of the keys are reported keys, their servers."""
 
 
 class _Change(_Request, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -258,3 +271,37 @@ class LocalChanges(msgspec.Struct, frozen=True, kw_only=True):
     age_s: float
     events: tuple[Event, ...] = ()
     reset: bool = False
+
+
+class LocalWrite(msgspec.Struct, frozen=True, kw_only=True):
+    """Confirms that a reported key or an outbox entry is on its server's disk."""
+
+    key: str
+    id: str = ""
+    """The ID of an outbox entry, which is the last part of its key."""
+    deleted: int = 0
+    committed: bool = False
+    """Whether the coordinator is known to have committed the write."""
+
+
+class Take(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """Removes the outbox entry `done`, and claims the next entry under `prefix` for as long as `lease` lasts. A lease
+    holds one entry at a time. If no entry is free, the response is sent after at most `wait_s` seconds.
+    """
+
+    prefix: str
+    lease: int
+    done: str = ""
+    """The key of the entry that the consumer has processed."""
+    wait_s: float = 0.0
+
+
+class Taken(msgspec.Struct, frozen=True, kw_only=True):
+    """The entry that a consumer now holds, if there is one."""
+
+    item: Item | None = None
+    id: str = ""
+    more: bool = False
+    """Without an item, whether other consumers hold entries or connected servers are still delivering some."""
+    backlog: int = 0
+    """Without an item, the number of entries that are known to wait on the servers."""

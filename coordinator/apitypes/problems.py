@@ -15,7 +15,7 @@ DISK, CLOCK, CERTIFICATE, ROLLOUT, BACKUP, STORE = (
     "backup",
     "store",
 )
-RECEIVER = "receiver"
+RECEIVER, OUTBOX = "receiver", "outbox"
 
 
 class OpenProblem(msgspec.Struct, frozen=True):

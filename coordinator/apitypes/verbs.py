@@ -55,6 +55,7 @@ class Verb(enum.StrEnum):
     KV_GRANT = "kv.grant"
     KV_KEEPALIVE = "kv.keepalive"
     KV_REVOKE = "kv.revoke"
+    KV_TAKE = "kv.take"
     KV_LEASES = "kv.leases"
     ENROLL = "servers.enroll"
     LINE_CREATE = "join.create"

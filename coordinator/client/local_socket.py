@@ -1,5 +1,6 @@
-"""A blocking client of the server agent's local socket, for `kv get --local`, `kv watch --local` and `tiercast.Local`."""
+"""A blocking client of the server agent's local socket, for the option `--local` of `tiercast kv` and for `tiercast.Local`."""
 
+import base64
 import contextlib
 import os
 import socket
@@ -17,7 +18,14 @@ VARIABLE = "TIERCAST_SOCKET"
 RESPONSE_S = 30.0
 RETRY_S = 0.5
 _REFUSALS = {
-    kind.code: kind for kind in (errors.NotAllowedError, errors.UnreachableError, errors.TooLargeError)
+    kind.code: kind
+    for kind in (
+        errors.NotAllowedError,
+        errors.UnreachableError,
+        errors.TooLargeError,
+        errors.NoSpaceError,
+        errors.DamagedError,
+    )
 }
 
 
@@ -63,11 +71,17 @@ def unreachable(place: str, error: OSError) -> errors.TiercastError:
     )
 
 
-def _lines(place: str, request: Mapping[str, object]) -> Generator[bytes]:
+def _lines(
+    place: str,
+    request: Mapping[str, object],
+    wait_s: float = 0.0,
+    on_connected: Callable[[], None] = lambda: None,
+) -> Generator[bytes]:
     try:
         with socket.socket(socket.AF_UNIX) as connection:
-            connection.settimeout(None if "watch" in request else RESPONSE_S)
+            connection.settimeout(None if "watch" in request else RESPONSE_S + wait_s)
             connection.connect(place)
+            on_connected()
             with contextlib.suppress(BrokenPipeError):  # a denial is sent before the request is read
                 connection.sendall(msgspec.json.encode(request) + b"\n")
             with connection.makefile("rb") as responses:
@@ -93,6 +107,30 @@ def read(place: str, key: str, *, prefix: bool) -> kv.LocalKeys:
     error.
     """
     return msgspec.json.decode(ask(place, {"get": "keys", "key": key, "prefix": prefix}), type=kv.LocalKeys)
+
+
+def write(place: str, kind: str, key: str, value: bytes, wait_s: float) -> kv.LocalWrite:
+    """Write a reported key or an outbox entry, and wait up to `wait_s` seconds for the coordinator to commit it.
+
+    Raises `UnknownOutcomeError` if the agent has not responded. After any other `TiercastError`, nothing was written.
+    """
+    request = {"write": kind, "key": key, "value": base64.b64encode(value).decode(), "encoding": "base64"}
+    connected: list[bool] = []
+    with contextlib.closing(
+        _lines(place, {**request, "wait_s": wait_s}, wait_s, lambda: connected.append(True))
+    ) as lines:
+        try:
+            line = next(lines)
+        except errors.UnreachableError as error:
+            if not connected:
+                raise
+            raise errors.UnknownOutcomeError(
+                f"the server agent has not confirmed the write: {error.message}",
+                hint="the write may have been stored; if you repeat it, an outbox entry may exist twice",
+            ) from error
+        with contextlib.suppress(errors.UnreachableError):  # the write is on disk in any case
+            line = next(lines) if wait_s else line
+    return msgspec.json.decode(line, type=kv.LocalWrite)
 
 
 def watch(

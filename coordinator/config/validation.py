@@ -15,6 +15,7 @@ from coordinator import limits, role
 from coordinator.config import findings, model
 from coordinator.config.rules import (
     following_jobs,
+    key_prefixes,
     naming,
     parameters,
     placement,
@@ -65,6 +66,7 @@ _RULES: tuple[_Rule, ...] = (
     rollouts.time_zones,
     site_bandwidth.valid,
     site_heartbeats.valid,
+    key_prefixes.distinct,
 )
 _LOCAL: frozenset[_Rule] = frozenset(
     (

@@ -1,5 +1,5 @@
 """Implements the streams that share their ports with the configuration traffic: joining, copies of the store,
-artifacts, published keys, failover votes and the state of replicas.
+artifacts, published keys, outboxes, failover votes and the state of replicas.
 
 A stream starts with the fixed bytes (the preface) of its `Service` instead of a TLS handshake. The preface is
 followed by TLS, and then by length-prefixed messages in both directions.
@@ -52,6 +52,7 @@ INSTALL: Final = Service(b"install/1 ", 128, 120.0)  # one block takes that long
 STORE: Final = Service(b"store/1\n", 2 * limits.STORE_TXN_BYTES, limits.SILENT_S)  # one encoded transaction
 ARTIFACTS: Final = Service(b"artifacts/1\n", 2 * artifact_messages.CHUNK_BYTES, 15.0)
 KEYS: Final = Service(b"keys/1\n", 4 * limits.STORE_VALUE_BYTES, 20.0)
+OUTBOX: Final = Service(b"outbox/1\n", 128 * 1024, 60.0)  # a chunk; see `outbox.pipe`
 VOTES: Final = Service(b"V", 1024 * 1024, 15.0)  # about 1,500 standby groups that two servers share
 REPLICAS: Final = Service(b"replicas/1\n", 64 * 1024, limits.HELLO_S)  # the names of the roles in one ack
 

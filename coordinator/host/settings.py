@@ -89,6 +89,7 @@ class Layout:
         self.run = self.root / "run"
         self.logs = self.root / "logs"
         self.published = self.root / "published"
+        self.outbox = self.root / "outbox"
         self.keys_socket = self.root / "keys.sock"
         """The socket for programs that run as another user and therefore cannot access the `run` directory."""
 

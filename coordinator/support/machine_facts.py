@@ -5,7 +5,7 @@ from typing import Annotated
 
 import msgspec
 
-from coordinator.support import measurements, units
+from coordinator.support import backlog, measurements, units
 
 DISKS, PROGRAMS = 16, 200  # in one report
 TEXT_CHARACTERS = 200
@@ -85,6 +85,8 @@ class Facts(msgspec.Struct, frozen=True):
     """The running programs, by role."""
     certificate_until: Number = 0.0
     """When the server's certificate expires, as Unix time."""
+    outbox: backlog.Backlog | None = None
+    """The undelivered outbox entries, or None if the server has never had any."""
 
     @property
     def fullest_disk(self) -> Disk | None:
@@ -126,6 +128,7 @@ def families(machines: Sequence[tuple[Mapping[str, str], Facts]]) -> Iterator[me
     ):
         if values := [(labels, getattr(one, field)) for labels, one in machines if hasattr(one, field)]:
             yield labelled(name, text, values)
+    yield from backlog.families([(labels, one.outbox) for labels, one in machines if one.outbox is not None])
     loads = [
         ({**labels, "minutes": minutes}, load)
         for labels, one in machines

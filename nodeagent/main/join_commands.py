@@ -157,6 +157,8 @@ def leave(directory: str | None, *, yes: bool) -> None:
         _print(
             f"  the server is still listed in revision {report.version.revision}; its roles will stop, and it will be shown as not enrolled"
         )
+    if report.backlog:
+        _print(f"warning: {report.backlog}; the server cannot deliver them after it has left")
     if not yes:
         if not sys.stdin.isatty():
             raise errors.UsageError(

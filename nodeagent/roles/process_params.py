@@ -243,7 +243,7 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
     keys: Annotated[
         tuple[Annotated[str, msgspec.Meta(min_length=1, max_length=200)], ...],
         _described(
-            "The prefixes of the published keys that a program with its own `user` may read. This parameter requires `schema: tiercast/2`."
+            "The prefixes under which a program with its own `user` may read published keys, and write reported keys and outbox entries. This parameter requires `schema: tiercast/2`."
         ),
     ] = ()
 

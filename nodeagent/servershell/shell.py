@@ -42,7 +42,7 @@ from coordinator.trust import authority, signing
 from nodeagent.servershell import certificate_renewal, core, events, idle_jobs, listeners, upgrader
 from nodeagent.servershell.checks import port_check, prepare_check, rehearsal
 from nodeagent.servershell.downloads import imported_bundle, releases, secret_sync, server_needs
-from nodeagent.servershell.local import local_keys, local_view, view_socket
+from nodeagent.servershell.local import local_keys, local_view, local_writes, view_socket
 from nodeagent.servershell.monitoring import machine_probe, own_metrics, timed
 from nodeagent.servershell.requests import exec_requests, job_requests, programs, store_orders
 from nodeagent.servershell.restarts import peer_replicas
@@ -159,7 +159,8 @@ class ServerShell:
         )
         self._node_boots = boot * _BOOTS_PER_START
         self._keys = local_keys.LocalKeys(place.layout, self.machine, place.ground)
-        self._window = view_socket.Window(self._outlook, self._keys)
+        self._writes = local_writes.LocalWrites(place.layout, self.machine, place.ground)
+        self._window = view_socket.Window(self._outlook, self._keys, self._writes)
         self._programs = programs.Programs(place.layout, lambda: self.machine.nodes)
         self._jobs = job_requests.JobRequests(place.layout.root, self.machine, self._clock)
         terms = exec_requests.AcceptedTerms(self.machine)
@@ -222,8 +223,7 @@ class ServerShell:
                 ):  # before anything starts: these programs may run elsewhere by this time
                     await self._clear(directory)
                 self.driver.feed(events.Begin())
-                tasks.start_soon(self._keys.run)
-                tasks.start_soon(self._window.serve_other_users, str(self._layout.keys_socket))
+                self._start_keys(tasks)
                 await tasks.start(self._window.serve, self._layout.socket(view_socket.SOCKET))
                 await tasks.start(self._listeners.run)
                 tasks.start_soon(self._renewing.run)
@@ -265,6 +265,11 @@ class ServerShell:
         heard = freshness.coordinator_time(now)
         is_current = heard and freshness.is_live and not freshness.is_quiet(now)
         self._clock.observe(heard, current_since=freshness.received if is_current else None)
+
+    def _start_keys(self, tasks: anyio.abc.TaskGroup) -> None:
+        tasks.start_soon(self._keys.run)
+        tasks.start_soon(self._writes.run)
+        tasks.start_soon(self._window.serve_other_users, str(self._layout.keys_socket))
 
     async def _upgrade(self) -> None:
         if self._upgrader is not None:
@@ -348,7 +353,8 @@ class ServerShell:
             machine_probe.measure, self._layout.root, workers, clock, self._cpu_times
         )
         until = self.machine.status(clock.monotonic()).certificate_until
-        return msgspec.structs.replace(facts, certificate_until=until)
+        self._writes.notify()  # each new leader asks for the facts
+        return msgspec.structs.replace(facts, certificate_until=until, outbox=await self._writes.backlog())
 
     @functools.cached_property
     def _cpu_times(self) -> machine_probe.CpuTimes:
@@ -482,6 +488,7 @@ class ServerShell:
                 self._renewing.notify()
                 self._window.notify()
                 self._keys.notify()
+                self._writes.notify()
                 self._listeners.notify()
                 self._releases.notify()
                 self._failover.notify()

@@ -155,6 +155,10 @@ class Chain:
     def _has_exec(self):
         return self.offers("exec", "--stop-on-failure")
 
+    @functools.cached_property
+    def has_outbox(self):
+        return self.offers("kv take", "--follow")
+
     def apply(self, *options, wait="20s"):
         (self.root / "chain.json").write_text(json.dumps(self._document()), encoding="utf-8")
         return self.run("apply", "chain.json", "--yes", "--timeout", wait, *options)
@@ -186,7 +190,7 @@ class Chain:
             "schema": "tiercast/2",
             "general": {"master_domain": "acme"},
             "domains": {"acme": {"fqdn": "acme.example"}, "branch": {"fqdn": "branch.acme.example"}},
-            "keys": {"publish": ["flags/"]},
+            "keys": {"publish": ["flags/"], **({"outbox": ["sales/{site}/{server}/"]} if self.has_outbox else {})},
             "templates": {"redis": redis, "single-redis": {**redis, "params": single}, "shop": {"type": "process", "params": shop_params}, "report": report},
             "sites": {network.HEAD_OFFICE: {"type": "master_communication", "domains": ["acme"]}, **sites},
             "servers": {name: {"interfaces": {"lan": network.address(network.HEAD_OFFICE, number)}} for number, name in enumerate(head_office, 1)},

@@ -1,5 +1,6 @@
 """`tiercast example chain` runs as printed, on a system from `server init`, with one branch on loopback addresses."""
 
+import contextlib
 import datetime as dt
 import http.client
 import re
@@ -90,6 +91,12 @@ def test_the_chain_serves_visitors_backs_up_switches_over_and_waits_for_its_wind
     run(world, f"{apply} --yes --wait all")
     number, tax = served()
     assert tax == "19"
+
+    with contextlib.closing(http.client.HTTPConnection(PLACES["b001-a"].address, 8080, timeout=20)) as till:
+        till.request("POST", "/tea")
+        receipt = till.getresponse().read().decode().split()[1]
+    town.until(lambda: receipt in run(world, "kv get sales/b001/ --prefix"), "the receipt arrives")
+    assert run(world, "kv take sales/ -- cat") == '{"article": "tea", "tax": "19"}'
 
     run(world, "run backup")
     (dump,) = (world.directory("b001-b") / "state" / "b001-backup").glob("*.rdb")

@@ -30,6 +30,7 @@ from coordinator.domains import accounts, login_limits, sso
 from coordinator.hop import courier, ledger
 from coordinator.host import backup_archive, contexts, settings
 from coordinator.mic.artifacts import catalogue
+from coordinator.mic.outbox import senders as outbox_senders
 from coordinator.mic.problems import outbox
 from coordinator.mic.problems import register as problem_register
 from coordinator.mic.servers import ws_certificate
@@ -51,6 +52,7 @@ from coordinator.propagation.child import prepared_body
 from coordinator.propagation.failover import records as failover_records
 from coordinator.propagation.keys import messages as key_messages
 from coordinator.propagation.keys import records as key_records
+from coordinator.propagation.outbox import messages as outbox_messages
 from coordinator.propagation.parent import restart_permits
 from coordinator.propagation.protocol import (
     activity,
@@ -147,6 +149,10 @@ _MSGPACK: dict[str, Any] = {
     "forwarded write": key_messages.Write,
     "forwarded write result": key_messages.Written,
     "published keys record": key_records.Record,
+    "outbox hello": outbox_messages.Hello,
+    "outbox batch": outbox_messages.Batch,
+    "outbox receipt": outbox_messages.Receipt,
+    "outbox sender": outbox_senders.Record,
     "signed object": signing.Envelope,
     "trust": signing.TrustBody,
     "target": objects.Target,
@@ -289,6 +295,7 @@ _JSON: dict[str, Any] = {
     "store socket request": control_socket.Ask,
     "store socket answer": control_socket.Answer,
     "view socket keys": kv.LocalKeys,
+    "view socket write": kv.LocalWrite,
     "view socket key changes": kv.LocalChanges,
     "view socket error, as read": local_socket._Refusal,
     "view socket request": view_socket.Asked,

@@ -100,6 +100,7 @@ EXPECTED: dict[Verb, Who] = {
     Verb.KV_TXN: Who(O, False, True),
     Verb.KV_GRANT: Who(O, False, True),
     Verb.KV_KEEPALIVE: Who(O, False, True),
+    Verb.KV_TAKE: Who(O, False, True),
     Verb.KV_REVOKE: Who(O, False, True),
     Verb.ENROLL: Who(A, True, True),
     Verb.LINE_CREATE: Who(A, True, True),

@@ -92,6 +92,7 @@ API_MATRIX: dict[tuple[str, str], routes.Permission] = {
     ("POST", "/api/admin/v1/kv/txn"): Permission.OPERATOR,
     ("POST", "/api/admin/v1/kv/leases"): Permission.OPERATOR,
     ("POST", "/api/admin/v1/kv/leases/{lease}/keepalive"): Permission.OPERATOR,
+    ("POST", "/api/admin/v1/kv/take"): Permission.OPERATOR,
     ("POST", "/api/admin/v1/kv/leases/{lease}/revoke"): Permission.OPERATOR,
     ("POST", "/api/admin/v1/login"): Permission.ANYONE,
     ("POST", "/api/admin/v1/login/first"): Permission.ADMINISTRATOR,

@@ -20,6 +20,7 @@ GOOD: dict[str, Any] = {
     base.Verb.KV_USAGE: kv.Usage(
         revision=42, keys=3, size_bytes=2048, quota_keys=500_000, quota_bytes=268_435_456
     ),
+    base.Verb.KV_TAKE: kv.Taken(backlog=3),
     base.Verb.KV_GRANT: LEASE,
     base.Verb.KV_KEEPALIVE: LEASE,
     base.Verb.KV_REVOKE: kv.Ended(lease=7),

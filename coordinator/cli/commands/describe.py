@@ -78,6 +78,8 @@ def _server_lines(console: session.Session, view: base.Described) -> Iterator[st
         facts |= {"parent": view.parent or "-", "boot": str(view.boot)}
     yield f"{session.clean(server.server)}  {condition_text.words(console, server)}  {session.clean(status.reason_of(server))}"
     yield from (f"  {name + ':':<10}{session.clean(value)}" for name, value in facts.items() if value)
+    if view.outbox:
+        yield f"  {'outbox:':<10}{session.clean(machine_text.outbox(view.outbox))}"
     if server.machine:
         yield ""
         yield from machine_text.described(server.machine)

@@ -1,5 +1,6 @@
 """Defines `tiercast token` (alias `join-token`), `server accept` and `server expel`."""
 
+import contextlib
 import pathlib
 import shlex
 import urllib.parse
@@ -9,7 +10,7 @@ import click
 import msgspec
 
 from coordinator import errors
-from coordinator.apitypes import servers, upgrades
+from coordinator.apitypes import base, servers, upgrades
 from coordinator.cli import completion, exits, install_line, options, session
 from coordinator.cli.output import printing
 from coordinator.client import api_client
@@ -245,6 +246,7 @@ def expel(name: str, reason: str, form: str, *, yes: bool) -> int:
     """
     console = session.current()
     client = console.client()
+    _warn_of_backlog(console, client, name)
     if not yes and not console.confirmed(f"remove {name} permanently? Its programs will keep running."):
         console.message("nothing was changed")
         return exits.Exit.OK
@@ -272,6 +274,16 @@ def expel(name: str, reason: str, form: str, *, yes: bool) -> int:
             )
             console.message(f"  {secret.name}, up to version {secret.version}: {advice}")
     return exits.Exit.OK
+
+
+def _warn_of_backlog(console: session.Session, client: api_client.Client, name: str) -> None:
+    with contextlib.suppress(errors.TiercastError):  # the request to expel the server reports the error
+        path = f"{api_client.CFG}/servers/{urllib.parse.quote(name, safe='')}"
+        known = client.call(api_client.Ask(path=path, patient=False)).as_(base.Described).outbox
+        if known and known.entries:
+            console.message(
+                f"warning: {name} has not delivered {known.summary} from its outbox, and cannot deliver them once it is expelled"
+            )
 
 
 def _server_path(name: str) -> str:

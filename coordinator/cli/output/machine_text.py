@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from coordinator.apitypes import base
 from coordinator.cli import session
 from coordinator.host import durations
-from coordinator.support import machine_facts, units, wording
+from coordinator.support import backlog, machine_facts, units, wording
 
 HEAD = ("OS", "UP", "LOAD", "FREE MEMORY", "FREE DISK", "CLOCK", "MEASURED")
 FRESH_S = 5.0
@@ -56,6 +56,19 @@ def described(machine: machine_facts.Reading) -> Iterator[str]:
         ),
     ]
     yield from (f"  {name + ':':<10}{session.clean(value)}" for name, value in facts)
+
+
+def outbox(known: backlog.Backlog) -> str:
+    """Describe the entries that a server has not delivered."""
+    waiting = f"{known.summary} undelivered, the oldest for {durations.written(known.age_s)}"
+    damaged = f"{wording.count(known.damaged_files, 'file')} damaged" if known.damaged_files else ""
+    parts = (
+        waiting if known.entries else "no undelivered entries",
+        "full" if known.is_full else "",
+        damaged,
+        known.cause,
+    )
+    return "; ".join(filter(None, parts))
 
 
 def _clock(machine: machine_facts.Reading) -> str:

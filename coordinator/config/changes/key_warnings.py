@@ -6,7 +6,7 @@ import functools
 from collections.abc import Container, Iterator
 
 from coordinator import names
-from coordinator.config import core_params, expansion, published_keys, references
+from coordinator.config import core_params, expansion, published_keys, references, upward_keys
 from coordinator.support import wording
 
 
@@ -21,6 +21,11 @@ def warnings(
             f"roles list prefixes in `keys` that `keys.publish` no longer covers: {wording.listing(unpublished)}; "
             "the servers keep no copy of unpublished keys, so reads and watches of those keys fail"
         )
+    if removed := sorted(set(upward_keys.of(old.document).outbox) - set(upward_keys.of(new.document).outbox)):
+        yield (
+            f"`keys.outbox` no longer lists {wording.listing([upward_keys.shown(one) for one in removed])}; "
+            "undelivered entries stay on their servers until the prefix is listed again"
+        )
     if relays := list(_relays_without_scopes(new, older)):
         yield (
             f"the tokens in `etcd_tokens` of {wording.listing(relays)} can read all published keys of the site; "
@@ -33,12 +38,20 @@ def _unpublished(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[s
     before, after = (
         functools.cache(functools.partial(published_keys.of_site, one.document)) for one in (old, new)
     )
+    templates = upward_keys.of(new.document).both
     programs = (placed for kind in references.PROGRAMS for placed in new.by_type.get(kind, ()))
     for placed in (*programs, *new.seconds):
         for prefix in placed.params.get("keys") or ():
             wanted = (published_keys.absolute(prefix),)
             had, has = (published_keys.common(wanted, sites(placed.site)) for sites in (before, after))
-            if not has or not all(part.startswith(has) for part in had):
+            written = tuple(
+                upward_keys.prefix(one, placed.site, placed.server)
+                for one in templates
+                if placed.site and placed.server
+            )
+            if not (has or published_keys.common(wanted, written)) or not all(
+                part.startswith(has) for part in had
+            ):
                 yield f"{placed.name} ({prefix})"
 
 

@@ -10,7 +10,8 @@ import anyio
 import anyio.lowlevel
 
 from coordinator import errors, limits
-from coordinator.mic.keyspace import site_quota
+from coordinator.config import upward_keys
+from coordinator.mic.keyspace import server_keys, site_quota
 from coordinator.mic.state import keys as state_keys
 from coordinator.store import port
 
@@ -28,6 +29,8 @@ class Usage:
         self._held: set[Held] = set()
         self._held_bytes = 0
         self.published = site_quota.SiteQuota({}, {})
+        self.of_servers = server_keys.ServerKeys(upward_keys.Templates(), {})
+        self._advanced: anyio.Event | None = None
         self._counted = anyio.Event()
         self._is_counted = False
         self.size_bytes = 0
@@ -42,6 +45,18 @@ class Usage:
         prefixes.
         """
         return site_quota.SiteQuota(sites, self._sizes)
+
+    def count_server_keys(self, templates: upward_keys.Templates) -> None:
+        """Count the keys that servers write from now on under these templates."""
+        if templates != self.of_servers.templates:
+            self.of_servers = server_keys.ServerKeys(templates, self._sizes)
+
+    async def includes(self, revision: int) -> None:
+        """Wait until the count includes a write of users' keys. Raises `TimeoutError` if that takes too long."""
+        with anyio.fail_after(COUNTED_S):
+            while self.revision < revision:
+                self._advanced = self._advanced or anyio.Event()
+                await self._advanced.wait()
 
     async def follow(self) -> None:
         """Watch the users' keys and keep their count and size current, until the task is cancelled. Raises
@@ -59,6 +74,7 @@ class Usage:
             self._sizes = {item.key: _size(item.key, item.value) for item in batch.reset.items}
             self.size_bytes = sum(self._sizes.values())
             self.published = self.by_site(self.published.sites)
+            self.of_servers.recount(self._sizes)
         for event in batch.events:
             key = event.item.key
             old, new = self._sizes.pop(key, 0), 0 if event.deleted else _size(key, event.item.value)
@@ -67,7 +83,11 @@ class Usage:
             self.size_bytes += new - old
             if new != old:
                 self.published.count(key, bool(new) - bool(old), new - old)
+                self.of_servers.count(key, old, new)
         self.revision = batch.revision
+        if self._advanced is not None:
+            self._advanced.set()
+            self._advanced = None
         self._held = {
             reservation
             for reservation in self._held

@@ -17,7 +17,16 @@ import msgspec
 
 from coordinator import effects, errors, limits, names
 from coordinator.apitypes import digests
-from coordinator.mic.keyspace import ack_keys, compactions, quiet_ranges, quota, site_quota, write_lock
+from coordinator.config import model, topology, upward_keys
+from coordinator.mic.keyspace import (
+    ack_keys,
+    compactions,
+    quiet_ranges,
+    quota,
+    server_keys,
+    site_quota,
+    write_lock,
+)
 from coordinator.mic.state import keys, leadership
 from coordinator.store import commands, mvcc, port
 from coordinator.support import rate_limit
@@ -57,8 +66,16 @@ class Keyspace:
     """Writes users' keys on behalf of the `kv` operations. There is one instance per leadership term."""
 
     def __init__(
-        self, store: port.Store, held: leadership.Office, clock: effects.Clock, turn: anyio.Lock
+        self,
+        store: port.Store,
+        held: leadership.Office,
+        clock: effects.Clock,
+        turn: anyio.Lock,
+        document: Callable[[], model.Document] | None = None,
     ) -> None:
+        """`document` returns the active document, which says which keys belong to servers."""
+        self._document = document
+        self._followed: model.Document | None = None
         self.store = store
         self.replica = store if isinstance(store, port.Replicated) else None
         """The same object as `store` if a member of the store runs in this process, and None otherwise."""
@@ -91,7 +108,18 @@ class Keyspace:
         self.renewed: dict[int, float] = {}
         """The monotonic time of each lease's last renewal."""
 
-    async def commit(self, arguments: Branches, request: str = "") -> port.TxnResult:
+    @property
+    def server_keys(self) -> server_keys.ServerKeys:
+        """The keys that servers write according to the active document."""
+        if self._document is not None and (document := self._document()) is not self._followed:
+            self._followed, templates = document, upward_keys.of(document)
+            self.usage.count_server_keys(templates)
+            self.usage.of_servers.place(topology.places(document) if templates.both else {})
+        return self.usage.of_servers
+
+    async def commit(
+        self, arguments: Branches, request: str = "", *, by_server: bool = False
+    ) -> port.TxnResult:
         """Run a user's transaction. If `request`, the idempotency key, has been used before, return the earlier
         result instead.
 
@@ -100,6 +128,7 @@ class Keyspace:
         - `ConflictError` if other clients keep changing the transaction's keys.
         - `ReusedKeyError` if the idempotency key was used for a different transaction.
         - `DeposedError` if this coordinator is no longer the leader.
+        - `NotAllowedError` if the transaction writes a server's keys, unless it is made `by_server`.
         - `NoSpaceError` if the transaction would exceed a quota.
         - `UnknownOutcomeError` if the store did not confirm the result.
 
@@ -111,7 +140,7 @@ class Keyspace:
             except anyio.WouldBlock:
                 await self._slots.acquire()
             try:
-                return await self._commit_with_quota(arguments, request)
+                return await self._commit_with_quota(arguments, request, by_server=by_server)
             finally:
                 self._slots.release()
 
@@ -125,7 +154,11 @@ class Keyspace:
         async with self._lock.alone():
             yield self._commit_with_quota
 
-    async def _commit_with_quota(self, arguments: Branches, request: str = "") -> port.TxnResult:
+    async def _commit_with_quota(
+        self, arguments: Branches, request: str = "", *, by_server: bool = False
+    ) -> port.TxnResult:
+        if not by_server and self.server_keys.templates.both:
+            self.server_keys.check((*arguments.success, *arguments.failure))
         if self._turn.locked():
             with anyio.move_on_after(YIELD_S):
                 while self._turn.locked():  # noqa: ASYNC110 the lock has no event

@@ -90,6 +90,11 @@ async def listed(
     )  # fmt: skip
 
 
+async def check_own(ctx: context.RequestContext, caller: context.Caller, lease: int) -> None:
+    """Raise `NotFoundError` unless a user's lease exists, and `NotAllowedError` unless the caller may use it."""
+    _check_owner(ctx, caller, await _read_record(ctx.store, lease))
+
+
 def _writer(ctx: context.RequestContext, caller: context.Caller) -> operations.Access:
     """Return the caller's access to keys. Raises `NotAllowedError` if the caller may not write any key."""
     access = operations.Access(ctx, caller)

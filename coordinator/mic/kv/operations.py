@@ -8,11 +8,13 @@ from collections.abc import Sequence
 from typing import Final
 
 import anyio
+import msgspec
 
 from coordinator import errors, limits
 from coordinator.apitypes import kv as asked_of
 from coordinator.mic.keyspace import ack_keys, key_access, transactions
 from coordinator.mic.kv import acks, replay
+from coordinator.mic.outbox import backlogs
 from coordinator.mic.request import context
 from coordinator.mic.state import keys, leadership
 from coordinator.store import commands, port
@@ -97,7 +99,10 @@ async def get(
     items = [item for item in page.items if not exact or item.key == exact]
     fitting = _count_fitting(items, keys_only=request.keys_only)
     more = (page.more and not exact) or fitting < len(items)
-    return asked_of.Ranged(revision=page.revision, items=_items(items[:fitting], request), more=more)
+    reporters = backlogs.reporters(ctx, (item.key for item in items[:fitting])) or msgspec.UNSET
+    return asked_of.Ranged(
+        revision=page.revision, items=_items(items[:fitting], request), more=more, reporters=reporters
+    )
 
 
 def _items(items: Sequence[port.KeyValue], request: asked_of.Range) -> tuple[asked_of.Item, ...]:

@@ -12,6 +12,7 @@ from coordinator.apitypes import views
 from coordinator.mic.backup import export
 from coordinator.mic.config import plan
 from coordinator.mic.jobs import listing
+from coordinator.mic.outbox import backlogs
 from coordinator.mic.problems import tracking
 from coordinator.mic.programs import places
 from coordinator.mic.request import context, health, server_requests
@@ -67,6 +68,7 @@ async def metrics(
             *_of_groups(ctx),
             *listing.metrics(ctx),
             _of_low_disks(ctx),
+            *backlogs.metrics(ctx),
             *_of_store(ctx, store),
         )
     )

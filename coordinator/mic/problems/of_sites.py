@@ -13,13 +13,15 @@ import msgspec
 from coordinator import names, role
 from coordinator.apitypes import problems
 from coordinator.config import references
+from coordinator.mic.outbox import backlogs
 from coordinator.mic.request import context, health
 from coordinator.mic.state import failover, job_table, machine_table, membership
 from coordinator.propagation import convergence, role_states
 from coordinator.propagation.protocol import messages, restarts
-from coordinator.support import conditions, group_states, machine_facts, wording
+from coordinator.support import backlog, conditions, group_states, machine_facts, wording
 
 STUCK_S = 900.0  # a change that takes longer is worth a look, even if it only waits for a download
+BACKLOG_S = 900.0  # a branch that returns after a day delivers its receipts in less
 CLOCK_S = 60.0  # maintenance windows and schedules are given in minutes
 REPORTED_CLOCK_S = 150.0  # from this difference on, a server reports its clock in its ack
 CERTIFICATE_S = 60 * 86400.0  # a server renews its certificate when six months remain
@@ -84,6 +86,8 @@ class Survey:
             item = self._observed.asked[server]
             for problem in self._of_server(server, facts[server]):
                 yield self._at(problem, item.site, item.name)
+            if of_outbox := _of_outbox(item.name, backlogs.of_server(self._ctx, server)):
+                yield self._at(of_outbox, item.site, item.name)
 
     def _at(self, problem: _Problem, site: str, server: str) -> _Problem:
         return msgspec.structs.replace(problem, site=site, server=server, silenced=server in self._excused)
@@ -277,6 +281,25 @@ def _of_role(server: str, ack: messages.RoleAck) -> _Problem | None:
 
 def _on_machine(kind: str, server: str, severity: str, summary: str, cause: str, part: str = "") -> _Problem:
     return _Problem(f"{kind}/{server}{part}", kind, severity, summary, cause, f"tiercast describe {server}")
+
+
+def _of_outbox(server: str, known: backlog.Backlog | None) -> _Problem | None:
+    if known is None or not (known.is_full or known.damaged_files or known.age_s > BACKLOG_S):
+        return None
+    waiting = f"the backlog is {known.summary}, and {wording.count(int(known.age_s // 60), 'minute')} old"
+    severity, state, cause = (
+        problems.WARNING,
+        "has a backlog",
+        "; ".join(filter(None, (waiting, known.cause))),
+    )
+    if known.is_full:
+        severity, state = problems.CRITICAL, "is full"
+    elif known.damaged_files:
+        state = "is damaged"
+        cause = (
+            known.cause or "some entries are unreadable; inspect and delete the files `outbox/*/*.damaged`"
+        )
+    return _on_machine(problems.OUTBOX, server, severity, f"the outbox of {server} {state}", cause)
 
 
 def _wrong_clock(server: str, cause: str) -> _Problem:

@@ -169,7 +169,11 @@ class RequestContext:
         lost the record.
         """
         self._publication_is_owed = False
-        self.kv = None if held is None else transactions.Keyspace(store, held, deps.clock, self.write_lock)
+        self.kv = (
+            None
+            if held is None
+            else transactions.Keyspace(store, held, deps.clock, self.write_lock, lambda: self.state.document)
+        )
         """Writes the users' keys. It is None if this coordinator is not the leader."""
         self._components: dict[type, Any] = {}
 

@@ -27,6 +27,7 @@ from coordinator.mic.config import (
 )
 from coordinator.mic.config import plan as planning
 from coordinator.mic.migration import merging, plan_pages
+from coordinator.mic.outbox import backlogs
 from coordinator.mic.request import context, idempotency
 from coordinator.mic.request import rollout as history
 from coordinator.mic.restarts import pending
@@ -291,6 +292,8 @@ async def _propose(
         warnings = (*change_plan.warnings, *await undone.warnings(ctx, document))
         warnings += tuple(await receiver_warnings.of(ctx, document.document))
         change_plan = msgspec.structs.replace(change_plan, warnings=warnings)
+    if of_backlogs := backlogs.of_removal(ctx, document.document):
+        change_plan = msgspec.structs.replace(change_plan, warnings=(*change_plan.warnings, *of_backlogs))
     way = None
     if change_plan.refusals and merged is None and not passes and not change.prepare_only:
         way = await engine.way_to(ctx, document.document, change.stranded, caller)

@@ -11,6 +11,7 @@ import msgspec
 from coordinator import errors, names
 from coordinator.apitypes import servers
 from coordinator.config import maintenance_windows, topology
+from coordinator.mic.outbox import backlogs
 from coordinator.mic.request import context
 from coordinator.mic.restarts import pending
 from coordinator.mic.secrets import delivery
@@ -29,7 +30,8 @@ async def expel(ctx: context.RequestContext, caller: context.Caller, request: se
     async with ctx.write_lock:
         ctx.may_change()
         admission = _find_admission(ctx, request.server)
-        warning = _still_running(ctx, admission)
+        undelivered = backlogs.warning(ctx, admission.server_id, admission.name)
+        warning = "; ".join(filter(None, (_still_running(ctx, admission), undelivered)))
         if admission.state is not objects.AdmissionState.EXPELLED:
             _check_not_coordinator(ctx, admission)
             reason = f": {request.reason[:REASON_CHARACTERS]}" if request.reason else ""
@@ -99,7 +101,8 @@ async def leave(ctx: context.RequestContext, caller: context.Caller, body: bytes
             )
         member = admission.content
         placed = topology.place(ctx.state.document, member.name) is not None
-        left = join_messages.Left(member.name, placed, ctx.state.version)
+        undelivered = backlogs.warning(ctx, member.server_id, member.name)
+        left = join_messages.Left(member.name, placed, ctx.state.version, undelivered)
         if member.state is objects.AdmissionState.EXPELLED:
             return left
         ctx.may_change()

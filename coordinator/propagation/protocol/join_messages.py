@@ -109,6 +109,8 @@ class Left(msgspec.Struct, frozen=True):
     placed: bool
     """Whether the active revision lists the server."""
     version: names.Version
+    backlog: str = ""
+    """Describes the outbox entries that the server has not delivered, if it has any."""
 
 
 class Problem(msgspec.Struct, frozen=True):

@@ -26,6 +26,7 @@ from coordinator.hop import (
     streams,
 )
 from coordinator.hop.artifacts import installs
+from coordinator.hop.outbox import forwarding
 from coordinator.host import disk, logs, settings
 from coordinator.propagation import mirror, operations, relay, timed_relay
 from coordinator.propagation.child import intake, next_target
@@ -58,6 +59,7 @@ class IcRole:
         self._courier: courier.Courier
         self._driver: driver.Driver | None = None
         self._keys: relay_keys.RelayKeys
+        self._outboxes: forwarding.Forwarder
         self._etcd: relay_etcd.RelayEtcd | None = None
         self._params = core_params.IcParams()
         self._upward = parent_requests.Upward(self._ask)
@@ -89,6 +91,9 @@ class IcRole:
             self._content,
             self._parent,
             self._body,
+        )
+        self._outboxes = forwarding.Forwarder(
+            self._home.ground(context), self._home.identity.server_id, self._content, self._parent
         )
         receiver = courier.Receiver(
             context.role, self._home.identity.server_id, lambda: self._machine.intake, self._on_import,
@@ -230,6 +235,7 @@ class IcRole:
                 streams.INSTALL: installs.Service(self._artifacts.depot, install, is_relay=True),
                 streams.ARTIFACTS: self._artifacts.service,
                 streams.KEYS: self._keys.service,
+                streams.OUTBOX: self._outboxes,
             }
         )
 

@@ -29,6 +29,7 @@ from coordinator.mic.artifacts import catalogue
 from coordinator.mic.backup import export
 from coordinator.mic.kv import publishing
 from coordinator.mic.members import prepare
+from coordinator.mic.outbox import service as outbox_service
 from coordinator.mic.people import login
 from coordinator.mic.request import context as request_context
 from coordinator.mic.request import permissions
@@ -61,16 +62,18 @@ Examples are a lost quorum, and a leader lease that another coordinator holds.
 _Respond = Callable[[str, str, bytes], Awaitable[tuple[str, bytes]]]
 _LOG = logs.Log("mic")
 _Driver = driver.Driver  # from Python 3.14 on, a field hides the module of its name
+_Handlers = dict[streams.Service, serve.Strangers]
 
 
 class _Running(msgspec.Struct, frozen=True):
-    """The components of a coordinator that is the leader: its request service, its network driver and its publisher
-    of keys.
+    """The components of a coordinator that is the leader: its request service, its network driver, and its
+    services that send and receive keys.
     """
 
     mic: service.Mic
     driver: _Driver
     keys: publishing.Publisher
+    outboxes: outbox_service.Service
 
 
 class MicRole:
@@ -406,28 +409,30 @@ class MicRole:
         self._move.copies.active = True
         leader_driver = driver.Driver(served.machine, home.ground(context), served.perform)
         key_publisher = publishing.Publisher(served.ctx, home.own)
-        await self._listen(leader_driver, served.answered, key_publisher)
+        outboxes = outbox_service.Service(served.ctx, home.own)
+        of_leader: _Handlers = {streams.KEYS: key_publisher.service, streams.OUTBOX: outboxes}
+        await self._listen(leader_driver, served.answered, of_leader)
         self._etcd = await etcd_listener.listen(served, self._context, self._params)
-        self._running = _Running(served, leader_driver, key_publisher)
+        self._running = _Running(served, leader_driver, key_publisher, outboxes)
         self._move.over()
         served.attach(leader_driver.act)
         leader_driver.start()
 
     async def _listen(
-        self, new_driver: driver.Driver, respond: _Respond, keys: publishing.Publisher | None = None
+        self, new_driver: driver.Driver, respond: _Respond, of_leader: _Handlers | None = None
     ) -> None:
         self._driver = new_driver  # `stop` closes it from here on
         join = functools.partial(respond, join_messages.JOIN, permissions.DOOR)
         install = functools.partial(respond, join_messages.INSTALL, permissions.DOOR)
         join_endpoint = enrollment.Door(self._join_credentials, join, self._context.clock)
         assert self._artifacts is not None
-        handlers: dict[streams.Service, serve.Strangers] = {
+        handlers: _Handlers = {
             streams.JOIN: join_endpoint,
             streams.INSTALL: installs.Service(self._artifacts.depot, install, is_relay=False),
             streams.STORE: self._move.copies,
             streams.ARTIFACTS: self._artifacts.service,
         }
-        handler = streams.Router(handlers if keys is None else {**handlers, streams.KEYS: keys.service})
+        handler = streams.Router(handlers | (of_leader or {}))
         await new_driver.listen(self._context.address, self._params.port, handler)
         self._former = former_addresses.FormerAddresses(
             lambda address: new_driver.listen(address, self._params.port, handler)
@@ -571,6 +576,7 @@ async def _run_until_stopped(running: _Running) -> None:
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(failing)
             tasks.start_soon(running.keys.run)
+            tasks.start_soon(running.outboxes.run)
             tasks.start_soon(running.mic.run)
     except BaseExceptionGroup as several:
         raise several.exceptions[0] from None

@@ -1,5 +1,5 @@
 """Serves the socket `run/view.sock`, through which local programs read their server's configuration and the
-published keys.
+published keys, and write reported keys and outbox entries.
 
 A request is one line of JSON, such as `{"watch": "view"}`. The response is one line with the current state. For a
 watch, another line follows after each change. The socket works even if the server has no network connection.
@@ -8,7 +8,7 @@ Invariants:
 
 - Updates are never queued. A slow reader skips to the newest state.
 - Only root and the server agent's user may read the configuration.
-- Other users connect to `keys.sock`, and may read only the key prefixes that their roles list.
+- Other users connect to `keys.sock`, and may use only the key prefixes that their roles list.
 """
 
 import contextlib
@@ -17,23 +17,25 @@ import os
 import socket
 import struct
 from collections.abc import Awaitable, Callable
-from typing import Literal
+from typing import Annotated, Literal
 
 import anyio
 import anyio.abc
 import msgspec
 
 from coordinator import errors, limits
+from coordinator.apitypes import kv
 from coordinator.config import published_keys
 from coordinator.host import logs, unix_socket
 from coordinator.support import redaction
-from nodeagent.servershell.local import local_keys, local_view
+from nodeagent.servershell.local import local_keys, local_view, local_writes
 
 _LOG = logs.Log("window")
 SOCKET = "view"
 ASK_S = 5.0
 STUCK_S = 60.0  # for a client that does not read although there is new data
 ASK_BYTES = 8 * limits.STORE_KEY_BYTES  # a key, escaped as JSON
+WRITE_BYTES = ASK_BYTES + 6 * limits.OUTBOX_ENTRY_BYTES  # a value, escaped as JSON
 
 _GONE = (anyio.EndOfStream, anyio.BrokenResourceError, anyio.ClosedResourceError, OSError)
 """The exceptions that mean that the client has disconnected or did not read in time. `OSError` includes
@@ -48,12 +50,18 @@ if the server has none).
 
 
 class Asked(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A local program's request on the socket. Exactly one of `get` and `watch` is set."""
+    """A local program's request on the socket. Exactly one of `get`, `watch` and `write` is set."""
 
     get: Literal[What, "keys"] | None = None
     watch: Literal[What, "keys"] | None = None
     key: str = ""
     prefix: bool = False
+    write: local_writes.Kind | None = None
+    value: str = ""
+    encoding: kv.Encoding = ""
+    """The encoding of `value`."""
+    wait_s: Annotated[float, msgspec.Meta(ge=0)] = 0.0
+    """If set, a second response follows when the coordinator has committed the write, or after this time."""
 
 
 class Refused(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -67,8 +75,10 @@ class Refused(msgspec.Struct, frozen=True, omit_defaults=True):
 class Window:
     """Serves this server's configuration and the published keys to local programs over a Unix socket."""
 
-    def __init__(self, look: Look, keys: local_keys.Keys | None = None) -> None:
-        self._keys = keys
+    def __init__(
+        self, look: Look, keys: local_keys.Keys | None = None, writes: local_writes.LocalWrites | None = None
+    ) -> None:
+        self._keys, self._writes = keys, writes
         self._look = look
         self._seen: local_view.Outlook | None = None
         self._lines: dict[What, bytes] = {}
@@ -144,6 +154,9 @@ class Window:
                 f"too many programs are connected to the server agent's local socket (limit {limits.LOCAL_WATCHERS})"
             )
         request = await _read_request(stream)
+        if request.write is not None:
+            await self._answer_write(stream, request, None if is_owner else uid)
+            return
         subject = request.get or request.watch
         assert subject is not None, "the request must have exactly one of `get` and `watch`"
         if subject == "keys":
@@ -176,6 +189,22 @@ class Window:
             await _send(stream, await keys.reader.read(selection))
         else:
             await _while_connected(stream, follow)
+
+    async def _answer_write(self, stream: anyio.abc.SocketStream, request: Asked, uid: int | None) -> None:
+        writes = self._writes
+        if writes is None or self._keys is None or request.write is None or request.prefix:
+            raise errors.UsageError("this socket cannot write the requested keys")
+        value = local_writes.decoded(request.value, request.encoding)
+        allowed = (b"",) if uid is None else self._keys.granted(uid)
+        written, is_committed = await writes.write(request.write, request.key, value, allowed)
+        await _send(stream, written)
+
+        async def confirm() -> None:
+            committed = await writes.wait(is_committed, request.wait_s)
+            await _send(stream, msgspec.structs.replace(written, committed=committed))
+
+        if request.wait_s:
+            await _while_connected(stream, confirm)
 
     async def _follow(self, stream: anyio.abc.SocketStream, subject: What) -> None:
         sent: bytes = b""
@@ -219,18 +248,18 @@ async def _while_connected(stream: anyio.abc.SocketStream, follow: Callable[[], 
 
 async def _read_request(stream: anyio.abc.SocketStream) -> Asked:
     """Read and validate the client's request. Raises `UsageError` if the request is malformed."""
-    data = b""
+    data, part = bytearray(), b""
     try:
         with anyio.fail_after(ASK_S):
-            while b"\n" not in data and len(data) <= ASK_BYTES:
-                data += await stream.receive(ASK_BYTES)
+            while b"\n" not in part and len(data) <= (WRITE_BYTES if b'"value"' in data else ASK_BYTES):
+                data += (part := await stream.receive())
         request = msgspec.json.decode(data.partition(b"\n")[0], type=Asked)
     except (*_GONE, msgspec.DecodeError, UnicodeDecodeError) as error:
         reason = "no request arrived in time" if isinstance(error, _GONE) else redaction.reason(error)
         raise errors.UsageError(
             f'the request must be one line of JSON, such as {{"watch": "view"}} ({reason})'
         ) from error
-    if (request.get is None) == (request.watch is None):
+    if [request.get, request.watch, request.write].count(None) != 2:
         raise errors.UsageError(
             'the request must be one line of JSON, such as {"watch": "view"} or {"get": "document"}'
         )

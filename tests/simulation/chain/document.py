@@ -34,7 +34,11 @@ def first(chain, branches):
     if chain.public:
         document["servers"]["hq1"]["public"] = PUBLIC_NAME
     if chain.keys:
-        document["keys"] = {"publish": ["flags/"]}
+        document["keys"] = {
+            "publish": ["flags/"],
+            "report": ["status/{server}/"],
+            "outbox": ["sales/{site}/{server}/"],
+        }
     if chain.window:
         document["rollout"] = {"window": chain.window}
     if chain.stages:

@@ -134,6 +134,8 @@ class Records:
         self.freezes = []
         self.pauses = []
         """The time of each `rollout pause`."""
+        self.entries = []
+        """The acknowledged outbox entries, in the order in which they were sent."""
         self.exemptions = collections.Counter()
 
     def excuse(self, limit):

@@ -14,7 +14,7 @@ import msgspec
 from coordinator import errors, limits
 from coordinator.apitypes import kv as apitypes_kv
 from coordinator.cli import exits, options, session
-from coordinator.cli.commands.keys import kv_copy, kv_lock, kv_programs, kv_published, kv_requests
+from coordinator.cli.commands.keys import kv_copy, kv_lock, kv_outbox, kv_programs, kv_published, kv_requests
 from coordinator.cli.output import printing
 from coordinator.client import api_client, key_requests
 from coordinator.host import command_group, yes_option
@@ -35,7 +35,7 @@ def kv() -> None:
     """
 
 
-for _command in (kv_lock.lock, kv_copy.export, kv_copy.import_):
+for _command in (kv_lock.lock, kv_copy.export, kv_copy.import_, kv_outbox.send, kv_outbox.take):
     kv.add_command(_command)
 
 
@@ -85,13 +85,17 @@ def get(  # noqa: PLR0913 one for each option
         pages = iter([kv_published.page(socket, key, limit, prefix=prefix, keys_only=keys_only)])
     result: list[apitypes_kv.Item] = []
     bodies: list[bytes] = []
+    reporters: dict[str, apitypes_kv.Reporter] = {}
     for page, body in pages:
         result += page.items
         bodies.append(body)
+        reporters |= {one.server: one for one in page.reporters or ()}
+    kv_outbox.note_ages(console, list(reporters.values()))
     if form in _STRUCTURED:
         whole = msgspec.json.decode(bodies[0])
         whole["items"] = [entry for body in bodies for entry in msgspec.json.decode(body)["items"]]
         whole["more"] = msgspec.json.decode(bodies[-1])["more"]
+        whole |= {"reporters": list(reporters.values())} if reporters else {}
         console.say(printing.structured(form, msgspec.json.encode(whole)) or "")
     elif form == "name" or keys_only:
         console.say("\n".join(entry.name for entry in result)) if result else None
@@ -131,6 +135,7 @@ def _row(item: apitypes_kv.Item) -> tuple[str, ...]:
     metavar="N",
     help="Write only if the key's `mod_revision` is N, as shown by `kv get -o json`.",
 )
+@kv_published.local_write
 @kv_published.wait
 @options.system
 @printing.output("plain", *_STRUCTURED)
@@ -143,6 +148,7 @@ def put(  # noqa: PLR0913 one for each option
     form: str,
     *,
     if_absent: bool,
+    socket: str | None,
     wait_s: float | None,
 ) -> int:
     """Set the value of a key.
@@ -153,18 +159,21 @@ def put(  # noqa: PLR0913 one for each option
     With --wait, the command waits until every reachable server has stored the published key, and lists the servers
     that have not stored it. If a reachable server still has not stored the key after the timeout, the exit code is
     6.
+
+    With --local, the command sets a key that the local server reports, and returns when the key is on that server's
+    disk, even if the server is offline.
     """
     console = session.current()
     if if_absent and if_revision is not None:
         raise errors.UsageError(
             "--if-absent and --if-revision cannot be used together", hint="use only one of the two conditions"
         )
-    max_bytes = limits.STORE_VALUE_BYTES
-    data = (
-        console.stdin.read(max_bytes + 1) if value in {None, "-"} else value.encode(errors="surrogateescape")
-    )
-    if len(data) > max_bytes:
-        raise errors.TooLargeError(f"the value is too large (limit {max_bytes} bytes)")
+    if socket is not None:
+        if lease or if_absent or if_revision is not None:
+            raise errors.UsageError("--lease, --if-absent and --if-revision cannot be used with --local")
+        data = kv_outbox.read_value(console, value, limits.OUTBOX_ENTRY_BYTES)
+        return kv_outbox.write(socket, "put", key, data, wait_s, form)
+    data = kv_outbox.read_value(console, value, limits.STORE_VALUE_BYTES)
     request = {"key": key, "value": key_requests.text_of(data), "lease": lease}
     if request["value"] is None:
         coded = [key_requests.coded(part) for part in (key.encode(), data)]
@@ -208,16 +217,23 @@ def _put_if(console: session.Session, put: dict[str, Any], revision: int) -> api
 @kv.command("del")
 @click.argument("key", default="")
 @_PREFIX
+@kv_published.local_write
 @options.yes
 @options.system
 @printing.output("plain", *_STRUCTURED)
-def delete(key: str, form: str, *, prefix: bool, yes: bool) -> int:
+def delete(key: str, form: str, *, prefix: bool, socket: str | None, yes: bool) -> int:
     """Delete one key, or all keys with a prefix, and print how many were deleted."""
     console = session.current()
     if not key and not prefix:
         raise errors.UsageError(
             "no key was specified", hint="name a key, or run `tiercast kv del --prefix` to delete all keys"
         )
+    if socket is not None:
+        if prefix:
+            raise errors.UsageError(
+                "--prefix cannot be used with --local", hint="delete one reported key at a time"
+            )
+        return kv_outbox.write(socket, "delete", key, b"", None, form)
     if prefix and not yes and not console.confirmed(f"delete every key that starts with {key or '/kv/'}?"):
         console.message("nothing was deleted")
         return exits.Exit.INTERRUPTED

@@ -14,7 +14,8 @@ import contextlib
 import signal
 import subprocess
 import threading
-from typing import Final
+from collections.abc import Mapping
+from typing import Final, NamedTuple
 
 import click
 import msgspec
@@ -31,29 +32,19 @@ RENEWALS: Final = 3  # renewals per TTL
 GRACE_S: Final = 5.0  # time to exit for a command that has already lost its lock
 
 
-class _LostError(errors.ConflictError):
+class LostError(errors.ConflictError):
     """The lock was lost, because its lease has expired or its key was deleted."""
 
 
-class _Lease:
-    """The lease of one client that holds or waits for a lock, together with the key that marks the client's place
-    in the lock's queue.
-    """
+class Lease:
+    """A lease that a command renews while it runs the user's command."""
 
-    def __init__(self, console: session.Session, key: str, ttl_s: float) -> None:
+    def __init__(self, console: session.Session, ttl_s: float) -> None:
         self._console = console
         self.ttl_s = ttl_s
         begun = console.clock.monotonic()
         granted = kv_requests.post(console, "leases", {"ttl_s": ttl_s}).as_(apitypes_kv.Lease)
         self.number, self.until = granted.lease, begun + ttl_s
-        self.key = f"{key_requests.queue_of(key)}{self.number:x}"
-        put = {"op": "put", "key": self.key, "lease": self.number}
-        try:
-            done = kv_requests.post(console, "txn", {"success": [put]})
-        except errors.TiercastError:
-            self.end()
-            raise
-        self.revision = done.as_(apitypes_kv.Done).revision
 
     @property
     def renewed(self) -> float:
@@ -61,23 +52,23 @@ class _Lease:
         return self.until - self.ttl_s
 
     def renew(self) -> None:
-        """Renew the lease, or do nothing if no coordinator responds. Raises `_LostError` if the lock is lost."""
+        """Renew the lease, or do nothing if no coordinator responds. Raises `LostError` if the lock is lost."""
         begun = self._console.clock.monotonic()
         path = f"{key_requests.KV}/leases/{self.number}/keepalive"
         try:
             self._send(api_client.post(path, b"", self._console.random.token(16)))
-            response = self._send(key_requests.get("keys", {"key": self.key, "keys_only": True}))
-            items = response.as_(apitypes_kv.Ranged).items
+            self._check()
         except (api_client.ProblemError, errors.UnreachableError, errors.UnknownOutcomeError) as error:
             code = api_client.code_of(error)
             if code == errors.NotFoundError.code:
-                raise _LostError("the lock's lease has expired") from error
+                raise LostError("the lock's lease has expired") from error
             if code not in errors.RECOVERABLE:
                 raise
             return
-        if not items or items[0].create_revision != self.revision:
-            raise _LostError("the lock's key was deleted")
         self.until = begun + self.ttl_s
+
+    def _check(self) -> None:
+        """Raise `LostError` if what the lease protects is lost, although the lease exists."""
 
     def _send(self, ask: api_client.Ask) -> api_client.Answer:
         """Send a request with a short timeout, so that one slow response does not use up the lease."""
@@ -88,6 +79,34 @@ class _Lease:
         """Release the lock. If no coordinator responds, the lease expires after its TTL instead."""
         with contextlib.suppress(errors.TiercastError):
             kv_requests.post(self._console, f"leases/{self.number}/revoke")
+
+
+class _Lease(Lease):
+    """The lease of one client that holds or waits for a lock, together with the key that marks the client's place
+    in the lock's queue.
+    """
+
+    def __init__(self, console: session.Session, key: str, ttl_s: float) -> None:
+        super().__init__(console, ttl_s)
+        self.key = f"{key_requests.queue_of(key)}{self.number:x}"
+        put = {"op": "put", "key": self.key, "lease": self.number}
+        try:
+            done = kv_requests.post(console, "txn", {"success": [put]})
+        except errors.TiercastError:
+            self.end()
+            raise
+        self.revision = done.as_(apitypes_kv.Done).revision
+
+    def _check(self) -> None:
+        response = self._send(key_requests.get("keys", {"key": self.key, "keys_only": True}))
+        items = response.as_(apitypes_kv.Ranged).items
+        if not items or items[0].create_revision != self.revision:
+            raise LostError("the lock's key was deleted")
+
+
+def check_ttl(ttl_s: float) -> None:
+    if ttl_s < LEAST_S:
+        raise errors.UsageError(f"--ttl is too short: {ttl_s:g} s (must be at least {LEAST_S:g} s)")
 
 
 class _Deadline:
@@ -150,19 +169,19 @@ def lock(key: str, ttl: float, timeout: float | None) -> int:
     TIERCAST_LOCK_KEY and TIERCAST_LOCK_REVISION. TIERCAST_LOCK_REVISION is greater for each new holder of the lock.
     `tiercast kv lock` and `etcdctl lock` share the same locks.
     """
-    console, words = session.current(), kv_programs.program()
+    console = session.current()
     if not key.strip("/"):
         raise errors.UsageError("no key was specified")
-    if ttl < LEAST_S:
-        raise errors.UsageError(f"--ttl is too short: {ttl:g} s (must be at least {LEAST_S:g} s)")
+    check_ttl(ttl)
     deadline_s = None if timeout is None else console.clock.monotonic() + timeout
     while True:
         lease = _Lease(console, key, ttl)
         try:
             with kv_programs.ending_by_signals():
                 _wait(console, key, lease, deadline_s)
-            return _run(console, key, words, lease)
-        except _LostError:  # the lease expired while waiting, so join the queue again
+            variables = {"TIERCAST_LOCK_KEY": lease.key, "TIERCAST_LOCK_REVISION": str(lease.revision)}
+            return run(console, lease, f"the lock {key}", variables).code
+        except LostError:  # the lease expired while waiting, so join the queue again
             continue
         finally:
             lease.end()
@@ -170,7 +189,7 @@ def lock(key: str, ttl: float, timeout: float | None) -> int:
 
 def _wait(console: session.Session, key: str, lease: _Lease, deadline_s: float | None) -> None:
     """Wait until this client holds the lock, which is when its key is the oldest in the lock's queue. Raises
-    `_LostError` if the client's lease expires, and `TimedOutError` if the lock is still taken at the deadline.
+    `LostError` if the client's lease expires, and `TimedOutError` if the lock is still taken at the deadline.
     """
     announced: str | None = None
     while True:
@@ -199,7 +218,7 @@ def _wait(console: session.Session, key: str, lease: _Lease, deadline_s: float |
             console.sleep(kv_requests.AGAIN_S)
         lease.renew()
         if console.clock.monotonic() >= lease.until:
-            raise _LostError("the lock's lease has expired")
+            raise LostError("the lock's lease has expired")
 
 
 def _ordinary_keys(key: str, queued: list[apitypes_kv.Item]) -> str:
@@ -216,7 +235,7 @@ def _ordinary_keys(key: str, queued: list[apitypes_kv.Item]) -> str:
 
 
 def _renew_until_exit(
-    console: session.Session, command: user_command.UserCommand, lease: _Lease, deadline: _Deadline
+    console: session.Session, command: user_command.UserCommand, lease: Lease, deadline: _Deadline
 ) -> int:
     """Keep renewing the lock's lease until the user's command and its descendants have exited, and return the
     command's exit status. Raises `TiercastError` if the lock is lost or a renewal is rejected.
@@ -234,11 +253,22 @@ def _renew_until_exit(
                 lease.renew()
 
 
-def _run(console: session.Session, key: str, words: tuple[str, ...], lease: _Lease) -> int:
-    variables = {"TIERCAST_LOCK_KEY": lease.key, "TIERCAST_LOCK_REVISION": str(lease.revision)}
+class Ran(NamedTuple):
+    """The exit code of the user's command, and the signals that this process received while the command ran."""
+
+    code: int
+    signals: list[int]
+
+
+def run(
+    console: session.Session, lease: Lease, held: str, variables: Mapping[str, str], stdin: int | None = None
+) -> Ran:
+    """Run the user's command while the lease lasts. Raises `ConflictError` if the command had to be stopped. `held`
+    names what the lease protects.
+    """
     with (
-        user_command.started(words, {**console.environment, **variables}) as command,
-        kv_programs.passing_signals(command, terminal=console.terminal),
+        user_command.started(kv_programs.program(), {**console.environment, **variables}, stdin) as command,
+        kv_programs.passing_signals(command, terminal=console.terminal) as signals,
     ):
         command.leaves_background = bool(console.mode)
         deadline, lost = _Deadline(command), ""
@@ -252,7 +282,7 @@ def _run(console: session.Session, key: str, words: tuple[str, ...], lease: _Lea
             deadline.clear()
     if lost or deadline.passed:
         raise errors.ConflictError(
-            f"the lock {key} was lost: {lost or 'no coordinator renewed its lease in time'}",
+            f"{held} was lost: {lost or 'no coordinator renewed its lease in time'}",
             hint="the command has been stopped; run it again if its work is incomplete",
         )
-    return kv_programs.exit_code(code)
+    return Ran(kv_programs.exit_code(code), signals)

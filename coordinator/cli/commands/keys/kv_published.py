@@ -23,18 +23,32 @@ def local(command: Callable[..., int]) -> Callable[..., int]:
     """Add the options `--local` and `--dir` to a command. The command receives the path of the server agent's
     socket as `socket`, or None if neither option is given.
     """
+    return _with_socket(
+        command,
+        "Read from the local server's copy of the published keys instead of from the coordinator.",
+        "Read from",
+    )
 
+
+def local_write(command: Callable[..., int]) -> Callable[..., int]:
+    """Like `local`, for a command that writes."""
+    return _with_socket(
+        command, "Write to the local server, which delivers the change to the coordinator.", "Write to"
+    )
+
+
+def _with_socket(command: Callable[..., int], help_text: str, verb: str) -> Callable[..., int]:
     @click.option(
         "--local",
         "is_local",
         is_flag=True,
-        help="Read from the local server's copy of the published keys instead of from the coordinator.",
+        help=help_text,
     )
     @click.option(
         "--dir",
         "directory",
         default=None,
-        help="Read from the local server whose data is in this directory. This option implies --local.",
+        help=f"{verb} the local server whose data is in this directory. This option implies --local.",
     )
     @functools.wraps(command)
     def wrapped(*, is_local: bool, directory: str | None, **arguments: object) -> int:
@@ -54,13 +68,13 @@ def wait(command: Callable[..., int]) -> Callable[..., int]:
         "--wait",
         "waits",
         is_flag=True,
-        help="Wait until every reachable server has stored the new value. The key must be a published key.",
+        help="Wait until every reachable server has stored a published key or, with --local, until the coordinator has committed the write.",
     )
     @click.option(
         "--timeout",
         type=options.Duration(),
         default=None,
-        help="With --wait, stop waiting for the servers after this time [default: 60s].",
+        help="With --wait, stop waiting after this time [default: 60s].",
     )
     @functools.wraps(command)
     def wrapped(*, waits: bool, timeout: float | None, **arguments: object) -> int:

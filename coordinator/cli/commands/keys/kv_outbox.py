@@ -1,0 +1,155 @@
+"""Defines the commands for the keys that servers write: `kv send`, `kv take`, and `--local` for `kv put` and `kv del`."""
+
+import os
+import tempfile
+from collections.abc import Sequence
+
+import click
+import msgspec
+
+from coordinator import errors, limits
+from coordinator.apitypes import kv
+from coordinator.cli import exits, options, session
+from coordinator.cli.commands.keys import kv_lock, kv_programs, kv_published, kv_requests
+from coordinator.cli.output import printing
+from coordinator.client import api_client, key_requests, local_socket, taking
+from coordinator.host import durations, yes_option
+from coordinator.support import wording
+
+
+def read_value(console: session.Session, value: str | None, max_bytes: int) -> bytes:
+    """Return the argument VALUE, or standard input if it is omitted or `-`. Raises `TooLargeError`."""
+    data = (
+        console.stdin.read(max_bytes + 1) if value in {None, "-"} else value.encode(errors="surrogateescape")
+    )
+    if len(data) > max_bytes:
+        raise errors.TooLargeError(f"the value is too large (limit {max_bytes} bytes)")
+    return data
+
+
+def write(socket: str, kind: str, key: str, value: bytes, wait_s: float | None, form: str) -> int:
+    """Write to the local server, print the result, and return the exit code."""
+    console = session.current()
+    written = local_socket.write(socket, kind, key, value, wait_s or 0.0)
+    plain = {"send": written.id, "delete": str(written.deleted)}.get(kind)
+    state = "committed by the coordinator" if written.committed else "stored on this server"
+    console.say(printing.structured(form, msgspec.json.encode(written)) or plain or state)
+    if wait_s is None or written.committed:
+        return exits.Exit.OK
+    console.message(
+        "the coordinator has not confirmed the write in time; the server has stored it and will deliver it, so do not repeat it"
+    )
+    return exits.Exit.TIMED_OUT
+
+
+def note_ages(console: session.Session, reporters: Sequence[kv.Reporter]) -> None:
+    """Print which of the values that were read come from servers that are offline."""
+    offline = {
+        one.server: "unknown age" if one.age_s is None else f"{durations.written(one.age_s)} old"
+        for one in reporters
+        if not one.online
+    }
+    if offline:
+        listed = wording.listing([f"{server} ({age})" for server, age in offline.items()], kv_published.NAMED)
+        console.message(f"the values of these servers may be out of date: {listed}")
+
+
+@click.command(epilog=options.examples("tiercast kv send --local sales/ < receipt.json"))
+@click.argument("prefix")
+@click.argument("value", required=False)
+@kv_published.local_write
+@kv_published.wait
+@printing.output("plain", "json", "yaml")
+@yes_option.accepted
+def send(prefix: str, value: str | None, form: str, *, socket: str | None, wait_s: float | None) -> int:
+    """Append an entry to an outbox of the local server, and print the entry's ID.
+
+    PREFIX is the beginning of a prefix from `keys.outbox`. If VALUE is `-` or is omitted, the value is read from
+    standard input. The command returns when the entry is on the server's disk, even if the server is offline. If the
+    coordinator has not committed the entry when --wait times out, the exit code is 6, and the server still delivers
+    the entry.
+    """
+    if socket is None:
+        raise errors.UsageError(
+            "only a server can send entries", hint="run the command on the server, with --local"
+        )
+    data = read_value(session.current(), value, limits.OUTBOX_ENTRY_BYTES)
+    return write(socket, "send", prefix, data, wait_s, form)
+
+
+@click.command(cls=kv_programs.Runner, epilog=options.examples("tiercast kv take sales/ -- ./book.sh"))
+@click.argument("prefix")
+@click.option("--follow", "-f", is_flag=True, help="Keep waiting for new entries until you press Ctrl-C.")
+@click.option(
+    "--ttl",
+    type=options.Duration(),
+    default="30s",
+    show_default=True,
+    help="If this process is killed, its entry stays claimed for this long. The minimum is 5s.",
+)
+@options.system
+def take(prefix: str, ttl: float, *, follow: bool) -> int:
+    """Run COMMAND for each outbox entry under PREFIX, and remove the entry.
+
+    COMMAND receives the entry on standard input, and its environment contains TIERCAST_ENTRY_ID and TIERCAST_KEY. The
+    entry is removed after COMMAND has exited with code 0. Otherwise the entry stays, and `tiercast kv take` exits with
+    the exit code of COMMAND. After a crash or a restore, an entry may be delivered again with the same ID.
+
+    Several consumers can run at the same time. Each server's entries are processed one at a time and in order. If the
+    claim on an entry cannot be renewed, COMMAND is stopped before another consumer gets the entry, and the exit code
+    is 4.
+    """
+    console, count = session.current(), 0
+    kv_lock.check_ttl(ttl)
+    consumer = taking.Consumer(console.client(), prefix, lambda: console.random.token(16), follow=follow)
+    lease = kv_lock.Lease(console, ttl)
+    try:
+        with kv_programs.ending_by_signals():
+            while not consumer.has_ended:
+                taken, lease = _next(console, consumer, lease, follow=follow)
+                if taken.item is None:
+                    continue
+                code, signals = _process(console, taken.item, taken.id, lease)
+                if code or signals:  # a command that was told to stop may exit with 0 without having finished
+                    cause = "was interrupted" if signals else f"exited with code {code}"
+                    console.message(f"the command {cause}, so {taken.item.name} was not removed")
+                    return kv_programs.SIGNALLED + signals[0] if signals else code
+                consumer.done, count = taken.item.name, count + 1
+    finally:
+        lease.end()
+    waiting = (
+        f"; {consumer.backlog:,} more wait on servers that cannot deliver them now"
+        if consumer.backlog
+        else ""
+    )
+    console.message(f"took {wording.count(count, 'entry', 'entries')}{waiting}")
+    return exits.Exit.OK
+
+
+def _next(
+    console: session.Session, consumer: taking.Consumer, lease: kv_lock.Lease, *, follow: bool
+) -> tuple[kv.Taken, kv_lock.Lease]:
+    """Ask for the next entry, and return it with a lease that has enough time left to process it."""
+    interval_s = lease.ttl_s / kv_lock.RENEWALS
+    try:
+        taken = consumer.next(lease.number, interval_s)
+        if console.clock.monotonic() > lease.renewed + interval_s:
+            lease.renew()
+        return (taken if console.clock.monotonic() < lease.until - interval_s else kv.Taken()), lease
+    except errors.TiercastError as error:
+        code = api_client.code_of(error)
+        if code in errors.RECOVERABLE and follow:
+            console.progress(f"{error.message}; retrying")
+            console.sleep(kv_requests.AGAIN_S)
+            return kv.Taken(), lease
+        if code != errors.NotFoundError.code and not isinstance(error, kv_lock.LostError):
+            raise
+    return kv.Taken(), kv_lock.Lease(console, lease.ttl_s)
+
+
+def _process(console: session.Session, item: kv.Item, entry_id: str, lease: kv_lock.Lease) -> kv_lock.Ran:
+    variables = {"TIERCAST_ENTRY_ID": entry_id, "TIERCAST_KEY": os.fsdecode(key_requests.key_bytes(item))}
+    with tempfile.TemporaryFile() as value:  # writing to a pipe could block the renewal of the lease
+        value.write(item.data)
+        value.seek(0)
+        return kv_lock.run(console, lease, f"the claim on {item.name}", variables, value.fileno())

@@ -1,0 +1,250 @@
+"""Sends a server's outbox entries and reported keys to the coordinator. `propagation.outbox.sending` decides what.
+
+A connection exists only while there is something to deliver, and once for each new leader, whose store may have been
+restored. At all other times, this module causes no traffic and has no timer.
+"""
+
+import functools
+from collections.abc import Callable
+
+import anyio
+import msgspec
+
+from coordinator import errors, limits
+from coordinator.config import upward_keys
+from coordinator.hop import driver, streams
+from coordinator.hop.outbox import pipe, spool
+from coordinator.host import logs
+from coordinator.propagation import mirror
+from coordinator.propagation.child import parent_search
+from coordinator.propagation.outbox import messages, sending
+from coordinator.support import backlog, backoff, redaction
+from coordinator.trust import authority, signing, statements
+
+LINGER_S = 10.0  # further entries within this time need no new TLS handshake
+RETRY_FIRST_S, RETRY_LIMIT_S = 0.2, 10.0
+BACKLOG_S = 10.0  # the least time between two batches that only tell the backlog
+
+_LOG = logs.Log("outbox")
+
+
+class Route(msgspec.Struct, frozen=True):
+    """What the uplink needs to know about its server."""
+
+    admission: mirror.SignedAdmission
+    templates: upward_keys.Templates
+    leader: tuple[int, int]
+    """The newest generation and leadership term that the server has heard of."""
+    identity: Callable[[], authority.Identity]
+    trust: Callable[[], signing.TrustBody]
+    parents: Callable[[], parent_search.Order]
+
+    def is_covered_by(self, earlier: "Route | None") -> bool:
+        """Return whether what the coordinator has said on an earlier route still holds."""
+        return (
+            earlier is not None
+            and (earlier.admission.raw, earlier.templates) == (self.admission.raw, self.templates)
+            and earlier.leader >= self.leader
+        )
+
+
+class Uplink:
+    """Delivers the contents of a spool."""
+
+    def __init__(self, stored: spool.Spool, ground: driver.DriverEnv) -> None:
+        self._spool, self._ground = stored, ground
+        self._route: Route | None = None
+        self._checked: Route | None = None
+        """The route on which the coordinator has last said what its store holds of every outbox."""
+        self._receipt: messages.Receipt | None = None
+        self._problem = ""
+        self._failures = self._turn = 0
+
+    def follow(self, route: Route | None) -> None:
+        """Set the route, which is None while the server is not assigned to a site."""
+        self._route = route
+        if self._has_work:
+            self._spool.notify()
+
+    @property
+    def _has_work(self) -> bool:
+        route, stored = self._route, self._spool
+        reports = [] if route is None else [one for one in route.templates.report if one in stored.reports]
+        if route is None or not (stored.logs or reports):
+            return False
+        return (
+            not route.is_covered_by(self._checked)
+            or any(one.pending.entries for one in stored.logs.values())
+            or any(stored.confirmed.get(template) is not stored.reports[template] for template in reports)
+        )
+
+    async def run(self) -> None:
+        """Deliver until the task is cancelled."""
+        while True:
+            changed = self._spool.changed
+            try:
+                await self._spool.load()
+                if not self._has_work:
+                    await changed.wait()
+                    continue
+                await self._try_parents()
+            except pipe.FAILURES as error:
+                if not self._problem:
+                    _LOG.warning(
+                        "cannot deliver outbox entries and reported keys", reason=redaction.reason(error)
+                    )
+                self._problem = redaction.reason(error)
+                delay_s = backoff.delay_s(self._failures, RETRY_FIRST_S, RETRY_LIMIT_S)
+                self._failures += 1
+                await anyio.sleep(self._ground.random.uniform(delay_s / 2, delay_s))
+
+    async def _try_parents(self) -> None:
+        """Hold one session with the first parent that leads to the coordinator. Raises the first parent's failure."""
+        route = self._route
+        assert route is not None
+        order, failures = route.parents(), list[Exception]()
+        for address in (*order.preferred, *order.fallback):
+            try:
+                return await self._deliver(address)
+            except pipe.FAILURES as error:
+                failures.append(error)
+                if self._route is None or route.parents() != order:
+                    break
+        raise failures[0] if failures else errors.UnreachableError("the server has no parent")
+
+    async def _deliver(self, address: streams.Address) -> None:
+        route, ground = self._route, self._ground
+        assert route is not None
+        assert ground.own is not None
+        nonce = ground.random.token(16)
+        try:
+            async with pipe.dial(
+                address, ground.own, ground.local_address, pipe.Line(), route.parents
+            ) as parent:
+                with anyio.fail_after(streams.OUTBOX.silent_s):
+                    await parent.send(msgspec.msgpack.encode(messages.Hello(route.admission.raw, nonce)))
+                    session = sending.Session(nonce, _verified(await parent.receive(), route))
+                route = msgspec.structs.replace(route, leader=max(session.receipt.leader, route.leader))
+                await self._spool.use(functools.partial(self._take, session, route, None))
+                async with pipe.tasks() as tasks:
+                    tasks.start_soon(self._receive, parent, session, route)
+                    await self._send(parent, session, route)
+        finally:
+            self._receipt = None
+            await self._spool.use(self._save)
+
+    def _save(self) -> None:
+        for one in self._spool.logs.values():
+            one.save()
+
+    async def _receive(self, parent: pipe.Pipe, session: sending.Session, route: Route) -> None:
+        while True:
+            self._spool.notify()
+            receipt = _verified(await parent.receive(), route)
+            await self._spool.use(functools.partial(self._take, session, route, receipt))
+            self._failures = 0
+
+    def _take(self, session: sending.Session, route: Route, following: messages.Receipt | None) -> None:
+        """Process the first receipt of a session, or a following one."""
+        stored = self._spool
+        report = following and session.confirm(following, self._ground.clock.monotonic())
+        receipt = self._receipt = session.receipt
+        for template, outbox in receipt.outboxes.items():
+            if template in stored.logs:
+                stored.logs[template].confirm(outbox.cursors)
+        states = [*stored.confirmed.items(), *([report] if report else []), *stored.reports.items()]
+        stored.confirmed = {key: one for key, one in states if receipt.reports.get(key) == one.stamp}
+        # A restored document may lack an outbox at first, and the server must not miss its return.
+        is_complete = receipt.outboxes.keys() >= stored.logs.keys() & route.templates.outbox
+        self._checked, self._problem = route if is_complete else None, ""
+
+    async def _send(self, parent: pipe.Pipe, session: sending.Session, route: Route) -> None:
+        """Send batches until there has been nothing to do for `LINGER_S`, or until the route has changed."""
+        told, told_at = None, -BACKLOG_S
+        while self._route is not None and self._route.is_covered_by(route):
+            changed, now = self._spool.changed, self._ground.clock.monotonic()
+            batch = await self._spool.use(functools.partial(self._next_batch, session, told, now - told_at))
+            if batch is not None:
+                told, told_at = batch.remaining, now
+                await parent.send(
+                    statements.sign(route.identity(), messages.BATCH_KIND, messages.pack(batch))
+                )
+                continue
+            with anyio.move_on_after(LINGER_S) as quiet:
+                await changed.wait()
+            if quiet.cancelled_caught and not session.is_waiting and not self._has_work:
+                return
+
+    def _next_batch(
+        self, session: sending.Session, told: backlog.Backlog | None, since_told_s: float
+    ) -> messages.Batch | None:
+        """Return the next batch, or None if there is nothing to send now. The outboxes and reports take turns."""
+        if not session.may_send:
+            return None
+        stored, now, entries, report = self._spool, self._ground.clock.monotonic(), None, None
+        positions = {key: session.position(key, one.delivered) for key, one in stored.logs.items()}
+        self._turn += 1
+        for template in _rotated(list(positions), self._turn):
+            after = positions[template]
+            if entries := session.slice(template, after, *stored.logs[template].read(after), now):
+                positions[template] = entries.last
+                break
+        for template in _rotated(list(stored.reports), self._turn):
+            if change := session.report(
+                template, stored.reports[template], stored.confirmed.get(template), now
+            ):
+                report = change, stored.reports[template]
+                break
+        remaining = self._backlog(positions)
+        if entries is None and report is None:
+            is_known = told is not None and msgspec.structs.replace(told, age_s=remaining.age_s) == remaining
+            is_urgent = told is None or bool(told.entries) != bool(remaining.entries)
+            if is_known or session.is_waiting or not (is_urgent or since_told_s >= BACKLOG_S):
+                return None
+        return session.send(remaining, entries, report, now)
+
+    def _backlog(self, positions: dict[str, messages.Position]) -> backlog.Backlog:
+        parts = []
+        for template, one in self._spool.logs.items():
+            part = one.after(positions.get(template, one.delivered))
+            cause = self._cause(template, part)[: limits.DETAIL_CHARACTERS] if part.entries else ""
+            parts.append(
+                msgspec.structs.replace(
+                    part,
+                    is_full=one.is_full,
+                    damaged_files=one.damaged_files(),
+                    cause=cause,
+                    by_template={template: part.entries} if part.entries else {},
+                )
+            )
+        return backlog.total(parts)
+
+    def _cause(self, template: str, waiting: backlog.Backlog) -> str:
+        if self._receipt is None:
+            return self._problem
+        outbox, name = self._receipt.outboxes.get(template), upward_keys.shown(template)
+        if outbox is None:
+            return f"`keys.outbox` no longer lists {name}"
+        if not outbox.room.fits(
+            min(limits.OUTBOX_ENTRY_BYTES, waiting.size_bytes + messages.LEAST_COST_BYTES)
+        ):
+            return f"the store holds this server's share of {name} until its entries are taken"
+        return self._receipt.refusal
+
+    async def waiting(self) -> backlog.Backlog | None:
+        """Describe the undelivered entries, or return None if this server has never had any."""
+        try:
+            await self._spool.load()
+            return await self._spool.use(lambda: self._backlog({})) if self._spool.logs else None
+        except errors.TiercastError as error:
+            return backlog.Backlog(damaged_files=1, cause=error.message[: limits.DETAIL_CHARACTERS])
+
+
+def _verified(message: bytes, route: Route) -> messages.Receipt:
+    keyring = signing.Keyring(route.identity().cluster, route.trust())
+    return messages.RECEIPT.decode(keyring.verify(message, messages.RECEIPT_KIND))
+
+
+def _rotated(templates: list[str], turn: int) -> list[str]:
+    first = turn % max(1, len(templates))
+    return templates[first:] + templates[:first]

@@ -1,0 +1,93 @@
+"""Tracks the keys that belong to servers through `keys.report` and `keys.outbox`: counts their space for each prefix,
+and keeps users from writing them.
+"""
+
+import bisect
+from collections.abc import Iterable, Mapping
+
+import anyio
+
+from coordinator import errors, names
+from coordinator.config import upward_keys
+from coordinator.propagation.outbox import messages, receiving
+from coordinator.store import commands
+
+
+class ServerKeys:
+    """The servers' keys under the templates of one document."""
+
+    def __init__(self, templates: upward_keys.Templates, sizes: Mapping[bytes, int]) -> None:
+        """Count the existing keys. `sizes` gives the size of every key, including the key's name."""
+        self.templates = templates
+        self.used: dict[bytes, int] = {}
+        """The cost of the keys under each prefix that has any."""
+        self.reporters: dict[bytes, names.ServerName] = {}
+        """The report prefixes of the document's servers."""
+        self.outboxes = upward_keys.Matcher(templates.outbox)
+        self._matcher = upward_keys.Matcher(templates.both)
+        self._sorted_reports: list[bytes] = []
+        self._total_bytes = self._prefixes = 0
+        self._waiting: dict[bytes, anyio.Event] = {}
+        self.recount(sizes)
+
+    def recount(self, sizes: Mapping[bytes, int]) -> None:
+        self.used, self._total_bytes = {}, 0
+        for key, size_bytes in sizes.items() if self.templates.both else ():
+            self.count(key, 0, size_bytes)
+
+    def place(self, places: Mapping[names.ServerName, names.SiteName]) -> None:
+        """Set the document's servers."""
+        self._prefixes = len(places) * len(self.templates.both)
+        self.reporters = {
+            upward_keys.prefix(template, site, server): server
+            for template in self.templates.report
+            for server, site in places.items()
+        }
+        self._sorted_reports = sorted(self.reporters)
+
+    def count(self, key: bytes, old_bytes: int, new_bytes: int) -> None:
+        """Record that a key has changed its size, which is 0 for a key that does not exist."""
+        if prefix := self._matcher.of(key):
+            growth = (new_bytes and messages.cost(new_bytes)) - (old_bytes and messages.cost(old_bytes))
+            self._total_bytes += growth
+            if used_bytes := self.used.pop(prefix, 0) + growth:
+                self.used[prefix] = used_bytes
+            if growth < 0 and prefix in self._waiting:
+                self._waiting.pop(prefix).set()
+
+    def room(self, prefix: bytes) -> messages.Room:
+        return receiving.room(self.used.get(prefix, 0), self._total_bytes, self._prefixes)
+
+    def next_deletion(self, prefixes: Iterable[bytes]) -> anyio.Event:
+        """Return an event that is set when a key under one of the prefixes is deleted. It replaces the earlier events
+        for these prefixes.
+        """
+        event = anyio.Event()
+        self._waiting |= dict.fromkeys(prefixes, event)
+        return event
+
+    def check(self, operations: Iterable[commands.Operation]) -> None:
+        """Raise `NotAllowedError` if a user's operations write a server's key. Users may delete outbox entries, and
+        the reported keys of a server that the document no longer lists.
+        """
+        for operation in operations:
+            if isinstance(operation, commands.Put) and (prefix := self._matcher.of(operation.key)):
+                raise errors.NotAllowedError(
+                    f"the keys under {upward_keys.shown(prefix)} can be written only by their server",
+                    hint="run `tiercast kv put --local` or `tiercast kv send --local` on that server",
+                )
+            if isinstance(operation, commands.Delete) and (prefix := self._report_in(operation)):
+                raise errors.NotAllowedError(
+                    f"the keys under {upward_keys.shown(prefix)} can be deleted only by their server",
+                    hint="run `tiercast kv del --local` on that server",
+                )
+
+    def _report_in(self, deletion: commands.Delete) -> bytes:
+        if (prefix := self._matcher.of(deletion.key)) in self.reporters:
+            return prefix
+        index = bisect.bisect_left(self._sorted_reports, deletion.key)
+        return next((one for one in self._sorted_reports[index : index + 1] if one < deletion.end), b"")
+
+    def reporter(self, key: bytes) -> names.ServerName | None:
+        """Return the server that reports a key, if the document lists it."""
+        return self.reporters.get(self._matcher.of(key))

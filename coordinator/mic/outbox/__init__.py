@@ -1,0 +1,1 @@
+"""Receives the keys that servers write, and reports the backlogs."""

@@ -1,0 +1,93 @@
+"""Tells what the coordinator knows about the servers' undelivered entries, and how old their reported keys are.
+
+A server tells its backlog in each batch. The facts about its machine contain the backlog too, which matters if the
+server cannot deliver at all.
+"""
+
+from collections.abc import Iterable, Iterator
+
+import msgspec
+
+from coordinator import names
+from coordinator.apitypes import kv
+from coordinator.config import model, topology
+from coordinator.config.changes import transition
+from coordinator.host import durations
+from coordinator.mic.outbox import senders
+from coordinator.mic.request import context
+from coordinator.mic.state import machine_table, membership
+from coordinator.support import backlog, measurements, wording
+
+RULE = "outbox"
+RECEIPT_S = 30.0  # facts from this long after a commit may still count entries whose receipt was on its way
+
+
+def of_server(ctx: context.RequestContext, server: names.ServerId) -> backlog.Backlog | None:
+    """Return the last known backlog with its present age, or None if the server is not known to have an outbox."""
+    record = ctx.component(senders.Senders).records.get(server)
+    reading = ctx.component(machine_table.Table).readings.get(server)
+    known, at = (record.remaining, record.received) if record is not None and record.received else (None, 0.0)
+    margin_s = 0.0 if known is None or known.entries else RECEIPT_S
+    if reading is not None and reading.outbox is not None and reading.received > at + margin_s:
+        known, at = reading.outbox, reading.received
+    if known is None or not known.entries:
+        return known
+    return msgspec.structs.replace(known, age_s=round(known.age_s + max(0.0, ctx.clock.wall() - at), 1))
+
+
+def warning(ctx: context.RequestContext, server: names.ServerId, name: names.ServerName) -> str:
+    """Describe a server's backlog, or return an empty string if it has none."""
+    known = of_server(ctx, server)
+    if known is None or not known.entries:
+        return ""
+    return f"{name} has not delivered {known.summary} from its outbox, the oldest for {durations.written(known.age_s)}"
+
+
+def of_removal(ctx: context.RequestContext, document: model.Document) -> list[transition.Warned]:
+    """Warn if a new document removes servers that have a known backlog."""
+    remaining = topology.places(document)
+    found = [
+        text
+        for server, item in ctx.master.convergence.asked.items()
+        if not item.leaving and item.name not in remaining and (text := warning(ctx, server, item.name))
+    ]
+    message = f"{wording.listing(found, separator='; ')}; a server delivers nothing while the document does not list it"
+    return [transition.Warned(RULE, message)] if found else []
+
+
+def metrics(ctx: context.RequestContext) -> Iterator[measurements.Family]:
+    """Yield the backlogs of the sites that use an outbox."""
+    sites: dict[str, list[backlog.Backlog]] = {}
+    for server, item in ctx.master.convergence.asked.items():
+        if (known := of_server(ctx, server)) is not None:
+            sites.setdefault(item.site, []).append(known)
+    return backlog.families(
+        [({"site": site}, backlog.total(parts)) for site, parts in sites.items()], "site_"
+    )
+
+
+def reporters(ctx: context.RequestContext, keys: Iterable[bytes]) -> tuple[kv.Reporter, ...]:
+    """Describe the servers that have reported any of these keys."""
+    if ctx.kv is None or not ctx.kv.server_keys.reporters:
+        return ()
+    servers = sorted(filter(None, set(map(ctx.kv.server_keys.reporter, keys))))
+    members = membership.by_name(ctx.state.content) if servers else {}
+    return tuple(
+        _reporter(ctx, name, members[name].server_id if name in members else None) for name in servers
+    )
+
+
+def _reporter(
+    ctx: context.RequestContext, name: names.ServerName, server: names.ServerId | None
+) -> kv.Reporter:
+    records, wall = ctx.component(senders.Senders).records, ctx.clock.wall()
+    own = records.get(server) if server else None
+    reported = (own and own.reported) or max(
+        (one.reported for one in records.values() if one.name == name), default=0.0
+    )
+    received_s = round(max(0.0, wall - reported), 1) if reported else None
+    facts = ctx.master.convergence.facts.get(server) if server else None
+    if facts is None or own is None or not own.reported:  # the values are from an earlier machine
+        return kv.Reporter(server=name, online=False, age_s=received_s, received_s=received_s)
+    offline_s = 0.0 if facts.links else round(max(0.0, ctx.clock.monotonic() - facts.since), 1)
+    return kv.Reporter(server=name, online=bool(facts.links), age_s=offline_s, received_s=received_s)

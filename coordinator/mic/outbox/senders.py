@@ -1,0 +1,192 @@
+"""Keeps the coordinator's record of each server that has delivered keys, and commits the servers' batches.
+
+Invariants:
+
+- A server's record changes in the same transaction as its keys, and only if the record is the one that was read.
+- One batch is committed at a time, in the order of arrival, so servers take turns and an apply waits for at most one.
+"""
+
+from collections.abc import Mapping, Sequence
+
+import anyio
+import msgspec
+
+from coordinator import errors, limits, names
+from coordinator.config import upward_keys
+from coordinator.host import logs
+from coordinator.mic.keyspace import transactions
+from coordinator.mic.request import context
+from coordinator.propagation.outbox import messages, receiving
+from coordinator.propagation.protocol import objects
+from coordinator.store import commands
+from coordinator.support import backlog
+
+PREFIX = b"/private/outbox/senders/"
+
+_LOG = logs.Log("outbox")
+
+
+class Record(msgspec.Struct, frozen=True):
+    """What the store holds of one server."""
+
+    name: names.ServerName
+    cursors: Mapping[str, messages.Cursors] = {}
+    """By template."""
+    reports: Mapping[bytes, bytes] = {}
+    """The stamp of the reported keys under each prefix."""
+    remaining: backlog.Backlog = backlog.Backlog()
+    received: float = 0.0
+    """When `remaining` arrived, as Unix time."""
+    reported: float = 0.0
+    """When the last change of a reported key arrived, as Unix time."""
+
+
+class Senders:
+    """The records of all servers, by server ID."""
+
+    def __init__(self) -> None:
+        self.records: dict[names.ServerId, Record] = {}
+        self.turn = anyio.Lock()
+        self.arrived = anyio.Event()
+        """Is set and replaced after each commit."""
+        self.connected: dict[names.ServerId, str] = {}
+        """The challenge of each connected server's newest session."""
+        self.refused: set[names.ServerId] = set()
+        """The servers whose last entries the store has rejected, although they were within their share."""
+        self._revisions: dict[names.ServerId, int] | None = None
+
+    async def load(self, ctx: context.RequestContext) -> None:
+        """Read the records, unless they are known. The caller holds `turn`."""
+        if self._revisions is None:
+            items = {
+                names.ServerId(item.key.removeprefix(PREFIX).decode()): item
+                for item in (await ctx.store.scan(PREFIX)).items
+            }
+            self.records = {key: msgspec.msgpack.decode(one.value, type=Record) for key, one in items.items()}
+            self._revisions = {server: item.mod_revision for server, item in items.items()}
+
+    def record(self, member: objects.Admission) -> Record:
+        """Return a server's record. A new server inherits the cursors of its name, because it may have the disk of its
+        predecessor.
+        """
+        if member.server_id in self.records:
+            return msgspec.structs.replace(self.records[member.server_id], name=member.name)
+        earlier = (one for one in self.records.values() if one.name == member.name)
+        predecessor = max(earlier, key=lambda one: one.received, default=Record(member.name))
+        return Record(member.name, predecessor.cursors)
+
+    def outboxes(self, ctx: context.RequestContext, member: objects.Admission) -> dict[str, messages.Outbox]:
+        keys, cursors = _space(ctx).server_keys, self.record(member).cursors
+        return {
+            template: messages.Outbox(
+                cursors.get(template, {}), keys.room(prefix), len(prefix) + messages.ID_BYTES
+            )
+            for template in keys.templates.outbox
+            for prefix in [upward_keys.prefix(template, member.site, member.name)]
+        }
+
+    def reports(self, ctx: context.RequestContext, member: objects.Admission) -> dict[str, bytes]:
+        stamps = self.record(member).reports
+        return {
+            template: stamps.get(upward_keys.prefix(template, member.site, member.name), b"")
+            for template in _space(ctx).server_keys.templates.report
+        }
+
+    async def commit(
+        self, ctx: context.RequestContext, member: objects.Admission, batch: messages.Batch
+    ) -> str:
+        """Store what is new in a batch, and return why a part was refused, if it was. The caller holds `turn`. Raises
+        the errors of `Keyspace.commit`, other than `NoSpaceError`.
+        """
+        refusal = ""
+        for write in (self._write_report, self._write_entries):
+            try:
+                await write(ctx, member, batch)
+            except errors.NoSpaceError as error:
+                refusal = error.message
+        if batch.entries is not None:
+            (self.refused.add if refusal else self.refused.discard)(member.server_id)
+        return refusal
+
+    async def _write_entries(
+        self, ctx: context.RequestContext, member: objects.Admission, batch: messages.Batch
+    ) -> None:
+        record, part, puts = self.record(member), batch.entries, []
+        if part is not None and (outbox := self.outboxes(ctx, member).get(part.template)) is not None:
+            accepted, cursors = receiving.accept(outbox, part)
+            prefix = upward_keys.prefix(part.template, member.site, member.name)
+            puts = [commands.put(prefix + position.id.encode(), value) for position, value in accepted]
+            if accepted and accepted[0][0].number > outbox.cursors.get(part.run, 0) + 1:
+                _LOG.warning(
+                    "a server no longer has some entries", server=member.name, before=accepted[0][0].id
+                )
+            record = msgspec.structs.replace(record, cursors={**record.cursors, part.template: cursors})
+        if puts or record.remaining != batch.remaining:
+            record = msgspec.structs.replace(record, remaining=batch.remaining, received=ctx.clock.wall())
+            await self._write(ctx, member.server_id, record, puts)
+
+    async def _write_report(
+        self, ctx: context.RequestContext, member: objects.Admission, batch: messages.Batch
+    ) -> None:
+        report = batch.report
+        stored = None if report is None else self.reports(ctx, member).get(report.template)
+        is_newest_session = self.connected.get(member.server_id) == batch.challenge
+        if report is None or stored is None or report.base not in {b"", stored} or not is_newest_session:
+            return
+        prefix = upward_keys.prefix(report.template, member.site, member.name)
+        old = {
+            item.key: item.value
+            for item in (await ctx.store.scan(prefix, limit=2 * limits.REPORT_KEYS)).items
+        }
+        puts = {prefix + name: value for name, value in report.puts.items()}
+        deleted = ({prefix + name for name in report.deletes} if report.base else old.keys()) - puts.keys()
+        new = {key: value for key, value in (old | puts).items() if key not in deleted}
+        growth, room = _cost(new) - _cost(old), _space(ctx).server_keys.room(prefix)
+        if not room.fits(growth) or growth > 2 * limits.OUTBOX_ENTRY_BYTES:
+            raise errors.NoSpaceError(
+                f"the store has no room for more keys under {upward_keys.shown(prefix)}"
+            )
+        operations: list[commands.Operation] = [commands.delete(key) for key in sorted(deleted & old.keys())]
+        operations += (commands.put(key, value) for key, value in puts.items() if old.get(key) != value)
+        record = self.record(member)
+        reports = {**record.reports, prefix: report.stamp}
+        record = msgspec.structs.replace(record, reports=reports, reported=ctx.clock.wall())
+        await self._write(ctx, member.server_id, record, operations)
+
+    async def _write(
+        self,
+        ctx: context.RequestContext,
+        server: names.ServerId,
+        record: Record,
+        operations: Sequence[commands.Operation],
+    ) -> None:
+        space, key, revisions = _space(ctx), PREFIX + server.encode(), self._revisions
+        assert revisions is not None
+        branches = transactions.Branches(
+            (commands.compare_mod(key, revisions.get(server, 0)),),
+            (*operations, commands.put(key, msgspec.msgpack.encode(record))),
+        )
+        self._revisions = None  # unless the outcome is known, the records must be read again
+        try:
+            with anyio.CancelScope(shield=True):
+                result = await space.commit(branches, by_server=True)
+        except errors.NoSpaceError:
+            self._revisions = revisions
+            raise
+        if not result.succeeded:
+            raise errors.ConflictError("the server's position in the store has changed")
+        self.records[server], self._revisions = record, revisions | {server: result.revision}
+        if operations:
+            await space.usage.includes(result.revision)
+        self.arrived.set()
+        self.arrived = anyio.Event()
+
+
+def _space(ctx: context.RequestContext) -> transactions.Keyspace:
+    ctx.may_change()
+    assert ctx.kv is not None, "the leader always has a keyspace"
+    return ctx.kv
+
+
+def _cost(values: Mapping[bytes, bytes]) -> int:
+    return sum(messages.cost(len(key) + len(value)) for key, value in values.items())

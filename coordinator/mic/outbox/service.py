@@ -1,0 +1,170 @@
+"""Serves the sessions in which servers deliver their outbox entries and reported keys to the active coordinator.
+
+Invariants:
+
+- A batch counts only if the key in the server's membership record has signed it for this session.
+- A receipt confirms only what the store has committed.
+"""
+
+import contextlib
+import functools
+import socket
+
+import anyio
+import msgspec
+
+from coordinator import errors, names
+from coordinator.config import bandwidth, topology, upward_keys
+from coordinator.hop import link, streams
+from coordinator.hop.outbox import pipe
+from coordinator.host import logs
+from coordinator.mic.outbox import senders
+from coordinator.mic.request import context
+from coordinator.propagation import mirror
+from coordinator.propagation.outbox import messages, receiving
+from coordinator.propagation.protocol import objects
+from coordinator.support import redaction
+from coordinator.trust import signing, statements
+
+ROOM_S = 20.0  # how soon a waiting server learns of room that other servers or a new document have made
+SETTLE_S = 0.1  # between two receipts that only announce room
+
+_LOG = logs.Log("outbox")
+
+
+class Service:
+    """Serves the stream `OUTBOX` during one leadership term."""
+
+    def __init__(self, ctx: context.RequestContext, own: link.Own) -> None:
+        self._ctx, self._own = ctx, own
+        self._scopes: set[anyio.CancelScope] = set()
+        self._line_free_at: dict[names.SiteName, float] = {}
+
+    async def run(self) -> None:
+        """Load the servers' records, wait until the task is cancelled, and then end all sessions."""
+        table = self._ctx.component(senders.Senders)
+        try:
+            with contextlib.suppress(errors.TiercastError):  # the first session tries again
+                async with table.turn:
+                    await table.load(self._ctx)
+            await anyio.sleep_forever()
+        finally:
+            for scope in tuple(self._scopes):
+                scope.cancel()
+
+    async def attend(self, connected: socket.socket, until: float) -> None:
+        """Serve one connection until it ends. Errors are logged, not raised."""
+        with anyio.CancelScope() as scope:
+            self._scopes.add(scope)
+            try:
+                async with pipe.accept(connected, until, self._own) as child:
+                    streams.admitted(self._ctx.state.content, child.peer, b"")
+                    with anyio.fail_after(streams.OUTBOX.silent_s):
+                        hello = messages.HELLO.decode(await child.receive())
+                    session = _Session(self._ctx, child, hello)
+                    child.pace = functools.partial(self._pace, session.member().site)
+                    await session.run()
+            except pipe.FAILURES as error:
+                _LOG.debug("an outbox connection ended", reason=redaction.reason(error))
+            finally:
+                self._scopes.discard(scope)
+
+    async def _pace(self, site: names.SiteName, size_bytes: int) -> None:
+        document = self._ctx.state.document
+        bytes_per_s = bandwidth.bytes_per_s(document, site)
+        if bytes_per_s is not None and topology.places(document).get(self._ctx.deps.server) != site:
+            start = max(anyio.current_time() - SETTLE_S, self._line_free_at.get(site, 0.0))
+            self._line_free_at[site] = start + size_bytes / bytes_per_s
+            await anyio.sleep_until(self._line_free_at[site])
+
+
+class _Session:
+    def __init__(self, ctx: context.RequestContext, child: pipe.Pipe, hello: messages.Hello) -> None:
+        signed = mirror.verify(
+            hello.admission, signing.Keyring(ctx.deps.cluster, ctx.state.content.trust.content)
+        )
+        if not isinstance(signed, mirror.SignedAdmission):
+            raise errors.ProtocolError("the server did not send its membership record")
+        self._ctx, self._child, self._senders = ctx, child, ctx.component(senders.Senders)
+        self._server = signed.content.server_id
+        self._told = messages.Receipt(hello.nonce, ctx.deps.random.token(16), 0, (0, 0), {}, {})
+        self._responding = anyio.Lock()
+
+    def member(self) -> objects.Admission:
+        """Return the server's current membership record. Raises `NotAllowedError` unless the server is assigned to a
+        site, and the connection comes from that site.
+        """
+        content = self._ctx.state.content
+        own, peer = (content.admissions.get(one) for one in (self._server, self._child.peer.server_id))
+        if own is None or self._server in content.trust.content.revoked or not own.content.key_digest:
+            raise errors.NotAllowedError("the coordinator has no membership record with this server's key")
+        if own.content.state is not objects.AdmissionState.PLACED:
+            raise errors.NotAllowedError("this server is not assigned to a site")
+        if peer is None or peer.content.site != own.content.site:
+            raise errors.NotAllowedError(f"the connection does not come from the site {own.content.site}")
+        return own.content
+
+    async def run(self) -> None:
+        ctx, connected, challenge = self._ctx, self._senders.connected, self._told.challenge
+        ctx.may_change()
+        assert ctx.kv is not None
+        await ctx.kv.usage.counted()
+        connected[self._server] = challenge
+        try:
+            await self._respond(None)
+            async with pipe.tasks() as tasks:
+                tasks.start_soon(self._announce_room)
+                while True:
+                    await self._respond(self._verified(await self._child.receive()))
+        finally:
+            if connected.get(self._server) == challenge:
+                del connected[self._server]
+
+    def _verified(self, message: bytes) -> messages.Batch:
+        statement = statements.verify(self._ctx.deps.cluster, messages.BATCH_KIND, message)
+        if statement.server_id != self._server or not self.member().names_key(statement.key_digest):
+            raise errors.SignatureError("the batch is not signed by its server")
+        batch = messages.unpack(statement.payload)
+        if (batch.challenge, batch.index) != (self._told.challenge, self._told.index + 1):
+            raise errors.ProtocolError("the batch belongs to another session or is out of order")
+        return batch
+
+    async def _respond(self, batch: messages.Batch | None) -> None:
+        """Commit a batch, if there is one, and send a receipt."""
+        ctx, table = self._ctx, self._senders
+        async with self._responding:
+            async with table.turn:
+                await table.load(ctx)
+                member, office = self.member(), ctx.may_change()
+                if not office.left_s:
+                    raise errors.NoCoordinatorError("this coordinator is no longer the leader")
+                table.connected.setdefault(self._server, self._told.challenge)
+                self._told = msgspec.structs.replace(
+                    self._told,
+                    refusal=self._told.refusal if batch is None else await table.commit(ctx, member, batch),
+                    index=self._told.index if batch is None else batch.index,
+                    leader=(ctx.state.version.generation, office.term),
+                    outboxes=table.outboxes(ctx, member),
+                    reports=table.reports(ctx, member),
+                )
+            await self._child.send(ctx.signer.sign(messages.RECEIPT_KIND, msgspec.msgpack.encode(self._told)))
+
+    async def _announce_room(self) -> None:
+        ctx = self._ctx
+        assert ctx.kv is not None
+        while True:
+            member, told = self.member(), self._told
+            outboxes = self._senders.outboxes(ctx, member)
+            prefixes = (upward_keys.prefix(template, member.site, member.name) for template in outboxes)
+            deletion = ctx.kv.server_keys.next_deletion(prefixes)
+            is_outdated = (outboxes.keys(), self._senders.reports(ctx, member).keys()) != (
+                told.outboxes.keys(),
+                told.reports.keys(),
+            )
+            if is_outdated or any(
+                receiving.has_grown(told.outboxes[key].room, one.room) for key, one in outboxes.items()
+            ):
+                await self._respond(None)
+            with anyio.move_on_after(ROOM_S):
+                await deletion.wait()
+            await anyio.sleep(SETTLE_S)

@@ -1,0 +1,143 @@
+"""Accepts the reported keys and outbox entries of local programs, and has them delivered to the coordinator."""
+
+import base64
+from collections.abc import Callable, Mapping
+from typing import Literal
+
+import anyio
+
+from coordinator import errors, limits
+from coordinator.apitypes import kv
+from coordinator.config import published_keys, topology, upward_keys
+from coordinator.hop import credentials, driver
+from coordinator.hop.outbox import spool, uplink
+from coordinator.host import settings
+from coordinator.support import units, wording
+from nodeagent.servershell import core
+
+Kind = Literal["put", "delete", "send"]
+
+
+class LocalWrites:
+    """The server's side of `keys.report` and `keys.outbox`."""
+
+    def __init__(self, layout: settings.Layout, shell: core.Shell, ground: driver.DriverEnv) -> None:
+        self._shell, self._own = shell, ground.own
+        self._spool = spool.Spool(layout.outbox, ground.clock, ground.random)
+        self._uplink = uplink.Uplink(self._spool, ground)
+        self._reports: Mapping[bytes, str] = {}
+        self._outboxes: Mapping[bytes, str] = {}
+        self.backlog = self._uplink.waiting
+
+    async def run(self) -> None:
+        """Deliver what programs have written, until the task is cancelled."""
+        self.notify()
+        await self._uplink.run()
+
+    def notify(self) -> None:
+        """Update the prefixes and the route after the configuration or the leader may have changed."""
+        shell, own = self._shell, self._own
+        admission, expanded = shell.content.admissions.get(shell.me.server_id), shell.expanded
+        place = admission and expanded and topology.place(expanded.document, admission.content.name)
+        if admission is None or expanded is None or not place or not isinstance(own, credentials.Credentials):
+            self._reports = self._outboxes = {}
+            self._uplink.follow(None)
+            return
+        templates = upward_keys.of(expanded.document)
+        self._reports, self._outboxes = (
+            {upward_keys.prefix(template, place.site, admission.content.name): template for template in part}
+            for part in templates
+        )
+        generation = max(shell.content.version.generation, shell.content.numbers.trust.generation)
+        leader = max(shell.subscriber.freshness.order[:2], (generation, 0))
+        self._uplink.follow(
+            uplink.Route(
+                admission,
+                templates,
+                leader,
+                lambda: own.identity,
+                lambda: shell.content.trust.content,
+                shell.subscriber.stream_parents,
+            )
+        )
+
+    async def write(
+        self, kind: Kind, name: str, value: bytes, allowed: tuple[bytes, ...]
+    ) -> tuple[kv.LocalWrite, Callable[[], bool]]:
+        """Write to the server's disk. Return the result, and a function that says whether the coordinator has committed
+        the write. `allowed` are the prefixes that the program may write.
+
+        Raises `UsageError` if the key is not this server's, `NotAllowedError` if it is not the program's,
+        `TooLargeError`, and the errors of `Spool`.
+        """
+        if len(value) > limits.OUTBOX_ENTRY_BYTES:
+            raise errors.TooLargeError(
+                f"the value is too large: {len(value)} bytes (limit {units.written_size(limits.OUTBOX_ENTRY_BYTES)})"
+            )
+        key, stored = published_keys.absolute(name), self._spool
+        if kind == "send":
+            prefix = self._outbox_for(key)
+            template = self._outboxes[prefix]
+            _check_permission(prefix, allowed)
+            position = await stored.append(template, value)
+            result = kv.LocalWrite(key=prefix.decode() + position.id, id=position.id)
+            return result, lambda: stored.logs[template].delivered >= position
+        prefix = self._report_for(key)
+        template = self._reports[prefix]
+        _check_permission(key, allowed)
+        version, existed = await stored.report(
+            template, key.removeprefix(prefix), value if kind == "put" else None
+        )
+        result = kv.LocalWrite(key=key.decode(), deleted=int(existed and kind == "delete"))
+        return result, lambda: template in stored.confirmed and stored.confirmed[template].version >= version
+
+    async def wait(self, is_committed: Callable[[], bool], wait_s: float) -> bool:
+        """Wait until the coordinator has committed a write, and return whether it has."""
+        with anyio.move_on_after(wait_s):
+            while not is_committed():
+                await self._spool.changed.wait()
+        return is_committed()
+
+    def _outbox_for(self, key: bytes) -> bytes:
+        """Return the one outbox whose prefix begins with the whole segments of `key`."""
+        found = [prefix for prefix in self._outboxes if prefix.startswith(key.removesuffix(b"/") + b"/")]
+        if len(found) != 1:
+            problem = "matches several outboxes" if found else "is not an outbox"
+            raise errors.UsageError(
+                f"{upward_keys.shown(key)} {problem} of this server (outboxes: {_listed(self._outboxes)})",
+                hint="give the beginning of one prefix from `keys.outbox` in the document",
+            )
+        return found[0]
+
+    def _report_for(self, key: bytes) -> bytes:
+        if len(key) > limits.STORE_KEY_BYTES:
+            raise errors.TooLargeError(
+                f"the key is too long: {len(key)} bytes (limit {limits.STORE_KEY_BYTES})"
+            )
+        found = next((prefix for prefix in self._reports if key.startswith(prefix) and key != prefix), None)
+        if found is None:
+            raise errors.UsageError(
+                f"{upward_keys.shown(key)} is not a key that this server reports (prefixes: {_listed(self._reports)})",
+                hint="use a key below one of these prefixes, or add a prefix to `keys.report` in the document",
+            )
+        return found
+
+
+def decoded(value: str, encoding: kv.Encoding) -> bytes:
+    """Return the value of a request as bytes. Raises `UsageError` if it is not in its encoding."""
+    try:
+        return base64.b64decode(value, validate=True) if encoding else value.encode()
+    except ValueError:
+        raise errors.UsageError(f"the value is not valid {encoding or 'UTF-8'}") from None
+
+
+def _check_permission(key: bytes, allowed: tuple[bytes, ...]) -> None:
+    if not key.startswith(allowed):
+        raise errors.NotAllowedError(
+            f"this program's user may not write {upward_keys.shown(key)}",
+            hint="add the prefix to the `keys` parameter of the program's role",
+        )
+
+
+def _listed(prefixes: Mapping[bytes, str]) -> str:
+    return wording.listing([upward_keys.shown(prefix) for prefix in prefixes]) or "none"

@@ -1,0 +1,201 @@
+"""Reported keys and the outbox on real processes: a head office, and a branch with a relay and a second server."""
+
+import json
+import pathlib
+import sys
+
+import pytest
+
+import tiercast
+from bench.demo import addresses
+from coordinator import limits
+from coordinator.cli import exits
+from tests.integration import town
+from tests.support import loaded_commands
+
+pytestmark = [pytest.mark.integration, pytest.mark.story, pytest.mark.system]
+
+PLACES = {
+    "hq": addresses.Place("hq", "central", "127.0.69.11"),
+    "a1": addresses.Place("a1", "north", "127.0.69.21"),
+    "a2": addresses.Place("a2", "north", "127.0.69.22"),
+}
+BOOK = """
+import os, sys, time
+lock = sys.argv[1] + "." + os.environ["TIERCAST_KEY"].split("/")[4]
+os.mkdir(lock)
+with open(sys.argv[1], "a") as book:
+    print(os.environ["TIERCAST_ENTRY_ID"], sys.stdin.read(), file=book)
+os.rmdir(lock)
+"""
+
+
+def write_document(world, servers=("a1", "a2"), outbox=("sales/{site}/{server}/", "logs/{server}/")):
+    document = {
+        "schema": "tiercast/2",
+        "keys": {"report": ["status/{site}/{server}/"], "outbox": outbox},
+        "sites": {"north": {"servers": {name: PLACES[name].address for name in servers}}},
+    }
+    path = world.root / "system.json"
+    path.write_text(json.dumps(document))
+    return str(path)
+
+
+def run(world, *words, code=0):
+    ran = world.run(*words)
+    assert ran.code == code, (ran, world.log_ends(10))
+    return ran
+
+
+def at(world, server, *words, code=0):
+    return run(world, *words, "--dir", str(world.directory(server)), code=code)
+
+
+def local(world, server):
+    return tiercast.Local(world.directory(server))
+
+
+def backlog(world, server):
+    return json.loads(run(world, "describe", server, "-o", "json").out).get("outbox")
+
+
+def restart(world, server):
+    world.cut_power([server])
+    world.start(server)
+    town.until(
+        lambda: (
+            world.run("kv", "del", f"status/north/{server}/x", "--dir", str(world.directory(server))).code
+            == 0
+        ),
+        server,
+    )
+
+
+@pytest.fixture(scope="module")
+def world():
+    with loaded_commands.World(PLACES) as world, pytest.MonkeyPatch.context() as patch:
+        patch.setenv("TIERCAST_CONTEXT_FILE", str(world.context_file))
+        at(
+            world,
+            "hq",
+            "server",
+            "init",
+            "--name",
+            "hq",
+            "--address",
+            PLACES["hq"].address,
+            "--site",
+            "central",
+        )
+        world.start("hq")
+        tiercast.Client(retry=120).status()
+        for name in ("a1", "a2"):
+            run(world, "server", "enroll", name, "-o", str(world.root / f"{name}.identity"))
+            world.start(name, world.root / f"{name}.identity")
+        run(world, "apply", write_document(world), "--yes", "--wait", "none")
+        town.until(
+            lambda: world.run("status", "-o", "json").out.count('"converged"') and _has_outbox(world),
+            "the start",
+            120,
+        )
+        yield world
+
+
+def _has_outbox(world):
+    return all(
+        "sales/north" in world.run("kv", "send", "x/", "x", "--dir", str(world.directory(name))).talk
+        for name in ("a1", "a2")
+    )
+
+
+@pytest.fixture
+def client(world):
+    return tiercast.Client(retry=120)
+
+
+def test_a_reported_key_reaches_the_store_and_only_its_server_writes_it(world, client):
+    at(world, "a2", "kv", "put", "status/north/a2/till", "open", "--wait")
+    listed = json.loads(run(world, "kv", "get", "status/", "--prefix", "-o", "json").out)
+    assert [(item["key"], item["value"]) for item in listed["items"]] == [
+        ("/kv/status/north/a2/till", "open")
+    ]
+    assert [(one["server"], one["online"], one["age_s"]) for one in listed["reporters"]] == [("a2", True, 0)]
+    for write in (
+        lambda: client.put("status/north/a2/till", "closed"),
+        lambda: client.put("sales/north/a2/forged", "1"),
+        lambda: client.delete("status/", prefix=True),
+    ):
+        with pytest.raises(tiercast.NotAllowedError):
+            write()
+    with pytest.raises(tiercast.UsageError):
+        local(world, "a1").put("status/north/a2/till", "closed")
+    assert local(world, "a2").put("status/north/a2/door", b"\xff", wait=120).committed
+    assert local(world, "a2").delete("status/north/a2/till", wait=120).committed
+    assert [item.data for item in client.get_prefix("status/")] == [b"\xff"]
+
+
+def test_the_largest_entry_arrives_and_a_larger_one_is_rejected(world, client):
+    value = bytes(range(256)) * (limits.OUTBOX_ENTRY_BYTES // 256)
+    sent = local(world, "a2").send("logs", value, wait=120)
+    assert (sent.committed, sent.key) == (True, f"/kv/logs/a2/{sent.id}")
+    with pytest.raises(tiercast.TooLargeError):
+        local(world, "a2").send("logs", value + b"x")
+    taken = []
+    assert client.take("logs/", taken.append) == 1
+    assert [(entry.id, entry.data) for entry in taken] == [(sent.id, value)]
+
+
+def test_entries_from_an_outage_and_a_power_cut_are_each_taken_once_and_in_order(world, client):
+    world.cut_power(["hq"])
+    sent = {
+        name: [local(world, name).send("sales/", f"{name}-{n}").id for n in range(4)] for name in ("a1", "a2")
+    }
+    restart(world, "a2")
+    unconfirmed = at(
+        world, "a2", "kv", "send", "sales/", "a2-4", "--wait", "--timeout", "100ms", code=exits.Exit.TIMED_OUT
+    )
+    sent["a2"].append(unconfirmed.last)
+    world.start("hq")
+    town.until(lambda: len(client.get_prefix("sales/")) == 9, "the delivery", 120)
+    run(world, "kv", "take", "sales/", "--", "sh", "-c", "exit 3", code=3)
+    book = world.root / "book"
+    commands = [
+        ("kv", "take", prefix, "--", sys.executable, "-S", "-c", BOOK, str(book))
+        for prefix in ("sales/", "sales/north/")
+    ]
+    consumers = [world.begin(*words) for words in commands]
+    assert [world.ended(one, (), 0).code for one in consumers] == [0, 0]
+    lines = pathlib.Path(book).read_text().splitlines()
+    for name, ids in sent.items():
+        assert [line for line in lines if f" {name}-" in line] == [
+            f"{one} {name}-{n}" for n, one in enumerate(ids)
+        ]
+    assert not client.get_prefix("sales/")
+
+
+def test_a_backlog_is_shown_and_is_delivered_when_its_prefix_returns(world, client):
+    world.cut_power(["hq"])
+    sent = local(world, "a2").send("logs/", "late")
+    world.cut_power(["a2"])
+    world.start("hq")
+    client.status()
+    assert "no longer lists logs/{server}/" in str(
+        run(
+            world,
+            "apply",
+            write_document(world, outbox=["sales/{site}/{server}/"]),
+            "--yes",
+            "--wait",
+            "none",
+        )
+    )
+    assert "may be out of date: a2" in run(world, "kv", "get", "status/", "--prefix").talk
+    world.start("a2")
+    town.until(lambda: (backlog(world, "a2") or {}).get("entries") == 1, "the backlog", 120)
+    assert "1 entry (4 B) undelivered" in run(world, "describe", "a2").out
+    assert "outbox_backlog_entries 1" in at(world, "a2", "server", "metrics").out
+    assert "a2 has not delivered 1 entry" in str(world.run("plan", write_document(world, servers=["a1"])))
+    assert "a2 has not delivered 1 entry" in world.run("server", "expel", "a2").talk
+    run(world, "apply", write_document(world), "--yes", "--wait", "none")
+    town.until(lambda: client.get(sent.key), "the delivery", 120)
+    town.until(lambda: not backlog(world, "a2").get("entries"), "the end of the backlog", 120)
