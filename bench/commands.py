@@ -21,6 +21,7 @@ COMMANDS = {
     "jobs": "bench.api.jobs:jobs",
     "kv": "bench.kv.command:kv",
     "lines": "bench.lines.command:lines",
+    "outbox": "bench.outbox.command:outbox",
     "pages": "bench.api.browser:pages",
     "propagation": "bench.propagation.command:propagation",
     "report": "bench.report:report",

@@ -68,11 +68,11 @@ def lines(form: str, texts: tuple[str, ...], peers: str, **options: Any) -> int:
     )
     chosen = propagation.systems_of(peers, systems.PEERS)
     links.Tree(sites=settings.sites, servers=settings.servers, tls=True, directory=settings.directory).check()
-    _enter_private_network()
+    enter_private_network()
     return showing.run(showing.Showing(form, settings.directory), run.run(settings, chosen))
 
 
-def _enter_private_network() -> None:
+def enter_private_network() -> None:
     """Move this process to a new network namespace, so that the machine's own routes stay unchanged. Raises
     `UsageError` if that is not possible.
     """

@@ -1,0 +1,109 @@
+"""Drains the outboxes of real servers. Each branch has one server with a relay."""
+
+import asyncio
+import contextlib
+import json
+import os
+import time
+from collections.abc import AsyncIterator
+
+import tiercast
+from bench.demo import addresses, cluster, observe, story
+from bench.outbox import workload
+from coordinator import limits
+from coordinator.hop.outbox import log
+from coordinator.host import clock, procfs, settings
+
+OFFICE = addresses.Place("hq", "central", "127.0.70.1")
+TEMPLATE = "/kv/sales/{server}/"
+
+
+def _document(branches: list[addresses.Place], *, is_slow: bool, has_outbox: bool) -> str:
+    network = {"network": "private"} if is_slow else {}
+    server = {"address": OFFICE.address, "public": workload.BEHIND_LINE}
+    office: dict[str, object] = {OFFICE.site: {"servers": {OFFICE.name: server}}} if is_slow else {}
+    return json.dumps(
+        {
+            "schema": "tiercast/2",
+            "keys": {"outbox": [TEMPLATE if has_outbox else "unused/{server}/"]},
+            "sites": office | {one.site: {"servers": {one.name: one.address}, **network} for one in branches},
+        }
+    )
+
+
+def _apply(world: cluster.World, document: str, wait: str) -> None:
+    (world.root / "system.json").write_text(document, encoding="utf-8")
+    story.good(world.run("apply", "system.json", "--yes", "--wait", wait, "--timeout", story.WAIT))
+
+
+def _prepare(world: cluster.World, branches: list[addresses.Place], load: workload.Load) -> list[list[str]]:
+    """Start a system whose document lacks the outbox, so that the backlogs wait. Return each branch's keys."""
+    words = ("--name", OFFICE.name, "--address", OFFICE.address, "--site", OFFICE.site)
+    story.good(world.run("server", "init", *words, "--dir", str(world.directory(OFFICE.name))))
+    world.start(OFFICE.name)
+    os.environ["TIERCAST_CONTEXT_FILE"] = str(world.context_file)
+    tiercast.Client(retry=story.READY_S).status()
+    document = _document(branches, is_slow=load.is_slow, has_outbox=False)
+    _apply(world, document, "none")
+    keys = []
+    for branch in branches:
+        identity = world.root / f"{branch.name}.identity"
+        story.good(world.run("server", "enroll", branch.name, "-o", str(identity)))
+        folder = settings.Layout(world.directory(branch.name)).outbox
+        outbox = log.Log(folder, TEMPLATE, clock.SystemClock(), clock.SystemRandom())
+        keys.append([f"sales/{branch.name}/{one.id}" for part in load.parts() for one in outbox.append(part)])
+        world.start(branch.name, identity)
+    _apply(world, document, "all")
+    return keys
+
+
+def _await_keys(client: tiercast.Client, keys: list[str]) -> float:
+    deadline = time.monotonic() + workload.LONGEST_S
+    for key in keys:
+        while client.get(key) is None:
+            if time.monotonic() > deadline:
+                raise observe.UnseenError(f"the entry {key} did not arrive")
+            time.sleep(workload.POLL_S)
+    return time.monotonic()
+
+
+def _drain(world: cluster.World, branches: list[addresses.Place], load: workload.Load) -> workload.Drained:
+    keys, client = _prepare(world, branches, load), tiercast.Client(retry=story.READY_S)
+    (world.root / "system.json").write_text(
+        _document(branches, is_slow=load.is_slow, has_outbox=True), encoding="utf-8"
+    )
+    began, skipped = time.monotonic(), 0
+    client.apply(world.root / "system.json")
+    if load.is_slow:
+        began, skipped = _await_keys(client, keys[0][:1]), len(client.get_prefix("sales/"))
+    ended = _await_keys(client, [of_branch[load.awaited - 1] for of_branch in keys])
+    status = (procfs.PROC / str(world.shells[branches[0].name].pid) / "status").read_text()
+    peak_bytes = int(status.partition("VmHWM:")[2].split()[0]) * 1024
+    return workload.Drained(load.branches * load.awaited - skipped, ended - began, peak_bytes)
+
+
+@contextlib.asynccontextmanager
+async def _line_end(address: str) -> AsyncIterator[None]:
+    """The emulator returns a packet to the address from which it came, so the coordinator must seem to listen there."""
+
+    async def copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with contextlib.closing(writer), contextlib.suppress(OSError):
+            while data := await reader.read(limits.CHUNK_BYTES):
+                writer.write(data)
+                await writer.drain()
+
+    async def forward(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with contextlib.closing(writer), contextlib.suppress(OSError):
+            from_office, to_office = await asyncio.open_connection(OFFICE.address, limits.PORT_MIC)
+            await asyncio.gather(copy(reader, to_office), copy(from_office, writer))
+
+    with contextlib.closing(await asyncio.start_server(forward, [address, "127.0.0.1"], limits.PORT_MIC)):
+        yield
+
+
+async def drain(load: workload.Load) -> workload.Drained:
+    """Measure from the apply that lets the entries in or, on a slow line, from the arrival of the first entries."""
+    branches = [addresses.Place(f"a{n}", f"b{n}", f"127.0.70.{11 + n}") for n in range(load.branches)]
+    async with _line_end(branches[0].address):
+        with cluster.World({one.name: one for one in (OFFICE, *branches)}) as world:
+            return await asyncio.to_thread(_drain, world, branches, load)
