@@ -40,7 +40,10 @@ def _copy(source, target, links):
 
 
 def _reopen(number, path):
-    copy = os.open(path, fcntl.fcntl(number, fcntl.F_GETFL))
+    with contextlib.ExitStack() as readers:
+        if stat.S_ISFIFO(os.fstat(number).st_mode):  # a pipe without a reader cannot be opened for writing
+            readers.callback(os.close, os.open(path, os.O_RDONLY | os.O_NONBLOCK))
+        copy = os.open(path, fcntl.fcntl(number, fcntl.F_GETFL))
     with contextlib.suppress(OSError):  # a pipe has no position
         os.lseek(copy, os.lseek(number, 0, os.SEEK_CUR), os.SEEK_SET)
     with open(f"/proc/self/fdinfo/{number}") as info:
