@@ -39,6 +39,7 @@ LOOK_S = 0.1
 DELETED = (
     "active.json",
     "bundle",
+    "clock",
     "jobs",
     "exec",
     "joining",
@@ -46,6 +47,7 @@ DELETED = (
     "nodes",
     "published",
     "releases",
+    "reserve",
     "run",
     "secrets",
     "snapshots",

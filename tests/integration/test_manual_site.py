@@ -23,7 +23,7 @@ async def test_the_web_role_serves_the_manual_with_a_working_search(tmp_path, mo
             await page.goto(f"{person.place}/docs/")
         await page.get_by_label("Search the manual").press_sequentially("passphrase")
         await page.locator("#mkdocs-search-results").get_by_role("link", name="Create a backup").click()
-        await expect(page.get_by_role("heading", level=1)).to_have_text("Back up and restore")
+        await expect(page.get_by_role("heading", level=1)).to_have_text("Backup and recovery")
         assert person.wrong == []
         outside = await page.request.get(f"{person.place}/docs/..%2fpages/main.js")
         assert outside.status == 404

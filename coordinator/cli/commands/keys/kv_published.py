@@ -108,7 +108,7 @@ def page(
         msgspec.structs.replace(item, value="") if keys_only else item for item in keys.items[:limit]
     )
     ranged = kv.Ranged(revision=keys.revision, items=items, more=len(items) < len(keys.items))
-    return ranged, msgspec.json.encode(msgspec.structs.asdict(keys) | msgspec.structs.asdict(ranged))
+    return ranged, msgspec.json.encode(msgspec.structs.asdict(keys) | {"items": items, "more": ranged.more})
 
 
 def events(
