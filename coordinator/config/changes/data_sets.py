@@ -65,7 +65,8 @@ def obstacles(
         if not heirs:
             yield from _replaced(pair, members, fresh)
         elif len(set(map(_set_of, heirs))) > 1:
-            yield _split(members, heirs)
+            if not _is_dissolved(pair.old, members, heirs):
+                yield _split(members, heirs)
         elif states is not None:
             yield from _handed_over(members, heirs, states, older)
         for before in members:
@@ -96,9 +97,12 @@ def risk_on(server: names.ServerName, old: expansion.Expanded, new: expansion.Ex
 
 
 def warnings(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[str]:
-    """Yield a warning for each standby set whose instances get another directory for their data."""
+    """Yield a warning for each standby set that is dissolved, or whose instances get another directory for their data."""
     for contest in standby.recorded_contests(old).values() if expansion.has_parameter(old, "standby") else ():
         pairs = [(standby.role_of(old, one), standby.role_of(new, one)) for one in contest.instances]
+        heirs = [after for _before, after in pairs if after]
+        if heirs[1:] and _is_dissolved(old, [before for before, _after in pairs if before], heirs):
+            yield f"{_listed(heirs)} will no longer form a group, so each will accept writes to its own copy of the data"
         for key in _DIRECTORIES:
             if moved := [
                 after for before, after in pairs if before and after and _moved_key(before, after) == key
@@ -180,6 +184,16 @@ def _combined(old: _Copies, new: _Copies) -> Iterator[_Obstacle]:
                 ),
                 concerns=_servers(running),
             )
+
+
+def _is_dissolved(old: expansion.Expanded, members: list[_Role], heirs: list[_Role]) -> bool:
+    """Return whether a group that no program follows becomes independent roles. That takes the removal of both `group`
+    and `standby` from every role, so it is not an oversight, and it sends no program to a stale copy.
+    """
+    if not all(one.group for one in members) or any(one.group or one.lease for one in heirs):
+        return False
+    users = (*expansion.programs(old), *old.seconds)
+    return not any(_set_of(members[0]) in active_references.followed(old, one) for one in users)
 
 
 def _split(members: list[_Role], heirs: list[_Role]) -> _Obstacle:

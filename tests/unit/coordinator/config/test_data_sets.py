@@ -171,6 +171,15 @@ def test_a_group_cannot_be_split_into_instances_that_all_accept_writes(change):
     assert rules(active, after(active, GROUP, change)) == ["D14"]
 
 
+def test_a_group_that_no_program_follows_can_be_dissolved_with_a_warning():
+    dissolve = "templates: {pg: {group: null, params: {standby: null, synced: null}}}"
+    followed, unused = after(None, GROUP), after(None, SHOP_ALONE, GROUP)
+    assert rules(followed, after(followed, GROUP, dissolve)) == ["D14"]
+    result = plan(unused, after(unused, SHOP_ALONE, GROUP, dissolve))
+    assert not result.refusals
+    assert any("will no longer form a group" in str(one) for one in result.warnings)
+
+
 def test_an_instance_is_not_removed_while_a_branch_has_yet_to_start_its_standby():
     alone, group = after(None, SHOP_ALONE), after(None, SHOP_ALONE, GROUP)
     second = after(group, SHOP_ALONE, GROUP, ONLY_SECOND)
