@@ -183,8 +183,17 @@ class ServerShell:
         self._secrets = secret_sync.SecretSync(
             place.layout, place.ground, self.machine, needs, self._bundle.ask, self.driver.feed
         )
-        join = functools.partial(self._upward.ask, join_messages.JOIN)
         self._failover = failover.Failover(place.layout, self.machine, place.ground, boot)
+        self._set_up_streams()
+        self._tasks: anyio.abc.TaskGroup
+        self._stopped = anyio.Event()
+        self._listeners = listeners.Listeners(self._listen_at, self._addresses)
+        self._orders: dict[names.NodeName, anyio.Lock] = {}
+
+    def _set_up_streams(self) -> None:
+        """Create the handlers of the streams that other servers open to this one."""
+        place = self._place
+        join = functools.partial(self._upward.ask, join_messages.JOIN)
         assert place.ground.own is not None
         join_endpoint = enrollment.Door(self._presented_identity, join, place.ground.clock)
         self._voters = voter_links.Listener(place.ground.own, self._failover.respond_to_server)
@@ -192,10 +201,6 @@ class ServerShell:
         self._streams = streams.Router(
             {streams.JOIN: join_endpoint, streams.VOTES: self._voters, streams.REPLICAS: replicas}
         )
-        self._tasks: anyio.abc.TaskGroup
-        self._stopped = anyio.Event()
-        self._listeners = listeners.Listeners(self._listen_at, self._addresses)
-        self._orders: dict[names.NodeName, anyio.Lock] = {}
 
     def _restore_running_revision(self) -> None:
         """Tell the state machine which revision ran before the agent started, and since when it is unconfirmed."""
