@@ -144,6 +144,7 @@ URGENT_CHANGE: Final = behaviour(5, "an urgent change")
 SKIPPED_FREEZE: Final = behaviour(5, "a change that skips a frozen site")
 UPGRADE: Final = behaviour(5, "an upgrade through the tree", Reader.COORDINATOR)
 NOTIFICATIONS: Final = behaviour(6, "a receiver of notifications", Reader.COORDINATOR)
+UPLINK: Final = behaviour(6, "a limit for the uplink of the master site", Reader.COORDINATOR)
 PENDING_RESTARTS: Final = behaviour(5, "a restart with its own conditions for each server")
 HANDOVER: Final = behaviour(6, "a handover before the active instance is removed")
 

@@ -71,6 +71,8 @@ class Progress(msgspec.Struct, frozen=True, array_like=True):
     """Why the download is stalled. The download resumes automatically."""
     failure: Text = ""
     """An error code if an operator must fix the problem, for example because the disk is full."""
+    is_queued: bool = False
+    """Whether the coordinator is serving other sites first."""
 
     @property
     def text(self) -> str:
@@ -78,6 +80,8 @@ class Progress(msgspec.Struct, frozen=True, array_like=True):
         parts = [f"{self.done * 100 // self.total}%"] if self.total else []
         if self.problem:
             parts.append(self.problem if self.failure else f"retrying: {self.problem}")
+        elif self.is_queued:
+            parts.append("queued behind other sites")
         elif self.total and self.done >= self.total:
             parts.append("verifying")
         elif self.left_s is not None:
@@ -92,7 +96,9 @@ def _format_duration(seconds: int) -> str:
 
 
 class Waiting(Message, frozen=True, tag=6):
-    """A response which says that the server is still fetching or packing the artifact."""
+    """A response which says that the server is still fetching or packing the artifact, or is serving other sites
+    first. If it arrives between two `Data` messages, a client before protocol 6 reconnects and resumes its download.
+    """
 
     progress: Progress
 

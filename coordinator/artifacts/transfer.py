@@ -22,6 +22,7 @@ from coordinator.support import backoff
 QUEUE_S = 0.4
 WINDOW_MIN_BYTES, WINDOW_MAX_BYTES = 8 * 1024, 4 * 1024 * 1024
 CHUNK_MIN_BYTES = 4 * 1024
+CHUNK_S = 0.14  # every chunk costs CPU time at both ends, but the queue must hold more than two of them
 RETRY_FIRST_S, RETRY_LIMIT_S = 0.2, 5.0
 DAMAGED_RETRY_LIMIT_S = 600.0  # each attempt downloads the whole pack again
 BYPASS_AFTER_S = 60.0  # a relay that restarts is back long before that
@@ -93,13 +94,14 @@ class Window:
     network's delay, as in LEDBAT (RFC 6817).
     """
 
-    def __init__(self) -> None:
+    def __init__(self, fastest_s: float = math.inf) -> None:
         self.size = float(WINDOW_MIN_BYTES)
-        self._fastest_s = math.inf
+        self._fastest_s = fastest_s
 
     @property
     def chunk_bytes(self) -> int:
-        return min(messages.CHUNK_BYTES, max(CHUNK_MIN_BYTES, int(self.size) // 8))
+        bytes_per_s = self.size / (self._fastest_s + QUEUE_S)
+        return min(messages.CHUNK_BYTES, max(CHUNK_MIN_BYTES, int(bytes_per_s * CHUNK_S)))
 
     def measure(self, length: int, round_trip_s: float) -> None:
         """Grow the window while responses arrive without much queueing delay, and shrink it when they are
@@ -125,6 +127,11 @@ class Download:
         self._bypass = False
         self._offer: messages.Offer | None = None
         self._window = Window()
+        self._connected_at = now
+        self._first_response_s = math.inf
+        """The round trip of the `Want`. A download that has waited for its turn starts on an uplink that others have
+        filled, and would mistake their queue for the delay of the line.
+        """
         self._requested = 0
         self._pending: collections.deque[tuple[int, float]] = collections.deque()
         """The length and the time of each unanswered `Read`."""
@@ -136,12 +143,11 @@ class Download:
     def handle(self, event: Input, now: float) -> tuple[Output, ...]:
         match event:
             case Connected():
+                self._connected_at, self._first_response_s = now, math.inf
                 return (self._want,)
-            case messages.Waiting(progress) if self._offer is None:
+            case messages.Waiting(progress) if self._offer is None or progress.is_queued:
                 self._record_response(now)
-                self.progress = (
-                    progress if progress.total or progress.problem else self._stalled_progress("", "")
-                )
+                self._wait(progress, now)
                 return ()
             case messages.Offer() if self._offer is None and event.base in ("", *self._want.bases):
                 self._record_response(now)
@@ -165,6 +171,16 @@ class Download:
 
     def _record_response(self, now: float) -> None:
         self._heard_at, self._was_served = now, True
+        self._first_response_s = min(self._first_response_s, now - self._connected_at)
+
+    def _wait(self, progress: messages.Progress, now: float) -> None:
+        if self._offer is None and (progress.total or progress.problem):
+            self.progress = progress
+        else:
+            self.progress = messages.Progress(
+                self.progress.done, self.progress.total, is_queued=progress.is_queued
+            )
+            self._arrivals = collections.deque([(now, self.progress.done)])
 
     def _stalled_progress(self, problem: str, failure: str) -> messages.Progress:
         return messages.Progress(self.progress.done, self.progress.total, None, problem[:400], failure)
@@ -175,7 +191,7 @@ class Download:
         if not is_retried_install:  # the failure stays visible until the installation has succeeded
             self.progress = messages.Progress()
         self.progress = msgspec.structs.replace(self.progress, done=size, total=self._offer.size)
-        self._requested, self._window = size, Window()
+        self._requested, self._window = size, Window(self._first_response_s)
         self._arrivals = collections.deque([(now, size)])
         return self._request(now)
 

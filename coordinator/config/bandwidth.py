@@ -1,6 +1,6 @@
-"""Reads the bandwidth limit of a site.
+"""Reads the bandwidth limits of a site.
 
-The limit is stored in a site label (see `rollout_settings.portable`), because older servers accept any label but
+Each limit is stored in a site label (see `rollout_settings.portable`), because older servers accept any label but
 reject unknown keys.
 """
 
@@ -9,13 +9,26 @@ from coordinator.config import model
 from coordinator.support import units
 
 LABEL = "tiercast.bandwidth"
+UPLINK_LABEL = "tiercast.uplink"
 MIN_BYTES_PER_S = limits.BANDWIDTH_MIN_KBIT * 1000 / 8
 
 
 def bytes_per_s(document: model.Document, site: names.SiteName) -> float | None:
     """Return how fast artifacts may be sent to a site, or None if there is no limit."""
+    return _limit(document, site, LABEL)
+
+
+def uplink_bytes_per_s(document: model.Document) -> float | None:
+    """Return how fast the master site may send to all other sites together, or None if there is no limit."""
+    masters = (name for name, site in document.sites.items() if site.type != "communication")
+    return next(filter(None, (_limit(document, name, UPLINK_LABEL) for name in masters)), None)
+
+
+def _limit(document: model.Document, site: names.SiteName, label: str) -> float | None:
     entry = document.sites.get(site)
+    if entry is None or label not in entry.labels:
+        return None
     try:
-        return None if entry is None else max(MIN_BYTES_PER_S, units.bytes_per_s(entry.labels.get(LABEL, "")))
+        return max(MIN_BYTES_PER_S, units.bytes_per_s(entry.labels[label]))
     except ValueError:
         return None

@@ -126,6 +126,8 @@ def _unreadable(
 async def _ignored(ctx: context.RequestContext, protocol: int) -> AsyncIterator[str]:
     if protocol < features.NOTIFICATIONS.since and receivers.of(ctx.state.document):
         yield "the release sends no notifications, and rejects a document with the section `notify`"
+    if protocol < features.UPLINK.since and bandwidth.uplink_bytes_per_s(ctx.state.document):
+        yield "the release ignores the `uplink` of the master site, and rejects a document with that key"
     if protocol >= features.WINDOW.since:
         return
     labels = {label for site in ctx.state.document.sites.values() for label in site.labels}

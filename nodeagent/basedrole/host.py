@@ -52,6 +52,7 @@ class Host:
         self.releases: pathlib.Path | None = None
         """The folder of the server's artifacts."""
         self._awaiting: tuple[events.WantedRole, ...] = ()
+        self._awaiting_since = 0.0
         self._lacking: dict[names.RoleName, str] = {}
         self._inbox: deque[events.Input] = deque()
         self._dirty: set[names.RoleName] = set()
@@ -71,6 +72,7 @@ class Host:
         wanted = tuple(map(_normalize, roles))
         awaiting = start_gate.awaiting(self.releases, self._secrets, wanted)
         self._awaiting, self._lacking = tuple(item for item in wanted if item.name in awaiting), awaiting
+        self._awaiting_since = self._clock.monotonic()
         self._put(events.Configured(view, wanted, given_up, awaiting, addresses or {}))
 
     def retry(self) -> None:
@@ -154,7 +156,9 @@ class Host:
             self._inbox.append(events.Tick())
 
     async def _await_downloads(self) -> None:
-        with anyio.move_on_after(start_gate.LOOK_S):
+        now, deadline = self._clock.monotonic(), self._machine.deadline
+        delay_s = start_gate.look_s(now - self._awaiting_since)
+        with anyio.move_on_after(delay_s if deadline is None else min(delay_s, max(0.0, deadline - now))):
             await self._wake.wait()
         awaiting = start_gate.awaiting(self.releases, self._secrets, self._awaiting)
         if awaiting != self._lacking:

@@ -10,7 +10,12 @@ from coordinator.propagation.protocol import messages
 from nodeagent.basedrole import events
 from nodeagent.supervision import secret_cache
 
-LOOK_S = 0.1
+LOOK_S, LONGEST_LOOK_S = 0.1, 1.0
+
+
+def look_s(waited_s: float) -> float:
+    """Return the time until the next check. The checks become rarer, because a download may take hours."""
+    return min(LONGEST_LOOK_S, max(LOOK_S, waited_s / 10))
 
 
 def awaiting(

@@ -611,7 +611,7 @@ class Shell:
         verdict = self._verdict()
         if verdict == self._reported:
             return ()
-        self._reported = verdict
+        earlier, self._reported = self._reported, verdict
         self._epoch = names.Epoch(self._epoch.boot, self._epoch.seq + 1)
         outputs = self.subscriber.send_ack(verdict.state(self._epoch))
         facts = {
@@ -619,5 +619,10 @@ class Shell:
             "reached": verdict.level.word,
             "outcome": verdict.outcome.value,
         }
-        note = hop.Note(hop.Severity.INFO, "server acks", facts)
-        return (note, *(output for output in outputs if isinstance(output, _OUTWARD)))
+        is_news = earlier is None or (earlier.version, earlier.level, earlier.outcome) != (
+            verdict.version,
+            verdict.level,
+            verdict.outcome,
+        )
+        notes = [hop.Note(hop.Severity.INFO, "server acks", facts)] if is_news else []
+        return (*notes, *(output for output in outputs if isinstance(output, _OUTWARD)))

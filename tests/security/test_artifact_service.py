@@ -6,7 +6,7 @@ import time
 import anyio
 import pytest
 
-from coordinator.artifacts import messages, store
+from coordinator.artifacts import admission, messages, store
 from coordinator.hop import credentials, serve
 from coordinator.hop.artifacts import depot, download, replication, service
 from coordinator.host import clock
@@ -21,6 +21,7 @@ class Tree:
     def __init__(self, folder, tasks):
         self.folder, self.tasks, self.signed = folder, tasks, cluster.Cluster()
         self.listeners, self.bytes_per_s, self.sites = [], None, {"north", "central"}
+        self.uplink_bytes_per_s, self.ranks = None, {}
 
     def depot(self, name, *sources, shows=None, is_relay=False):
         own = credentials.Credentials(
@@ -39,14 +40,24 @@ class Tree:
 
         def terms(client):
             return service.Terms(
-                None if is_relay else self.bytes_per_s, may_replicate=client.site == "central"
+                None if is_relay else self.bytes_per_s,
+                may_replicate=client.site == "central",
+                uses_uplink=not is_relay,
             )
 
         async def serves_site(client, _digest):
             return client.site in self.sites
 
         served = service.Service(
-            artifacts, service.Policy(content, terms, fetches_on_demand=is_relay, serves_site=serves_site)
+            artifacts,
+            service.Policy(
+                content,
+                terms,
+                fetches_on_demand=is_relay,
+                serves_site=serves_site,
+                rank=lambda client, _digest: self.ranks.get(client.name, admission.Rank()),
+                uplink_bytes_per_s=lambda: self.uplink_bytes_per_s,
+            ),
         )
         listener = await serve.serve("127.0.0.1", 0, artifacts.uplink.own, None, strangers=served)
         self.listeners.append((served, listener))
@@ -120,6 +131,32 @@ async def test_a_site_shares_one_bandwidth_limit(tree):
     tree.bytes_per_s, began = 300_000, time.monotonic()
     await tree.fetch(tree.depot("n1", tree.address), tree.depot("n2", tree.address))
     assert time.monotonic() - began > 0.7 * 2 * len(DATA) / tree.bytes_per_s
+
+
+async def test_all_transfers_share_the_limit_of_the_uplink(tree):
+    tree.uplink_bytes_per_s, began = 300_000, time.monotonic()
+    await tree.fetch(tree.depot("n1", tree.address), tree.depot("c2", tree.address))
+    assert time.monotonic() - began > 0.7 * 2 * len(DATA) / tree.uplink_bytes_per_s
+
+
+async def test_an_urgent_transfer_pauses_another_one_which_resumes_on_the_same_connection(tree, monkeypatch):
+    monkeypatch.setattr(admission, "MIN_SLOTS", 1)
+    monkeypatch.setattr(admission, "ROUND_S", 3600.0)
+    monkeypatch.setattr(service, "QUEUED_S", 0.01)
+    await tree.coordinator.has_pack(tree.digest, 30)
+    tree.ranks = {"n1": admission.Rank(stage=1)}
+    later, canary = [await download.connect(tree.depot(name).uplink, tree.address) for name in ("n1", "n2")]
+    for stream in (later, canary):
+        await download.send(stream, messages.Want(tree.digest, "shop/1"))
+        assert isinstance(await download.receive(stream), messages.Offer)
+    await download.send(later, messages.Read(0, 8))
+    assert await download.receive(later) == messages.Waiting(messages.Progress(is_queued=True))
+    canary.close()
+    with anyio.fail_after(30):
+        while isinstance(response := await download.receive(later), messages.Waiting):
+            pass
+    later.close()
+    assert response == messages.Data(tree.coordinator.store.pack(tree.digest).read_bytes()[:8])
 
 
 async def test_a_relay_serves_its_cache_without_the_coordinator_and_replaces_a_damaged_pack(tree):

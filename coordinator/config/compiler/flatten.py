@@ -15,6 +15,7 @@ import msgspec
 from coordinator import limits, names
 from coordinator import role as role_api
 from coordinator.config import (
+    bandwidth,
     core_params,
     expansion,
     findings,
@@ -391,6 +392,7 @@ class _Flattener:
         blueprint = site.blueprint
         private = {networks.LABEL: networks.PRIVATE} if blueprint.field("network") == networks.PRIVATE else {}
         heartbeat = {site_heartbeat.LABEL: text} if (text := blueprint.field("heartbeat")) else {}
+        uplink = {bandwidth.UPLINK_LABEL: text} if (text := blueprint.field("uplink")) else {}
         periods = maintenance_windows.as_text(blueprint.field("window") or "")
         window = {maintenance_windows.LABEL: periods} if periods else {}
         assert site.type is not None
@@ -399,7 +401,7 @@ class _Flattener:
             type=site.type,
             domains=site.domains or (),
             description=blueprint.field("description") or "",
-            labels=site.labels | private | heartbeat | window | commands | notify,
+            labels=site.labels | private | heartbeat | uplink | window | commands | notify,
             former=site.former,
             timezone=blueprint.field("timezone") or "",
             bandwidth=blueprint.field("bandwidth") or "",

@@ -5,7 +5,14 @@ from typing import Any
 
 import msgspec
 
-from coordinator.config import findings, maintenance_windows, networks, public_addresses, site_heartbeat
+from coordinator.config import (
+    bandwidth,
+    findings,
+    maintenance_windows,
+    networks,
+    public_addresses,
+    site_heartbeat,
+)
 from coordinator.config.compiler import layout, source
 
 Path = findings.Path
@@ -83,6 +90,7 @@ class Origins:
         fields: dict[Path, Path] = {
             ("labels", networks.LABEL): ("network",),
             ("labels", site_heartbeat.LABEL): ("heartbeat",),
+            ("labels", bandwidth.UPLINK_LABEL): ("uplink",),
             ("labels", maintenance_windows.LABEL): ("window",),
         }
         return self._deepest((path for path, _layer in layers), fields.get(below, below))

@@ -171,6 +171,12 @@ class SiteTemplate(_Struct, frozen=True):
             "The maximum bandwidth for artifact transfers to the site, and for `tiercast cp` and `exec` from it, such as `256kbit` or `2Mbit`. The default is no limit."
         ),
     ] = None
+    uplink: Annotated[
+        str | None,
+        described(
+            "For the master site: the maximum bandwidth for its transfers to all other sites together, such as `10Mbit`. The default is no limit."
+        ),
+    ] = None
     heartbeat: Annotated[
         str | None,
         described(

@@ -15,7 +15,7 @@ import pathlib
 import re
 import socket
 import zlib
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator
 
 import anyio
 import anyio.to_thread
@@ -32,6 +32,7 @@ from coordinator.trust import connection_limit
 
 ROOM = 32  # the machines of several sites; the others try again
 BLOCK_BYTES = 256 * 1024  # takes seconds on a slow line, and little is lost if the line fails
+PIECE_BYTES = 16 * 1024  # the other transfers on a limited uplink wait for one piece
 DATA, WAITING, REJECTED, UNAVAILABLE = b"D", b"W", b"R", b"U"
 _REQUEST = re.compile(rb"([0-9a-f]{12}) ([0-9a-f]{64})(?: ([0-9]{1,12}))?\n")
 _FINAL = frozenset({errors.UnauthenticatedError.code, errors.NotAllowedError.code, errors.NotFoundError.code})
@@ -42,8 +43,18 @@ _LOG = logs.Log("install")
 class Service:
     """Serves the downloads of new machines on one listening port."""
 
-    def __init__(self, artifacts: depot.Depot, ask: enrollment.Ask, *, is_relay: bool) -> None:
-        """Create the service. `ask` relays a request to the coordinator."""
+    def __init__(
+        self,
+        artifacts: depot.Depot,
+        ask: enrollment.Ask,
+        *,
+        is_relay: bool,
+        pace: Callable[[int], Awaitable[None]] | None = None,
+    ) -> None:
+        """Create the service. `ask` relays a request to the coordinator, and `pace` waits until the uplink may carry
+        a number of bytes.
+        """
+        self._pace = pace
         self._depot, self._ask, self._is_relay = artifacts, ask, is_relay
         self._sources = rate_limit.Buckets(enrollment.SOURCES)
         self._quiet = connection_limit.Crowd(enrollment.ROOM)
@@ -93,7 +104,11 @@ class Service:
             await _send(connected, _frame(WAITING, b""))
         frames = _frames(self._depot.store.files(permit.digest), int(request[3]), 1 if self._is_relay else 6)
         while frame := await anyio.to_thread.run_sync(next, frames, b""):
-            await _send(connected, frame)
+            for start in range(0, len(frame), PIECE_BYTES):
+                piece = frame[start : start + PIECE_BYTES]
+                if self._pace is not None:
+                    await self._pace(len(piece))
+                await _send(connected, piece)
             if permit.bytes_per_s and not self._is_relay:
                 await anyio.sleep(len(frame) / permit.bytes_per_s)
 

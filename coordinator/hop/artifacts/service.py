@@ -8,6 +8,7 @@ Invariants:
 """
 
 import asyncio
+import collections
 import os
 import socket
 from collections.abc import Awaitable, Callable
@@ -18,18 +19,20 @@ import anyio.to_thread
 import msgspec
 
 from coordinator import errors, names
-from coordinator.artifacts import messages, pack, store
+from coordinator.artifacts import admission, messages, pack, store
 from coordinator.hop import streams
-from coordinator.hop.artifacts import depot, download
+from coordinator.hop.artifacts import depot, download, turns
 from coordinator.host import logs
 from coordinator.propagation import mirror
 from coordinator.propagation.protocol import objects
-from coordinator.support import redaction
+from coordinator.support import pacing, redaction
 
 WAITING_S = 1.0
 DEMAND_S = 30.0  # a fetch continues this long after the last server has stopped waiting for it
-CATCH_UP_S = 0.05  # of unused bandwidth, which makes up for late timers
+QUEUED_S = 5.0  # between two messages to a client in the queue, which gives up after 15 s of silence
+UNQUEUED_BYTES = 32 * 1024  # such a pack costs the uplink little more than waiting for a turn does
 
+_QUEUED = messages.Waiting(messages.Progress(is_queued=True))
 _LOG = logs.Log("artifacts")
 
 
@@ -39,6 +42,8 @@ class Terms(msgspec.Struct, frozen=True):
     bytes_per_s: float | None = None
     """The bandwidth limit in bytes per second, which all servers of the client's site share, or None for no limit."""
     may_replicate: bool = False
+    uses_uplink: bool = False
+    """Whether the client is at another site than the coordinator, so that it takes turns with other sites."""
 
 
 async def _everything(_client: objects.Admission, _digest: str) -> bool:
@@ -55,6 +60,12 @@ class Policy(msgspec.Struct, frozen=True):
     serves_unassigned: Callable[[names.ServerId], bool] = lambda _server: False
     serves_site: Callable[[objects.Admission, str], Awaitable[bool]] = _everything
     """Returns whether the client's site may have the artifact with this digest."""
+    rank: Callable[[objects.Admission, str], admission.Rank] = lambda _client, _digest: admission.Rank()
+    """Returns how soon the client's site needs the artifact with this digest."""
+    uplink_bytes_per_s: Callable[[], float | None] = lambda: None
+    """Returns the limit for all transfers to other sites together."""
+    uplink: Callable[[], pacing.Pacer | None] = lambda: None
+    """Returns the schedule of the uplink, if the service has to share it with other senders."""
 
 
 class Service:
@@ -64,7 +75,9 @@ class Service:
         self._depot = artifacts
         self._policy = policy
         self._scopes: set[anyio.CancelScope] = set()
-        self._line_free_at: dict[str, float] = {}
+        self._lines: dict[str, pacing.Pacer] = collections.defaultdict(pacing.Pacer)
+        self._uplink = pacing.Uplink()
+        self._turns = turns.Turns(artifacts.spawn, policy.uplink_bytes_per_s)
 
     def cut(self) -> None:
         """Close all artifact connections. The clients will reconnect and resume their downloads."""
@@ -141,7 +154,7 @@ class Service:
         """Wait briefly for a background job, and return whether the job has ended. If the job is still running,
         send the client its progress. If the job has failed, send the client the error.
         """
-        has_ended = await job.wait(WAITING_S)
+        has_ended = await job.wait(QUEUED_S if job.progress.is_queued else WAITING_S)
         if has_ended and job.error is None:
             return True
         progress = job.progress
@@ -161,12 +174,33 @@ class Service:
         base = await self._prepare(stream, want)
         path = self._depot.store.pack(want.digest, base)
         store.touch(path)
-        with path.open("rb") as file:
-            size = os.fstat(file.fileno()).st_size
-            await download.send(stream, messages.Offer(pack.identity(path), base, size))
+        with path.open("rb") as file, self._turns.place() as turn:
+            offer = messages.Offer(pack.identity(path), base, os.fstat(file.fileno()).st_size)
+            terms, chunks = self._policy.terms(client), _Chunks(file)
+            # An upload waits for the other coordinators, so they do not queue.
+            if terms.uses_uplink and not terms.may_replicate and offer.size > UNQUEUED_BYTES:
+                self._turns.rank(turn, self._policy.rank(client, want.digest))
+            else:
+                turn.serve()
+            if not turn.is_served:
+                await download.send(stream, _QUEUED)
+            await self._await_turn(stream, turn, client, want)
+            await download.send(stream, offer)
             while isinstance(request := await _request(stream), messages.Read):
-                await self._pace(client, request.length)
-                await download.send(stream, messages.Data(await _read(file, request)))
+                await self._await_turn(stream, turn, client, want)
+                data = await chunks.read(request)
+                await self._pace(client, len(data))
+                await download.send(stream, messages.Data(data))
+                self._turns.count(turn, len(data) if terms.uses_uplink else 0)
+                if request.offset + request.length >= offer.size:
+                    self._turns.leave(turn)  # the next transfer starts while this one drains
+
+    async def _await_turn(
+        self, stream: streams.Stream, turn: turns.Turn, client: objects.Admission, want: messages.Want
+    ) -> None:
+        while not await turn.wait(QUEUED_S):
+            await download.send(stream, _QUEUED)
+            self._turns.rank(turn, self._policy.rank(client, want.digest))
 
     async def _prepare(self, stream: streams.Stream, want: messages.Want) -> str:
         """Wait until the requested artifact has been packed for transfer.
@@ -191,13 +225,18 @@ class Service:
                 return base
 
     async def _pace(self, client: objects.Admission, length: int) -> None:
-        """Wait until the bandwidth limit of the client's site allows `length` more bytes to be sent."""
-        bytes_per_s = self._policy.terms(client).bytes_per_s
-        if bytes_per_s is not None:
-            now = anyio.current_time()
-            start = max(now - CATCH_UP_S, self._line_free_at.get(client.site, now))
-            self._line_free_at[client.site] = start + length / bytes_per_s
-            await anyio.sleep_until(start)
+        """Wait until the limits of the client's site and of the uplink allow `length` more bytes to be sent."""
+        terms = self._policy.terms(client)
+        if delay_s := self._lines[client.site].reserve(length, terms.bytes_per_s, anyio.current_time()):
+            await anyio.sleep(delay_s)
+        if terms.uses_uplink:
+            await self.pace_uplink(length)
+
+    async def pace_uplink(self, length: int) -> None:
+        """Wait until the limit of the uplink allows `length` more bytes to be sent."""
+        pacer = self._policy.uplink() or self._uplink
+        if delay_s := pacer.reserve(length, self._policy.uplink_bytes_per_s(), anyio.current_time()):
+            await anyio.sleep(delay_s)
 
 
 async def _request(stream: streams.Stream) -> messages.Request:
@@ -205,5 +244,18 @@ async def _request(stream: streams.Stream) -> messages.Request:
     return request
 
 
-async def _read(file: IO[bytes], request: messages.Read) -> bytes:
-    return await anyio.to_thread.run_sync(os.pread, file.fileno(), request.length, request.offset)
+class _Chunks:
+    """Reads a pack ahead of the requests, because the switch to a thread costs more than sending a small chunk."""
+
+    def __init__(self, file: IO[bytes]) -> None:
+        self._file = file
+        self._offset, self._data = 0, b""
+
+    async def read(self, request: messages.Read) -> bytes:
+        start = request.offset - self._offset
+        if start < 0 or start + request.length > len(self._data):
+            self._data = await anyio.to_thread.run_sync(
+                os.pread, self._file.fileno(), messages.CHUNK_BYTES, request.offset
+            )
+            self._offset, start = request.offset, 0
+        return self._data[start : start + request.length]

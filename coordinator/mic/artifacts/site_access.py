@@ -62,6 +62,19 @@ async def allows(ctx: context.RequestContext, site: names.SiteName, digest: str)
     return False
 
 
+def is_active(ctx: context.RequestContext, site: names.SiteName, digest: str) -> bool:
+    """Return whether the active revision names an artifact for a site."""
+    if (release := release_labels.current(ctx.state.document)) is not None and release.digest == digest:
+        return True
+    servers = topology.servers_of(ctx.state.document, site)
+    used = (
+        one
+        for server in servers
+        for one in artifact_references.on_server(ctx.state.expanded, server).values()
+    )
+    return any(reference.digest == digest for references in used for reference in references)
+
+
 async def _users(ctx: context.RequestContext, revision: int) -> Users | None:
     body = await ctx.body(revision) or b""
     if not (artifact_references.may_be_in(body) or release_labels.may_be_in(body)):

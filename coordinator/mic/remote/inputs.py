@@ -13,6 +13,7 @@ from coordinator.mic.remote import sessions, transfer
 from coordinator.mic.request import context, server_requests
 from coordinator.propagation import operations
 from coordinator.propagation.protocol import exec_orders
+from coordinator.support import pacing
 
 REQUEST_S = 2.0  # after this time, no further piece of a request is begun
 SPACE_WAIT_S = 1.0
@@ -52,14 +53,23 @@ async def _write_in_turn(
         return True
     try:
         await anyio.sleep_until(line.input_pace.free_at)
-        began, offset = anyio.current_time(), session.written.offset
-        size_bytes = line.input_pace.piece_bytes(bandwidth.bytes_per_s(ctx.state.document, session.site))
+        offset, uplink = session.written.offset, _uplink_bytes_per_s(ctx, session)
+        limits = filter(None, (bandwidth.bytes_per_s(ctx.state.document, session.site), uplink))
+        size_bytes = line.input_pace.piece_bytes(min(limits, default=None))
         size_bytes = min(size_bytes, session.written.space_bytes, request.offset + len(request.data) - offset)
+        await anyio.sleep(ctx.component(pacing.Uplink).reserve(size_bytes, uplink, anyio.current_time()))
+        began = anyio.current_time()
         if has_arrived := await _write(ctx, session, request, size_bytes):
             line.input_pace.measure(size_bytes, anyio.current_time() - began)
         return has_arrived
     finally:
         line.input_turn.release()
+
+
+def _uplink_bytes_per_s(ctx: context.RequestContext, session: sessions.Session) -> float | None:
+    site = ctx.state.document.sites.get(session.site)
+    is_local = site is not None and site.type != "communication"
+    return None if is_local else bandwidth.uplink_bytes_per_s(ctx.state.document)
 
 
 async def _wait_for_space(

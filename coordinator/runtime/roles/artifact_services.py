@@ -11,11 +11,11 @@ import anyio.to_thread
 import msgspec
 
 from coordinator import errors, names, role
-from coordinator.artifacts import pack, retention, store
+from coordinator.artifacts import admission, pack, retention, store
 from coordinator.config import artifact_references, bandwidth, expansion, release_labels, topology
 from coordinator.hop.artifacts import depot, download, replication, service
 from coordinator.host import logs, settings
-from coordinator.mic.artifacts import catalogue, site_access
+from coordinator.mic.artifacts import catalogue, site_access, urgency
 from coordinator.mic.backup import export
 from coordinator.mic.request import context as request_context
 from coordinator.propagation import holdings, mirror, needs, site_reader
@@ -25,6 +25,7 @@ from coordinator.propagation.protocol import events, objects
 from coordinator.runtime import server_state
 from coordinator.runtime.store import copies
 from coordinator.store import port
+from coordinator.support import pacing
 
 SYNC_S = 5.0
 TIDY_S = 60.0
@@ -159,12 +160,16 @@ class AtCoordinator:
         """
         self._context, self._home, self._leader = context, home, leader
         self._known = home.content
+        self._uplink: tuple[expansion.Expanded | None, float | None] = None, None
         self.depot = _depot(context, home, settings.Layout(context.server_directory).artifacts, self._route)
         policy = service.Policy(
             self._newest,
             self._terms,
             serves_unassigned=lambda one: moving.taking(one) is not None,
             serves_site=self._serves_site,
+            rank=self._rank,
+            uplink_bytes_per_s=self._uplink_bytes_per_s,
+            uplink=lambda: None if (ctx := leader()) is None else ctx.component(pacing.Uplink),
         )
         self.service = service.Service(self.depot, policy)
         moving.artifacts = self._intact
@@ -212,7 +217,22 @@ class AtCoordinator:
             if document is not None and is_remote
             else None,
             may_replicate=any(one.server == client.name for one in self._coordinators()),
+            uses_uplink=is_remote,
         )
+
+    def _uplink_bytes_per_s(self) -> float | None:
+        document = self._document(self._context.site)
+        if document is not self._uplink[0]:  # every chunk asks
+            self._uplink = (
+                document,
+                None if document is None else bandwidth.uplink_bytes_per_s(document.document),
+            )
+        return self._uplink[1]
+
+    def _rank(self, client: objects.Admission, digest: str) -> admission.Rank:
+        """Return how soon a site needs an artifact. A standby does not follow rollouts, and treats all sites alike."""
+        ctx = self._leader()
+        return admission.Rank() if ctx is None else urgency.rank(ctx, client.site, digest)
 
     async def _serves_site(self, client: objects.Admission, digest: str) -> bool:
         """Return whether a site may download an artifact. A standby knows only the revision that it runs."""

@@ -428,7 +428,9 @@ class MicRole:
         assert self._artifacts is not None
         handlers: _Handlers = {
             streams.JOIN: join_endpoint,
-            streams.INSTALL: installs.Service(self._artifacts.depot, install, is_relay=False),
+            streams.INSTALL: installs.Service(
+                self._artifacts.depot, install, is_relay=False, pace=self._artifacts.service.pace_uplink
+            ),
             streams.STORE: self._move.copies,
             streams.ARTIFACTS: self._artifacts.service,
         }

@@ -90,10 +90,19 @@ class Releases:
                     await self._reconcile()
                 except OSError as error:
                     _LOG.warning("cannot manage the artifacts of this server", reason=redaction.reason(error))
-                with anyio.move_on_after(
-                    BUSY_S if self._jobs or self._lacks_document or self._is_switching() else IDLE_S
-                ):
+                await self._rest()
+
+    async def _rest(self) -> None:
+        """Wait until the next reconciliation is due. While downloads run, only their progress is reported."""
+        is_downloading = bool(self._jobs) and not self._lacks_document
+        is_busy = not is_downloading and (self._lacks_document or self._is_switching())
+        with anyio.move_on_after(BUSY_S if is_busy else IDLE_S):
+            while is_downloading and not self._wake.is_set():
+                with anyio.move_on_after(BUSY_S):
                     await self._wake.wait()
+                    return
+                self._report_progress()
+            await self._wake.wait()
 
     async def of_prepared(self, status: prepared_body.Told) -> prepared_body.Told | None:
         """Check whether the server has all artifacts of the prepared revision. If it does, return None. Otherwise,
@@ -130,12 +139,15 @@ class Releases:
             "artifacts"
         ):
             self._feed(events.Stocked("artifacts", stored))
+        self._report_progress()
+        if not self._wake.is_set():
+            await self._tidy(wanted)
+
+    def _report_progress(self) -> None:
         pending = self._pending(self._planned())
         if pending != self._reported:
             self._reported = pending
             self._feed(events.Downloads(pending))
-        if not self._wake.is_set():
-            await self._tidy(wanted)
 
     def _planned(self) -> ByRole:
         roles = (role for node in self._shell.nodes.values() if node.planned for role in node.planned.roles)

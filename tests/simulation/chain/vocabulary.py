@@ -49,7 +49,7 @@ KEYS = {
         "description": ("a branch",),
         "bandwidth": ("2Mbit",),
         **_all(OMITTED, "window labels"),
-        **_all(STEP, "like type domains timezone network names variables servers roles"),
+        **_all(STEP, "like type domains timezone network names variables servers roles uplink"),
         **_all(UNUSED, "heartbeat exec structure former"),
     },
     "Server": {

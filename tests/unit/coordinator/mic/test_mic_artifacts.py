@@ -1,15 +1,18 @@
 """Artifacts at the coordinator: uploads, names, pinning, removal, and which version runs where."""
 
+import datetime as dt
+import zoneinfo
+
 import anyio
 import msgspec
 import pytest
 
 from coordinator import names
 from coordinator.apitypes import artifacts, base, views
-from coordinator.artifacts import pack, sources, store
+from coordinator.artifacts import admission, pack, sources, store
 from coordinator.cli.output import artifact_text
 from coordinator.hop.artifacts import depot, download, replication
-from coordinator.mic.artifacts import catalogue
+from coordinator.mic.artifacts import catalogue, urgency
 from coordinator.mic.rollout import decide
 from coordinator.propagation.protocol import effective, messages
 from tests.support import artifact_trees, branches
@@ -192,3 +195,24 @@ async def test_a_renamed_role_keeps_running_until_its_artifact_has_arrived(syste
     system.download = ""
     await system.run(10)
     assert (system.record.state, "till" in system.ctx.state.document.roles) == ("done", True)
+
+
+async def test_the_sites_of_earlier_stages_download_first_but_not_before_a_repair(system):
+    await system.apply(using("shop/1"), at_once=True)
+    await system.run(10)
+    await system.apply(using("shop/2"), stages=("site:d", "site:a", "rest"))
+    old, new = system.packed("1")[0], system.packed("2")[0]
+    assert [urgency.rank(system.ctx, site, new).stage for site in "dab"] == [0, 1, 2]
+    assert urgency.rank(system.ctx, "b", old) == admission.Rank()
+
+
+@pytest.mark.parametrize("stages", [(), ("site:b", "rest")])
+async def test_the_site_whose_window_opens_next_downloads_first(system, stages):
+    await system.apply(using("shop/1"), at_once=True)
+    await system.run(10)
+    hour = dt.datetime.fromtimestamp(system.world.clock.wall(), zoneinfo.ZoneInfo("Asia/Tokyo")).hour
+    window = f"{(hour + 2) % 24:02}:00-{(hour + 4) % 24:02}:00"
+    assert (await system.apply(using("shop/2"), stages=stages, window=window))[0] == ""
+    tokyo, berlin = (urgency.rank(system.ctx, site, system.packed("2")[0]) for site in "da")
+    assert 3600 < tokyo.needed_at - system.world.clock.wall() <= 7200
+    assert tokyo < berlin

@@ -1,0 +1,86 @@
+"""Lets the transfers of a coordinator wait for their turn. `admission.Queue` makes the decisions."""
+
+import contextlib
+from collections.abc import Callable, Iterator
+
+import anyio
+
+from coordinator.artifacts import admission
+from coordinator.hop.artifacts import depot
+
+
+class Turn:
+    """The place of one transfer in the queue."""
+
+    def __init__(self) -> None:
+        self._served = anyio.Event()
+
+    @property
+    def is_served(self) -> bool:
+        return self._served.is_set()
+
+    def serve(self) -> None:
+        self._served.set()
+
+    def pause(self) -> None:
+        self._served = anyio.Event()
+
+    async def wait(self, timeout_s: float) -> bool:
+        """Wait up to `timeout_s` seconds for the turn, and return whether the transfer may send."""
+        if not self.is_served:
+            with anyio.move_on_after(timeout_s):
+                await self._served.wait()
+        return self.is_served
+
+
+class Turns:
+    """The queue of one coordinator. A background task measures the uplink while the queue is not empty."""
+
+    def __init__(self, spawn: depot.Spawn, limit: Callable[[], float | None]) -> None:
+        """Create an empty queue. `limit` returns the configured limit of the uplink in bytes per second."""
+        self._spawn, self._limit = spawn, limit
+        self._queue: admission.Queue[Turn] | None = None
+        self._served: frozenset[Turn] = frozenset()
+
+    @contextlib.contextmanager
+    def place(self) -> Iterator[Turn]:
+        """Provide a turn, which enters the queue with `rank` and leaves it at the end of the block."""
+        turn = Turn()
+        try:
+            yield turn
+        finally:
+            self.leave(turn)
+
+    def rank(self, turn: Turn, rank: admission.Rank) -> None:
+        """Add a transfer to the queue, or change its rank."""
+        if self._queue is None:
+            self._queue = admission.Queue(anyio.current_time())
+            self._spawn(self._measure)
+        self._queue.join(turn, rank)
+        self._follow(self._queue)
+
+    def leave(self, turn: Turn) -> None:
+        if self._queue is not None:
+            self._queue.leave(turn)
+            self._follow(self._queue)
+
+    def count(self, turn: Turn, sent_bytes: int) -> None:
+        if self._queue is not None:
+            self._queue.count(turn, sent_bytes)
+
+    async def _measure(self) -> None:
+        assert self._queue is not None
+        try:
+            while self._queue.served:
+                await anyio.sleep_until(self._queue.deadline)
+                self._queue.end_round(self._limit(), anyio.current_time())
+                self._follow(self._queue)
+        finally:
+            self._queue = None
+
+    def _follow(self, queue: admission.Queue[Turn]) -> None:
+        for turn in self._served.difference(queue.served):
+            turn.pause()
+        for turn in queue.served:
+            turn.serve()
+        self._served = frozenset(queue.served)

@@ -1,0 +1,61 @@
+"""Decides how soon a site needs an artifact: canaries come first, and then the sites whose windows open next."""
+
+from coordinator import names
+from coordinator.artifacts import admission
+from coordinator.config import maintenance_windows, rollout_settings
+from coordinator.mic.artifacts import site_access
+from coordinator.mic.request import context
+from coordinator.mic.restarts import outlook, pending
+from coordinator.mic.state import rollout_record
+from coordinator.propagation.protocol import objects
+
+
+class _Cache:
+    """The servers and the stage of each site, under one target and one record of the rollout."""
+
+    def __init__(self) -> None:
+        self.target: object = None
+        self.record: object = None
+        self.servers: dict[names.SiteName, list[names.ServerId]] = {}
+        self.stages: dict[names.SiteName, int] = {}
+
+
+def rank(ctx: context.RequestContext, site: names.SiteName, digest: str) -> admission.Rank:
+    """Return the rank of the transfer of an artifact to a site."""
+    record, now = ctx.state.latest_rollout.record, ctx.clock.wall()
+    cache = _cache(ctx, record)
+    if record is not None and site in cache.stages and not site_access.is_active(ctx, site, digest):
+        period = record.policy.window
+        if period and record.policy.from_document:
+            period = maintenance_windows.of_site(ctx.state.document, site)
+        return admission.Rank(cache.stages[site], _opening(ctx, site, objects.Conditions(period), now))
+    owed = filter(None, (pending.restart_of(ctx, server) for server in cache.servers.get(site, ())))
+    return admission.Rank(0, min((_opening(ctx, site, one.conditions, now) for one in owed), default=0.0))
+
+
+def _cache(ctx: context.RequestContext, record: rollout_record.Record | None) -> _Cache:
+    cache, asked = ctx.component(_Cache), ctx.master.convergence.asked
+    if cache.target is not ctx.state.content.target or cache.record is not record:
+        cache.target, cache.record, cache.servers, cache.stages = ctx.state.content.target, record, {}, {}
+        for server, entry in asked.items():
+            cache.servers.setdefault(entry.site, []).append(server)
+        if record is not None and record.in_progress and not record.activated:
+            for index, step in enumerate(record.steps):
+                for server in filter(asked.__contains__, step.servers):
+                    cache.stages.setdefault(asked[server].site, max(0, index - record.step))
+    return cache
+
+
+def _opening(
+    ctx: context.RequestContext, site: names.SiteName, owed: objects.Conditions, now: float
+) -> float:
+    """Return the Unix time from which a site may restart under these conditions, or 0 if it may do so now."""
+    start = max(now, outlook.frozen_until(ctx, owed, site))
+    if owed.period:
+        window, zone = (
+            maintenance_windows.Window.parse(owed.period),
+            rollout_settings.timezone(ctx.state.document, site),
+        )
+        if not window.is_open(start, zone):
+            start = window.next_opening(start, zone).timestamp()
+    return start if start > now else 0.0
