@@ -17,7 +17,7 @@ from coordinator.mic.holds import freezes
 from coordinator.mic.migration import observe
 from coordinator.mic.request import context
 from coordinator.mic.request import rollout as history
-from coordinator.mic.restarts import pending
+from coordinator.mic.restarts import pending, withdrawn
 from coordinator.mic.rollout import conditions, replicas, request, situation, strategy, transaction, urgent
 from coordinator.mic.rollout import policy as policies
 from coordinator.mic.state import migrations, rollout_record
@@ -343,7 +343,12 @@ async def revert(txn: transaction.Transaction, record: Record, reason: str, outc
         txn.record_outcome(record, outcome)
         policy = _undo_policy(ctx, record, document.document, is_overdue=_is_overdue(txn, record))
         revision = transaction.Revision(document, change_plan.difference, reason)
-        await activate_alone(txn, revision, policy, undone=record.activated_as or record.version.revision)
+        undone = record.activated_as or record.version.revision
+        await activate_alone(txn, revision, policy, undone=undone)
+        if unconfirmed is None and (
+            waiting := await withdrawn.by(ctx, undone, change_plan.difference.affected_servers)
+        ):
+            txn.set_window(conditions.with_changes(txn.state, withdrawn.restored(ctx, txn.state, waiting)))
         issued -= 1
     txn.announce(record, State.ABORTED, reason)
     record = rollout_record.aborted(record, reason)

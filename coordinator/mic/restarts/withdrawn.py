@@ -1,0 +1,57 @@
+"""Keeps the window of a waiting change that a later revision has withdrawn, if that revision is aborted.
+
+A server takes a revision immediately if none of its roles changes, and then owes nothing. To that server, the abort is
+the withdrawn change again, which it has never started.
+"""
+
+from collections.abc import Mapping
+
+from coordinator import names
+from coordinator.config import expansion, topology
+from coordinator.mic.config import plan
+from coordinator.mic.request import context
+from coordinator.mic.request import rollout as history
+from coordinator.mic.restarts import pending
+from coordinator.mic.state import state as mic_state
+from coordinator.propagation.protocol import objects, restarts
+
+Conditions = Mapping[names.ServerName, objects.Conditions]
+
+
+async def by(ctx: context.RequestContext, revision: int, servers: frozenset[names.ServerName]) -> Conditions:
+    """Return the `servers` that no longer wait for a window because `revision` has undone their changes, each with
+    the conditions of those changes.
+    """
+    owed: dict[names.ServerName, list[objects.Pending]] = {}
+    for entry in pending.of(ctx, ctx.state):
+        if entry.change.revision < revision and not entry.change.withdrawn:
+            for server in entry.servers & servers:
+                owed.setdefault(server, []).append(entry.change)
+    result, documents = {}, dict[int, expansion.Expanded | None]()
+    for server, changes in owed.items():
+        conditions, first = restarts.combined(one.conditions for one in changes), changes[0].revision
+        if conditions is None or not conditions.period or first not in ctx.state.records:
+            continue
+        if first not in documents:
+            document = await ctx.document(history.parent(ctx, first))
+            documents[first] = (
+                None if document is None else await plan.beside(ctx.state, expansion.expand, document)
+            )
+        before = documents[first]
+        if before and topology.nodes(before, server) == topology.nodes(ctx.state.expanded, server):
+            result[server] = conditions
+    return result
+
+
+def restored(
+    ctx: context.RequestContext, state: mic_state.State, servers: Conditions
+) -> tuple[pending.Owed, ...]:
+    """Return the pending changes of `state`, in which these servers have their earlier conditions for the active revision."""
+    revision = state.version.revision
+    others = (
+        pending.Owed(entry.change, entry.servers.difference(servers))
+        if entry.change.revision == revision
+        else entry
+        for entry in pending.of(ctx, state)
+    )
+    return (*others, *pending.grouped(revision, servers))
