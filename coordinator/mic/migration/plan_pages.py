@@ -10,6 +10,7 @@ from coordinator.config.migration import steps
 from coordinator.mic.config import plan
 from coordinator.mic.migration import outdated
 from coordinator.mic.request import context
+from coordinator.mic.restarts import outlook
 
 
 async def page(
@@ -26,11 +27,27 @@ async def page(
 
 
 async def with_steps(
-    ctx: context.RequestContext, planned: base.Planned, way: steps.Way, *, full: bool
+    ctx: context.RequestContext,
+    planned: base.Planned,
+    way: steps.Way,
+    *,
+    full: bool,
+    opens_windows: bool = False,
 ) -> base.Planned:
-    """Add the steps of a migration to a plan, and return the extended plan."""
+    """Add the steps of a migration to a plan, and return the extended plan. If the change opens all maintenance
+    windows, no step will wait for a connected server that now waits for its window.
+    """
     rendered, stale = await page(ctx, way, full=full)
     listed = await plan.beside(ctx.state, listed_steps.listed, way, full=full)
+    if opens_windows:
+        view = ctx.master.convergence
+        starting = {view.asked[one].name for one in outlook.waiting_for_windows(ctx) if view.facts[one].links}
+        listed = tuple(
+            msgspec.structs.replace(
+                step, waits_for=tuple(one for one in step.waits_for if one not in starting)
+            )
+            for step in listed
+        )
     return msgspec.structs.replace(
         planned, text=rendered.text, left_out=rendered.left_out, steps=listed, outdated=stale
     )

@@ -202,7 +202,10 @@ async def plan(ctx: context.RequestContext, caller: context.Caller, arguments: b
         forecast=predicted,
     )
     if migration is not None and proposal.migration_steps:
-        planned = await plan_pages.with_steps(ctx, planned, migration, full=arguments.full)
+        opens = conditions.opens_all_windows(proposal.policy)
+        planned = await plan_pages.with_steps(
+            ctx, planned, migration, full=arguments.full, opens_windows=opens
+        )
         lines = (f"warning {one.rule}: {one.message}" for one in rejections)
         planned = msgspec.structs.replace(planned, text="\n".join((planned.text.rstrip(), *lines)))
     return msgspec.structs.replace(

@@ -72,11 +72,13 @@ def check(planned: base.Planned) -> None:
             (server for step in planned.steps if not step.action for server in step.waits_for), ""
         )
         raise errors.RefusedError(
-            f"the change needs {count} steps, and would wait for {wording.listing(offline)}",
+            f"the change needs {wording.count(count, 'step')}, and would wait for {wording.listing(offline)}",
             hint=hint + (f"; to start it without waiting, add --strand {skippable}" if skippable else ""),
         )
     if final:
-        raise errors.RefusedError(f"the change needs {count} steps and cannot be undone: {final}", hint=hint)
+        raise errors.RefusedError(
+            f"the change needs {wording.count(count, 'step')} and cannot be undone: {final}", hint=hint
+        )
 
 
 def is_refusal(error: errors.TiercastError) -> bool:
