@@ -407,7 +407,7 @@ class Mic:
         without a user name.
         """
         carried = join_messages.carried(data)
-        caller = context.Caller("", carried.source[: limits.NAME_CHARACTERS], verb, "")
+        caller = context.Caller("", carried.source[: limits.NAME_CHARACTERS], verb, "", claim=carried.claim)
         try:
             return await dispatch.PROVEN[verb](self.ctx, caller, carried.body)
         except errors.TiercastError as error:

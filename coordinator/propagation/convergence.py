@@ -76,6 +76,7 @@ class Convergence:
         """The servers that have had two connections for longer than `TWOFOLD_S`. Either two machines share one
         identity, or a site relay reports a connection that does not exist.
         """
+        self._copies: Mapping[names.ServerId, str] = {}
         self._by_link: dict[names.LinkId, dict[names.ServerId, Facts]] = {}
         """For each connection, the servers that are reported as connected through it."""
         self.expected = expected.Expected()
@@ -303,6 +304,12 @@ class Convergence:
         if len(facts.links) < 2:
             self._duplicate_since.pop(server, None)
             self._duplicates.discard(server)
+
+    def note_copies(self, remarks: Mapping[names.ServerId, str]) -> None:
+        """Set the warnings about the servers of which the coordinator has rejected a copy."""
+        if remarks != self._copies:
+            self._copies = remarks
+            self.index += 1
 
     def tick(self, now: float) -> None:
         """Re-evaluate the disconnected servers that have not reconnected in time.
@@ -572,7 +579,9 @@ class Convergence:
         """Return the warnings of the parent and of the coordinator about a server's connection."""
         remark = self.facts[server].remark
         is_duplicate = server in self._duplicates and children.TWINS not in remark
-        return "; ".join(filter(None, (remark, children.TWINS if is_duplicate else "")))
+        copy = self._copies.get(server, "")
+        parts = (remark, "" if copy in remark else copy, children.TWINS if is_duplicate else "")
+        return "; ".join(filter(None, parts))
 
     def is_good(self, server: names.ServerId) -> bool:
         """Return whether the server has converged and has no warning. This method must be fast, because it runs for
@@ -582,7 +591,7 @@ class Convergence:
         if facts.sync is not _CONVERGED:
             return False
         no_warning = not (facts.remark or server in self._duplicates or facts.ack is None or facts.ack.detail)
-        return no_warning or not self.remark(server)
+        return (no_warning and server not in self._copies) or not self.remark(server)
 
     def remarked(self) -> list[names.ServerId]:
         """Return the servers in the current rollout that have a warning. The scan is fast, because three cheap
@@ -594,6 +603,7 @@ class Convergence:
             if (
                 (facts := self.facts[server]).remark
                 or server in self._duplicates
+                or server in self._copies
                 or (facts.ack and facts.ack.detail)
             )
             and self.remark(server)

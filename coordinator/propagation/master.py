@@ -21,6 +21,7 @@ from coordinator.propagation.parent import (
     authorization,
     drain,
     failover_polls,
+    machines,
     offered_revisions,
     parked_servers,
     publisher,
@@ -139,6 +140,8 @@ class Master:
         self._served_at: float | None = None
         """The time of the last `serve` call, if `convergence` has not been recomputed since that call."""
         self.sightings = parked_servers.Sightings()
+        self.machines = machines.Machines()
+        self._rejecting: dict[int, tuple[names.ServerId, messages.Claim]] = {}
         self.signs = store_signs.Signs()
         """The store's commit positions that servers have seen in coordinator heartbeats. They reveal a store that
         has lost data.
@@ -298,6 +301,7 @@ class Master:
                 outputs += self._process(self.asks.tick(now), now)
                 outputs += self._process(self.publisher.handle(event, now), now)
                 outputs += self._raise_boots(now)
+                outputs += self._settle_copies(now)
             case events.Gone(link):
                 outputs += self._process(self.asks.gone(link), now)
                 outputs += self._process(self.publisher.handle(event, now), now)
@@ -404,11 +408,17 @@ class Master:
                     self.convergence.spare(frozenset(self.newer_sites), now)
                 case publisher.UpwardChunk(link, chunk):
                     self.offers.piece(link, chunk)
-                case requests.Answered(number) if number in self._raising:
-                    del self._raising[number]
+                case requests.Answered(number) if number in self._raising or number in self._rejecting:
+                    self._on_own_response(output, now)
                 case _:
                     outputs.append(output)
         return tuple(outputs)
+
+    def _on_own_response(self, response: requests.Answered, now: float) -> None:
+        self._raising.pop(response.id, None)
+        rejected = self._rejecting.pop(response.id, None)
+        if rejected is not None and not response.code:  # the response proves that the copy is running
+            self.machines.rejected(*rejected, now)
 
     def _child_report(self, child: publisher.Child, now: float, *, is_new: bool) -> tuple[Output, ...]:
         """Record the state that a directly connected server agent reports. `is_new` means that the agent has just
@@ -417,10 +427,39 @@ class Master:
         if is_new:
             self._note_connected(child, now)
         if child.hello.kind is not messages.ChildKind.SHELL:
+            if child.copy is not None:
+                self.machines.rejected(child.peer, child.copy, now)
+            return ()
+        if is_new and child.hello.claim is not None:
+            self._note_machine(child.link, child.peer, child.hello.claim, now)
+        if (child.link, child.peer) in self.machines.ignored:
             return ()
         row = messages.Row(child.peer, True, child.ack, child.remark)
         outputs = self._report_row(child.link, row, now)
         return (*outputs, *self._check_admission(child)) if is_new else outputs
+
+    def _note_machine(
+        self, link: names.LinkId, server: names.ServerId, claim: messages.Claim, now: float
+    ) -> None:
+        gone = messages.Row(server, False, None)
+        for ignored in self.machines.connected(link, server, claim, now):
+            self.sightings.rows(ignored, [gone] if server in self._membership.parked else [], full=False)
+            facts = self.convergence.facts.get(server)
+            if facts is not None and ignored in facts.links:
+                self.convergence.row(ignored, gone, now)
+
+    def _settle_copies(self, now: float) -> list[Output]:
+        """Let a machine take over whose rival has disconnected, and send the remaining copies away."""
+        outputs: list[Output] = []
+        for link in self.machines.take_successors(now):
+            outputs += self.request_report(link)
+        for (link, server), copy in self.machines.take_copies(now):
+            self._raises -= 1
+            self._rejecting[self._raises] = server, copy
+            owner, verb = requests.Owner(None, self._raises), operations.REJECT_COPY.name
+            outputs += self._process(self.asks.ask(owner, link, verb, server, copy.boot.encode(), now), now)
+        self.convergence.note_copies(self.machines.remarks(now))
+        return outputs
 
     def _note_connected(self, child: publisher.Child, now: float) -> None:
         own, held = self.served.content.numbers, child.hello.numbers
@@ -438,6 +477,7 @@ class Master:
             silent = event.reason == publisher.SILENT
             self.convergence.link_down(event.child.link, now, event.child.heard if silent else None)
             self.sightings.link_down(event.child.link)
+            self.machines.keep(event.child.link)
             self.offers.gone(event.child.link)
         elif event.kind is messages.ChildKind.SHELL and event.peer in self.convergence.asked:
             self.convergence.row(_NO_LINK, messages.Row(event.peer, False, None, event.reason), now)
@@ -451,6 +491,11 @@ class Master:
         site = self._replaced.get((child.admit.server, child.hello.name), site)
         if site is None:
             return []
+        if rollup.full:
+            self.machines.keep(link, rollup.claims)
+        for server, claim in rollup.claims.items():
+            if self._membership.sites.get(server) == site or server in self._membership.parked:
+                self._note_machine(link, server, claim, now)
         if rollup.full or self._reused_epochs or self._replaced:  # these cases need a check of each server
             return self._record_rows(
                 link, site, (*rollup.rows, *split_acks.rows(rollup.groups)), now, full=rollup.full
@@ -474,6 +519,7 @@ class Master:
     ) -> list[Output]:
         if not (reported_rows or full):
             return []
+        reported_rows = self._without_copies(link, reported_rows)
         parked, rows = self._membership.parked, self._trusted_rows(reported_rows, site)
         self.sightings.rows(link, [row for row in reported_rows if row.server in parked], full=full)
         self.convergence.rows(link, full, rows, now)
@@ -482,6 +528,13 @@ class Master:
             if any(row.linked and row.server not in known for row in reported_rows):
                 self.relays_to_ask.add(link)
         return [output for row in rows for output in self._after_row(row)]
+
+    def _without_copies(self, link: names.LinkId, rows: Sequence[messages.Row]) -> list[messages.Row]:
+        counted = [row for row in rows if (link, row.server) not in self.machines.ignored]
+        for row in rows:
+            if not row.linked:
+                self.machines.disconnected(link, row.server)
+        return counted
 
     def _trusted_rows(self, rows: Sequence[messages.Row], site: names.SiteName) -> Sequence[messages.Row]:
         """Return the entries of a site relay's report that the coordinator can trust.

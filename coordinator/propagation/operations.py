@@ -141,6 +141,7 @@ _COORDINATOR = Handler.COORDINATOR
 # From the coordinator to a server
 STATUS = Operation("status", _Empty, server_status.Status, _PARENT + _LOCAL, 1)
 RAISE_BOOT = Operation("boot", bytes, _Empty, _PARENT, 1)
+REJECT_COPY = Operation("reject-copy", bytes, _Empty, _PARENT, 6)
 CHECK = Operation("check", _Empty, prepared_body.Told, _PARENT, 1)
 TRACE = Operation("trace", stopwatch.Asked, stopwatch.Took, _PARENT, 3)
 PORTS = Operation("ports", port_messages.Asked, port_messages.Held, _PARENT, 3)

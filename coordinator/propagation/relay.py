@@ -408,6 +408,8 @@ class Relay:
 
     def _child_up(self, child: publisher.Child, now: float) -> None:
         self.table.linked(child.peer, child.ack, now, child.remark)
+        if child.hello.claim is not None:
+            self.table.claimed(child.peer, child.hello.claim)
         if child.ack is None or not self._is_finished(child.peer, child.ack):
             self._unanswered.add(child.peer)
 

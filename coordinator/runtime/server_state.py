@@ -5,6 +5,7 @@ file atomically and keeps the previous document, so a reader sees either the old
 """
 
 import errno
+import functools
 import ipaddress
 from collections.abc import Sequence
 
@@ -12,7 +13,7 @@ import msgspec
 
 from coordinator import effects, errors, names, role
 from coordinator.config import topology
-from coordinator.hop import credentials, driver, ledger
+from coordinator.hop import claims, credentials, driver, ledger
 from coordinator.host import disk, logs, settings
 from coordinator.propagation import mirror, site_reader
 from coordinator.propagation.child import intake, subscriber
@@ -74,7 +75,8 @@ class Home(msgspec.Struct, frozen=True):
     own: credentials.Credentials
 
     def me(self, kind: messages.ChildKind, context: role.Context) -> subscriber.Me:
-        return subscriber.Me(self.identity.cluster, kind, context.role, self.identity.server_id)
+        claim = functools.partial(claims.read, self.root.root, self.identity.server_id)
+        return subscriber.Me(self.identity.cluster, kind, context.role, self.identity.server_id, claim)
 
     def ground(self, context: role.Context) -> driver.DriverEnv:
         """Return the clock, random source, credentials and source address for a role's network driver. If several

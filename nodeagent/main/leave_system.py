@@ -19,7 +19,8 @@ import msgspec
 
 from coordinator import errors, limits, names
 from coordinator.artifacts import store
-from coordinator.host import clock, disk, lock, settings, staging
+from coordinator.hop import claims
+from coordinator.host import clock, disk, lock, machine_record, settings, staging
 from coordinator.propagation.parent import authorization, requests
 from coordinator.propagation.protocol import join_messages
 from coordinator.support import redaction, wording
@@ -44,6 +45,7 @@ DELETED = (
     "exec",
     "joining",
     "ledger",
+    machine_record.FILE,
     "nodes",
     "published",
     "releases",
@@ -197,7 +199,8 @@ def _send_leave(layout: settings.Layout, *, rehearse: bool) -> join_messages.Lef
     identity = _identity(layout)
     public, signature = join_lines.signed_leave(identity.key_pem, identity.cluster, identity.server_id)
     request = join_messages.encode(join_messages.Leave(identity.server_id, public, signature, rehearse))
-    carried = join_messages.encode(join_messages.Carried(identity.server_id, request))
+    claim = claims.read(layout.root, identity.server_id)
+    carried = join_messages.encode(join_messages.Carried(identity.server_id, request, claim))
     code, answer = control_client.ask(layout, identity.cluster, join_messages.LEAVE, carried)
     if code:
         raise _refusal(code, answer, identity)

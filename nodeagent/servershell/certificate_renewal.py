@@ -221,7 +221,8 @@ class Renewing:
             self._root.remove(authority.NEXT_KEY_FILE)
 
     async def _send_request(self, request: bytes) -> certificate_renewal.Renewed:
-        code, data = await self._ask(requests.RENEW, join_messages.encode(join_messages.Carried("", request)))
+        carried = join_messages.Carried("", request, self._machine.me.claim())
+        code, data = await self._ask(requests.RENEW, join_messages.encode(carried))
         if code:
             raise errors.UnreachableError(f"the request to renew the certificate failed ({code})")
         try:

@@ -17,7 +17,7 @@ from typing import Any
 
 import msgspec
 
-from coordinator import limits, names, program
+from coordinator import errors, limits, names, program
 from coordinator import role as role_contract
 from coordinator.config import expansion, site_heartbeat
 from coordinator.propagation import mirror, operations, site_reader
@@ -507,6 +507,8 @@ class Shell:
                 return self._respond(request, operations.STATUS.encode_response(self.status(now)), now)
             case operations.RAISE_BOOT.name:
                 return self._respond(request, b"", now) + self._handle_raise_boot(request.data)
+            case operations.REJECT_COPY.name:
+                return self._handle_reject_copy(request, now)
             case operations.OPEN_WINDOW.name:
                 revision = self._scheduler.open_window(self.content.version.generation)
                 response = operations.OPEN_WINDOW.encode_response(revision)
@@ -516,6 +518,14 @@ class Shell:
 
     def _respond(self, request: requests.Asked, data: bytes, now: float) -> list[Output]:
         return self._route_outputs(self.router.respond(request, data=data), now)
+
+    def _handle_reject_copy(self, request: requests.Asked, now: float) -> list[Output]:
+        """Yield to the original. The request names the copy's boot, because a relay may have changed its child."""
+        claim = self.me.claim()
+        if claim is None or request.data != claim.boot.encode():
+            return self._route_outputs(self.router.respond(request, errors.ConflictError.code), now)
+        response = self._respond(request, b"", now)
+        return response + self._route_outputs(self.subscriber.yield_to_original(now), now)
 
     def _handle_raise_boot(self, data: bytes) -> list[Output]:
         """Handle the coordinator's request to raise this server's boot counter above the value in `data`.

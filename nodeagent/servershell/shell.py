@@ -39,7 +39,7 @@ from coordinator.propagation.protocol import events as hop
 from coordinator.propagation.transfer import encoding
 from coordinator.support import machine_facts, measurements, redaction
 from coordinator.trust import authority, signing
-from nodeagent.servershell import certificate_renewal, core, events, idle_jobs, listeners, upgrader
+from nodeagent.servershell import certificate_renewal, core, events, idle_jobs, listeners, probation, upgrader
 from nodeagent.servershell.checks import port_check, prepare_check, rehearsal
 from nodeagent.servershell.downloads import imported_bundle, releases, secret_sync, server_needs
 from nodeagent.servershell.local import local_keys, local_view, local_writes, view_socket
@@ -141,9 +141,9 @@ class ServerShell:
         self._layout, self._book = place.layout, book
         self._clock = server_time.KeptClock(place.layout.root, place.ground.clock)
         content, bodies, floor = load(place, self._book)
-        me = subscriber.Me(place.identity.cluster, messages.ChildKind.SHELL, "", place.identity.server_id)
+        self._probation = probation.Probation(place.layout.root, place.identity.server_id)
         boot = self._book.next_boot()
-        self.machine = core.Shell(me, content, bodies, boot, place.joined, floor)
+        self.machine = core.Shell(self._me(), content, bodies, boot, place.joined, floor)
         self._restore_running_revision()
         self._mode = compatibility_mode.Mode(place.layout, content)
         self._timed = timed.Timed(self.machine)
@@ -202,6 +202,10 @@ class ServerShell:
             {streams.JOIN: join_endpoint, streams.VOTES: self._voters, streams.REPLICAS: replicas}
         )
 
+    def _me(self) -> subscriber.Me:
+        identity, kind = self._place.identity, messages.ChildKind.SHELL
+        return subscriber.Me(identity.cluster, kind, "", identity.server_id, lambda: self._probation.claim)
+
     def _restore_running_revision(self) -> None:
         """Tell the state machine which revision ran before the agent started, and since when it is unconfirmed."""
         if (began := self._book.trial()) is not None:
@@ -232,6 +236,7 @@ class ServerShell:
                 await tasks.start(self._window.serve, self._layout.socket(view_socket.SOCKET))
                 await tasks.start(self._listeners.run)
                 tasks.start_soon(self._renewing.run)
+                tasks.start_soon(self._probation.run, self.machine.subscriber, self._place.ground.clock)
                 tasks.start_soon(self._exec.run)
                 tasks.start_soon(self._secrets.run)
                 tasks.start_soon(self._bundle.courier.run)

@@ -28,7 +28,7 @@ from coordinator.config.changes import change_summary, removal_guard
 from coordinator.config.compiler import source
 from coordinator.domains import accounts, login_limits, sso
 from coordinator.hop import courier, ledger
-from coordinator.host import backup_archive, contexts, settings
+from coordinator.host import backup_archive, contexts, machine_record, settings
 from coordinator.mic.artifacts import catalogue
 from coordinator.mic.outbox import senders as outbox_senders
 from coordinator.mic.problems import outbox
@@ -325,6 +325,7 @@ _JSON: dict[str, Any] = {
     "state of a role": active_state.State,
     "marker of a role's data": instance_data.Marked,
     "newest file of a role": data_watch.Note,
+    "machine of a server": machine_record.Record,
     "time of a server": server_time.Record,
     "planned stop of a role": instance_data.PlannedStop,
 }

@@ -28,8 +28,8 @@ def test_a_parent_can_change_a_server_only_with_the_coordinators_signature():
         for name, row in operations.TABLE.items()
         if operations.Sender.PARENT in row.senders and not row.signed
     }
-    assert unsigned - READ_ONLY == {"boot"}, (
-        "the boot counter can only be raised, and only by a limited amount"
+    assert unsigned - READ_ONLY == {"boot", "reject-copy"}, (
+        "the boot counter can only be raised, and only by a limited amount; `reject-copy` does no more than a `Bye` frame"
     )
 
 

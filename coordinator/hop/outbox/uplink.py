@@ -16,7 +16,7 @@ from coordinator.hop import driver, streams
 from coordinator.hop.outbox import pipe, spool
 from coordinator.host import logs
 from coordinator.propagation import mirror
-from coordinator.propagation.child import parent_search
+from coordinator.propagation.child import parent_search, subscriber
 from coordinator.propagation.outbox import messages, sending
 from coordinator.support import backlog, backoff, redaction
 from coordinator.trust import authority, signing, statements
@@ -38,6 +38,7 @@ class Route(msgspec.Struct, frozen=True):
     identity: Callable[[], authority.Identity]
     trust: Callable[[], signing.TrustBody]
     parents: Callable[[], parent_search.Order]
+    me: subscriber.Me
 
     def is_covered_by(self, earlier: "Route | None") -> bool:
         """Return whether what the coordinator has said on an earlier route still holds."""
@@ -117,12 +118,13 @@ class Uplink:
         assert route is not None
         assert ground.own is not None
         nonce = ground.random.token(16)
+        hello = messages.Hello(route.admission.raw, nonce, route.me.claim())
         try:
             async with pipe.dial(
                 address, ground.own, ground.local_address, pipe.Line(), route.parents
             ) as parent:
                 with anyio.fail_after(streams.OUTBOX.silent_s):
-                    await parent.send(msgspec.msgpack.encode(messages.Hello(route.admission.raw, nonce)))
+                    await parent.send(msgspec.msgpack.encode(hello))
                     session = sending.Session(nonce, _verified(await parent.receive(), route))
                 route = msgspec.structs.replace(route, leader=max(session.receipt.leader, route.leader))
                 await self._spool.use(functools.partial(self._take, session, route, None))

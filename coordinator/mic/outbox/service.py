@@ -22,6 +22,7 @@ from coordinator.mic.outbox import senders
 from coordinator.mic.request import context
 from coordinator.propagation import mirror
 from coordinator.propagation.outbox import messages, receiving
+from coordinator.propagation.parent import seniority
 from coordinator.propagation.protocol import objects
 from coordinator.support import redaction
 from coordinator.trust import signing, statements
@@ -86,13 +87,13 @@ class _Session:
         if not isinstance(signed, mirror.SignedAdmission):
             raise errors.ProtocolError("the server did not send its membership record")
         self._ctx, self._child, self._senders = ctx, child, ctx.component(senders.Senders)
-        self._server = signed.content.server_id
+        self._server, self._claim = signed.content.server_id, hello.claim
         self._told = messages.Receipt(hello.nonce, ctx.deps.random.token(16), 0, (0, 0), {}, {})
         self._responding = anyio.Lock()
 
     def member(self) -> objects.Admission:
         """Return the server's current membership record. Raises `NotAllowedError` unless the server is assigned to a
-        site, and the connection comes from that site.
+        site, the connection comes from that site, and the sender is not a copy of the server's disk.
         """
         content = self._ctx.state.content
         own, peer = (content.admissions.get(one) for one in (self._server, self._child.peer.server_id))
@@ -102,6 +103,8 @@ class _Session:
             raise errors.NotAllowedError("this server is not assigned to a site")
         if peer is None or peer.content.site != own.content.site:
             raise errors.NotAllowedError(f"the connection does not come from the site {own.content.site}")
+        if self._ctx.master.machines.is_copy(self._server, self._claim):
+            raise errors.NotAllowedError(seniority.REJECTED)
         return own.content
 
     async def run(self) -> None:

@@ -17,6 +17,7 @@ from coordinator.mic.outbox import backlogs
 from coordinator.mic.request import context, health
 from coordinator.mic.state import failover, job_table, machine_table, membership
 from coordinator.propagation import convergence, role_states
+from coordinator.propagation.parent import seniority
 from coordinator.propagation.protocol import messages, restarts
 from coordinator.support import backlog, conditions, group_states, machine_facts, wording
 
@@ -153,6 +154,9 @@ class Survey:
                 server, ack, code, is_explained=any(one.kind == problems.ROLE for one in of_roles)
             ):
                 yield _on_machine(problems.SERVER, name, *fault)
+            if copy := self._remarks(server, of_copies=True):
+                summary = f"a clone of {name} is running"
+                yield _on_machine(problems.SERVER, name, problems.WARNING, summary, copy, "/clone")
         reading = self._ctx.component(machine_table.Table).readings.get(server)
         if code == messages.CLOCK:
             yield _wrong_clock(name, ack.detail.partition("; ")[0])
@@ -174,6 +178,10 @@ class Survey:
                 f"{cause} the server has not renewed it",
             )
 
+    def _remarks(self, server: names.ServerId, *, of_copies: bool) -> str:
+        remarks = self._observed.identity_remark(server).split("; ")
+        return "; ".join(one for one in remarks if one.startswith(seniority.REMARK) == of_copies)
+
     def _fault(
         self, server: names.ServerId, ack: messages.AckState, code: str, *, is_explained: bool
     ) -> tuple[str, str, str] | None:
@@ -189,7 +197,7 @@ class Survey:
             return severity, f"{name} cannot run its revision", ack.detail or ack.code or str(ack.outcome)
         if facts.sync in {convergence.Sync.STALE, convergence.Sync.REVERTED}:
             return problems.WARNING, f"{name} does not run the active revision", observed.reason(server)
-        if cause := observed.identity_remark(server) or (ack.detail if code in _OF_SERVERS else ""):
+        if cause := self._remarks(server, of_copies=False) or (ack.detail if code in _OF_SERVERS else ""):
             return problems.WARNING, f"{name} needs attention", cause
         if (
             restarts.wait_reason(ack) is restarts.Reason.KEEP

@@ -34,7 +34,7 @@ from coordinator.mic.state import (
     state,
 )
 from coordinator.propagation import master
-from coordinator.propagation.protocol import effective, objects
+from coordinator.propagation.protocol import effective, messages, objects
 from coordinator.propagation.transfer import encoding
 from coordinator.store import commands, port
 from coordinator.support import redaction
@@ -97,6 +97,8 @@ class Caller(msgspec.Struct, frozen=True):
     """The web role through which the request reached the coordinator. A change must not remove that path."""
     mode: str = ""
     """The compatibility mode that the caller asks for."""
+    claim: messages.Claim | None = None
+    """If the caller is a server, the machine on which it runs."""
 
 
 class Change(msgspec.Struct, frozen=True):

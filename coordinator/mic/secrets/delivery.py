@@ -13,7 +13,7 @@ import anyio
 from coordinator import errors, limits, names
 from coordinator.apitypes import secrets
 from coordinator.config import secret_references
-from coordinator.mic.request import context
+from coordinator.mic.request import context, copies
 from coordinator.mic.secrets import records, revisions
 from coordinator.propagation.protocol import objects
 from coordinator.store import commands
@@ -66,12 +66,13 @@ class _Deliveries:
             self._committed |= batch
 
 
-async def deliver(ctx: context.RequestContext, _caller: context.Caller, body: bytes) -> secret_transfer.Piece:
+async def deliver(ctx: context.RequestContext, caller: context.Caller, body: bytes) -> secret_transfer.Piece:
     """Respond to a server's request for the value of a secret. Raises `UnauthenticatedError` unless a current
     server has signed the request.
     """
     wanted, signer = secret_transfer.read(ctx.deps.cluster, body)
     server = _authenticate(ctx, wanted.server_id, signer)
+    copies.check(ctx, caller, wanted.server_id)
     reference = secret_references.Reference(wanted.name, wanted.pin)
     documents = await revisions.distributed(ctx)
     if server.state is not objects.AdmissionState.PLACED or not any(

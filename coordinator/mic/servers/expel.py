@@ -12,7 +12,7 @@ from coordinator import errors, names
 from coordinator.apitypes import servers
 from coordinator.config import maintenance_windows, topology
 from coordinator.mic.outbox import backlogs
-from coordinator.mic.request import context
+from coordinator.mic.request import context, copies
 from coordinator.mic.restarts import pending
 from coordinator.mic.secrets import delivery
 from coordinator.mic.servers import revoke
@@ -99,6 +99,7 @@ async def leave(ctx: context.RequestContext, caller: context.Caller, body: bytes
             raise errors.UnauthenticatedError(
                 "the request to leave the system is not signed with the key of the leaving server"
             )
+        copies.check(ctx, caller, request.server_id)
         member = admission.content
         placed = topology.place(ctx.state.document, member.name) is not None
         undelivered = backlogs.warning(ctx, member.server_id, member.name)

@@ -10,7 +10,7 @@
 import msgspec
 
 from coordinator import errors, names
-from coordinator.mic.request import context
+from coordinator.mic.request import context, copies
 from coordinator.mic.servers import admissions
 from coordinator.mic.state import membership
 from coordinator.propagation.protocol import objects
@@ -26,6 +26,7 @@ async def renew(
     wanted = certificate_renewal.read(ctx.deps.cluster, body)
     async with ctx.write_lock:
         admission = _authenticate(ctx, wanted)
+        copies.check(ctx, caller, wanted.server_id)
         after = _updated_admission(admission, wanted)
         if after != admission:
             ctx.may_change()

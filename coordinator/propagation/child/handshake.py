@@ -7,6 +7,8 @@ Invariants:
   same server.
 """
 
+from collections.abc import Callable
+
 import msgspec
 
 from coordinator import errors, limits, names, program
@@ -22,6 +24,8 @@ class Me(msgspec.Struct, frozen=True):
     kind: messages.ChildKind
     name: str
     server_id: names.ServerId
+    claim: Callable[[], messages.Claim | None] = lambda: None
+    """Returns the machine's claim to the server's identity, which changes when a probation ends."""
 
 
 class Dialled(msgspec.Struct, frozen=True):
@@ -52,6 +56,7 @@ def hello(me: Me, boot: int, content: mirror.Content, ack: messages.AckState | N
         ack=ack,
         speaks=messages.PROTOCOL,
         program=program.VERSION,
+        claim=me.claim(),
     )
     spoken = versions.spoken(hello, versions.OLDEST)
     assert isinstance(spoken, messages.Hello)

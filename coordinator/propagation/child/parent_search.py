@@ -323,6 +323,10 @@ class Search:
             wait = min(max(retry_after_s, 0.0), limits.BACKOFF_CLAMP_MAX_S)
             self._not_before = now + (wait if len(self.parents) == 1 else 0.0)
 
+    def pause(self, until: float) -> None:
+        """Contact no parent before `until`."""
+        self._not_before = until
+
     def lagging(self, attempt: Attempt) -> None:
         """Record that a parent has an older coordinator heartbeat than this child."""
         self._lags[attempt.parent] = self._lags.get(attempt.parent, 0) + 1

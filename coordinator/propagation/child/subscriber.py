@@ -26,6 +26,7 @@ from coordinator import errors, limits, names
 from coordinator.config import site_heartbeat
 from coordinator.propagation import store_signs
 from coordinator.propagation.child import freshness, handshake, intake, parent_search, referrals
+from coordinator.propagation.parent import seniority
 from coordinator.propagation.protocol import events, messages, objects, versions
 from coordinator.support import redaction
 
@@ -112,6 +113,8 @@ class Subscriber:
         """The protocol version of the current connection, or of the last one."""
         self.turned_away = ""
         """Why the last parent denied the connection. It is cleared when the child connects."""
+        self.rejections_as_copy = 0
+        """How often this child was told that another machine holds its identity."""
         self.freshness = freshness.Freshness()
         self._freshness_error = ""
         self._unreported_freshness: list[bytes] = []
@@ -191,6 +194,19 @@ class Subscriber:
                 ]
         self._search.start_over(now)
         return (*outputs, *self._seek(now))
+
+    def yield_to_original(self, now: float) -> tuple[Output, ...]:
+        """Disconnect and wait, because this machine is a copy. Any other parent would only be asked in vain."""
+        self.rejections_as_copy += 1
+        self.turned_away = seniority.REJECTED
+        outputs: list[Output] = [events.Note(events.Severity.WARNING, seniority.REJECTED, {})]
+        for attempt in self._search.attempts:
+            if attempt.phase is _Phase.DIALLING:
+                self._search.forget(attempt, now)
+            else:
+                outputs += self._drop(attempt, "this machine is a copy", now)
+        self._search.pause(now + seniority.RETRY_S)
+        return tuple(outputs)
 
     def send(self, frame: messages.AnyFrame) -> tuple[Output, ...]:
         """Send a frame to the parent. The frame is dropped if there is no connection."""
@@ -398,6 +414,8 @@ class Subscriber:
                 )
 
     def _on_bye(self, attempt: _Attempt, frame: messages.Bye, now: float) -> tuple[Output, ...]:
+        if frame.reason == seniority.REJECTED and attempt.peer not in self.intake.keyring.revoked:
+            return self.yield_to_original(now)
         self._refer(attempt, frame.referrals)
         self._search.turned_away(attempt, frame.retry_after_s, now)
         if attempt.phase is _Phase.GREETING and not attempt.referrals_only:

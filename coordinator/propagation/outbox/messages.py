@@ -10,6 +10,7 @@ from typing import Annotated, Final, NamedTuple
 import msgspec
 
 from coordinator import errors, limits
+from coordinator.propagation.protocol import messages
 from coordinator.support import backlog, zstd
 
 BATCH_KIND, RECEIPT_KIND = "outbox batch", "outbox receipt"
@@ -48,6 +49,7 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
     admission: bytes
     """The server's signed membership record."""
     nonce: _Token
+    claim: messages.Claim | None = None
 
 
 class Slice(msgspec.Struct, frozen=True, array_like=True):

@@ -39,6 +39,8 @@ class Table:
     def __init__(self) -> None:
         self._entries: dict[names.ServerId, _Entry] = {}
         self._with_remark: set[names.ServerId] = set()
+        self._claims: dict[names.ServerId, messages.Claim] = {}
+        self._new_claims: dict[names.ServerId, messages.Claim] = {}
         self.seq = 0
         self._changed: dict[names.ServerId, _Entry] = {}
         self.deadline: float | None = None
@@ -79,6 +81,10 @@ class Table:
         """
         self._put(messages.Row(server, True, ack, remark), now)
 
+    def claimed(self, server: names.ServerId, claim: messages.Claim) -> None:
+        """Record the machine of a server that `linked` has just recorded."""
+        self._claims[server] = self._new_claims[server] = claim
+
     def remarked(self, server: names.ServerId, remark: str, now: float) -> None:
         """Update the warning that the relay reports about a server's connection, such as an expired certificate."""
         previous = self.row(server)
@@ -87,6 +93,8 @@ class Table:
 
     def unlinked(self, server: names.ServerId, now: float) -> None:
         """Record that the server has disconnected. Its last ack is kept."""
+        self._claims.pop(server, None)
+        self._new_claims.pop(server, None)
         previous = self.row(server)
         if previous is not None:
             self._put(messages.Row(server, False, previous.ack), now)
@@ -186,10 +194,14 @@ class Table:
             entries = {
                 server: self._with_relay_warning(_whole(server, entry)) for server, entry in entries.items()
             }
-        rollups = []
+        rollups, claims = [], self._claims if self._full else self._new_claims
         for number, piece in enumerate(_split_into_reports(entries)):
             self.seq += 1
-            rollups.append(messages.Rollup(self.seq, self._full and number == 0, *piece))
+            listed = (
+                {server: claims[server] for server in _servers(piece) if server in claims} if claims else {}
+            )
+            rollups.append(messages.Rollup(self.seq, self._full and number == 0, *piece, listed))
+        self._new_claims.clear()
         self._changed.clear()
         self._full, self.deadline = False, None
         return tuple(rollups)
@@ -199,6 +211,11 @@ class Table:
             return row
         remark = "; ".join(part for part in (row.remark, self._remark) if part)
         return messages.Row(row.server, True, row.ack, remark[: limits.DETAIL_CHARACTERS])
+
+
+def _servers(piece: _Piece) -> list[names.ServerId]:
+    rows, groups = piece
+    return [*(row.server for row in rows), *(server for group in groups for server in group.servers)]
 
 
 def _whole(server: names.ServerId, entry: _Entry) -> messages.Row:

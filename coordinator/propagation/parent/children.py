@@ -11,6 +11,7 @@ from collections.abc import Callable
 import msgspec
 
 from coordinator import limits, names
+from coordinator.propagation.parent import seniority
 from coordinator.propagation.protocol import events, messages, objects, permissions, split_acks
 
 EXPIRED = (
@@ -72,6 +73,11 @@ class Child:
     """Whether another machine with the same identity has recently been competing with this child for the
     connection.
     """
+    challenged_at: float | None = None
+    """When a machine of lower rank first asked for this child's place."""
+    copy: messages.Claim | None = None
+    """The copy of this child's machine that was rejected recently."""
+    copy_until: float = 0.0
     excerpt: str = ""
     """The digest of the latest excerpt that was sent to a worker process."""
     placed: bool = dataclasses.field(init=False)
@@ -109,10 +115,11 @@ class Child:
 
     @property
     def remark(self) -> str:
-        """Return the warning about this connection for the coordinator: an expired certificate, a duplicate
-        identity, or both. Return an empty string if there is no warning.
+        """Return the warning about this connection for the coordinator: an expired certificate, a rejected
+        copy or a duplicate identity. Return an empty string if there is no warning.
         """
         result = [EXPIRED] if self.admit.expired else []
+        result += [] if self.copy is None else [seniority.remark(self.copy)]
         return "; ".join([*result, TWINS] if self.doubled else result)
 
 

@@ -28,6 +28,7 @@ from coordinator.propagation.parent import (
     metered_sites,
     missing_objects,
     requests,
+    seniority,
 )
 from coordinator.propagation.protocol import (
     ack_bounds,
@@ -80,6 +81,7 @@ EARLY_S = limits.HEARTBEAT_S / 4
 """How much earlier than usual a child may get its heartbeat, so that the heartbeat shares a packet with a request."""
 SILENT = "silent"
 """The reason for closing the connection of a child that has stopped sending."""
+CONTESTED = "another machine was just connected with this server's identity; checking whether it still runs"
 
 
 class Publisher:
@@ -111,6 +113,7 @@ class Publisher:
         self._peers: dict[names.LinkId, events.Arrived] = {}
         self._bodies = chunks.Pieces(shelf)
         self._duplicates = duplicate_identity.Twins()
+        self._seniority = seniority.Seniority()
         self.deadline = 0.0
         """The time at which the next `Tick` is due."""
         self._beat_at = 0.0
@@ -257,6 +260,9 @@ class Publisher:
             elif child.doubled and not self._duplicates.doubled(_key(child), now):
                 child.doubled = False
                 outputs.append(ChildRemarked(child.link))
+            elif child.copy is not None and now > child.copy_until:
+                child.copy = None
+                outputs.append(ChildRemarked(child.link))
         for child, interval_s in self.metered.due(self.children.values(), self.content.numbers, now):
             beat = messages.Heartbeat(self.fresh, missing_objects.due(self.content, child), interval_s)
             outputs.append(events.Send((child.link,), beat))
@@ -308,6 +314,8 @@ class Publisher:
             return (note, child_refused, events.Send((link,), bye), *self._drop(link, verdict.reason))
         outputs: list[Output] = []
         if (older := self._by_identity.get(_identity(peer, frame))) is not None:
+            if frame.claim and not self._seniority.replaces(_key(older), older.hello.claim, frame.claim):
+                return self._reject_copy(link, frame.claim, older, now)
             outputs += self._replace_connection(older, frame, now)
         del self._waiting[link]
         ack = None if frame.ack is None else child_acks.claimed(verdict.scope, frame.ack)
@@ -331,6 +339,27 @@ class Publisher:
         authenticated = events.Authenticated(link, documents, protocol)
         outputs += [authenticated, events.Send((link,), welcome), ChildUp(link)]
         return (*outputs, *self._offer((child,)))
+
+    def _reject_copy(
+        self, link: names.LinkId, copy: messages.Claim, original: Child, now: float
+    ) -> tuple[Output, ...]:
+        """Deny a machine the place of a connected machine. The disk may have moved from a machine that has just
+        died, so the new machine counts as a copy only after the connected one has responded.
+        """
+        if original.challenged_at is None:
+            original.challenged_at = now
+        if original.heard <= original.challenged_at:
+            probe = events.Send((original.link,), messages.Newest(objects.Numbers()))
+            return (probe, *self._dismiss((link,), messages.Bye(CONTESTED, 1.0)))
+        outputs: list[Output] = []
+        if original.copy != copy:
+            fields = {"server": original.admit.server, "machine": copy.label}
+            note = events.Note(events.Severity.WARNING, "rejected a copy of a server's disk", fields)
+            outputs.append(note)
+        original.copy, original.copy_until = copy, now + seniority.REPORTED_S
+        original.challenged_at = None
+        bye = messages.Bye(seniority.REJECTED, seniority.RETRY_S)
+        return (*outputs, ChildRemarked(original.link), *self._dismiss((link,), bye))
 
     def _replace_connection(self, older: Child, hello: messages.Hello, now: float) -> tuple[Output, ...]:
         dropped = self._drop(older.link, "replaced by a new connection from the same child")

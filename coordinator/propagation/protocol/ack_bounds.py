@@ -65,7 +65,7 @@ def fitting_rollup(rollup: messages.Rollup) -> messages.Rollup:
             own = group.own[: remaining * messages.OWN_BYTES]
             groups.append(messages.Group(servers, _truncate(group.shared, limits.ACK_ROLES), own))
             remaining -= len(servers)
-    return messages.Rollup(rollup.seq, rollup.full, rows, tuple(groups))
+    return messages.Rollup(rollup.seq, rollup.full, rows, tuple(groups), rollup.claims)
 
 
 def _fitting_row(row: messages.Row) -> messages.Row:

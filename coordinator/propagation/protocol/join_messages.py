@@ -10,6 +10,7 @@ from typing import TypeVar
 import msgspec
 
 from coordinator import errors, limits, names
+from coordinator.propagation.protocol import messages
 from coordinator.support import redaction
 
 _Word = TypeVar("_Word", bound=msgspec.Struct)
@@ -55,6 +56,8 @@ class Carried(msgspec.Struct, frozen=True, array_like=True):
     source: str
     """The machine's address as the listener saw it. It is used only for the audit log."""
     body: bytes
+    claim: messages.Claim | None = None
+    """The machine of the server that makes the request, if the request comes from a server."""
 
 
 class Answer(msgspec.Struct, frozen=True, array_like=True):

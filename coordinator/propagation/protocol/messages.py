@@ -234,6 +234,24 @@ class Group(msgspec.Struct, frozen=True, array_like=True):
             )
 
 
+_Short = Annotated[str, msgspec.Meta(max_length=64)]
+
+
+class Claim(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """Says on which machine a server runs, so that a copy of its disk can be told from the original. It guards against
+    mistakes only: whoever has the disk also has the server's key.
+    """
+
+    machine: _Short
+    boot: _Short
+    moves: int = 0
+    """How often the server's directory has arrived on another machine."""
+    on_probation: bool = False
+    """Whether the directory has arrived so recently that it may be a copy."""
+    label: _Short = ""
+    """The machine's host name and address, for messages."""
+
+
 class Frame(msgspec.Struct, frozen=True, array_like=True):
     """The base class of all frames."""
 
@@ -260,6 +278,7 @@ class Hello(Frame, frozen=True, tag=1):
     speaks: int = 1
     """The newest protocol version that the child supports."""
     program: str = ""
+    claim: Claim | None = None
 
 
 class Welcome(Frame, frozen=True, tag=2):
@@ -352,6 +371,8 @@ class Rollup(Frame, frozen=True, tag=7):
     rows: tuple[Row, ...]
     groups: tuple[Group, ...] = ()
     """The states of further servers in a compact form, which is available from protocol 3."""
+    claims: dict[names.ServerId, Claim] = {}
+    """The machines of the listed servers that have just connected, or of all connected ones in a full report."""
 
 
 class Heartbeat(Frame, frozen=True, tag=8):

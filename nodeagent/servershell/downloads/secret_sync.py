@@ -114,7 +114,9 @@ class SecretSync:
         """Request one chunk of a secret, and store the secret if it is now complete."""
         download = self._downloads.setdefault(reference.pin, secret_transfer.Download(*reference))
         identity = own.identity
-        request = msgspec.msgpack.encode(join_messages.Carried("", download.request(identity)))
+        request = msgspec.msgpack.encode(
+            join_messages.Carried("", download.request(identity), self._machine.me.claim())
+        )
         code, response = await self._ask(requests.SECRET, request)
         try:
             if code:

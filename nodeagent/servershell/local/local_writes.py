@@ -58,6 +58,7 @@ class LocalWrites:
                 lambda: own.identity,
                 lambda: shell.content.trust.content,
                 shell.subscriber.stream_parents,
+                shell.me,
             )
         )
 

@@ -24,7 +24,8 @@ from coordinator.config import active_references, expansion, standby
 from coordinator.hop import driver, streams, voter_links
 from coordinator.host import logs, settings, ticks
 from coordinator.propagation.failover import naming, protection, records, site
-from coordinator.propagation.protocol import activity
+from coordinator.propagation.parent import seniority
+from coordinator.propagation.protocol import activity, messages
 from coordinator.support import redaction
 from nodeagent.servershell import core
 from nodeagent.servershell.standbys import active_roles, votes
@@ -53,6 +54,7 @@ class Request(msgspec.Struct, frozen=True, array_like=True):
 
     sets: tuple[str, ...]
     reports: bytes
+    claim: messages.Claim | None = None
 
 
 class Failover:
@@ -73,6 +75,9 @@ class Failover:
         self._names = naming.Names()
         self._known: dict[str, activity.Active] = {}
         self._connected: set[records.Contact] = set()
+        self._seniority = seniority.Seniority()
+        self._senders: dict[names.ServerId, tuple[messages.Claim | None, float]] = {}
+        """The machine that has last sent reports as each server, and when."""
         self._wake, self._advanced = anyio.Event(), anyio.Event()
         self._following = anyio.Lock()
         self._advanced_at = -math.inf
@@ -173,13 +178,15 @@ class Failover:
 
     async def respond_to_server(self, sender: names.ServerId, data: bytes) -> bytes:
         """Process the failover reports that an authenticated server has sent, and return this server's reports.
-        Raises `ProtocolError` if the request cannot be read, and `IdentityError` if the sender has been revoked.
+        Raises `ProtocolError` if the request cannot be read, and `IdentityError` if the sender has been revoked
+        or is a copy.
         """
         self._check(sender)
         try:
             request = msgspec.msgpack.decode(data, type=Request)
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
             raise errors.ProtocolError("cannot read the failover request that another server sent") from error
+        self._check_machine(sender, request.claim)
         is_invited = self.votes.invited(request.sets)
         if self.votes.from_server(sender, records.decode(request.reports)) or is_invited:
             self.notify()
@@ -196,6 +203,17 @@ class Failover:
             raise errors.IdentityError(
                 "cannot exchange failover reports with a server whose identity has been revoked"
             )
+
+    def _check_machine(self, server: names.ServerId, claim: messages.Claim | None) -> None:
+        """Raise `IdentityError` for a copy of a server whose original is sending reports. A copy must not even read
+        this server's reports, because it would take the original's lease for its own.
+        """
+        now = active_state.now_s()
+        held, heard_at = self._senders.get(server, (None, now))
+        is_connected = now - heard_at < streams.VOTES.silent_s
+        if is_connected and not self._seniority.replaces(server, held, claim):
+            raise errors.IdentityError(seniority.REJECTED)
+        self._senders[server] = claim, now
 
     def _homes(self) -> tuple[active_roles.Home, ...]:
         return active_roles.homes(self._machine.nodes.values())
@@ -301,7 +319,8 @@ class Failover:
                         "another voter is unreachable", peer=contact.server, reason=redaction.reason(problem)
                     )
                 is_reported = True
-                await anyio.sleep(EVERY_S if has_responded else FOLLOW_RETRY_S)
+                is_copy = self._machine.subscriber.turned_away == seniority.REJECTED
+                await anyio.sleep(EVERY_S if has_responded and not is_copy else FOLLOW_RETRY_S)
         self._connected.discard(contact)
 
     async def _talk(self, contact: records.Contact, connection: streams.Stream) -> None:
@@ -312,7 +331,8 @@ class Failover:
                 await advanced.wait()
                 continue
             sent_at = active_state.now_s()
-            request = Request(tuple(sets), await self.votes.reports(sets if contact.server_id else ()))
+            own = await self.votes.reports(sets if contact.server_id else ())
+            request = Request(tuple(sets), own, self._machine.me.claim())
             reports = records.decode(await voter_links.exchange(connection, msgspec.msgpack.encode(request)))
             self._check(connection.peer.server_id)
             if not contact.server_id:

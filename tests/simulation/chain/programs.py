@@ -21,7 +21,12 @@ def install(world):
     for name, start in starts.items():
         pathlib.Path("bin", name).touch(0o755)
         pathlib.Path("bin", name).write_text("#!/bin/sh\n")
-        launcher.PROGRAMS[name] = functools.partial(start, world)
+        launcher.PROGRAMS[name] = functools.partial(_start, start, world)
+
+
+def _start(start, world, process, command):
+    """A machine that is not a server of the chain, such as a clone, decides for itself what its programs do."""
+    getattr(process.machine, "start_program", start)(world, process, command)
 
 
 def begin(world, process, stop_s=0.2):

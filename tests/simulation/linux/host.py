@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519
 from coordinator.artifacts import worker
 from coordinator.hop import link
 from coordinator.hop.artifacts import depot
-from coordinator.host import event_loop, lock, logs, machine_addresses, process_tree, procfs
+from coordinator.host import event_loop, lock, logs, machine_addresses, machine_record, process_tree, procfs
 from coordinator.mic.config import compiling
 from coordinator.store.backends.raft.disk import disk_thread
 from coordinator.support import syscalls
@@ -43,6 +43,8 @@ def install():
     logs.configure = lambda *_given, **_named: None
     logging.disable()
     machine_addresses.ipv4 = lambda: tuple(KERNEL.current.machine.addresses[:1])
+    machine_record.read_facts = lambda _root: machine_record.Facts(machine_id=KERNEL.current.machine.serial)
+    machine_record.host_name = lambda: KERNEL.current.machine.name
     memory_directory._file_system = lambda _directory: "tmpfs"
     _stamp_artifacts()
     versions.install()

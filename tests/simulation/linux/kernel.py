@@ -50,6 +50,8 @@ class Machine:
         self.addresses = [address]
         self.is_on = True
         self.boots = 1
+        self.serial = name
+        """Identifies the hardware."""
         self.booted_at = 0.0
         self.clock_error_s = 0.0
         self.full_folder = ""

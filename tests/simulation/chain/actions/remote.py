@@ -12,6 +12,7 @@ from tests.simulation.linux.kernel import KERNEL
 
 GONE_WITHIN_S = 90
 """A command ends at most this long after its caller: the server waits a minute for the coordinator."""
+PROGRAM = f"{document.BIN}/inspect"
 FILE_BYTES = 40_000
 OUTPUT = "disk is fine\n" * 300
 
@@ -21,13 +22,13 @@ def _require(condition, problem):
         raise records.BrokenPromiseError("P7", problem)
 
 
-def _allow(world):
+def allow(world):
     if "exec" not in world.document:
         world.apply(lambda wanted: wanted.update(exec={"user": str(os.geteuid()), "upload": True}))
         world.wait(3)
 
 
-def _install(seconds):
+def install(seconds):
     """Install a program that prints, and exits after some seconds. Return its processes by server."""
     started = collections.defaultdict(list)
 
@@ -50,10 +51,10 @@ def _cut_soon(world, site, after_s, seconds):
 @registry.action(weight=1, site=registry.site, seconds=(2, 1000), cut_s=(0, 12, 70))
 def execute(world, site, seconds, cut_s):
     """A command runs at most once on each server, its reported result is true, and it does not outlive its caller."""
-    _allow(world)
-    started = _install(seconds)
+    allow(world)
+    started = install(seconds)
     _cut_soon(world, site, KERNEL.random.uniform(0, 1), cut_s)
-    words = ("--site", site, "--timeout", "100s", "-o", "json", "--", f"{document.BIN}/inspect")
+    words = ("--site", site, "--timeout", "100s", "-o", "json", "--", PROGRAM)
     result = world.tiercast("exec", *words)
     for row in result.json()["servers"] if result.output else ():
         runs = started[row["server"]]
@@ -73,7 +74,7 @@ def execute(world, site, seconds, cut_s):
 @registry.action(weight=1, site=registry.site, cut_s=(0, 12, 70))
 def copy_file(world, site, cut_s):
     """A copy is either complete and equal to the file, or it is not there."""
-    _allow(world)
+    allow(world)
     for role in document.roles_like(world.document, "shop", site)[:1]:
         server = world.servers[document.places(world.document)[role][1]]
         folder, content = pathlib.Path(server.directory, "state", role), KERNEL.random.randbytes(FILE_BYTES)
@@ -92,7 +93,7 @@ def copy_file(world, site, cut_s):
 @registry.action(weight=1, site=registry.site, cut_s=(0, 12, 70))
 def upload_file(world, site, cut_s):
     """The destination holds the old file or the whole new one, and the new one if the command has succeeded."""
-    _allow(world)
+    allow(world)
     for role in document.roles_like(world.document, "shop", site)[:1]:
         server = world.servers[document.places(world.document)[role][1]]
         target, content = (

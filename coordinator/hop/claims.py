@@ -1,0 +1,20 @@
+"""Builds the claim with which a process tells its parent on which machine it runs."""
+
+import pathlib
+
+from coordinator import names
+from coordinator.host import machine_record
+from coordinator.propagation.protocol import messages
+
+
+def of(record: machine_record.Record) -> messages.Claim:
+    """Return the claim of this machine, whose record is given."""
+    on_probation = record.probation_s > 0
+    return messages.Claim(
+        record.machine, machine_record.boot(), record.moves, on_probation, machine_record.label()
+    )
+
+
+def read(root: pathlib.Path, server_id: names.ServerId) -> messages.Claim:
+    """Return the claim of the server in the directory `root`."""
+    return of(machine_record.current(root, server_id))

@@ -1,0 +1,14 @@
+"""Denies the requests that a copy of a server's disk signs with the server's key. Such a request can arrive through
+another server agent, which does not know that the original is connected.
+"""
+
+from coordinator import errors, names
+from coordinator.mic.request import context
+from coordinator.propagation.parent import seniority
+
+
+def check(ctx: context.RequestContext, caller: context.Caller, server: names.ServerId) -> None:
+    """Raise `RefusedError` if the caller is a copy of `server`, and the original is connected."""
+    if ctx.master.machines.is_copy(server, caller.claim):
+        hint = "remove the copy from this machine with `tiercast server uninstall --purge`"
+        raise errors.RefusedError(seniority.REJECTED, hint=hint)
