@@ -22,6 +22,13 @@ def expect_status(world, server, sync, reason):
         raise BrokenPromiseError("story", f"{server} is {row['sync']} ({row['reason']})")
 
 
+@registry.action(weight=0, text=("",))
+def expect_output(world, text):
+    """Check the output of the last command that has changed the revision."""
+    if text not in (output := world.records.requests[-1].output):
+        raise BrokenPromiseError("story", f"the last command printed:\n{output}")
+
+
 @registry.action(weight=0, server=registry.server, text=("",), absent=("",))
 def expect_summary(world, server, text, absent):
     """Check the output of `server status` on a server, or of `status` if the server is the head office's."""
