@@ -85,6 +85,8 @@ class Deferral:
         """When the server has received a permit for this turn."""
         self._denial = ""
         """What the server had to wait for when its permit was last denied."""
+        self._is_late = False
+        """Whether the earlier turns of this revision have used up their time, even if the turns began again since."""
 
     @property
     def is_due(self) -> bool:
@@ -103,7 +105,7 @@ class Deferral:
         if wanted is None or not wanted.is_overdue:
             self._due_by = math.inf
         if wanted is None or self.schedule is None or wanted.revision != self.schedule.revision:
-            self._open_until = -math.inf
+            self._open_until, self._is_late = -math.inf, False
         if wanted is None:
             self._postponement = postponement.Postponement()
         self._give_up_turn()
@@ -195,6 +197,7 @@ class Deferral:
             self.state = self.state if have_agreed else State.ASKING_PROGRAMS
             self.wait = self._wait_for_permit(waiting, now)
         if self.state is State.CLOSED:
+            self._is_late = False
             self._give_up_turn()
         elif self._cannot_wait(waiting, now):
             self.state = State.DUE
@@ -202,8 +205,9 @@ class Deferral:
             self._turns_began = now
 
     def _wait_for_permit(self, waiting: planning.Schedule, now: float) -> restart_gate.Wait:
-        is_expected = waiting.permit and waiting.permit.after and not self._has_waited(waiting, now)
         if self._denial:
+            self._is_late = self._is_late or self._has_waited(waiting, now)
+            is_expected = waiting.permit and waiting.permit.after and not self._is_late
             return restart_gate.Wait(_Reason.TURN if is_expected else _Reason.KEEP, self._denial)
         is_silent = self._silent_since < math.inf
         return restart_gate.Wait(_Reason.TURN, "a response from the site relay" if is_silent else "")
