@@ -12,6 +12,7 @@ from typing import Any
 
 import click
 
+from coordinator import errors
 from coordinator.host import command_group, own_packages, settings, yes_option
 from nodeagent.main import join_commands, role_commands, service_commands
 
@@ -163,21 +164,21 @@ def metrics(directory: str | None) -> None:
 )
 @yes_option.accepted
 def stop(directory: str | None, *, no_wait: bool, on_shutdown: bool) -> None:
-    """Stop this server's worker processes and then its server agent, and wait until all of them have exited."""
-    from nodeagent.main import control_client, install_service  # noqa: PLC0415 as above
+    """Stop this server's worker processes and then its server agent, and wait until all of them have exited.
+
+    If the server agent is not running, the command stops the worker processes itself, and always waits.
+    """
+    from nodeagent.main import install_service, stop_server  # noqa: PLC0415 as above
 
     if on_shutdown and not install_service.shuts_down(install_service.MACHINE):
         return
-    ask_server(directory, "stop")
-    if no_wait:
-        click.echo("stopping: first the worker processes, then the server agent", err=True)
-        return
-    click.echo(
-        f"stopping: waiting up to {control_client.STOP_S:.0f} s for the worker processes, then stopping the server agent",
-        err=True,
-    )
     _result, layout = _settings(directory)
-    control_client.wait_for_end(layout, control_client.STOP_S)
+    if stop_server.stop(layout, lambda line: click.echo(line, err=True), wait=not no_wait) or on_shutdown:
+        return
+    if not layout.identity.is_dir():
+        hint = "pass the server's directory with --dir"
+        raise errors.NotFoundError(f"no server found in {layout.root}", hint=hint)
+    raise errors.UnreachableError(f"nothing to stop: no process of the server in {layout.root} is running")
 
 
 @server.command()

@@ -99,12 +99,12 @@ def install(machine: Machine, wanted: Wanted, user: str | None) -> Iterator[str]
     unit = systemd_unit.Unit(program(), str(root), _owner(root, user), machine.version(), has_launcher)
     _check_free(machine, wanted)
     programs = machine.units / control_group.programs_unit(wanted.name)
-    if unit.has_programs_unit and os.path.lexists(programs) and not _is_programs_unit(programs):
+    if os.path.lexists(programs) and not _is_programs_unit(programs):
         raise _foreign_unit_error(programs)
     if wanted.dry_run:
         yield systemd_unit.text(unit).rstrip("\n")
         return
-    _check_rights(machine)
+    check_rights(machine)
     bare = wanted.name.removesuffix(".service")
     running = machine.says("is-active", wanted.name) == "active"
     holder = lock.holder(root)
@@ -115,9 +115,8 @@ def install(machine: Machine, wanted: Wanted, user: str | None) -> Iterator[str]
         )
     _write(path, systemd_unit.text(unit))
     yield f"wrote    {path}: {unit.program} runs the server in {root} as {unit.user}"
-    if unit.has_programs_unit:
-        _write(programs, systemd_unit.programs_text(unit))
-        yield f"wrote    {programs}: holds the control groups of the programs"
+    _write(programs, systemd_unit.programs_text(unit))
+    yield f"wrote    {programs}: stops the programs at shutdown, even without the server agent"
     machine.call("daemon-reload")
     machine.call("enable", wanted.name)
     yield "enabled  the service starts at boot"
@@ -148,18 +147,29 @@ def uninstall(machine: Machine, wanted: Wanted) -> Iterator[str]:
     if wanted.dry_run:
         yield f"would stop the server agent and remove {path}"
         return
-    _check_rights(machine)
+    check_rights(machine)
     machine.call("disable", wanted.name)
-    machine.call("stop", wanted.name)
+    remove_units(machine, wanted.name)
     yield "stopped  the server agent; its programs keep running"
-    programs = machine.units / control_group.programs_unit(wanted.name)
+    yield f"removed  {path}; {served} was not changed"
+    yield f"next     stop the programs with `tiercast server stop --dir {wanted.layout.word}`"
+
+
+def remove_units(machine: Machine, name: str) -> None:
+    """Stop a server's unit and its companion unit, and delete their files."""
+    machine.call("stop", name)
+    programs = machine.units / control_group.programs_unit(name)
     if _is_programs_unit(programs):
         machine.call("stop", programs.name)
         programs.unlink()
-    path.unlink()
+    (machine.units / name).unlink()
     machine.call("daemon-reload")
-    yield f"removed  {path}; {served} was not changed"
-    yield f"next     `tiercast server run --dir {wanted.layout.word}` supervises the programs again; `server stop` then stops them"
+
+
+def served_directories(machine: Machine) -> dict[str, str]:
+    """Return the server directory of each unit that Tiercast wrote, by the unit's name."""
+    served = {path.name: _server_directory(path) for path in sorted(machine.units.glob("*.service"))}
+    return {name: directory for name, directory in served.items() if directory is not None}
 
 
 def shuts_down(machine: Machine) -> bool:
@@ -206,7 +216,8 @@ def _owner(root: pathlib.Path, user: str | None) -> str:
     return account.pw_name
 
 
-def _check_rights(machine: Machine) -> None:
+def check_rights(machine: Machine) -> None:
+    """Raise `NotFoundError` without systemd, and `NotAllowedError` unless this user may change units."""
     if not machine.booted.is_dir():
         hint = "configure your service manager to run `tiercast server run`; --dry-run prints the systemd unit as a reference"
         raise errors.NotFoundError("systemd is not running on this machine", hint=hint)

@@ -167,14 +167,15 @@ def _delete(layout: settings.Layout) -> None:
     """
     memory_directory.remove_all(layout.root)
     for name in DELETED:
-        _remove(layout.root / name)
+        remove(layout.root / name)
     for path in layout.identity.iterdir():
         if path.name != pathlib.PurePath(LEFT_FILE).name:
-            _remove(path)
-    _remove(layout.identity)
+            remove(path)
+    remove(layout.identity)
 
 
-def _remove(place: pathlib.Path) -> None:
+def remove(place: pathlib.Path) -> None:
+    """Delete a file or a folder, if it exists, without following links. Raises `OSError` on failure."""
     if place.is_dir() and not place.is_symlink():
         store.unprotect(place)  # the folders of artifacts are read-only
         shutil.rmtree(place)

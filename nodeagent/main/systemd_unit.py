@@ -14,6 +14,13 @@ from nodeagent.supervision import control_group
 MARK = "# Written by `tiercast server install`. Changes belong into `systemctl edit`, which keeps them."
 _SERVER = "# Server: "
 _PROGRAMS = "# Holds the control groups of the programs. `tiercast server uninstall` removes it."
+_HOLDS_CGROUPS = """# systemd keeps the control group of a unit only while the unit has a process.
+ExecStart=sleep infinity
+Delegate=yes
+DelegateSubgroup=idle
+OOMPolicy=continue
+TasksMax=infinity
+"""
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9:_.-]{0,199}")
 SUBGROUP_SINCE = 254
 """The first version of systemd with DelegateSubgroup=."""
@@ -75,7 +82,7 @@ def text(unit: Unit) -> str:
     """Return the complete text of the unit file."""
     program, directory = _word(unit.program), _word(unit.directory, dollar="$$")
     subgroup = "DelegateSubgroup=servershell\n" if unit.version >= SUBGROUP_SINCE else ""
-    programs = f" %N{control_group.PROGRAMS_UNIT_SUFFIX}" if unit.has_programs_unit else ""
+    programs = f" %N{control_group.PROGRAMS_UNIT_SUFFIX}"
     notify = "NotifyAccess=all\n" if unit.has_launcher else ""
     return f"""{MARK}
 {_SERVER}{unit.directory}
@@ -112,22 +119,23 @@ WantedBy=multi-user.target
 
 
 def programs_text(unit: Unit) -> str:
-    """Return the text of the companion unit, the second systemd unit that holds the cgroups of the server's
-    programs. `nodeagent.supervision.control_group` explains why that unit exists.
+    """Return the text of the companion unit, which stays active while the server agent is stopped, and therefore
+    stops the programs at shutdown. If possible, it also holds their cgroups (see `nodeagent.supervision.control_group`).
     """
+    program, directory = _word(unit.program), _word(unit.directory, dollar="$$")
+    service = _HOLDS_CGROUPS if unit.has_programs_unit else "Type=oneshot\nRemainAfterExit=yes\n"
     return f"""{MARK}
 {_PROGRAMS}
 [Unit]
 Description=Programs of the Tiercast server in {_percent(unit.directory)}
+After=network-online.target
+RequiresMountsFor={_word(unit.directory)}
 
 [Service]
-# systemd keeps the control group of a unit only while the unit has a process.
-ExecStart=sleep infinity
+{service}ExecStop=-{program} server stop --on-shutdown --dir {directory}
 KillMode=process
-Delegate=yes
-DelegateSubgroup=idle
-OOMPolicy=continue
-TasksMax=infinity
+User={unit.user}
+TimeoutStopSec={STOP_S:.0f}
 """
 
 

@@ -461,7 +461,7 @@ class ServerShell:
         self._layout.nodes.mkdir(mode=0o700, exist_ok=True)
         stale_directories = []
         for directory in sorted(self._layout.nodes.iterdir()):
-            process = _read_process(directory)
+            process = read_process(directory)
             name = names.NodeName(directory.name)
             if process is not None and self._place.launcher.alive(process):
                 _LOG.info("node adopted", node=name, pid=process.pid)
@@ -670,7 +670,8 @@ class ServerShell:
         self.driver.feed(events.NodeExited(name, ended))
 
 
-def _read_process(directory: pathlib.Path) -> effects.ProcessId | None:
+def read_process(directory: pathlib.Path) -> effects.ProcessId | None:
+    """Return the worker process that was last started in a directory, or None if there is no record."""
     try:
         return msgspec.json.decode((directory / PROCESS_FILE).read_bytes(), type=effects.ProcessId)
     except (OSError, msgspec.DecodeError):

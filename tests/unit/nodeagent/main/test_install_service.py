@@ -188,6 +188,16 @@ def test_every_character_of_a_path_means_itself() -> None:
             systemd_unit.Unit(program, directory, "root")
 
 
+@pytest.mark.parametrize(("user", "version"), [("root", 255), ("root", 252), ("shop", 255)])
+def test_the_companion_unit_outlasts_the_agent_and_stops_the_programs_at_shutdown(user, version) -> None:
+    unit = systemd_unit.Unit("/opt/tiercast/bin/tiercast", "/srv/n1", user, version)
+    assert "%N-programs.service" in read(systemd_unit.text(unit))["Unit"]["After"]
+    service = read(systemd_unit.programs_text(unit))["Service"]
+    assert service["ExecStop"] == "-/opt/tiercast/bin/tiercast server stop --on-shutdown --dir /srv/n1"
+    assert service["User"] == user
+    assert ("Delegate" in service) is unit.has_programs_unit is ("RemainAfterExit" not in service)
+
+
 def test_programs_are_stopped_with_the_service_only_where_the_machine_shuts_down(world: World) -> None:
     assert not install_service.shuts_down(world.machine)
     world.active.write_text("stopping\n", encoding="utf-8")

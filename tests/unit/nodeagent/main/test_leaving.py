@@ -104,7 +104,7 @@ def make(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[i
 
     def made(until: int | None) -> Machine:
         machine = Machine(tmp_path / str(next(numbers)), until)
-        remove, write = leave_system._remove, disk.DirectoryDisk.write
+        remove, write = leave_system.remove, disk.DirectoryDisk.write
 
         def removes(place: pathlib.Path) -> None:
             machine.point()
@@ -118,7 +118,7 @@ def make(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[i
 
         kept, written = getattr(remove, "plain", remove), getattr(write, "plain", write)
         removes.plain, writes.plain = kept, written  # type: ignore[attr-defined]
-        monkeypatch.setattr(leave_system, "_remove", removes)
+        monkeypatch.setattr(leave_system, "remove", removes)
         monkeypatch.setattr(disk.DirectoryDisk, "write", writes)
         monkeypatch.setattr(control_client, "ask", machine.ask)
         return machine
@@ -188,7 +188,7 @@ def test_one_that_has_left_is_not_run_again_and_no_other_joins_before_it_is_gone
         raise OSError(30, "Read-only file system")
 
     with monkeypatch.context() as patched:
-        patched.setattr(leave_system, "_remove", stuck)
+        patched.setattr(leave_system, "remove", stuck)
         with pytest.raises(OSError, match="Read-only"):
             machine.leave()
     with pytest.raises(errors.InUseError, match="has left") as told:

@@ -1,0 +1,113 @@
+"""Implements `server stop`. If the server agent is not running, the command stops the worker processes itself."""
+
+import contextlib
+import pathlib
+import signal
+from collections.abc import Callable, Mapping
+
+import anyio
+import anyio.to_thread
+import msgspec
+
+from coordinator import errors, limits
+from coordinator.config import topology
+from coordinator.host import event_loop, lock, process_tree, settings
+from coordinator.propagation import site_reader
+from coordinator.support import wording
+from nodeagent.main import control_client
+from nodeagent.servershell import shell
+from nodeagent.supervision import launcher, orphans, spec, stop_order
+
+LOOK_S = 0.05
+
+
+def stop(layout: settings.Layout, report: Callable[[str], None], *, wait: bool = True) -> bool:
+    """Stop the worker processes and the server agent, and return whether any of them was running. Raises
+    `UnreachableError` if an agent runs but does not respond, and `TimedOutError` if a process does not stop.
+    """
+    if lock.holder(layout.root) is None and not _responds(layout):
+        return _stop_without_agent(layout, report)
+    control_client.request(layout, "stop")
+    if not wait:
+        report("stopping: first the worker processes, then the server agent")
+        return True
+    report(
+        f"stopping: waiting up to {control_client.STOP_S:.0f} s for the worker processes, then stopping the server agent"
+    )
+    control_client.wait_for_end(layout, control_client.STOP_S)
+    return True
+
+
+def _responds(layout: settings.Layout) -> bool:
+    """Return whether an agent responds. `lock.holder` does not see an agent in another PID namespace."""
+    try:
+        control_client.request(layout, "status")
+    except (errors.UnreachableError, errors.NotFoundError, errors.DamagedError):
+        return False
+    return True
+
+
+def _running(layout: settings.Layout) -> dict[str, pathlib.Path]:
+    return {folder.name: folder for folder in sorted(layout.nodes.glob("*")) if orphans.find(folder)}
+
+
+def _stop_without_agent(layout: settings.Layout, report: Callable[[str], None]) -> bool:
+    if not _running(layout):
+        return False
+    with contextlib.ExitStack() as held:
+        with contextlib.suppress(OSError):  # the disk may be full or read-only
+            held.enter_context(lock.DirectoryLock(layout.root))  # a new agent would restart the programs
+        folders = _running(layout)
+        workers = wording.count(len(folders), "worker process", "worker processes")
+        report(f"stopping: the server agent is not running, so this command stops {workers} and waits")
+        needs = _start_after(layout, folders)
+        event_loop.run(lambda: _stop_in_order(folders, needs))
+    if left := _running(layout):
+        raise errors.TimedOutError(f"these worker processes did not stop: {wording.listing(left)}")
+    return True
+
+
+def _start_after(layout: settings.Layout, folders: Mapping[str, pathlib.Path]) -> dict[str, set[str]]:
+    """Return the worker processes that each one depends on. Every cached document counts, because the workers may run
+    any of them. A damaged cache costs only the order.
+    """
+    needs: dict[str, set[str]] = {name: set() for name in folders}
+    with contextlib.suppress(OSError, msgspec.DecodeError, errors.TiercastError):
+        book = shell.open_book(layout)
+        servers = {spec.read(str(folder / spec.FILE)).server for folder in folders.values()}
+        for body in filter(None, map(book.body, book.load().bodies)):
+            nodes = [node for one in servers for node in topology.nodes(site_reader.read(body, one), one)]
+            hosts: dict[str, str] = {role.name: node.name for node in nodes for role in node.roles}
+            for role in (role for node in nodes if node.name in needs for role in node.roles):
+                others = stop_order.start_after(role.type, role.params)
+                needs[hosts[role.name]].update(hosts.get(other, "") for other in others)
+    return needs
+
+
+async def _stop_in_order(folders: Mapping[str, pathlib.Path], needs: dict[str, set[str]]) -> None:
+    """Stop each worker process after those that depend on it, with the time limits of the server agent."""
+
+    async def stop_one(name: str) -> None:
+        with anyio.move_on_after(limits.NODE_STOP_TIMEOUT_S):
+            while name not in stop_order.first(needs):  # noqa: ASYNC110 the tasks are few
+                await anyio.sleep(LOOK_S)
+        await _stop_worker(folders[name])
+        del needs[name]
+
+    async with anyio.create_task_group() as tasks:
+        for name in folders:
+            tasks.start_soon(stop_one, name)
+
+
+async def _stop_worker(folder: pathlib.Path) -> None:
+    """Let a worker process stop its programs with their own settings, and then end whatever is left."""
+    process, processes = shell.read_process(folder), launcher.LinuxLauncher()
+    if process is not None and processes.alive(process):
+        process_tree.send(process, signal.SIGTERM)
+        with anyio.move_on_after(limits.NODE_STOP_TIMEOUT_S):
+            while processes.alive(process):  # noqa: ASYNC110 the process is not a child
+                await anyio.sleep(LOOK_S)
+    if process is None or not processes.alive(process):
+        await orphans.ask(folder, None, signal.SIGTERM, limits.STOP_TIMEOUT_S)
+    with contextlib.suppress(OSError):  # the records cannot be deleted from a read-only disk
+        await anyio.to_thread.run_sync(orphans.end, folder)
