@@ -55,6 +55,7 @@ PROGRAMS_OF_MARKER = {
     "programs": ("nginx", "redis-server"),
     "patroni": ("patroni", "psql"),
     "haproxy": ("haproxy",),
+    "podman": ("podman", "runc", "busybox"),
     "prometheus": ("prometheus", "promtool"),
 }
 ON_LOOPBACK = ("test_api_server.py", "test_cli_process.py", "test_joining.py", "test_kv_system.py")
