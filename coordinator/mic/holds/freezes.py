@@ -26,11 +26,11 @@ def check(
     """Raise `RefusedError` if a freeze forbids the change. With `skips_sites`, a frozen site forbids the change only
     if the site cannot start it later than the other sites.
     """
-    difference = indivisible(ctx, plan.difference) if skips_sites else plan.difference
+    difference = _unskippable(ctx, plan.difference) if skips_sites else plan.difference
     reason, site = _find_blocking_freeze(ctx, difference, document)
     if reason:
         hint = f"wait until the freeze ends, or run `tiercast thaw{site and f' --site {site}'}`"
-        if site and not plan.refusals and not forbidden(ctx, indivisible(ctx, plan.difference), document):
+        if site and not plan.refusals and not forbidden(ctx, _unskippable(ctx, plan.difference), document):
             hint += "; to change the other sites first, add `--skip-frozen`"
         raise errors.RefusedError(reason, hint=hint)
 
@@ -44,6 +44,19 @@ def indivisible(ctx: context.RequestContext, difference: diff.Difference) -> dif
         or (change.placed or ctx.state.expanded.roles[change.role]).type == core_params.MIC
     )
     return diff.Difference(roles=tuple(roles))
+
+
+def _unskippable(ctx: context.RequestContext, difference: diff.Difference) -> diff.Difference:
+    """Return the parts of a change that a frozen site cannot start later. A server that moves to another site follows
+    the freezes of that site as soon as the revision is active.
+    """
+    renamed = dict(difference.renamed_sites)
+    relocated = (
+        change
+        for change in difference.roles
+        if change.old and change.new and change.new.site != renamed.get(change.old.site, change.old.site)
+    )
+    return diff.Difference(roles=(*indivisible(ctx, difference).roles, *relocated))
 
 
 def frozen_sites(ctx: context.RequestContext) -> frozenset[str]:

@@ -5,12 +5,13 @@ changed since the action was planned. A revision number is never issued twice, a
 have run stays in the history. The caller must hold `write_lock`.
 """
 
+from collections.abc import Mapping
 from typing import Any
 
 import msgspec
 
 from coordinator import names
-from coordinator.config import expansion
+from coordinator.config import expansion, identities
 from coordinator.config.changes import change_summary, diff
 from coordinator.mic.config import document_source, kept_source, plan, revision_changes, revision_traces
 from coordinator.mic.members import prepare as store_members
@@ -21,6 +22,7 @@ from coordinator.mic.secrets import upkeep
 from coordinator.mic.servers import admissions
 from coordinator.mic.state import (
     chunks,
+    holds,
     keys,
     membership,
     migrations,
@@ -184,6 +186,7 @@ class Transaction:
         content = before.content.take_all((signed, target, *seated))
         self._supersede_active()
         self._update(content=content, body=document.body, expanded=expanded, prepared=None)
+        self._rename_holds(identities.renamed_sites(before.expanded, expanded))
         self.add_to_history(self._history_entry(rollout, content.version, record.digest))
         pruned, self.state = state.prune(self.state, frozenset(await plan.held(ctx)))
         member_changes = await store_members.decision(ctx, expanded)
@@ -191,6 +194,15 @@ class Transaction:
         self._moves_store = store_members.leaves(member_changes)
         self._removes_entry = self.caller is not None and _removes_entry(expanded, self.caller)
         self.detail = f"revision {record.revision}{self._trace}: {record.message}".removesuffix(": ")
+
+    def _rename_holds(self, sites: Mapping[names.SiteName, names.SiteName]) -> None:
+        """Let the freezes and maintenance periods of renamed sites follow them to their new names."""
+        if not any(one.site in sites for one in self.state.holds):
+            return
+        in_use = {entry.site for entry in membership.asked(self.state.content, self.state.expanded).values()}
+        moved = holds.renamed(self.state.holds, sites, in_use)
+        self._update(holds=moved)
+        self.retarget(freezes=holds.for_target(moved, self.ctx.clock.wall()))
 
     def unconfirmed(self, seconds: float, policy: rollout_record.Policy) -> objects.Unconfirmed | None:
         """Return the instruction that gives a new revision a confirmation deadline of `seconds`. If the deadline
@@ -352,6 +364,8 @@ class Transaction:
         if after is before:
             return
         operations = [*self.operations, *rollout_store.writes(before.latest_rollout, after.latest_rollout)]
+        if after.holds is not before.holds:
+            operations.append(commands.put(keys.HOLDS, msgspec.msgpack.encode(after.holds)))
         operations += await upkeep.on_activation(ctx, after)
         if after.content.target is not None and after.content.target is not before.content.target:
             operations.append(commands.put(keys.TARGET, after.content.target.raw))

@@ -6,7 +6,7 @@ another relay, or at a site without a relay. It publishes its verdicts in the ta
 the turn of a *cleared* server has come. It also tells the sites about freezes.
 """
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 
 import msgspec
 
@@ -16,7 +16,7 @@ from coordinator.mic.config import plan
 from coordinator.mic.request import context
 from coordinator.mic.restarts import pending
 from coordinator.mic.rollout import replicas
-from coordinator.mic.state import failover, holds
+from coordinator.mic.state import failover, holds, records
 from coordinator.mic.state import state as mic_state
 from coordinator.propagation import convergence, restart_gate
 from coordinator.propagation.protocol import activity, messages, objects, restarts
@@ -47,7 +47,10 @@ async def updated(
 ) -> objects.Window:
     """Return the window settings of `state` with the current freezes, and with the queued and the cleared servers."""
     owing, view = pending.owing(ctx, state), ctx.master.convergence
-    frozen = _frozen(ctx, {view.asked[server].site for server in owing})
+    sites = {view.asked[server].site for server in owing}
+    if state.holds is not ctx.state.holds:  # a site gets a new name, which the view does not have yet
+        sites.update(state.document.sites)
+    frozen = _frozen(holds.in_force(state.holds, ctx.clock.wall(), holds.FREEZE), sites)
     window = msgspec.structs.replace(window, frozen=frozen, cleared=window.cleared or ())
     if not ctx.settled:
         return window
@@ -63,9 +66,9 @@ def _listed(servers: Collection[names.ServerId]) -> tuple[names.ServerId, ...]:
     return tuple(sorted(servers)[: limits.EARLY_SERVERS])
 
 
-def _frozen(ctx: context.RequestContext, owing: Collection[names.SiteName]) -> tuple[objects.Freeze, ...]:
+def _frozen(freezes: Iterable[records.Hold], owing: Collection[names.SiteName]) -> tuple[objects.Freeze, ...]:
     by_end: dict[float, list[names.SiteName]] = {}
-    for hold in holds.in_force(ctx.state.holds, ctx.clock.wall(), holds.FREEZE) if owing else ():
+    for hold in freezes if owing else ():
         if not hold.site or hold.site in owing:
             by_end.setdefault(hold.until, []).append(names.SiteName(hold.site))
     return tuple(

@@ -5,7 +5,9 @@ A hold expires at its end time, whether or not its record has been removed.
 """
 
 import datetime as dt
-from collections.abc import Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping
+
+import msgspec
 
 from coordinator import names
 from coordinator.mic.state import records
@@ -28,6 +30,21 @@ def for_target(held: Iterable[records.Hold], wall: float) -> tuple[objects.Freez
     return tuple(
         objects.Freeze(end, tuple(sorted(filter(None, sites)))) for (end, _), sites in sorted(by_end.items())
     )
+
+
+def renamed(
+    held: Iterable[records.Hold], sites: Mapping[names.SiteName, names.SiteName], in_use: Container[str]
+) -> tuple[records.Hold, ...]:
+    """Return the holds after a rename of sites. A hold also stays on an old name that is `in_use`, because a removed
+    server keeps that name until it has stopped its roles.
+    """
+    result: dict[tuple[str, str, str], records.Hold] = {}
+    for one in sorted(held, key=lambda item: item.until):  # of two holds on one site, the longer one remains
+        moved = msgspec.structs.replace(one, site=sites.get(names.SiteName(one.site), one.site))
+        result[moved.subject] = moved
+        if one.site in in_use:
+            result[one.subject] = one
+    return tuple(result.values())
 
 
 def maintained(

@@ -93,7 +93,9 @@ def schedule(
     """
     own, pointer, current, wanted = switch.own, switch.pointer, switch.current, switch.wanted
     nodes = topology.nodes(current, own.name)
-    frozen_until = restarts.frozen_until(window, owed, own.site)
+    # After a rename of the site, the membership record can arrive before the target that renames the freeze.
+    sites = {own.site, topology.places(wanted.document).get(own.name, own.site)}
+    frozen_until = max(restarts.frozen_until(window, owed, site) for site in sites)
     if not (nodes or frozen_until) or not affects(current, wanted, own.name):
         return None
     document = wanted.document if own.site in wanted.document.sites else current.document

@@ -173,6 +173,57 @@ async def test_a_frozen_site_is_protected_and_others_are_not() -> None:
     assert code == ""
 
 
+async def test_a_renamed_site_keeps_its_holds_also_for_the_next_coordinator() -> None:
+    def rename(plain: Any) -> None:
+        for section in ("sites", "structure"):
+            plain[section]["harbour"] = plain[section].pop("north")
+        plain["sites"]["harbour"]["former"] = ["north"]
+
+    world = mic_world.World()
+    at, tree = await world.open()
+    for server in (await placed(world, at, tree)).values():
+        content = at.ctx.state.content
+        ready = (
+            content.version,
+            content.digest,
+            messages.Level.READY,
+            messages.Outcome.OK,
+            names.Epoch(1, 9),
+        )
+        tree.say(server, messages.AckState(*ready, speaks=messages.PROTOCOL))
+    await asked(world, at, Verb.FREEZE, holds.Freeze(site="north", seconds=3600.0, message="stocktaking"))
+    await asked(world, at, Verb.MAINTAIN, holds.Maintain(names=("north",), seconds=60.0))
+    code, answer = await world.apply(at, builders.bent(rename), skip_frozen=True)
+    assert code == "", answer
+    stored = await mic_state.load(world.store, mic_world.CLUSTER)
+    assert [(one.kind, one.site) for one in stored.holds] == [
+        ("maintenance", "harbour"),
+        ("freeze", "harbour"),
+    ]
+    target = stored.content.target.content
+    assert [one.sites for one in (*target.freezes, *target.window.frozen)] == [("harbour",), ("harbour",)]
+
+
+async def test_a_server_cannot_escape_a_freeze_by_moving_to_another_site() -> None:
+    def with_second_server(site: str) -> Any:
+        def change(plain: Any) -> None:
+            plain["servers"]["n2"] = {"interfaces": {"lan": "10.2.0.12"}}
+            plain["structure"]["north"]["n1"].remove("web1")
+            plain["structure"][site]["n2"] = ["web1"]
+
+        return builders.bent(change)
+
+    world = mic_world.World()
+    at, _tree = await world.open()
+    code, answer = await world.apply(at, with_second_server("north"))
+    assert code == "", answer
+    await asked(world, at, Verb.FREEZE, holds.Freeze(site="north", seconds=3600.0, message="stocktaking"))
+    code, answer = await world.apply(at, with_second_server("central"), skip_frozen=True)
+    assert code == "refused"
+    assert answer["detail"].startswith("site north is frozen")
+    assert "--skip-frozen" not in answer["hint"]
+
+
 @pytest.mark.parametrize(
     ("verb", "request_", "code"),
     [
