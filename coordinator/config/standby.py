@@ -63,6 +63,8 @@ class Contest(msgspec.Struct, frozen=True):
     excluded_voters: tuple[str, ...] = ()
     incumbents: tuple[Instance, ...] = ()
     """The instances that the previous revision already ran. Only `following` sets this field."""
+    independent: tuple[Instance, ...] = ()
+    """The former instances that keep running without `standby`. Only `remaining` sets this field."""
 
     def may_vote(self, server: names.ServerName) -> bool:
         """Return whether the document lets a server that runs no instance of the set vote."""
@@ -112,10 +114,14 @@ def remaining(
     every = [one for one in expanded.by_type.get(references.PROCESS, ()) if "standby" in one.params]
     grouped = [one for one in every if identity_of(one) == name]
     alone = [one for one in every if one.identity == holder and not one.lease]
-    staying = (role_of(expanded, one) for one in sorted(instances, key=lambda one: one.role != holder))
+    former = {one: role_of(expanded, one) for one in sorted(instances, key=lambda one: one.role != holder)}
     roles = [one for one in grouped if one.identity == holder] or alone or grouped
-    roles = roles or [one for one in staying if one is not None and not one.lease]
-    return _contest(name, [_as_recorded(roles[0])]) if roles else None
+    roles = roles or [one for one in former.values() if one is not None and not one.lease]
+    if not roles:
+        return None
+    others = ((one, placed) for one, placed in former.items() if placed is not roles[0])
+    independent = tuple(one for one, placed in others if placed and "standby" not in placed.params)
+    return msgspec.structs.replace(_contest(name, [_as_recorded(roles[0])]), independent=independent)
 
 
 def following(contest: Contest, previous: expansion.Expanded) -> Contest:

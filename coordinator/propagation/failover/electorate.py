@@ -70,7 +70,15 @@ def settings(
     record = coordinator.record
     old = record.settings
     listed = () if contest is None else members(contest)
-    wanted = (*listed, *_lingering(listed, coordinator, fleet, now))
+    # A server cannot see that a holder on another site stays, so it would wait for a handover for as long as its
+    # own instance is a member.
+    released = (
+        contest.independent
+        if contest and not record.is_site_run and record.holder in contest.instances
+        else ()
+    )
+    lingering = (one for one in _lingering(listed, coordinator, fleet, now) if one.instance not in released)
+    wanted = (*listed, *lingering)
     if len(wanted) < 2:
         remaining = old.members if contest is None else listed
         servers = tuple(member.instance.server for member in remaining)

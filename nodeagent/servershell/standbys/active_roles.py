@@ -59,6 +59,8 @@ class Storage(msgspec.Struct, frozen=True):
     """Whether the role has no `synced` command."""
     expects_files: bool = False
     """Whether a folder that has contained data should still do so."""
+    is_plain: bool = False
+    """Whether the role runs without `standby`, in which case the program reports no state."""
 
 
 def storage(placed: expansion.PlacedRole | None, *, expects_files: bool) -> Storage:
@@ -72,6 +74,7 @@ def storage(placed: expansion.PlacedRole | None, *, expects_files: bool) -> Stor
         bool(params.get("stateful")),
         not params.get("synced"),
         expects_files,
+        "standby" not in params,
     )
 
 
@@ -190,6 +193,8 @@ def state(
     """
     kept = directory if isinstance(directory, Storage) else Storage(directory)
     states, folder = {one.mode: one for one in active_state.states(layout.nodes, role)}, layout.state / role
+    if kept.is_plain:  # the last report of the former instance does not describe the program that follows it
+        states.pop(Mode.STOPPED, None)
     reported = next((states[mode] for mode in _WORDS if mode in states), None)
     if reported is not None:
         ago_s = active_state.now_s() - reported.synced_s if reported.synced_s else -1.0

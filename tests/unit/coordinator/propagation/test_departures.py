@@ -4,7 +4,15 @@ import pytest
 from msgspec.structs import replace
 
 from coordinator.config import active_references, expansion, standby
-from coordinator.propagation.failover import departures, electorate, evidence, handovers, placements, records
+from coordinator.propagation.failover import (
+    departures,
+    electorate,
+    evidence,
+    handovers,
+    placements,
+    records,
+    voting,
+)
 from coordinator.propagation.protocol import activity
 from tests.support import source_documents
 from tests.unit.coordinator.config.test_data_sets import GROUP
@@ -78,3 +86,20 @@ def test_a_move_hands_over_only_once_the_server_of_the_holder_runs_its_revision(
         )
         view = evidence.View({FIRST: evidence.Seen(told, True, True, False, 30.0)})
         assert handovers.desired_successor(state, evidence.Intent(), view) == successor
+
+
+def test_a_dissolved_group_releases_the_instance_whose_server_cannot_see_the_holder():
+    dissolve = "templates: {pg: {group: null, params: {standby: null, synced: null}}}"
+    dissolved = expansion.expand(source_documents.compiled(GROUP, dissolve))
+    contacts = {
+        one.server: records.Contact(one.server, f"id-{one.server}", "10.0.0.1") for one in (FIRST, SECOND)
+    }
+    fleet = electorate.Fleet(contacts, {}, {})
+    coordinator = voting.Participant(records.COORDINATOR, 1, records.Vote(record(FIRST)), 0.0)
+
+    def members(revision):
+        contest = standby.remaining(revision, NAME, FIRST.role, (FIRST, SECOND))
+        return [one.instance for one in electorate.settings(contest, coordinator, fleet, 1.0).members]
+
+    assert members(dissolved) == [FIRST]
+    assert members(ALONE) == [FIRST, SECOND]

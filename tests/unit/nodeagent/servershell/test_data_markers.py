@@ -185,3 +185,14 @@ def test_a_standby_that_refills_an_emptied_folder_does_not_get_its_marker_back(
     data.unmark_if_emptied()
     (instance.state / "dump").write_text("nothing")
     assert data.marker() == standby.Marker()
+
+
+@pytest.mark.parametrize(("is_plain", "mode"), [(False, "stopped"), (True, "unknown")])
+def test_the_last_report_of_an_instance_does_not_describe_the_same_role_without_standby(
+    tmp_path, is_plain, mode
+):
+    layout = Instance(tmp_path).layout
+    stopped = active_state.State(Mode.STOPPED, active_state.own_process())
+    active_state.write_state(layout.nodes / "node", "r1", stopped)
+    running = [active_roles.Home("node", ("r1",), stopped=False)]
+    assert active_roles.state(layout, running, "r1", active_roles.Storage(is_plain=is_plain)).mode == mode
