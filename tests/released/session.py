@@ -126,7 +126,7 @@ def main() -> int:
         expected = {step: result for step, result in expected.items() if step.partition(":")[0] in played}
     if release == releases.V0_1 and not arguments.states:
         expected |= session_switch.expected()
-    found = list(differences(upgrade_notes.corrected(release, expected), steps))
+    found = list(differences(upgrade_notes.expected(release, expected), steps))
     print("\n".join(found) or f"all {len(steps)} steps give the results of {release}")
     return 1 if found else 0
 

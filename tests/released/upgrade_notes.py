@@ -43,7 +43,20 @@ MODE_0_2 = {
 
 
 def corrected(release: releases.Release, recorded: dict[str, Any]) -> dict[str, Any]:
-    """Return the results that a later version must give for the recorded steps of a release."""
+    """Return the results that 0.3.0 must give for the recorded steps of a release."""
     return recorded | {
         one.step: one.result for one in CORRECTIONS if one.release == release and one.step in recorded
     }
+
+
+STOPPED_SERVER = "A server that was stopped keeps the `level` of its last report"
+"""The words of the upgrade notes that name the one result which 0.4.0 corrected."""
+
+
+def expected(release: releases.Release, recorded: dict[str, Any]) -> dict[str, Any]:
+    """Return the results that 0.4.0 and later versions must give for the recorded steps of a release."""
+    results, step = corrected(release, recorded), "offline: servers -o json"
+    if step in results:
+        online, stopped = results[step]["json"]
+        results[step] = results[step] | {"json": [online, stopped | {"level": "ready"}]}
+    return results

@@ -65,6 +65,12 @@ def test_every_difference_between_0_2_and_0_3_is_a_correction_or_a_row_of_the_mo
     ] == []
 
 
+@pytest.mark.parametrize("name", ["session", "states"])
+def test_every_difference_between_0_3_and_0_4_is_a_correction(name):
+    expected = upgrade_notes.expected(releases.V0_3, releases.V0_3.read(name))
+    assert list(session.differences(expected, releases.V0_4.read(name))) == []
+
+
 def test_the_manual_names_every_accepted_difference():
     page = " ".join((releases.HERE.parents[1] / "docs/compatibility.md").read_text(encoding="utf-8").split())
     table, notes = (
@@ -73,3 +79,4 @@ def test_the_manual_names_every_accepted_difference():
     )
     assert [row for row in upgrade_notes.MODE_0_2.values() if row not in table] == []
     assert [one.note for one in upgrade_notes.CORRECTIONS if one.note not in notes] == []
+    assert upgrade_notes.STOPPED_SERVER in notes
