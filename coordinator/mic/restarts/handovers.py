@@ -54,5 +54,6 @@ def _following(expanded: expansion.Expanded, leaving: expansion.PlacedRole) -> I
         is_client = bool(other.references) and not subjects.isdisjoint(
             active_references.subjects(expanded, other)
         )
-        if (is_instance or is_client) and (other.server, other.name) != (leaving.server, leaving.name):
+        # Even the leaving instance may run as a standby until its server removes it.
+        if is_instance or is_client:
             yield other
