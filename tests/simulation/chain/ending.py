@@ -1,6 +1,7 @@
 """The last phase of every scenario, which checks P7: after the faults, everything converges or says what it waits for."""
 
 import datetime as dt
+import re
 import zoneinfo
 
 from tests.simulation.chain.actions import backups, changes, looking, standbys, upgrades
@@ -39,6 +40,8 @@ def finish(world):
             world.secrets[name] = int(shown.output.split()[-1])
     _apply_for_the_last_time(world)
     last = world.records.requests[-1]
+    if re.search(changes.MIGRATION_ID, last.output):  # its first step has not begun yet
+        world.wait_for(SETTLE_S, lambda: not _is_rolling_out(world), pause_s=PAUSE_S)
     upgrades.replace_if_broken(world)
     if world.records.disturbed(0, only={"wipe"}):  # the last document may form a group whose data is lost
         world.wait(PAUSE_S)
@@ -74,6 +77,11 @@ def _await_convergence(world):
                 until = KERNEL.now + TURNS_S
                 break
         world.wait(4 * PAUSE_S if opened else PAUSE_S)
+
+
+def _is_rolling_out(world):
+    result = world.tiercast("rollout", "-o", "json")
+    return not result.output or result.json()["state"] == "running"
 
 
 def _is_restarting(world):
