@@ -13,7 +13,7 @@ import msgspec
 
 from coordinator import features, names, role
 from coordinator.apitypes import forecast
-from coordinator.config import expansion, model, release_labels, rollout_settings, topology
+from coordinator.config import active_references, expansion, model, release_labels, rollout_settings, topology
 from coordinator.config.changes import diff
 from coordinator.mic.restarts import pending
 from coordinator.mic.state import rollout_record
@@ -113,17 +113,17 @@ def programs_of(
     """Return what the difference between two documents does to the programs of each server."""
     result: dict[names.ServerName, dict[str, forecast.Program]] = {}
     kept: dict[names.RoleName, str] = {}
+    sides = expansion.expand(before), expansion.expand(after)
     for change in difference.roles:
         old, new = (None if spot is None else spot.server for spot in (change.old, change.new))
         kept[change.role] = forecast.RELOAD if change.action is diff.Action.HOT else forecast.RESTART
         actions = {old: kept[change.role]} if old == new else {old: forecast.STOP, new: forecast.START}
+        is_certain = not _depends_on_active_instance(change, *sides)
         for server, action in actions.items():
             if server:
-                result.setdefault(server, {})[change.role] = forecast.Program(change.role, action)
+                result.setdefault(server, {})[change.role] = forecast.Program(change.role, action, is_certain)
     # A difference does not list the second instances of `standby_on`.
-    were, are = (
-        {(one.server, one.name) for one in expansion.expand(side).seconds} for side in (before, after)
-    )
+    were, are = ({(one.server, one.name) for one in side.seconds} for side in sides)
     for server, name in sorted(were | are):
         if server and name in kept:
             is_kept, programs = (server, name) in were & are, result.setdefault(server, {})
@@ -133,6 +133,26 @@ def programs_of(
                 name, forecast.RESTART if changes_places else action, not changes_places
             )
     return {server: tuple(programs.values()) for server, programs in result.items()}
+
+
+def _depends_on_active_instance(
+    change: diff.RoleChange, old: expansion.Expanded, new: expansion.Expanded
+) -> bool:
+    """Return whether a role changes only in its references to a standby group. They resolve to the active instance,
+    whichever instance they name, so the program may keep running.
+    """
+    if change.placed is None or not change.placed.references or change.old != change.new:
+        return False
+    if not all(one.path.startswith(("params.", "{")) for one in change.changes):
+        return False
+    roles = old.roles[change.role], change.placed
+    if not (active_references.followed(old, roles[0]) or active_references.followed(new, roles[1])):
+        return False
+    before, after = (
+        msgspec.structs.replace(one, references=dict.fromkeys(one.references, "")).running_params
+        for one in roles
+    )
+    return before == after
 
 
 class Revisions:
