@@ -73,7 +73,7 @@ class Observer:
         if not ctx.settled:
             return observed
         if record.current is not None:
-            observed = self._with_servers(ctx, record, observed)
+            observed = await self._with_servers(ctx, record, observed)
         elif record.state is rollout_record.State.RUNNING:
             observed = msgspec.structs.replace(observed, next_step=await self._next_step(ctx, record))
         is_out = record.activated and record.current is not None and not record.policy.window
@@ -82,14 +82,14 @@ class Observer:
                 return msgspec.structs.replace(observed, blocked=blocked)
         return observed
 
-    def _with_servers(
+    async def _with_servers(
         self, ctx: context.RequestContext, record: Record, observed: decide.Observed
     ) -> decide.Observed:
         if record.version != self._version:
             self._version, self._healthy_since, self._healthy_s = record.version, {}, {}
         view, skipped = ctx.master.convergence, frozenset(record.skipped)
         frozen = freezes.frozen_sites(ctx) if record.policy.skip_frozen and record.migration is None else ()
-        counted = _replicas(ctx, record)
+        counted = await _replicas(ctx, record)
         ready: dict[names.ServerName, list[restart_gate.Replica]] = {}
         for replica in counted:
             if replica.health is restart_gate.Health.READY:
@@ -227,12 +227,13 @@ def _never_ready(facts: convergence.Facts, record: Record) -> bool:
     return not (was_ready or facts.silent)
 
 
-def _replicas(ctx: context.RequestContext, record: Record) -> tuple[restart_gate.Replica, ...]:
+async def _replicas(ctx: context.RequestContext, record: Record) -> tuple[restart_gate.Replica, ...]:
     """Return the replicas that matter while the rollout releases its revision in batches. With a window, the servers
     get the revision together, and `turns` watches their replicas.
     """
-    if not record.policy.keep or record.policy.window or record.activated:
+    if not (record.policy.keep and record.restarts) or record.policy.window or record.activated:
         return ()
+    wanted = await turns.expanded_revision(ctx, ctx.state, record.version.revision)
     view = ctx.master.convergence
 
     def not_ready(server: names.ServerId) -> frozenset[names.RoleName] | None:
@@ -243,7 +244,15 @@ def _replicas(ctx: context.RequestContext, record: Record) -> tuple[restart_gate
         return replicas.down(facts, is_untouched=is_untouched)
 
     sets = {name for restarted in record.restarts.values() for name in restarted}
-    return replicas.census(ctx, sets, ctx.state.expanded, not_ready)
+    counted = replicas.census(ctx, sets, ctx.state.expanded, not_ready)
+    started = {
+        view.asked[one].name for one in record.restarts if one in view.asked and is_released(ctx, record, one)
+    }
+    # The revision may remove or rename a replica, so the replicas of these servers come from the new document.
+    return (
+        *(one for one in counted if one.server not in started),
+        *(one for one in replicas.census(ctx, sets, wanted, not_ready) if one.server in started),
+    )
 
 
 def _stops(sets: Iterable[str], ready: Iterable[restart_gate.Replica]) -> replicas.Stops:

@@ -23,7 +23,7 @@ Stops = tuple[tuple[names.RoleName, str], ...]
 def restarts(
     ctx: context.RequestContext, document: document_source.Prepared, difference: diff.Difference
 ) -> dict[names.ServerId, tuple[str, ...]]:
-    """Map each server to the replica sets of the roles that the change restarts on that server.
+    """Map each server to the replica sets of the roles that the change restarts or stops on that server.
 
     In `tiercast/1`, all roles of one type that have no template are replicas of each other, as in release 0.2.0.
     """
@@ -32,7 +32,7 @@ def restarts(
     by_server: dict[names.ServerId, tuple[str, ...]] = {}
     for change in difference.roles:
         if (
-            change.action is diff.Action.RESTART
+            change.action in {diff.Action.RESTART, diff.Action.STOP}
             and change.old is not None
             and change.old.server in admissions
         ):

@@ -140,7 +140,7 @@ class _Round:
         """
         if restart.site in self._unseen or (restart.conditions.keep, restart.conditions.keep_per) != (1, ""):
             return set()
-        wanted = await _expanded(self._ctx, self._state, revision)
+        wanted = await expanded_revision(self._ctx, self._state, revision)
         return {
             name
             for _, name in restart.stops
@@ -278,12 +278,14 @@ def _unseen_sites(view: convergence.Convergence, expanded: expansion.Expanded) -
 async def _changing(
     ctx: context.RequestContext, state: mic_state.State, server: names.ServerId, restart: pending.Restart
 ) -> tuple[tuple[names.RoleName, str], ...]:
-    current = await _expanded(ctx, state, pending.runs(ctx, server))
-    wanted = await _expanded(ctx, state, restart.revision)
+    current = await expanded_revision(ctx, state, pending.runs(ctx, server))
+    wanted = await expanded_revision(ctx, state, restart.revision)
     return replica_sets.changing(current, wanted, ctx.master.convergence.asked[server].name)
 
 
-async def _expanded(ctx: context.RequestContext, state: mic_state.State, revision: int) -> expansion.Expanded:
+async def expanded_revision(
+    ctx: context.RequestContext, state: mic_state.State, revision: int
+) -> expansion.Expanded:
     """Return the expanded document of a revision. The active document stands in for one that is not stored."""
     record, cache = state.records.get(revision), ctx.component(_Documents)
     if record is None or record.digest == state.content.digest:
