@@ -72,7 +72,8 @@ def _search(options):
         if not options.json:
             _print_failure(f"after {finding.after_cpu_s:.0f} s of CPU", finding.outcome)
 
-    progress = search.Search(options.search, announce, options.plant).run(int(options.what[0]))
+    searcher = search.Search(options.search, announce, options.plant, stops_at_first=options.first)
+    progress = searcher.run(int(options.what[0]))
     with contextlib.closing(play.Player()) as player:
         for finding in progress.findings.values() if options.shrink else ():
             finding.outcome = _shrunk(player, finding.outcome, options.plant)

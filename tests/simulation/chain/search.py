@@ -47,10 +47,11 @@ class Progress(msgspec.Struct):
 
 
 class Search:
-    def __init__(self, budget_s, report, bug=""):
+    def __init__(self, budget_s, report, bug="", *, stops_at_first=False):
         """`report` is called with the first finding of each kind."""
         self.progress = Progress()
         self._budget_s, self._report, self._bug = budget_s, report, bug
+        self._stops_at_first = stops_at_first
         self._counted_s = 0.0
         self._run = self._file = None
 
@@ -141,7 +142,7 @@ class Search:
 
     def _is_over(self):
         self._count_time()
-        return self.progress.cpu_s >= self._budget_s
+        return self.progress.cpu_s >= self._budget_s or (self._stops_at_first and self.progress.findings)
 
     def _save(self):
         self._count_time()
