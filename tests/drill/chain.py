@@ -110,6 +110,7 @@ class Chain:
         self.off = set()
         self.unreplicated = set()
         self.job_secrets = {}
+        self.uplink = ""
         self.builder, self.launchers = None, {}
         """The builder of Tiercast's own releases, and the launcher of each server that runs from a release."""
         self.notes = {}
@@ -192,7 +193,7 @@ class Chain:
             "domains": {"acme": {"fqdn": "acme.example"}, "branch": {"fqdn": "branch.acme.example"}},
             "keys": {"publish": ["flags/"], **({"outbox": ["sales/{site}/{server}/"]} if self.has_outbox else {})},
             "templates": {"redis": redis, "single-redis": {**redis, "params": single}, "shop": {"type": "process", "params": shop_params}, "report": report},
-            "sites": {network.HEAD_OFFICE: {"type": "master_communication", "domains": ["acme"]}, **sites},
+            "sites": {network.HEAD_OFFICE: {"type": "master_communication", "domains": ["acme"], **({"uplink": self.uplink} if self.uplink else {})}, **sites},
             "servers": {name: {"interfaces": {"lan": network.address(network.HEAD_OFFICE, number)}} for number, name in enumerate(head_office, 1)},
             "roles": core,
             **({"exec": {"user": "nobody"}} if self._has_exec else {}),

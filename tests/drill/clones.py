@@ -19,7 +19,8 @@ def clone_disk(chain, server):
     number = chain.notes["clones"] = chain.notes.get("clones", 0) + 1
     copy = f"copy{number}"
     faults.power_cut(chain, server)
-    ignored = shutil.ignore_patterns("*.sock")
+    # The machines share a kernel, so the copy would stop the programs in the original's cgroups.
+    ignored = shutil.ignore_patterns("*.sock", "control-group")
     shutil.copytree(chain.root / server, chain.root / copy, symlinks=True, ignore=ignored)
     faults.power_on(chain, server)
     network.add_machine(copy, site_of(server), 100 + number)

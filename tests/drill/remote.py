@@ -63,6 +63,8 @@ def pipe_through(chain, name, line):
         chain.record.violations.append(
             f"P7: exec -i returned {len(done.stdout)} of {len(text)} bytes with exit code 0"
         )
+    elif done.returncode and line == "up" and "offline" not in done.stderr:
+        chain.record.violations.append(f"P7: exec -i failed on a working line: {done.stderr[-300:]}")
 
 
 @step(_calm_branches)
