@@ -17,8 +17,17 @@ from coordinator.mic.holds import freezes
 from coordinator.mic.migration import observe
 from coordinator.mic.request import context
 from coordinator.mic.request import rollout as history
-from coordinator.mic.restarts import pending, withdrawn
-from coordinator.mic.rollout import conditions, replicas, request, situation, strategy, transaction, urgent
+from coordinator.mic.restarts import pending
+from coordinator.mic.rollout import (
+    conditions,
+    replicas,
+    request,
+    situation,
+    strategy,
+    transaction,
+    urgent,
+    withdrawn,
+)
 from coordinator.mic.rollout import policy as policies
 from coordinator.mic.state import migrations, rollout_record
 from coordinator.mic.state.rollout_record import OnFailure, Record, State
