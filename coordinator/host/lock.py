@@ -68,4 +68,17 @@ def holder(directory: str | pathlib.Path) -> int | None:
     except (OSError, ValueError):
         return None
     holders = (line.split()[4] for line in lock_lines if " FLOCK " in line and "->" not in line)
-    return int(recorded_pid) if recorded_pid in holders else None
+    is_held = recorded_pid in holders and _may_have_open(recorded_pid, pathlib.Path(directory) / FILE)
+    return int(recorded_pid) if is_held else None
+
+
+def _may_have_open(pid: str, file: pathlib.Path) -> bool:
+    """Return False if a process is known not to have a file open. A copied lock file names the original's holder."""
+    try:
+        for descriptor in pathlib.Path("/proc", pid, "fd").iterdir():
+            with contextlib.suppress(FileNotFoundError):
+                if descriptor.samefile(file):
+                    return True
+    except OSError:  # the process belongs to another user
+        return True
+    return False

@@ -672,6 +672,8 @@ class ServerShell:
 
 def read_process(directory: pathlib.Path) -> effects.ProcessId | None:
     """Return the worker process that was last started in a directory, or None if there is no record."""
+    if spec.is_copied(directory):
+        return None
     try:
         return msgspec.json.decode((directory / PROCESS_FILE).read_bytes(), type=effects.ProcessId)
     except (OSError, msgspec.DecodeError):

@@ -27,7 +27,7 @@ import msgspec
 from coordinator import effects
 from coordinator.host import process_tree, procfs
 from coordinator.support import backoff
-from nodeagent.supervision import control_group, launcher, reaping
+from nodeagent.supervision import control_group, launcher, reaping, spec
 
 MARK = "TIERCAST_NODE_DIRECTORY"
 ROLE_MARK = "TIERCAST_ROLE"
@@ -59,10 +59,10 @@ def record(directory: pathlib.Path, role: str, process: effects.ProcessId) -> No
 
 def recorded(directory: pathlib.Path, role: str | None = None) -> tuple[effects.ProcessId, ...]:
     """Return the main processes that `record` has stored for one role, or for all roles if `role` is None.
-    Unreadable files are ignored.
+    Unreadable files are ignored, and so are the records in a copied directory.
     """
     result = []
-    for path in sorted((directory / RECORDS).glob("*.json")):
+    for path in () if spec.is_copied(directory) else sorted((directory / RECORDS).glob("*.json")):
         if role is None or path == _record_path(directory, role):
             with contextlib.suppress(OSError, msgspec.DecodeError):
                 result.append(msgspec.json.decode(path.read_bytes(), type=effects.ProcessId))
@@ -83,7 +83,8 @@ def find(directory: pathlib.Path, role: str | None = None) -> tuple[effects.Proc
     marks = {f"{MARK}={directory.resolve()}".encode()}
     if role is not None:
         marks.add(f"{ROLE_MARK}={role}".encode())
-    grouped, all_processes, unmarked = control_group.members(directory, role), [], []
+    grouped = frozenset() if spec.is_copied(directory) else control_group.members(directory, role)
+    all_processes, unmarked = [], []
     for stat in procfs.processes():
         if stat.pid == os.getpid():
             continue
@@ -161,6 +162,8 @@ def end(directory: pathlib.Path, role: str | None = None) -> tuple[effects.Proce
     for path in (directory / RECORDS).glob("*.json"):
         if role is None or path == _record_path(directory, role):
             path.unlink(missing_ok=True)
+    if spec.is_copied(directory):
+        (directory / control_group.FILE).unlink(missing_ok=True)
     control_group.remove(directory, role)
     return tuple(ended)
 

@@ -51,3 +51,14 @@ def read(path: str) -> Spec:
     read, and `msgspec.DecodeError` if it is malformed.
     """
     return msgspec.json.decode(pathlib.Path(path).read_bytes(), type=Spec)
+
+
+def is_copied(directory: pathlib.Path) -> bool:
+    """Return whether a worker process's folder is a copy of another folder on this machine. The processes and cgroups
+    that a copy has on record belong to the original. A folder that was moved is no copy.
+    """
+    try:
+        original = pathlib.Path(read(str(directory / FILE)).node_directory)
+        return original != directory and not original.samefile(directory)
+    except (OSError, msgspec.DecodeError, UnicodeDecodeError):
+        return False

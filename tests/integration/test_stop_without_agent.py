@@ -1,5 +1,7 @@
 """`server stop` stops the programs properly although the server agent has gone."""
 
+import shutil
+
 import msgspec
 import pytest
 
@@ -36,3 +38,34 @@ def test_programs_stop_with_their_own_signal_and_in_their_order(tmp_path, monkey
         server.kill()
         for folder in server.layout.nodes.iterdir():
             orphans.end(folder)
+
+
+def test_a_copy_of_the_directory_leaves_the_originals_programs_alone(tmp_path, monkeypatch):
+    roles = {"shop": model.Role(type="process", params={"command": ["sleep", "600"]})}
+    structure = {"central": {"c1": ("shop",)}}
+    document = msgspec.structs.replace(test_servershell.document(), roles=roles, structure=structure)
+    monkeypatch.setattr(test_servershell, "document", lambda: document)
+    server, copy = (test_servershell.Server(tmp_path / name) for name in ("c1", "copy"))
+
+    def processes(one):
+        return {process for folder in one.layout.nodes.iterdir() for process in orphans.find(folder)}
+
+    server.start()
+    try:
+        test_servershell.until(
+            lambda: len(processes(server)) == 2 and server.status()["level"] == "ready", "the program runs"
+        )
+        before = processes(server)
+        shutil.rmtree(copy.layout.root)
+        shutil.copytree(server.layout.root, copy.layout.root, ignore=shutil.ignore_patterns("*.sock"))
+        assert "nothing to stop" in test_servershell.ask_to_stop(copy).stderr
+        copy.start()
+        test_servershell.until(lambda: len(processes(copy) - before) == 2, "the copy runs its own program")
+        assert test_servershell.ask_to_stop(copy).returncode == 0
+        assert (processes(server), processes(copy)) == (before, set())
+    finally:
+        for one in (server, copy):
+            if one.process is not None:
+                one.kill()
+            for folder in one.layout.nodes.glob("*"):
+                orphans.end(folder)
