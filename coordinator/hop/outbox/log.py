@@ -62,8 +62,16 @@ class Log:
         self._load()
         self.delivered = self._saved = _position((self._disk.read(DELIVERED) or b"").decode(errors="replace"))
         """The last entry that is known to be in the store."""
-        self.is_full = False
         self.pending = self.after(self.delivered)
+
+    @property
+    def _used_bytes(self) -> int:
+        return self.pending.size_bytes + self.pending.entries * records.OVERHEAD_BYTES
+
+    @property
+    def is_full(self) -> bool:
+        """Whether an entry of the largest size would be rejected. Smaller entries may still fit."""
+        return self._used_bytes + limits.OUTBOX_ENTRY_BYTES + records.OVERHEAD_BYTES > limits.OUTBOX_BYTES
 
     def _load(self) -> None:
         firsts = [first for name in self._disk.names() if (first := _position(name)) != messages.START]
@@ -100,13 +108,12 @@ class Log:
             self._run = f"{max(min(int(wall), _LATEST_RUN_S), after_s + 1):08x}{self._random.token(4)}"
             newest = None
         first = messages.Position(self._run, 1 if newest is None else newest.last.number + 1)
-        parts, used_bytes = [], self.pending.size_bytes + self.pending.entries * records.OVERHEAD_BYTES
+        parts, used_bytes = [], self._used_bytes
         for number, value in enumerate(values, first.number):
             used_bytes += len(value) + records.OVERHEAD_BYTES
             if used_bytes > limits.OUTBOX_BYTES:
                 break
             parts.append(records.encode(self._run, records.Entry(number, wall, value)))
-        self.is_full = len(parts) < len(values)
         if not parts:
             return []
         if newest is None or newest.size_bytes >= FILE_BYTES or newest.entries >= FILE_ENTRIES:
@@ -179,7 +186,7 @@ class Log:
                     file.touched = wall
                     with contextlib.suppress(OSError):
                         os.utime(self._disk.root / file.first.id, (wall, wall))
-            self.delivered, self.is_full = delivered, False
+            self.delivered = delivered
         self.pending = self.after(delivered)
         done = self._files[: len(self._files) - max(1, len(self._files_after(delivered)))]
         kept_bytes = sum(file.size_bytes for file in done)

@@ -142,6 +142,17 @@ async def test_a_full_outbox_rejects_entries_until_some_are_delivered(machine, m
     assert (await stored.append(SALES, bytes(100))).number == 6
 
 
+def test_an_outbox_counts_as_full_until_it_has_room_for_any_entry(machine, monkeypatch):
+    monkeypatch.setattr(limits, "OUTBOX_BYTES", 2500)
+    monkeypatch.setattr(limits, "OUTBOX_ENTRY_BYTES", 1000)
+    outbox = machine.open()
+    first, _second = outbox.append([bytes(1000)] * 3)
+    assert outbox.append([b"a small entry"])
+    assert (outbox.is_full, machine.open().is_full) == (True, True)
+    outbox.confirm(dict([first]))
+    assert not outbox.is_full
+
+
 @pytest.mark.anyio
 async def test_reported_keys_outlast_a_restart_and_have_a_limit(machine, monkeypatch):
     monkeypatch.setattr(limits, "REPORT_KEYS", 1)
