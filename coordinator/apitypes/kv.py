@@ -305,3 +305,5 @@ class Taken(msgspec.Struct, frozen=True, kw_only=True):
     """Without an item, whether other consumers hold entries or connected servers are still delivering some."""
     backlog: int = 0
     """Without an item, the number of entries that are known to wait on the servers."""
+    offline: tuple[str, ...] = ()
+    """Without an item, the offline servers that have used an outbox and may hold further entries."""

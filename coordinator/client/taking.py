@@ -24,6 +24,8 @@ class Consumer:
         self.has_ended = False
         self.backlog = 0
         """The entries that are known to wait on the servers."""
+        self.offline: tuple[str, ...] = ()
+        """The offline servers that may hold further entries."""
 
     def next(self, lease: int, longest_s: float) -> kv.Taken:
         """Remove the entry `done`, and ask for another one. The request waits at most `longest_s` seconds."""
@@ -35,6 +37,6 @@ class Consumer:
         )
         is_empty = taken.item is None and not taken.more
         self.has_ended = is_empty and not self._follow and (self._is_empty or not (self.done or self._wait_s))
-        self.done, self._is_empty, self.backlog = "", is_empty, taken.backlog
+        self.done, self._is_empty, self.backlog, self.offline = "", is_empty, taken.backlog, taken.offline
         self._wait_s = 0.0 if taken.item else key_requests.POLL_S if self._follow else PATIENCE_S
         return taken

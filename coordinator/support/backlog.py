@@ -9,6 +9,7 @@ from coordinator import limits
 from coordinator.support import measurements, units, wording
 
 OUTBOXES = 4 * limits.UPWARD_PREFIXES  # a server also keeps the outboxes of earlier documents
+UNKNOWN = "is offline, and may hold undelivered entries in its outbox"
 
 _Count = Annotated[int, msgspec.Meta(ge=0)]
 

@@ -10,6 +10,7 @@ import tiercast
 from bench.demo import addresses
 from coordinator import limits
 from coordinator.cli import exits
+from coordinator.host import procfs
 from tests.integration import town
 from tests.support import loaded_commands
 
@@ -57,6 +58,10 @@ def local(world, server):
 
 def backlog(world, server):
     return json.loads(run(world, "describe", server, "-o", "json").out).get("outbox")
+
+
+def is_running(pid):
+    return (stat := procfs.stat(pid)) is not None and stat.running
 
 
 def restart(world, server):
@@ -130,7 +135,9 @@ def test_a_reported_key_reaches_the_store_and_only_its_server_writes_it(world, c
     with pytest.raises(tiercast.UsageError):
         local(world, "a1").put("status/north/a2/till", "closed")
     assert local(world, "a2").put("status/north/a2/door", b"\xff", wait=120).committed
-    assert local(world, "a2").delete("status/north/a2/till", wait=120).committed
+    assert local(world, "a2").delete("status/north/a2/none", wait=120).committed
+    deleted = at(world, "a2", "kv", "del", "status/north/a2/till", "--wait", "-o", "json")
+    assert json.loads(deleted.out)["committed"]
     assert [item.data for item in client.get_prefix("status/")] == [b"\xff"]
 
 
@@ -173,6 +180,20 @@ def test_entries_from_an_outage_and_a_power_cut_are_each_taken_once_and_in_order
     assert not client.get_prefix("sales/")
 
 
+def test_the_command_of_a_killed_consumer_does_not_keep_its_entry(world, client):
+    sent, file = local(world, "a2").send("logs/", "held", wait=120), world.root / "consumer"
+    consumer = world.begin(
+        "kv", "take", "logs/", "--ttl", "5s", "--", "sh", "-c", f"echo $$ > {file}; exec sleep 600 >&- 2>&-"
+    )
+    town.until(lambda: file.exists() and file.read_text(), "the command", 120)
+    pid = int(file.read_text())
+    consumer.kill()
+    world.ended(consumer, (), 0)
+    taken = []
+    assert client.take("logs/", lambda entry: taken.append((entry.id, is_running(pid)))) == 1
+    assert taken == [(sent.id, False)]
+
+
 def test_a_backlog_is_shown_and_is_delivered_when_its_prefix_returns(world, client):
     world.cut_power(["hq"])
     sent = local(world, "a2").send("logs/", "late")
@@ -190,6 +211,10 @@ def test_a_backlog_is_shown_and_is_delivered_when_its_prefix_returns(world, clie
         )
     )
     assert "may be out of date: a2" in run(world, "kv", "get", "status/", "--prefix").talk
+    assert "may hold more: a2" in run(world, "kv", "take", "sales/", "--", "true").talk
+    assert "since the last contact are not counted" in run(world, "describe", "a2").out
+    assert "a2 is offline, and may hold" in str(world.run("plan", write_document(world, servers=["a1"])))
+    assert "a2 is offline, and may hold" in world.run("server", "expel", "a2").talk
     world.start("a2")
     town.until(lambda: (backlog(world, "a2") or {}).get("entries") == 1, "the backlog", 120)
     assert "1 entry (4 B) undelivered" in run(world, "describe", "a2").out
@@ -199,3 +224,22 @@ def test_a_backlog_is_shown_and_is_delivered_when_its_prefix_returns(world, clie
     run(world, "apply", write_document(world), "--yes", "--wait", "none")
     town.until(lambda: client.get(sent.key), "the delivery", 120)
     town.until(lambda: not backlog(world, "a2").get("entries"), "the end of the backlog", 120)
+
+
+def test_a_server_that_was_removed_while_offline_tells_its_backlog_before_it_leaves(world, client):
+    world.cut_power(["hq"])
+    local(world, "a2").send("sales/", "stranded")
+    world.cut_power(["a2"])
+    world.start("hq")
+    client.status()
+    removal = ("--yes", "--wait", "none", "--allow-removals", "1")
+    run(world, "apply", write_document(world, servers=["a1"]), *removal)
+    world.start("a2")
+    town.until(
+        lambda: "parked" in world.run("server", "status", "--dir", str(world.directory("a2"))).out,
+        "a2 is parked",
+        120,
+    )
+    leaving = at(world, "a2", "server", "leave", code=exits.Exit.USAGE)
+    assert "a2 has not delivered 1 entry" in str(leaving)
+    assert "a2 has not delivered 1 entry" in world.run("server", "expel", "a2").talk

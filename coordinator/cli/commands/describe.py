@@ -79,7 +79,7 @@ def _server_lines(console: session.Session, view: base.Described) -> Iterator[st
     yield f"{session.clean(server.server)}  {condition_text.words(console, server)}  {session.clean(status.reason_of(server))}"
     yield from (f"  {name + ':':<10}{session.clean(value)}" for name, value in facts.items() if value)
     if view.outbox:
-        yield f"  {'outbox:':<10}{session.clean(machine_text.outbox(view.outbox))}"
+        yield f"  {'outbox:':<10}{session.clean(machine_text.outbox(view.outbox, is_current=not view.reason))}"
     if server.machine:
         yield ""
         yield from machine_text.described(server.machine)

@@ -16,6 +16,7 @@ from coordinator.cli.output import printing
 from coordinator.client import api_client
 from coordinator.config import findings
 from coordinator.host import command_group, yes_option
+from coordinator.support import backlog
 
 TOKENS = f"{api_client.ADMIN}/tokens"
 SERVERS = f"{api_client.ADMIN}/servers"
@@ -279,11 +280,10 @@ def expel(name: str, reason: str, form: str, *, yes: bool) -> int:
 def _warn_of_backlog(console: session.Session, client: api_client.Client, name: str) -> None:
     with contextlib.suppress(errors.TiercastError):  # the request to expel the server reports the error
         path = f"{api_client.CFG}/servers/{urllib.parse.quote(name, safe='')}"
-        known = client.call(api_client.Ask(path=path, patient=False)).as_(base.Described).outbox
-        if known and known.entries:
-            console.message(
-                f"warning: {name} has not delivered {known.summary} from its outbox, and cannot deliver them once it is expelled"
-            )
+        view = client.call(api_client.Ask(path=path, patient=False)).as_(base.Described)
+        if (known := view.outbox) and (known.entries or view.reason):
+            state = f"has not delivered {known.summary} from its outbox" if known.entries else backlog.UNKNOWN
+            console.message(f"warning: {name} {state}, and cannot deliver them once it is expelled")
 
 
 def _server_path(name: str) -> str:

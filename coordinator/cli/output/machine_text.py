@@ -58,12 +58,13 @@ def described(machine: machine_facts.Reading) -> Iterator[str]:
     yield from (f"  {name + ':':<10}{session.clean(value)}" for name, value in facts)
 
 
-def outbox(known: backlog.Backlog) -> str:
+def outbox(known: backlog.Backlog, *, is_current: bool) -> str:
     """Describe the entries that a server has not delivered."""
     waiting = f"{known.summary} undelivered, the oldest for {durations.written(known.age_s)}"
     damaged = f"{wording.count(known.damaged_files, 'file')} damaged" if known.damaged_files else ""
     parts = (
-        waiting if known.entries else "no undelivered entries",
+        waiting if known.entries else "no undelivered entries" if is_current else "last seen empty",
+        "" if is_current else "entries that were written since the last contact are not counted",
         "full" if known.is_full else "",
         damaged,
         known.cause,

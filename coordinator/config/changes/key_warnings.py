@@ -24,7 +24,7 @@ def warnings(
     if removed := sorted(set(upward_keys.of(old.document).outbox) - set(upward_keys.of(new.document).outbox)):
         yield (
             f"`keys.outbox` no longer lists {wording.listing([upward_keys.shown(one) for one in removed])}; "
-            "undelivered entries stay on their servers until the prefix is listed again"
+            "servers accept entries until they run this revision, and undelivered entries stay there until the prefix is listed again"
         )
     if relays := list(_relays_without_scopes(new, older)):
         yield (

@@ -108,20 +108,18 @@ async def _first_entry(
 def _nothing(ctx: context.RequestContext, prefix: bytes, *, is_held: bool) -> kv.Taken:
     """Say what is left elsewhere. A server's backlog counts if one of its outboxes lies under the prefix."""
     templates, table = upward_keys.of(ctx.state.document).outbox, ctx.component(senders.Senders)
-    waiting, is_arriving = 0, False
+    waiting, is_arriving, offline = 0, False, []
     for server, item in ctx.master.convergence.asked.items():
         known = backlogs.of_server(ctx, server)
-        if known is None or not known.entries:
+        if known is None or (not known.entries and backlogs.is_online(ctx, server)):
             continue
         covered = [
             one for one in templates if upward_keys.prefix(one, item.site, item.name).startswith(prefix)
         ]
         entries = sum(known.by_template.get(template, 0) for template in covered)
         waiting += entries
-        is_delivering = (
-            server in table.connected
-            and server not in table.refused
-            and ctx.master.convergence.facts[server].links
-        )
-        is_arriving = is_arriving or bool(entries and is_delivering)
-    return kv.Taken(more=is_held or is_arriving, backlog=waiting)
+        if not backlogs.is_online(ctx, server):
+            offline += [item.name] if covered else []
+        elif entries and server in table.connected and server not in table.refused:
+            is_arriving = True
+    return kv.Taken(more=is_held or is_arriving, backlog=waiting, offline=tuple(sorted(offline)))

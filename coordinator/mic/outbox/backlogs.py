@@ -14,11 +14,13 @@ from coordinator.config import model, topology
 from coordinator.config.changes import transition
 from coordinator.host import durations
 from coordinator.mic.outbox import senders
-from coordinator.mic.request import context
+from coordinator.mic.request import context, server_requests
 from coordinator.mic.state import machine_table, membership
+from coordinator.propagation import operations
 from coordinator.support import backlog, measurements, wording
 
 RULE = "outbox"
+ASK_S = 3.0  # for a server that takes longer, the last known backlog counts
 RECEIPT_S = 30.0  # facts from this long after a commit may still count entries whose receipt was on its way
 
 
@@ -27,7 +29,8 @@ def of_server(ctx: context.RequestContext, server: names.ServerId) -> backlog.Ba
     record = ctx.component(senders.Senders).records.get(server)
     reading = ctx.component(machine_table.Table).readings.get(server)
     known, at = (record.remaining, record.received) if record is not None and record.received else (None, 0.0)
-    margin_s = 0.0 if known is None or known.entries else RECEIPT_S
+    expects_receipt = known is not None and not known.entries and server in ctx.master.convergence.asked
+    margin_s = RECEIPT_S if expects_receipt else 0.0
     if reading is not None and reading.outbox is not None and reading.received > at + margin_s:
         known, at = reading.outbox, reading.received
     if known is None or not known.entries:
@@ -35,16 +38,38 @@ def of_server(ctx: context.RequestContext, server: names.ServerId) -> backlog.Ba
     return msgspec.structs.replace(known, age_s=round(known.age_s + max(0.0, ctx.clock.wall() - at), 1))
 
 
+def is_online(ctx: context.RequestContext, server: names.ServerId) -> bool:
+    """Return whether a server is connected. A backlog grows while its server is not, and so cannot be known."""
+    facts = ctx.master.convergence.facts.get(server)
+    return bool(facts and facts.links) or (facts is None and ctx.master.sightings.way(server) is not None)
+
+
 def warning(ctx: context.RequestContext, server: names.ServerId, name: names.ServerName) -> str:
-    """Describe a server's backlog, or return an empty string if it has none."""
+    """Describe a server's backlog, or return an empty string if it is known to have none."""
     known = of_server(ctx, server)
-    if known is None or not known.entries:
+    if known is None:
+        return ""
+    if not known.entries and not is_online(ctx, server):
+        return f"{name} {backlog.UNKNOWN}"
+    return _described(name, known)
+
+
+async def fresh_warning(ctx: context.RequestContext, server: names.ServerId, name: names.ServerName) -> str:
+    """Like `warning`, but ask the server. A server that the document does not list tells its backlog only if asked."""
+    facts = (await ctx.servers.call_each(operations.MACHINE, {server: (server, None)}, ASK_S))[server]
+    if isinstance(facts, server_requests.Failure):
+        return warning(ctx, server, name)
+    return _described(name, facts.outbox or backlog.Backlog())
+
+
+def _described(name: names.ServerName, known: backlog.Backlog) -> str:
+    if not known.entries:
         return ""
     return f"{name} has not delivered {known.summary} from its outbox, the oldest for {durations.written(known.age_s)}"
 
 
 def of_removal(ctx: context.RequestContext, document: model.Document) -> list[transition.Warned]:
-    """Warn if a new document removes servers that have a known backlog."""
+    """Warn if a new document removes servers that have or may have a backlog."""
     remaining = topology.places(document)
     found = [
         text

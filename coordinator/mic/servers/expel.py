@@ -102,8 +102,7 @@ async def leave(ctx: context.RequestContext, caller: context.Caller, body: bytes
         copies.check(ctx, caller, request.server_id)
         member = admission.content
         placed = topology.place(ctx.state.document, member.name) is not None
-        undelivered = backlogs.warning(ctx, member.server_id, member.name)
-        left = join_messages.Left(member.name, placed, ctx.state.version, undelivered)
+        left = join_messages.Left(member.name, placed, ctx.state.version)
         if member.state is objects.AdmissionState.EXPELLED:
             return left
         ctx.may_change()
@@ -113,7 +112,9 @@ async def leave(ctx: context.RequestContext, caller: context.Caller, body: bytes
             change = revoke.change(ctx, member.server_id, server_caller, detail)
             await ctx.commit(msgspec.structs.replace(change, publish=False))
             ctx.publish_after_response()
-        return left
+            return left
+    undelivered = await backlogs.fresh_warning(ctx, member.server_id, member.name)
+    return msgspec.structs.replace(left, backlog=undelivered)
 
 
 def _is_signed_by(

@@ -99,6 +99,13 @@ class LocalWrites:
                 await self._spool.changed.wait()
         return is_committed()
 
+    def _waiting(self) -> str:
+        """Return the end of a hint that explains why a prefix of the newest document may be missing."""
+        running, newest = self._shell.running.content, self._shell.content
+        if running.digest == newest.digest:
+            return ""
+        return f"; this server still runs revision {running.version.revision}, so a prefix that was added later does not apply yet"
+
     def _outbox_for(self, key: bytes) -> bytes:
         """Return the one outbox whose prefix begins with the whole segments of `key`."""
         found = [prefix for prefix in self._outboxes if prefix.startswith(key.removesuffix(b"/") + b"/")]
@@ -106,7 +113,7 @@ class LocalWrites:
             problem = "matches several outboxes" if found else "is not an outbox"
             raise errors.UsageError(
                 f"{upward_keys.shown(key)} {problem} of this server (outboxes: {_listed(self._outboxes)})",
-                hint="give the beginning of one prefix from `keys.outbox` in the document",
+                hint=f"give the beginning of one prefix from `keys.outbox` in the document{self._waiting()}",
             )
         return found[0]
 
@@ -119,7 +126,7 @@ class LocalWrites:
         if found is None:
             raise errors.UsageError(
                 f"{upward_keys.shown(key)} is not a key that this server reports (prefixes: {_listed(self._reports)})",
-                hint="use a key below one of these prefixes, or add a prefix to `keys.report` in the document",
+                hint=f"use a key below one of these prefixes, or add a prefix to `keys.report` in the document{self._waiting()}",
             )
         return found
 

@@ -218,11 +218,15 @@ def _put_if(console: session.Session, put: dict[str, Any], revision: int) -> api
 @click.argument("key", default="")
 @_PREFIX
 @kv_published.local_write
+@kv_published.wait
 @options.yes
 @options.system
 @printing.output("plain", *_STRUCTURED)
-def delete(key: str, form: str, *, prefix: bool, socket: str | None, yes: bool) -> int:
-    """Delete one key, or all keys with a prefix, and print how many were deleted."""
+def delete(key: str, form: str, *, prefix: bool, socket: str | None, wait_s: float | None, yes: bool) -> int:
+    """Delete one key, or all keys with a prefix, and print how many were deleted.
+
+    --wait requires --local.
+    """
     console = session.current()
     if not key and not prefix:
         raise errors.UsageError(
@@ -233,7 +237,9 @@ def delete(key: str, form: str, *, prefix: bool, socket: str | None, yes: bool) 
             raise errors.UsageError(
                 "--prefix cannot be used with --local", hint="delete one reported key at a time"
             )
-        return kv_outbox.write(socket, "delete", key, b"", None, form)
+        return kv_outbox.write(socket, "delete", key, b"", wait_s, form)
+    if wait_s is not None:
+        raise errors.UsageError("--wait requires --local")
     if prefix and not yes and not console.confirmed(f"delete every key that starts with {key or '/kv/'}?"):
         console.message("nothing was deleted")
         return exits.Exit.INTERRUPTED

@@ -261,13 +261,21 @@ class Ran(NamedTuple):
 
 
 def run(
-    console: session.Session, lease: Lease, held: str, variables: Mapping[str, str], stdin: int | None = None
+    console: session.Session,
+    lease: Lease,
+    held: str,
+    variables: Mapping[str, str],
+    stdin: int | None = None,
+    *,
+    is_tied: bool = False,
 ) -> Ran:
     """Run the user's command while the lease lasts. Raises `ConflictError` if the command had to be stopped. `held`
-    names what the lease protects.
+    names what the lease protects. If `is_tied`, the command is killed when this process is.
     """
     with (
-        user_command.started(kv_programs.program(), {**console.environment, **variables}, stdin) as command,
+        user_command.started(
+            kv_programs.program(), {**console.environment, **variables}, stdin, is_tied=is_tied
+        ) as command,
         kv_programs.passing_signals(command, terminal=console.terminal) as signals,
     ):
         command.leaves_background = bool(console.mode)

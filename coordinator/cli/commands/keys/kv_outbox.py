@@ -37,7 +37,7 @@ def write(socket: str, kind: str, key: str, value: bytes, wait_s: float | None, 
     if wait_s is None or written.committed:
         return exits.Exit.OK
     console.message(
-        "the coordinator has not confirmed the write in time; the server has stored it and will deliver it, so do not repeat it"
+        "the coordinator has not confirmed the write in time; the server has stored it and keeps trying to deliver it, so do not repeat it"
     )
     return exits.Exit.TIMED_OUT
 
@@ -85,7 +85,7 @@ def send(prefix: str, value: str | None, form: str, *, socket: str | None, wait_
     type=options.Duration(),
     default="30s",
     show_default=True,
-    help="If this process is killed, its entry stays claimed for this long. The minimum is 5s.",
+    help="If this process is killed, COMMAND is killed too, and its entry stays claimed for this long. The minimum is 5s.",
 )
 @options.system
 def take(prefix: str, ttl: float, *, follow: bool) -> int:
@@ -123,6 +123,8 @@ def take(prefix: str, ttl: float, *, follow: bool) -> int:
         else ""
     )
     console.message(f"took {wording.count(count, 'entry', 'entries')}{waiting}")
+    if consumer.offline:
+        console.message(f"these servers are offline, and may hold more: {wording.listing(consumer.offline)}")
     return exits.Exit.OK
 
 
@@ -152,4 +154,6 @@ def _process(console: session.Session, item: kv.Item, entry_id: str, lease: kv_l
     with tempfile.TemporaryFile() as value:  # writing to a pipe could block the renewal of the lease
         value.write(item.data)
         value.seek(0)
-        return kv_lock.run(console, lease, f"the claim on {item.name}", variables, value.fileno())
+        return kv_lock.run(
+            console, lease, f"the claim on {item.name}", variables, value.fileno(), is_tied=True
+        )

@@ -14,7 +14,7 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from coordinator import effects, errors, limits
 from coordinator.host import process_tree, procfs
-from coordinator.support import redaction
+from coordinator.support import redaction, syscalls
 
 POLL_S = 0.05
 _left_running: set[int] = set()
@@ -99,13 +99,15 @@ class UserCommand:
 
 @contextlib.contextmanager
 def started(
-    words: Sequence[str], environment: Mapping[str, str], stdin: int | None = None
+    words: Sequence[str], environment: Mapping[str, str], stdin: int | None = None, *, is_tied: bool = False
 ) -> Iterator[UserCommand]:
-    """Start a command. Raises `UsageError` if it cannot be started."""
+    """Start a command. If `is_tied`, the command is killed when this process is. Raises `UsageError` if the command
+    cannot be started.
+    """
     other_children = _children()
     process_tree.adopt_orphans()
     try:
-        command = UserCommand(spawn(words, environment, stdin), other_children)
+        command = UserCommand(spawn(words, environment, stdin, is_tied=is_tied), other_children)
         yield command
         command.reap()
         _left_running.update(_children() - other_children)
@@ -122,10 +124,22 @@ def _children() -> frozenset[int]:
 
 
 def spawn(
-    words: Sequence[str], environment: Mapping[str, str], stdin: int | None = None
+    words: Sequence[str], environment: Mapping[str, str], stdin: int | None = None, *, is_tied: bool = False
 ) -> "subprocess.Popen[bytes]":
+    parent = os.getpid()
+
+    def tie() -> None:
+        syscalls.signal_on_parent_exit(signal.SIGKILL)
+        if os.getppid() != parent:
+            os._exit(1)
+
     try:
-        return subprocess.Popen(words, env=environment, stdin=stdin)  # noqa: S603 the user's own command
+        return subprocess.Popen(  # noqa: S603 the user's own command
+            words,
+            env=environment,
+            stdin=stdin,
+            preexec_fn=tie if is_tied else None,  # noqa: PLW1509 `tie` takes no lock
+        )
     except (OSError, ValueError) as error:
         raise errors.UsageError(
             f"{words[0]} cannot be run: {redaction.reason(error)}",
