@@ -5,12 +5,14 @@ heartbeats and changes would have to wait too. The window is sized so that the l
 `QUEUE_S`.
 """
 
+import collections
 import math
 from typing import NamedTuple
 
 QUEUE_S = 0.25
 FIRST_BYTES, LEAST_BYTES, MOST_BYTES = 8 * 1024, 2 * 1024, 2 * 1024 * 1024
 CHUNK_BYTES = 64 * 1024
+SAMPLES = 8  # about two windows; one pause of TCP or of the receiver delays a whole window, but is no queue
 
 
 class Sent(NamedTuple):
@@ -29,6 +31,7 @@ class Window:
         self._size_bytes = FIRST_BYTES
         self._in_flight_bytes = 0
         self._shortest_s = math.inf
+        self._ideals: collections.deque[int] = collections.deque(maxlen=SAMPLES)
 
     @property
     def is_open(self) -> bool:
@@ -47,8 +50,9 @@ class Window:
         round_trip_s = max(now - chunk.at, 1e-6)
         self._shortest_s = min(self._shortest_s, round_trip_s)
         ideal_bytes = int(chunk.in_flight_bytes * (self._shortest_s + QUEUE_S) / round_trip_s)
+        self._ideals.append(ideal_bytes)
         if round_trip_s > self._shortest_s + QUEUE_S:
-            self._size_bytes = max(LEAST_BYTES, min(self._size_bytes, ideal_bytes))
+            self._size_bytes = max(LEAST_BYTES, min(self._size_bytes, max(self._ideals)))
         elif ideal_bytes > self._size_bytes:
             self._size_bytes = min(MOST_BYTES, ideal_bytes, self._size_bytes + chunk.size_bytes)
 

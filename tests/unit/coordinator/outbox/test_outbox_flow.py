@@ -60,6 +60,21 @@ def test_the_window_fills_the_line_and_keeps_its_queue_short(kbit, round_trip_s)
     assert max(wait_s for at, wait_s in waits_s if at > 10) < 1.0
 
 
+def test_the_window_outlasts_one_pause_and_shrinks_if_the_line_stays_slow():
+    sender, now, sizes = window.Window(), 0.0, []
+    for round_trip_s in (0.6, 0.6, 0.6, 0.85, 0.85, 2.0, 2.0, 2.0):
+        chunks = []
+        while sender.is_open:
+            chunks.append(sender.send(sender.chunk_bytes, now))
+        now += round_trip_s
+        for chunk in chunks:
+            sender.acknowledge(chunk, now)
+        sizes.append(sender.chunk_bytes)
+    before, after_pause, _later, at_last = sizes[4:]
+    assert after_pause >= 0.9 * before
+    assert at_last < 0.6 * before
+
+
 @pytest.mark.parametrize("seed", range(20))
 def test_every_entry_enters_once_and_in_order_although_room_shrinks_and_sessions_break(seed):
     rng, cursors, stored = random.Random(seed), {}, []
