@@ -1,8 +1,10 @@
 """Reported keys and the outbox on real processes: a head office, and a branch with a relay and a second server."""
 
 import json
+import os
 import pathlib
 import sys
+import time
 
 import pytest
 
@@ -31,11 +33,11 @@ os.rmdir(lock)
 """
 
 
-def write_document(world, servers=("a1", "a2"), outbox=("sales/{site}/{server}/", "logs/{server}/")):
+def write_document(world, servers=("a1", "a2"), outbox=("sales/{site}/{server}/", "logs/{server}/"), **site):
     document = {
         "schema": "tiercast/2",
         "keys": {"report": ["status/{site}/{server}/"], "outbox": outbox},
-        "sites": {"north": {"servers": {name: PLACES[name].address for name in servers}}},
+        "sites": {"north": {"servers": {name: PLACES[name].address for name in servers}, **site}},
     }
     path = world.root / "system.json"
     path.write_text(json.dumps(document))
@@ -224,6 +226,13 @@ def test_a_backlog_is_shown_and_is_delivered_when_its_prefix_returns(world, clie
     run(world, "apply", write_document(world), "--yes", "--wait", "none")
     town.until(lambda: client.get(sent.key), "the delivery", 120)
     town.until(lambda: not backlog(world, "a2").get("entries"), "the end of the backlog", 120)
+
+
+def test_entries_are_no_faster_than_the_sites_bandwidth(world):
+    run(world, "apply", write_document(world, bandwidth="256kbit"), "--yes", "--wait", "none")
+    began = time.monotonic()
+    assert local(world, "a2").send("logs/", os.urandom(96_000), wait=120).committed
+    assert time.monotonic() - began > 2.5
 
 
 def test_a_server_that_was_removed_while_offline_tells_its_backlog_before_it_leaves(world, client):

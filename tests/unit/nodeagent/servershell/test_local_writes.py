@@ -1,0 +1,52 @@
+"""A program writes only the keys of its server, and only under the prefixes of its role."""
+
+import types
+
+import pytest
+
+from coordinator import errors
+from coordinator.host import settings
+from nodeagent.servershell.local import local_writes
+from tests.support import mic_world
+
+pytestmark = pytest.mark.anyio
+EVERYTHING = (b"",)
+
+
+def content(revision):
+    return types.SimpleNamespace(digest=str(revision), version=types.SimpleNamespace(revision=revision))
+
+
+def server(root, newest=2):
+    shell = types.SimpleNamespace(content=content(newest), running=types.SimpleNamespace(content=content(2)))
+    ground = types.SimpleNamespace(own=None, clock=mic_world.Clock(), random=mic_world.Random())
+    writes = local_writes.LocalWrites(settings.Layout(root), shell, ground)
+    writes._outboxes = {b"/kv/sales/a1/": "/kv/sales/{server}/"}
+    writes._reports = {b"/kv/status/a1/": "/kv/status/{server}/"}
+    return writes
+
+
+@pytest.mark.parametrize(
+    ("kind", "key", "granted"),
+    [
+        ("send", "sales/", b"/kv/sales/"),
+        ("put", "status/a1/till", b"/kv/status/a1/t"),
+        ("delete", "status/a1/till", b"/kv/status/"),
+    ],
+)
+async def test_a_role_with_its_own_user_writes_only_under_its_prefixes(tmp_path, kind, key, granted):
+    writes = server(tmp_path)
+    for allowed in ((), (b"/kv/flags/", b"/kv/status/a1/door")):
+        with pytest.raises(errors.NotAllowedError):
+            await writes.write(kind, key, b"1", allowed)
+    assert not settings.Layout(tmp_path).outbox.exists()
+    written, _is_committed = await writes.write(kind, key, b"1", (granted,))
+    assert written.key.startswith(granted.decode())
+
+
+@pytest.mark.parametrize("kind", ["send", "put"])
+@pytest.mark.parametrize("newest", [2, 3])
+async def test_an_unknown_prefix_is_explained_by_a_waiting_revision(tmp_path, kind, newest):
+    with pytest.raises(errors.UsageError) as raised:
+        await server(tmp_path, newest).write(kind, "logs/a1/", b"1", EVERYTHING)
+    assert ("revision 2" in raised.value.hint) is (newest == 3)
