@@ -212,8 +212,12 @@ def test_a_backlog_is_shown_and_is_delivered_when_its_prefix_returns(world, clie
             "none",
         )
     )
+    town.until(
+        lambda: "may hold more: a2" in run(world, "kv", "take", "sales/", "--", "true").talk,
+        "the return of a1, which leaves only a2 offline",
+        120,
+    )
     assert "may be out of date: a2" in run(world, "kv", "get", "status/", "--prefix").talk
-    assert "may hold more: a2" in run(world, "kv", "take", "sales/", "--", "true").talk
     assert "since the last contact are not counted" in run(world, "describe", "a2").out
     assert "a2 is offline, and may hold" in str(world.run("plan", write_document(world, servers=["a1"])))
     assert "a2 is offline, and may hold" in world.run("server", "expel", "a2").talk
