@@ -37,8 +37,8 @@ def command(root, name, *arguments):
     """Without arguments, the worker process blocks on its settings file, which is a pipe."""
     directory = root / name
     directory.mkdir()
-    os.mkfifo(directory / "node.json")
-    argv = fork_protocol.argv(*(arguments or ("node", str(directory / "node.json"))))
+    os.mkfifo(directory / "blocking.json")
+    argv = fork_protocol.argv(*(arguments or ("node", str(directory / "blocking.json"))))
     environment = {**fork_protocol.ENVIRONMENT, **orphans.mark(directory)}
     return effects.Command(argv, environment, str(directory), str(root / f"{name}.log"))
 
