@@ -13,6 +13,8 @@ The server agent and the site relay each have one `Courier`. The couriers use th
 Each courier verifies the current bundle itself. If there is no current bundle, the courier does nothing.
 """
 
+import functools
+import os
 import pathlib
 from collections.abc import Awaitable, Callable, Iterable
 
@@ -109,14 +111,17 @@ class Courier:
         """Deliver the imported bundle to the server agent or site relay, and save the resulting acks. Repeat both
         steps until the task is cancelled.
         """
+        has_file = functools.partial(os.access, str(self._root / CURRENT), os.F_OK)
         while True:
             self._wake = anyio.Event()
             try:
                 await self._step()
             except (OSError, errors.TiercastError) as error:
                 _LOG.info("the imported bundle is not used", reason=redaction.reason(error))
-            with anyio.move_on_after(ticks.delay_s(IDLE_S) if self.bundle is None else BUSY_S):
-                await self._wake.wait()
+            if self.bundle is None:
+                await ticks.until(has_file, IDLE_S, self._wake)
+            else:
+                await ticks.wait(self._wake, BUSY_S)
 
     async def _read(self, name: str) -> bundles.Bundle:
         data, receiver = (

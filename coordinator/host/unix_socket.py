@@ -69,9 +69,7 @@ async def _recreate_when_removed(path: str, mode: int) -> anyio.abc.SocketListen
     """Wait until the socket file has been deleted, then create the file again and return its listener."""
     report = False
     while True:
-        await ticks.sleep(LOOK_S)
-        if there(path):
-            continue
+        await ticks.until(lambda: not there(path), LOOK_S)
         try:
             fresh = await _listen(path, mode)
         except OSError as problem:

@@ -10,6 +10,7 @@ Invariants:
 """
 
 import contextlib
+import pathlib
 from collections.abc import Callable
 
 import anyio
@@ -29,7 +30,7 @@ from coordinator.runtime import server_state
 from coordinator.store import membership, port
 from coordinator.trust import authority, certificates, sealing, signing
 
-LOOK_S = 1.0
+LOOK_S = 2.0  # shorter than the time after which a server reports the use of its new key
 PIN_S = 2.0  # shorter than the time after which a server reports the use of its new key
 
 _LOG = logs.Log("runtime")
@@ -62,8 +63,13 @@ async def follow(
     on, and are passed to `on_change`.
     """
     seen: object = None
+    paths = (layout.root / authority.CURRENT_FILE, layout.ledger / ledger.HEAD)
+
+    def have_changed() -> bool:
+        return _file_stamps(paths) != seen
+
     while True:
-        stamps = _file_stamps(layout)  # not in a thread, which would cost several wake-ups
+        stamps = _file_stamps(paths)  # not in a thread, which would cost several wake-ups
         if stamps != seen:
             with contextlib.suppress(
                 OSError, errors.TiercastError
@@ -76,11 +82,10 @@ async def follow(
                     here.own.renew(current.identity)
                 here.own.trust(current.trust.content.roots, current.trust.content.revoked)
                 on_change(current)
-        await ticks.sleep(LOOK_S)
+        await ticks.until(have_changed, LOOK_S)
 
 
-def _file_stamps(layout: settings.Layout) -> object:
-    paths = (layout.root / authority.CURRENT_FILE, layout.ledger / ledger.HEAD)
+def _file_stamps(paths: tuple[pathlib.Path, ...]) -> object:
     result: list[tuple[int, int, int] | None] = []
     for path in paths:
         try:

@@ -134,10 +134,16 @@ class Host:
         """Poll the health of the roles periodically. A poll that finds no change wakes no other task, so that even
         a server with a hundred worker processes stays idle.
         """
-        while True:
-            await ticks.sleep(LOOK_EVERY_S)
+        is_announced = False
+
+        def poll() -> bool:
             for lane in tuple(self._lanes.values()):
                 lane.look()
+            return is_announced != all(lane.announces_health for lane in self._lanes.values())
+
+        while True:
+            await ticks.until(poll, 2 * LOOK_EVERY_S if is_announced else LOOK_EVERY_S)
+            is_announced = not is_announced
 
     async def _sleep(self) -> None:
         """Sleep until an input arrives or the state machine's deadline is reached."""

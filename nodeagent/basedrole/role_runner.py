@@ -87,6 +87,11 @@ class Lane:
         self._queue.append(operation)
         self._wake.set()
 
+    @property
+    def announces_health(self) -> bool:
+        """Whether the role is one of Tiercast's own that call `Context.changed`, so that polling is only a safety net."""
+        return self._life is not None and getattr(self._life.instance, "announces_health", False) is True
+
     def look(self) -> None:
         """Ask the role for its health, and notify the role host if the health has changed."""
         if self._life is None or self._life.over:

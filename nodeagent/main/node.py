@@ -132,9 +132,10 @@ class Node:
         """Rotate the worker process's own log, to which its roles write directly, whenever the log reaches its
         size limit.
         """
+        path = self._layout.logs / f"{self._spec.node}.log"
         while True:
-            output.rotate(self._layout.logs / f"{self._spec.node}.log", limits.LOG_ROTATE_BYTES)
-            await ticks.sleep(LOG_LOOKED_AT_S)
+            output.rotate(path, limits.LOG_ROTATE_BYTES)
+            await ticks.until(lambda: output.is_full(path, limits.LOG_ROTATE_BYTES), LOG_LOOKED_AT_S)
 
     async def _follow_active(self) -> None:
         """Watch which instances are active, so that a role that refers to a program with standbys gets the address

@@ -10,7 +10,7 @@ import socket
 from collections.abc import MutableMapping
 
 SEND_S = 1.0
-REPORT_S = 5.0  # between two reads of the status
+REPORT_S = 6.0  # between two reads of the status
 
 
 class Manager:

@@ -187,6 +187,11 @@ class ProcessRole:
             or ""
         )
 
+    @property
+    def announces_health(self) -> bool:
+        """Whether the role reports every change of its health at once. A standby's health also depends on the time."""
+        return self._activity is None
+
     def report(self) -> role.Report:
         report = self._report_program()
         return report if self._activity is None else self._activity.report(report)

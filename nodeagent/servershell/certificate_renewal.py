@@ -10,6 +10,7 @@ Invariants:
 - Every part of a response is verified against the CAs and signing keys that the server already trusts.
 """
 
+import functools
 from collections.abc import Awaitable, Callable
 
 import anyio
@@ -63,6 +64,7 @@ class Renewing:
         self._own = ground.own if isinstance(ground.own, credentials.Credentials) else None
         self._ask = ask
         self._wake = anyio.Event()
+        self._shown = status.Papers()
         self._wanted = (
             self._root.read(authority.NEXT_KEY_FILE) is not None
         )  # an earlier process began the renewal
@@ -115,13 +117,16 @@ class Renewing:
                 continue
             self._wake = anyio.Event()
             if self._due_at is None:
-                pause_s = ticks.delay_s(IDLE_LOOKS * LOOK_S)
+                await ticks.until(
+                    functools.partial(self._has_news, self._own), IDLE_LOOKS * LOOK_S, self._wake
+                )
             else:
-                pause_s = 0.0 if now >= self._due_at else LOOK_S
-            with anyio.move_on_after(pause_s):
-                await self._wake.wait()
+                await ticks.wait(self._wake, 0.0 if now >= self._due_at else LOOK_S)
 
     # --- when to renew -------------------------------------------------------------------------------------------------
+
+    def _has_news(self, own: credentials.Credentials) -> bool:
+        return self._is_due(own) or self._certificate_details(own) != self._shown
 
     def _show(self, own: credentials.Credentials) -> None:
         """Apply the current trusted CAs and revocations to new TLS handshakes, and update the certificate details
@@ -129,7 +134,8 @@ class Renewing:
         """
         trust = self._machine.content.trust.content
         own.trust(trust.roots, trust.revoked)
-        self._driver.act(self._machine.shows(self._certificate_details(own), self._ground.clock.monotonic()))
+        self._shown = self._certificate_details(own)
+        self._driver.act(self._machine.shows(self._shown, self._ground.clock.monotonic()))
 
     def _certificate_details(self, own: credentials.Credentials) -> status.Papers:
         identity, wall = own.identity, self._ground.clock.wall()

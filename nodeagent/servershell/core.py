@@ -12,7 +12,7 @@ Invariants:
 - A worker process is never stopped because a parent is unreachable.
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Any
 
 import msgspec
@@ -108,8 +108,8 @@ class Shell:
         self.router = routing.Router(self.subscriber, self.peers, self.below, self.crew)
         self.asks = self.router.asks
         self._scheduler = scheduler.Scheduler(self.running, self.subscriber, self.asks, self._worker_link)
-        self.groups: tuple[group_states.Group, ...] = ()
-        """The state of this server's standby groups, which the caller keeps up to date."""
+        self.groups: Callable[[], tuple[group_states.Group, ...]] = tuple
+        """Returns the state of this server's standby groups."""
         self.upgrade: upgrade.Progress | None = None
         """The state of this server's version, which the caller keeps up to date. It is None after a pip installation."""
         self.retries = 0
@@ -212,7 +212,10 @@ class Shell:
             outputs += self._changed(now)
         if self.running.deferral.asks_for_time(now):
             outputs.append(events.ReadClock())
-        outputs += self._report_ack()  # accepted is reported before any process changes
+        if not self._is_routine(event, outputs):
+            outputs += self._report_ack()  # accepted is reported before any process changes
+        elif not isinstance(event, hop.Tick):
+            return tuple(outputs)  # a tick follows within a heartbeat
         outputs += self._steer(now)
         return (*outputs, *self._report_ack())
 
@@ -307,6 +310,22 @@ class Shell:
         if not isinstance(event, hop.Heard) or not isinstance(event.frame, messages.Heartbeat):
             return False
         return self._side(event.link) is not self.subscriber
+
+    def _is_routine(self, event: Input, outputs: list[Output]) -> bool:
+        """Return whether the server is ready without a remark, and `event` has led only to heartbeats or to the
+        handling of a failover poll.
+        """
+        reported = self._reported
+        if reported is None or reported.level is not messages.Level.READY or reported.code:
+            return False
+        is_request = isinstance(event, hop.Heard) and isinstance(
+            event.frame, messages.Heartbeat | messages.Ask
+        )
+        return (isinstance(event, hop.Tick) or (is_request and bool(outputs))) and all(
+            isinstance(one, events.Decided)
+            or (isinstance(one, hop.Send) and isinstance(one.frame, messages.Heartbeat))
+            for one in outputs
+        )
 
     def _side(self, link: names.LinkId) -> subscriber.Subscriber | publisher.Publisher:
         if self.below.owns(link):
@@ -568,7 +587,7 @@ class Shell:
             certificate_expired=self._papers.expired,
             public_key=self._papers.public_key,
             program=program.VERSION,
-            groups=self.groups,
+            groups=self.groups(),
         )
 
     # --- the server's own ack --------------------------------------------------------------------------------------

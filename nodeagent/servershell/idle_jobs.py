@@ -22,7 +22,7 @@ from nodeagent.servershell.workers import node
 from nodeagent.supervision import job_folder
 
 _LOG = logs.Log("servershell")
-LOOK_S = 5.0  # a process exits if it was idle at two checks in a row, so a series of requests needs one start
+LOOK_S = 4.0  # a process exits if it was idle at two checks in a row, so a series of requests needs one start
 PAUSE_S = 90.0  # for a shorter time until the next run, a new start would cost more than it saves
 LEAD_S = 3.0  # the process starts this long before a scheduled run
 CHECK_S = 2.0  # a step of the clock is noticed within this time
@@ -45,9 +45,13 @@ class IdleJobs:
     async def run(self) -> None:
         """Look for idle worker processes until the task is cancelled."""
         before: dict[names.NodeName, object] = {}
+
+        def has_work() -> bool:
+            return bool(before) or any(map(self._is_candidate, self._shell.nodes.values()))
+
         async with anyio.create_task_group() as tasks:
             while True:
-                await ticks.sleep(LOOK_S)
+                await ticks.until(has_work, LOOK_S)
                 idle = {}
                 for item in tuple(filter(self._is_candidate, self._shell.nodes.values())):
                     activity = await anyio.to_thread.run_sync(self._last_runs, self._folders(item))

@@ -267,7 +267,8 @@ class ServerShell:
     async def _keep_time(self) -> None:
         while True:
             self._observe_time()
-            await anyio.to_thread.run_sync(self._clock.store)
+            if not self._clock.is_stored:
+                await anyio.to_thread.run_sync(self._clock.store)
             await ticks.sleep(limits.FRESH_S)
 
     def _observe_time(self) -> None:

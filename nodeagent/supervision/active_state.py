@@ -10,6 +10,7 @@ which advances while the machine is suspended. A state is valid only while the p
 grant with a finite lease is valid only until the machine restarts.
 """
 
+import contextlib
 import enum
 import functools
 import os
@@ -154,7 +155,8 @@ def read_grant(node: pathlib.Path, role: str) -> Grant | None:
     file cannot be read.
     """
     try:
-        return msgspec.json.decode(grant_path(node, role).read_bytes(), type=Grant)
+        with grant_path(node, role).open("rb", buffering=0) as file:
+            return msgspec.json.decode(file.read(), type=Grant)
     except FileNotFoundError:
         return None
     except msgspec.DecodeError:
@@ -236,24 +238,34 @@ def _is_running(process: effects.ProcessId) -> bool:
 
 
 def _write(node: pathlib.Path, name: str, data: bytes, *, durable: bool) -> None:
-    folder = node / FOLDER
-    folder.mkdir(mode=0o700, exist_ok=True)
-    replace_file(folder, name, data, durable=durable)
+    folder = _folder(node)
+    try:
+        replace_file(folder, name, data, durable=durable)
+    except FileNotFoundError:
+        folder.mkdir(mode=0o700, exist_ok=True)
+        replace_file(folder, name, data, durable=durable)
+
+
+@functools.lru_cache(maxsize=256)
+def _folder(node: pathlib.Path) -> pathlib.Path:
+    return node / FOLDER
 
 
 def replace_file(folder: pathlib.Path, name: str, data: bytes, *, durable: bool, mode: int = 0o600) -> None:
     """Replace a file atomically, without following a link that another user has placed. Raises `OSError` on
     failure.
     """
-    temporary = folder / f"{name}.new"
-    temporary.unlink(missing_ok=True)
-    with temporary.open("xb", buffering=0) as file:
+    path = f"{folder}/{name}"  # leases are renewed every second, and pathlib would double the cost
+    temporary = f"{path}.new"
+    with contextlib.suppress(FileNotFoundError):
+        os.unlink(temporary)  # noqa: PTH108 as above
+    with open(temporary, "xb", buffering=0) as file:  # noqa: PTH123 as above
         os.fchmod(file.fileno(), mode)
         while data:
             data = data[os.write(file.fileno(), data) :]
         if durable:
             os.fsync(file.fileno())
-    temporary.replace(folder / name)
+    os.replace(temporary, path)  # noqa: PTH105 as above
     if durable:
         descriptor = os.open(folder, os.O_RDONLY)
         try:

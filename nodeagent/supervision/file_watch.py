@@ -3,11 +3,13 @@
 The module uses inotify(7). If the kernel denies a watch, or the file's folder does not exist yet, it polls instead.
 """
 
+import contextlib
 import os
 import pathlib
 
 import anyio
 
+from coordinator.host import ticks
 from coordinator.support import syscalls
 
 _MOVED_TO, _DELETE, _CLOSE_WRITE = 0x80, 0x200, 0x8
@@ -22,6 +24,8 @@ class FileWatch:
         self._poll_s = poll_s
         self._descriptor: int | None = None
         self._watch: int | None = None
+        self._changed = anyio.Event()
+        self._resources = contextlib.ExitStack()
 
     async def wait(self, timeout_s: float) -> None:
         """Return when the file may have changed since the previous call returned, and after `timeout_s` at the latest."""
@@ -29,29 +33,31 @@ class FileWatch:
         if self._descriptor is None or self._watch is None:
             await anyio.sleep(min(timeout_s, self._poll_s))
         elif self._watch == before:  # a change before the watch began has left no event
-            with anyio.move_on_after(timeout_s):
-                while not self._has_event(self._descriptor):
-                    await anyio.wait_readable(self._descriptor)
+            await ticks.wait(self._changed, timeout_s)
+            self._changed = anyio.Event()
 
     def close(self) -> None:
         """Release the kernel's watch."""
-        if self._descriptor is not None:
-            os.close(self._descriptor)
+        self._resources.close()
         self._descriptor = self._watch = None
 
     def _add_watch(self) -> int | None:
         """Return the number of the folder's watch, which changes if the folder has been replaced."""
         try:
             if self._descriptor is None:
-                self._descriptor = syscalls.inotify_init()
+                self._descriptor = descriptor = syscalls.inotify_init()
+                self._resources.callback(os.close, descriptor)
+                self._resources.enter_context(
+                    ticks.reading(descriptor, lambda: self._read_events(descriptor))
+                )
             return syscalls.inotify_add_watch(
                 self._descriptor, self._folder, _MOVED_TO | _DELETE | _CLOSE_WRITE
             )
         except OSError:
             return None
 
-    def _has_event(self, descriptor: int) -> bool:
-        try:
-            return self._name in os.read(descriptor, _EVENT_BYTES)
-        except BlockingIOError:
-            return False
+    def _read_events(self, descriptor: int) -> bool:
+        with contextlib.suppress(BlockingIOError):
+            if self._name in os.read(descriptor, _EVENT_BYTES):
+                self._changed.set()
+        return True

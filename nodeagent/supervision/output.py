@@ -201,6 +201,14 @@ def _now_ms() -> int:
     return max(0, time.time_ns() // 1_000_000)
 
 
+def is_full(path: pathlib.Path, limit_bytes: int) -> bool:
+    """Return whether the log at `path` exists and has reached the size limit."""
+    try:
+        return path.stat().st_size >= limit_bytes
+    except FileNotFoundError:
+        return False
+
+
 def rotate(path: pathlib.Path, limit_bytes: int) -> bool:
     """If `path` has reached the size limit, copy it to `<path>.1` and truncate it. Return whether the file was
     rotated.
@@ -209,7 +217,7 @@ def rotate(path: pathlib.Path, limit_bytes: int) -> bool:
     truncation is lost.
     """
     with contextlib.suppress(FileNotFoundError):
-        if path.stat().st_size >= limit_bytes:
+        if is_full(path, limit_bytes):
             before = log_writer.older(path)
             shutil.copyfile(path, before)
             before.chmod(0o600)

@@ -14,7 +14,7 @@ import pathlib
 
 from coordinator.host import process_tree, ticks
 
-ROUND_S = 5.0
+ROUND_S = 4.0
 _own: list[pathlib.Path] = []
 
 
@@ -33,9 +33,12 @@ def is_subreaper_of(directory: pathlib.Path) -> bool:
 async def run() -> None:
     """Reap orphaned processes periodically until the task is cancelled."""
     waited: frozenset[int] = frozenset()
-    while True:
-        await ticks.sleep(ROUND_S)
+
+    def check() -> None:
+        nonlocal waited
         waited = reap(waited)
+
+    await ticks.repeat(check, ROUND_S)
 
 
 def reap_adopted() -> None:

@@ -94,13 +94,19 @@ class KeptClock(ServerClock):
             latest = max(self._record.latest, self.wall(), heard)
             self._record = msgspec.structs.replace(self._record, latest=latest)
 
-    def store(self) -> None:
-        """Write the file if it is out of date. A failure is ignored until the next call. This method blocks."""
+    @property
+    def is_stored(self) -> bool:
+        """Whether the file is up to date."""
         new, old = self._record, self._stored
         is_same = (
             new.boot_id == old.boot_id and abs((new.booted or 0.0) - (old.booted or 0.0)) < TOLERANCE_S / 10
         )
-        if not is_same or not -TOLERANCE_S / 10 < new.latest - old.latest < RECORD_S:
+        return is_same and -TOLERANCE_S / 10 < new.latest - old.latest < RECORD_S
+
+    def store(self) -> None:
+        """Write the file if it is out of date. A failure is ignored until the next call. This method blocks."""
+        new = self._record
+        if not self.is_stored:
             with contextlib.suppress(OSError):
                 active_state.replace_file(self._directory, FILE, msgspec.json.encode(new), durable=True)
                 self._stored = new

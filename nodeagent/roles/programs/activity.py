@@ -353,8 +353,7 @@ class Activity:
     async def _rest(self, until_s: float) -> None:
         """Sleep until `until_s`, but wake up if the grant or the program changes."""
         pause_s = min(max(until_s - active_state.now_s(), 0.0) + ticks.EARLY_S, REST_LOOKS * LOOK_S)
-        with anyio.move_on_after(pause_s):
-            await self._wake.wait()
+        await ticks.wait(self._wake, pause_s)
 
     def _sample_files(self) -> None:
         if self._group:
@@ -566,16 +565,9 @@ class Activity:
         """Run the program's `synced` and `position` commands. Abandon the commands if the server agent assigns
         another mode to the instance, so that a hanging command cannot delay a failover.
         """
-        async with anyio.create_task_group() as tasks:
-
-            async def watch() -> None:
-                while self._wanted() == self.present:  # noqa: ASYNC110 a file sends no event
-                    await anyio.sleep(LOOK_S)
-                tasks.cancel_scope.cancel()
-
-            tasks.start_soon(watch)
+        scope = anyio.CancelScope()
+        with ticks.watching(lambda: self._wanted() != self.present, LOOK_S, scope.cancel), scope:
             await self._check()
-            tasks.cancel_scope.cancel()
 
     async def _check(self) -> None:
         params, is_standby = self._hands.now().params, self.present.mode is Mode.STANDBY
@@ -618,7 +610,7 @@ class Activity:
 
     def _command(self, words: tuple[str, ...]) -> effects.Command:
         filled = tuple(word.replace("{active}", self.present.active) for word in words)
-        return self._with_fence(self._hands.now().command(filled))
+        return self._with_fence(self._hands.now().probe_command(filled))
 
     def _write_state(self, mode: Mode) -> bool:
         """Report the instance's mode to the server agent by writing its state file. Return False if the file cannot
@@ -640,7 +632,7 @@ class Activity:
         if state == self._written:
             return True
         try:
-            active_state.write_state(pathlib.Path(current.context.node_directory), self._identity, state)
+            active_state.write_state(self._node, self._identity, state)
         except OSError as error:
             _LOG.warning(
                 "cannot write the state of an instance",

@@ -7,6 +7,7 @@ import anyio
 import msgspec
 
 from coordinator import effects
+from coordinator.host import ticks
 from coordinator.support import masking
 from nodeagent.supervision import machine
 
@@ -44,33 +45,30 @@ async def run(launcher: effects.Launcher, command: effects.Command, within_s: fl
         finally:
             os.close(writing)
         output, status, silent = bytearray(), None, anyio.Event()
-        async with anyio.create_task_group() as tasks:
-            tasks.start_soon(_listen, reading, output, silent)
+        with ticks.reading(reading, lambda: _read(reading, output, silent)):
             try:
                 with anyio.move_on_after(within_s):
                     status = (await launcher.wait(process)).status
             finally:
                 launcher.kill(process, machine.SIGKILL, group=True)
-                with anyio.CancelScope(shield=True):
-                    await launcher.wait(process)
-            with anyio.move_on_after(DRAINED_S):  # a process that has left its session may hold the pipe open
-                await silent.wait()
-            tasks.cancel_scope.cancel()
+                if status is None:
+                    with anyio.CancelScope(shield=True):
+                        await launcher.wait(process)
+            if not silent.is_set():  # a process that has left its session may hold the pipe open
+                await ticks.wait(silent, DRAINED_S)
     masked = masking.of(command.log_path).mask(bytes(output))[-KEPT_BYTES:]
     lines = [line.strip() for line in masked.decode(errors="replace").splitlines()]
     return Outcome(status, " / ".join(line for line in lines if line))
 
 
-async def _listen(reading: int, output: bytearray, silent: anyio.Event) -> None:
+def _read(reading: int, output: bytearray, silent: anyio.Event) -> bool:
     """Read a command's output from the pipe `reading`, and keep only its last bytes in `output`. Set the event
-    `silent` when all writers have closed the pipe.
+    `silent` and return False when all writers have closed the pipe.
     """
-    while True:
-        await anyio.wait_readable(reading)
-        with contextlib.suppress(BlockingIOError):
-            chunk = os.read(reading, READ_BYTES)
-            if not chunk:
-                silent.set()
-                return
-            output += chunk
-            del output[:-READ_BYTES]
+    with contextlib.suppress(BlockingIOError):
+        chunk = os.read(reading, READ_BYTES)
+        if not chunk:
+            silent.set()
+        output += chunk
+        del output[:-READ_BYTES]
+    return not silent.is_set()

@@ -1,6 +1,8 @@
 """Runs one probe against a program: a TCP connection, an HTTP request or a command."""
 
+import os
 import re
+import socket
 
 import anyio
 import anyio.abc
@@ -24,12 +26,15 @@ async def run(target: program.Program, probe: probe_params.Ready) -> str | None:
     )
     try:
         if probe.exec is not None:
-            outcome = await captured.run(target.context.launcher, target.command(probe.exec), timeout_s)
+            outcome = await captured.run(target.context.launcher, target.probe_command(probe.exec), timeout_s)
             return None if outcome.good else outcome.describe(probe.exec[0], timeout_s)
         assert probe.port is not None
         with anyio.fail_after(timeout_s):
+            if probe.http is None:
+                await _connect(address, probe.port)
+                return None
             async with await anyio.connect_tcp(address, probe.port) as stream:
-                return None if probe.http is None else await _get(stream, probe.http, address)
+                return await _get(stream, probe.http, address)
     except TimeoutError:
         return f"the probe timed out after {timeout_s:g} s"
     except anyio.BrokenResourceError:
@@ -38,6 +43,18 @@ async def run(target: program.Program, probe: probe_params.Ready) -> str | None:
         if probe.port is None:
             return f"cannot run the probe: {redaction.reason(error)}"
         return _connection_failure(address, probe.port)
+
+
+async def _connect(address: str, port: int) -> None:
+    """Open a TCP connection and close it, at a fraction of the CPU time that a stream costs."""
+    with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_STREAM) as probe:
+        probe.setblocking(False)
+        try:
+            probe.connect((address, port))
+        except BlockingIOError:
+            await anyio.wait_writable(probe.fileno())
+            if number := probe.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
+                raise OSError(number, os.strerror(number)) from None
 
 
 def _connection_failure(address: str, port: int) -> str:

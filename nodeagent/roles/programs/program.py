@@ -37,6 +37,7 @@ class Program:
         """The socket on which the program may report its state, as in sd_notify(3)."""
         self.run_variables: Mapping[str, str] = {}
         """The parameters of a job's current run. Their values are never searched for placeholders."""
+        self._probe_commands: dict[tuple[str, ...], effects.Command] = {}
         self.state = pathlib.Path(context.state_directory)
         self.identity = params.identity or context.role
         node = pathlib.Path(context.node_directory)
@@ -60,7 +61,7 @@ class Program:
         """The program's working directory."""
         return pathlib.Path(self._with_artifacts(self.params.directory) or self._home)
 
-    @property
+    @functools.cached_property
     def data_directory(self) -> str:
         """The folder in which the program keeps its data, or an empty string if the document does not name it."""
         return self._expand(self.params.data_directory or "")
@@ -95,6 +96,12 @@ class Program:
             log_path=self.context.log_path,
             bounds=self._bounds(),
         )
+
+    def probe_command(self, argv: tuple[str, ...]) -> effects.Command:
+        """Like `command`, for a command that runs every few seconds. The result is cached."""
+        if argv not in self._probe_commands:
+            self._probe_commands[argv] = self.command(argv)
+        return self._probe_commands[argv]
 
     def environment(self, files: pathlib.Path | None = None) -> dict[str, str]:
         """Return the program's environment.
@@ -260,11 +267,13 @@ class Program:
     def _with_artifacts(self, text: str) -> str:
         if not self.params.artifacts:
             return text
+        return placeholders.fill_named(text, self._artifact_folders)
+
+    @functools.cached_property
+    def _artifact_folders(self) -> dict[tuple[str, str], str]:
         releases = store.Store(settings.Layout(self.context.server_directory).releases)
         digests = artifact_references.digests(self.params.artifacts)
-        return placeholders.fill_named(
-            text, {("artifact", key): str(releases.files(digests[key])) for key in digests}
-        )
+        return {("artifact", key): str(releases.files(digests[key])) for key in digests}
 
     def _expand(self, text: str, files: pathlib.Path | None = None) -> str:
         context = self.context

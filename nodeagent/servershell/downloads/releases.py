@@ -30,6 +30,8 @@ from nodeagent.servershell import core, events
 from nodeagent.servershell.downloads import server_needs
 
 BUSY_S, IDLE_S = 2.0, 15.0  # every change of the progress is an ack that crosses the site's line
+TIDY_S = 120.0  # between two searches for unused artifacts while nothing changes
+SETTLING_S = 2 * IDLE_S  # a role records its last good parameters some time after its acknowledgement
 VERIFY_S = 24 * 3600.0
 NOTHING_YET = "0%"
 HISTORY = "history.json"
@@ -60,6 +62,8 @@ class Releases:
         self._releases: dict[str, Reference] | None = None
         """The releases of Tiercast to fetch, or None if this server installs none."""
         self._lacks_document = False
+        self._usage: object = None
+        self._usage_changed_at = self._tidied_at = 0.0
         self._reported: Mapping[names.RoleName, events.Download] = {}
 
     def notify(self) -> None:
@@ -140,7 +144,7 @@ class Releases:
         ):
             self._feed(events.Stocked("artifacts", stored))
         self._report_progress()
-        if not self._wake.is_set():
+        if not self._wake.is_set() and self._is_tidy_due(wanted):
             await self._tidy(wanted)
 
     def _report_progress(self) -> None:
@@ -212,6 +216,17 @@ class Releases:
         return bool(
             planned.keys() - {ack.role for ack in self._shell.role_acks if ack.level is frames.Level.READY}
         )
+
+    def _is_tidy_due(self, wanted: Mapping[str, Reference]) -> bool:
+        """Return whether to look for unused artifacts, which is costly and pointless after a change at another site."""
+        acks = [(ack.role, ack.level, ack.code, ack.artifacts) for ack in self._shell.role_acks]
+        usage, now = (set(wanted), set(self._planned()), acks), self._ground.clock.monotonic()
+        if usage != self._usage or self._jobs or self._errors:
+            self._usage, self._usage_changed_at = usage, now
+        if now >= self._usage_changed_at + SETTLING_S and now < self._tidied_at + TIDY_S:
+            return False
+        self._tidied_at = now
+        return True
 
     async def _tidy(self, wanted: Mapping[str, Reference]) -> None:
         if not self._store.root.is_dir():

@@ -140,8 +140,9 @@ def write(layout: settings.Layout, present: Sequence[Home], order: voting.Order)
     )  # fmt: skip
     try:
         for folder in _folders(layout, present, order.role):
-            folder.mkdir(mode=0o700, exist_ok=True)
             old = active_state.read_grant(folder, order.role)
+            if old is None:
+                folder.mkdir(mode=0o700, exist_ok=True)
             if old != grant:
                 # A renewal need not survive a power cut, which ends every finite lease.
                 renews = old is not None and old.until_s > 0 and until_s > 0 and old.fence == grant.fence

@@ -26,7 +26,7 @@ from coordinator.host import logs, settings, ticks
 from coordinator.propagation.failover import naming, protection, records, site
 from coordinator.propagation.parent import seniority
 from coordinator.propagation.protocol import activity, messages
-from coordinator.support import redaction
+from coordinator.support import group_states, redaction
 from nodeagent.servershell import core
 from nodeagent.servershell.standbys import active_roles, votes
 from nodeagent.supervision import active_state
@@ -65,6 +65,7 @@ class Failover:
     def __init__(self, layout: settings.Layout, machine: core.Shell, env: driver.DriverEnv, run: int) -> None:
         self.votes = votes.Votes(layout, machine.me.server_id, run, self._homes)
         machine.running.data_guard.records = self.votes.agreed_records
+        machine.groups = self._groups
         self._layout, self._machine, self._env = layout, machine, env
         self._shared: dict[records.Contact, list[str]] = {}
         """The servers that this server connects to. The value for each server lists the failover sets about which
@@ -73,6 +74,7 @@ class Failover:
         self._followed: dict[records.Contact, list[str]] = {}
         self._followed_for: expansion.Expanded | None = None
         self._names = naming.Names()
+        self._named_for: expansion.Expanded | None = None
         self._known: dict[str, activity.Active] = {}
         self._connected: set[records.Contact] = set()
         self._seniority = seniority.Seniority()
@@ -106,8 +108,7 @@ class Failover:
                 ]
                 is_urgent = self.votes.is_leaving or any(participant.is_changing for participant in live)
                 pause_s = CHANGING_S if is_urgent else ticks.delay_s(EVERY_S)
-                with anyio.move_on_after(pause_s if live or self._followed else None):
-                    await self._wake.wait()
+                await (ticks.wait(self._wake, pause_s) if live or self._followed else self._wake.wait())
 
     async def leave(self) -> None:
         """Keep voting after the worker processes have stopped, until the failover sets can do without this server."""
@@ -136,14 +137,17 @@ class Failover:
         self.votes.departures = machine.running.data_guard.departures
         await self.votes.advance()
         self._advanced_at = active_state.now_s()
-        if expanded and self.votes.participants:
-            self._names = naming.Names.of(expanded, self._names)
-        current = self._names
-        machine.groups = tuple(
+        for one in self.votes.participants.values():
+            if one.local_instances() and not one.is_steady(self._advanced_at, STEADY_S):
+                one.view(self._advanced_at)  # notes since when instances lag, even without a majority
+        if expanded and self.votes.participants and expanded is not self._named_for:
+            self._names, self._named_for = naming.Names.of(expanded, self._names), expanded
+
+    def _groups(self) -> tuple[group_states.Group, ...]:
+        current, now = self._names, active_state.now_s()
+        return tuple(
             protection.describe(
-                current.record(one.record),
-                current.view(one.view(active_state.now_s())),
-                self.votes.own_site.name,
+                current.record(one.record), current.view(one.view(now)), self.votes.own_site.name
             )
             for _name, one in sorted(self.votes.participants.items())
             if one.local_instances()

@@ -104,7 +104,7 @@ class Votes:
         self._roles: set[names.RoleName] = set()
         self._unwritable: set[str] = set()
         self._markings: dict[tuple[str, names.RoleName], copies.Marking] = {}
-        self._lock = anyio.Lock()
+        self._lock = anyio.Lock(fast_acquire=True)
 
     @property
     def own_site(self) -> site.Site:
