@@ -77,8 +77,8 @@ def watching(is_due: Callable[[], object], interval_s: float, end: Callable[[], 
 
 
 @contextlib.contextmanager
-def reading(descriptor: int, read: Callable[[], bool]) -> Iterator[None]:
-    """While the block runs, call `read` whenever `descriptor` is readable, until `read` returns False."""
+def reading(descriptor: int, read: Callable[[], bool | None]) -> Iterator[None]:
+    """While the block runs, call `read` whenever `descriptor` is readable, as long as `read` returns True."""
     loop = asyncio.get_running_loop()
     loop.add_reader(descriptor, lambda: read() or loop.remove_reader(descriptor))
     try:

@@ -92,7 +92,7 @@ class ProcessRole:
         await startup.install(self._program)
         await server_order.wait_for_dependencies(self._program, durations.seconds(params.start_timeout))
         self._record = run_record.Record(context.log_path, context.clock)
-        self._watch = watching.Watch(self._current, self._restart)
+        self._watch = watching.Watch(self._current, self._restart, self._probe_runner())
         self._program.notify_address = self._watch.notify_address
         self._keeper = self._create_keeper(params, context)
         context.background(self._keeper.run)
@@ -169,6 +169,7 @@ class ProcessRole:
                 await self._clean_up()
             elif not had_process and self._program.params.pre_start is not None:
                 await self._tree.clean_up()  # an interrupted `pre_start` may have left processes behind
+            await self._tree.probes.close()
         if context.stopping() == exits.REQUEST:
             finished.forget(self._program)
         if self._activity is not None:
@@ -216,6 +217,10 @@ class ProcessRole:
     def _current(self) -> program.Program:
         return self._program
 
+    def _probe_runner(self) -> captured.Runner:
+        """Return how periodic commands are run. A starter process must not take memory from a limited program."""
+        return captured.run if self._program.params.limits.memory else self._tree.probes.run
+
     def _is_running(self) -> bool:
         return self._keeper is not None and self._watch.machine.process is not None
 
@@ -225,7 +230,7 @@ class ProcessRole:
         context = self._program.context
         hands = activity.Hands(
             self._current, self._run_program, self._end_program, self._kill_program, context.changed,
-            lambda: self._watch.machine.report.health is role.Health.HEALTHY,
+            lambda: self._watch.machine.report.health is role.Health.HEALTHY, self._probe_runner(),
         )  # fmt: skip
         self._activity = activity.Activity(hands, present)
         return self._activity

@@ -58,6 +58,8 @@ class Hands(msgspec.Struct, frozen=True):
     kill: Callable[[], None]
     changed: Callable[[], None]
     is_ready: Callable[[], bool] = lambda: True
+    run_synced: captured.Runner | None = None
+    """Runs the `synced` command in place of `captured.run`."""
 
 
 class Activity:
@@ -574,7 +576,9 @@ class Activity:
         # Without `synced`, the position is the best evidence that a standby has received anything.
         is_unchecked = is_standby and params.synced is None
         if is_standby:
-            self._detail = "" if params.synced is None else (await self._run(params.synced))[0]
+            self._detail = (
+                "" if params.synced is None else (await self._run(params.synced, self._hands.run_synced))[0]
+            )
             succeeded = not self._detail and bool(self._group)
             self._replication.checked(
                 active_state.now_s(), succeeded=succeeded, is_excused=bool(self._excuse())
@@ -598,19 +602,22 @@ class Activity:
                 problem or f"the `position` command printed no number and exited with status 0: {output}"
             )
 
-    async def _run(self, words: tuple[str, ...]) -> tuple[str, str]:
+    async def _run(self, words: tuple[str, ...], runner: captured.Runner | None = None) -> tuple[str, str]:
         """Run one of the program's failover commands, such as `promote`. Return an error message, which is empty on
         success, and the command's output.
         """
+        launcher = self._hands.now().context.launcher
         try:
-            outcome = await captured.run(self._hands.now().context.launcher, self._command(words), COMMAND_S)
+            command = self._command(words, is_periodic=runner is not None)
+            outcome = await (runner or captured.run)(launcher, command, COMMAND_S)
         except OSError as error:
             return redaction.reason(error), ""
         return "" if outcome.good else outcome.describe(words[0], COMMAND_S), outcome.output
 
-    def _command(self, words: tuple[str, ...]) -> effects.Command:
+    def _command(self, words: tuple[str, ...], *, is_periodic: bool = False) -> effects.Command:
         filled = tuple(word.replace("{active}", self.present.active) for word in words)
-        return self._with_fence(self._hands.now().probe_command(filled))
+        current = self._hands.now()
+        return self._with_fence(current.probe_command(filled) if is_periodic else current.command(filled))
 
     def _write_state(self, mode: Mode) -> bool:
         """Report the instance's mode to the server agent by writing its state file. Return False if the file cannot

@@ -1,7 +1,7 @@
 """Runs an auxiliary command, such as a probe or a check, and returns the end of its output instead of logging it."""
 
-import contextlib
 import os
+from collections.abc import Awaitable, Callable
 
 import anyio
 import msgspec
@@ -34,6 +34,9 @@ class Outcome(msgspec.Struct, frozen=True):
         return f"{name} {ended}" + (f": {self.output}" if self.output else "")
 
 
+Runner = Callable[[effects.Launcher, effects.Command, float], Awaitable[Outcome]]
+
+
 async def run(launcher: effects.Launcher, command: effects.Command, within_s: float) -> Outcome:
     """Run the command, and return once all of its processes have exited. Raises `OSError` if it cannot be
     started.
@@ -45,7 +48,13 @@ async def run(launcher: effects.Launcher, command: effects.Command, within_s: fl
         finally:
             os.close(writing)
         output, status, silent = bytearray(), None, anyio.Event()
-        with ticks.reading(reading, lambda: _read(reading, output, silent)):
+
+        def listen() -> bool:
+            if not read(reading, output):
+                silent.set()
+            return not silent.is_set()
+
+        with ticks.reading(reading, listen):
             try:
                 with anyio.move_on_after(within_s):
                     status = (await launcher.wait(process)).status
@@ -56,19 +65,24 @@ async def run(launcher: effects.Launcher, command: effects.Command, within_s: fl
                         await launcher.wait(process)
             if not silent.is_set():  # a process that has left its session may hold the pipe open
                 await ticks.wait(silent, DRAINED_S)
+    return outcome(command, status, output)
+
+
+def outcome(command: effects.Command, status: int | None, output: bytearray) -> Outcome:
+    """Return the result of a command, with its output on one line and without secrets."""
     masked = masking.of(command.log_path).mask(bytes(output))[-KEPT_BYTES:]
     lines = [line.strip() for line in masked.decode(errors="replace").splitlines()]
     return Outcome(status, " / ".join(line for line in lines if line))
 
 
-def _read(reading: int, output: bytearray, silent: anyio.Event) -> bool:
-    """Read a command's output from the pipe `reading`, and keep only its last bytes in `output`. Set the event
-    `silent` and return False when all writers have closed the pipe.
+def read(pipe: int, output: bytearray) -> bool:
+    """Read a command's output from a pipe, and keep only its last bytes in `output`. Return False once all writers
+    have closed the pipe.
     """
-    with contextlib.suppress(BlockingIOError):
-        chunk = os.read(reading, READ_BYTES)
-        if not chunk:
-            silent.set()
-        output += chunk
-        del output[:-READ_BYTES]
-    return not silent.is_set()
+    try:
+        chunk = os.read(pipe, READ_BYTES)
+    except BlockingIOError:
+        return True
+    output += chunk
+    del output[:-READ_BYTES]
+    return bool(chunk)

@@ -18,15 +18,19 @@ SWITCHING_PROTOCOLS = 101  # the only 1xx status that no other response follows
 _STATUS = re.compile(rb"HTTP/\d\.\d (\d{3})(?: |\r|$)")
 
 
-async def run(target: program.Program, probe: probe_params.Ready) -> str | None:
-    """Return the reason why the probe failed, or None if it succeeded."""
+async def run(
+    target: program.Program, probe: probe_params.Ready, runner: captured.Runner | None = None
+) -> str | None:
+    """Return the reason why the probe failed, or None if it succeeded. `runner` replaces `captured.run`."""
     timeout_s = durations.seconds(probe.timeout)
     address = (
         expansion.LOOPBACK if target.context.address == expansion.ANY_ADDRESS else target.context.address
     )
     try:
         if probe.exec is not None:
-            outcome = await captured.run(target.context.launcher, target.probe_command(probe.exec), timeout_s)
+            outcome = await (runner or captured.run)(
+                target.context.launcher, target.probe_command(probe.exec), timeout_s
+            )
             return None if outcome.good else outcome.describe(probe.exec[0], timeout_s)
         assert probe.port is not None
         with anyio.fail_after(timeout_s):

@@ -11,6 +11,7 @@ import anyio.to_thread
 
 from coordinator import effects, role
 from nodeagent.roles import durations, process_params
+from nodeagent.roles.programs import probe_starter
 from nodeagent.supervision import orphans, reaping
 
 CHILDREN_DELAY_S = 1.0  # lets the main process stop its children in its own way first
@@ -22,6 +23,7 @@ class ProcessTree:
     """
 
     def __init__(self, context: role.Context, stop: process_params.Stop) -> None:
+        self.probes = probe_starter.Probes()
         self._context = context
         self._directory = pathlib.Path(context.node_directory)
         self._signal = process_params.signal_number(stop.signal)
@@ -76,6 +78,7 @@ class ProcessTree:
         meaning that its main process exited on its own and left other processes running.
         """
         self._signalling.cancel()
+        await self.probes.close()
         began_at = self._stop_began_at
         elapsed_s = 0.0 if began_at is None else self._context.clock.monotonic() - began_at
         await self._signal_all(max(0.0, self._timeout_s - elapsed_s))

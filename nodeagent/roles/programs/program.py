@@ -98,7 +98,9 @@ class Program:
         )
 
     def probe_command(self, argv: tuple[str, ...]) -> effects.Command:
-        """Like `command`, for a command that runs every few seconds. The result is cached."""
+        """Like `command`, for a command that runs every few seconds. The result is cached, so it does not recreate the
+        role's cgroup.
+        """
         if argv not in self._probe_commands:
             self._probe_commands[argv] = self.command(argv)
         return self._probe_commands[argv]

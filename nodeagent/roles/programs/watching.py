@@ -14,7 +14,7 @@ import anyio.lowlevel
 
 from coordinator.support import backoff
 from nodeagent.roles import durations
-from nodeagent.roles.programs import notify_socket, probes, program, readiness
+from nodeagent.roles.programs import captured, notify_socket, probes, program, readiness
 
 PROBE_FIRST_S = 0.05
 PROBE_SLOWEST_S = 1.0
@@ -25,12 +25,18 @@ UNANSWERED = frozenset({"not_ready", "probe_failed"})
 class Watch:
     """Runs the probes of one program and tracks its health across restarts, until the role stops."""
 
-    def __init__(self, current: Callable[[], program.Program], restart: Callable[[], None]) -> None:
-        """Create the observer. `current` returns the program with its current parameters. Raises `OSError` if the
-        notify socket cannot be created.
+    def __init__(
+        self,
+        current: Callable[[], program.Program],
+        restart: Callable[[], None],
+        runner: captured.Runner | None = None,
+    ) -> None:
+        """Create the observer. `current` returns the program with its current parameters, and `runner` runs the
+        command of its health probe. Raises `OSError` if the notify socket cannot be created.
         """
         self._current = current
         self._restart = restart
+        self._runner = runner
         self._context = current().context
         self.machine = readiness.Machine(current().params)
         self._probing = anyio.CancelScope()
@@ -125,4 +131,4 @@ class Watch:
         probe = self.machine.params.health_probe
         while True:
             await anyio.sleep(durations.seconds(probe.interval))
-            self._observe(readiness.Probed(epoch, await probes.run(self._current(), probe)))
+            self._observe(readiness.Probed(epoch, await probes.run(self._current(), probe, self._runner)))

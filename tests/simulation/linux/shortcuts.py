@@ -11,6 +11,7 @@ from coordinator.runtime import credentials
 from coordinator.trust import passphrases, passwords, signing
 from nodeagent.main import node
 from nodeagent.roles import process
+from nodeagent.roles.programs import probe_starter
 from nodeagent.servershell import certificate_renewal
 from nodeagent.servershell.requests import store_orders
 from nodeagent.supervision import reaping
@@ -23,6 +24,7 @@ def install():
     unix_socket.LOOK_S = reaping.ROUND_S = node.LOG_LOOKED_AT_S = process.DRIFT_INTERVAL_S = NEVER_S
     certificate_renewal.IDLE_LOOKS = 1
     certificate_renewal.LOOK_S = credentials.LOOK_S = store_orders.AGAIN_S = RARELY_S
+    probe_starter.AFTER_RUNS = NEVER_S  # the simulated machines start a command at no cost
     derive, cheap = passwords._kdf, passwords.Cost(8, 1)
     passwords._kdf = lambda _cost, salt: derive(cheap, salt)
     passphrases.COST = 2**4
