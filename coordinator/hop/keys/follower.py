@@ -180,8 +180,12 @@ class Follower:
             hello = self._receiver.hello(self._route.admission.raw, is_relay=self._servers is not None)
             line.send(msgspec.msgpack.encode(hello))
             reconsider_at = clock.monotonic() + self._stay_s(is_fallback=is_fallback)
-            while _is_still_chosen(address, order, route.parents()):
-                update = await _next_ack_request(line, questions)
+
+            def is_chosen() -> bool:
+                return _is_still_chosen(address, order, route.parents())
+
+            while is_chosen():
+                update = await _next_ack_request(line, questions, is_chosen)
                 if update is None:
                     continue
                 line.send(msgspec.msgpack.encode(await self._ack(update)))
@@ -251,20 +255,20 @@ def _is_still_chosen(address: Address, before: parent_search.Order, now: parent_
 
 
 async def _next_ack_request(
-    line: connection.Connection, questions: asyncio.Queue[messages.Update | Exception]
+    line: connection.Connection,
+    questions: asyncio.Queue[messages.Update | Exception],
+    is_chosen: Callable[[], bool],
 ) -> messages.Update | None:
-    """Wait up to `PARENT_CHECK_S` for the next update in which the parent asks for an ack, and return that update or
-    None. If the connection fails first, raise the error that ended it.
+    """Wait for the next update in which the parent asks for an ack, and return that update. Return None if the parent
+    falls silent or is no longer the chosen one. If the connection fails first, raise the error that ended it.
     """
     if line.patience_s <= 0 and questions.empty():
         raise errors.UnreachableError(
             "the connection for published keys was lost: the parent has stopped responding"
         )
-    try:
-        async with asyncio.timeout(ticks.delay_s(PARENT_CHECK_S)):
-            question = await questions.get()
-    except TimeoutError:
-        return None
+    scope, question = anyio.CancelScope(), None
+    with ticks.watching(lambda: line.patience_s <= 0 or not is_chosen(), PARENT_CHECK_S, scope.cancel), scope:
+        question = await questions.get()
     if isinstance(question, Exception):
         raise question
     return question

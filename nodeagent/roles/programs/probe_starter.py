@@ -11,7 +11,7 @@ import os
 import pathlib
 import socket
 import sys
-from collections.abc import Iterable
+from collections.abc import Sequence
 
 import anyio
 import msgspec
@@ -23,6 +23,8 @@ from nodeagent.supervision import machine, orphans
 
 AFTER_RUNS = 3.0
 """How many runs in a row must succeed before a starter is created. The number doubles whenever a starter is lost."""
+SCAN_RUNS = 16
+"""The starter kills a command's process group. Other leftovers are searched for only once in this many runs."""
 _SCRIPT = str(pathlib.Path(__file__).with_name("probe_starter_main.py"))
 _RESPONSE_BYTES = 16
 
@@ -99,7 +101,7 @@ class _Starter:
                 )
             )  # fmt: skip
             self._descriptors = own.pop_all()
-        self._is_closed = False
+        self._is_closed, self._runs = False, 0
 
     async def run(self, command: effects.Command, within_s: float) -> captured.Outcome | None:
         """Run a command. Return None if it must be run directly instead."""
@@ -120,7 +122,7 @@ class _Starter:
 
     async def _exchange(self, command: effects.Command, within_s: float) -> captured.Outcome:
         """Raises `OSError` or `ValueError` if the starter has exited."""
-        variables = (f"{name}={value}" for name, value in command.environment.items())
+        variables = [f"{name}={value}" for name, value in command.environment.items()]
         self._control.sendall(_line(variables) + _line(command.argv))
         output, is_over = bytearray(), anyio.Event()
         with (
@@ -132,7 +134,8 @@ class _Starter:
         if not _is_readable(self._control):
             return captured.outcome(command, None, output)
         status, pid = int(self._control.recv(_RESPONSE_BYTES)), self._process.pid
-        self.is_spent = any(member.pid != pid for member in procfs.processes(pid))
+        self._runs += 1
+        self.is_spent = self._runs % SCAN_RUNS == 0 and any(one.pid != pid for one in procfs.processes(pid))
         return captured.outcome(command, status, output)
 
     async def close(self) -> None:
@@ -158,5 +161,9 @@ def _is_readable(control: socket.socket) -> bool:
     return True
 
 
-def _line(words: Iterable[str]) -> bytes:
-    return (",".join(os.fsencode(word).hex() for word in words) + "\n").encode()
+def _line(words: Sequence[str]) -> bytes:
+    """Raises `ValueError` if a word contains a NUL character."""
+    text = "\0".join(words)
+    if text.count("\0") >= len(words):
+        raise ValueError("a word contains a NUL character")
+    return f"{os.fsencode(text).hex()}\n".encode()

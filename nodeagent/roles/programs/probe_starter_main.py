@@ -1,7 +1,7 @@
 """The small process through which `probe_starter` runs a role's periodic commands.
 
 The arguments are the user, the group and the supplementary groups to switch to, where -1 changes nothing. Each request
-on standard input has two lines, the environment and the command, as words in hexadecimal. The response is a line with
+on standard input has two lines, the environment and the command, as NUL-separated words in hexadecimal. The response is a line with
 the exit status. The commands write to this process's standard error. If a command cannot be started, the process
 exits. To stay small, it imports nothing of Tiercast.
 """
@@ -11,6 +11,7 @@ import sys
 
 _STREAMS = ((os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDWR, 0), (os.POSIX_SPAWN_DUP2, 2, 1))
 _SIGNALS = range(1, 32)  # Python ignores some, which a command would inherit
+_SIGKILL = 9
 
 
 def main() -> None:
@@ -29,11 +30,16 @@ def main() -> None:
         pid = os.posix_spawnp(
             argv[0], argv, environment, file_actions=_STREAMS, setpgroup=0, setsigdef=_SIGNALS
         )
-        os.write(1, b"%d\n" % os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]))
+        status = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
+        try:  # noqa: SIM105 contextlib would need memory
+            os.killpg(pid, _SIGKILL)
+        except OSError:
+            pass  # the command has left nothing behind that this user may kill
+        os.write(1, b"%d\n" % status)
 
 
 def _words(line: bytes) -> list[bytes]:
-    return [bytes.fromhex(word) for word in line.decode().split(",")]
+    return bytes.fromhex(line.decode()).split(b"\0")
 
 
 if __name__ == "__main__":

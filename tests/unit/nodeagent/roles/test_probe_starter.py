@@ -105,6 +105,14 @@ async def test_what_a_command_leaves_behind_is_killed(role):
     assert await has_exited(int(outcome.output))
 
 
+async def test_a_leftover_in_another_process_group_is_killed_within_a_few_runs(role):
+    await role.starter()
+    outcome = await role.run("bash", "-c", "set -m; sleep 1000 & echo $!")
+    for _ in range(probe_starter.SCAN_RUNS):
+        assert (await role.run("true")).good
+    assert await has_exited(int(outcome.output))
+
+
 async def test_a_lost_starter_does_not_fail_the_probe_and_is_replaced(role):
     pid = await role.starter()
     os.kill(pid, signal.SIGKILL)
