@@ -212,10 +212,11 @@ class Shell:
             outputs += self._changed(now)
         if self.running.deferral.asks_for_time(now):
             outputs.append(events.ReadClock())
-        if not self._is_routine(event, outputs):
+        if self._is_routine(event, outputs):
+            if not isinstance(event, hop.Tick):
+                return tuple(outputs)  # a tick follows within a heartbeat
+        elif outputs or not (isinstance(event, hop.Heard) and isinstance(event.frame, messages.Ack)):
             outputs += self._report_ack()  # accepted is reported before any process changes
-        elif not isinstance(event, hop.Tick):
-            return tuple(outputs)  # a tick follows within a heartbeat
         outputs += self._steer(now)
         return (*outputs, *self._report_ack())
 
