@@ -31,13 +31,11 @@ from coordinator.propagation.failover import (
 )
 from coordinator.propagation.protocol import activity, orders
 from coordinator.store import commands
-from coordinator.support import redaction
+from coordinator.support import group_states, redaction
 
 EVERY_S = 1.5
 """The interval between two polls of a server. The interval is several times shorter than the shortest lease."""
 TURN_S = 0.25
-STEADY_S = limits.HEARTBEAT_S + 2 * TURN_S
-"""While all servers of a set have responded within this time and all is well, they are polled with the heartbeats."""
 ANSWER_S = 3.0
 SETS_PER_COMMIT = 30
 """The maximum number of standby groups per commit, which keeps a transaction below the store's limit on
@@ -46,6 +44,18 @@ operations.
 EVENT = group_events.KIND
 _LOG = logs.Log("mic.active")
 _SharedRequest = server_requests.Shared[activity.Decisions]
+
+
+class _Described(msgspec.Struct, frozen=True):
+    """One standby group's part of the `failover.Board`, which stays valid as long as the group's `rest` lasts."""
+
+    rest: coordinating.Rest | None
+    record: records.Record
+    view: succession.View
+    states: Mapping[tuple[names.ServerName, names.RoleName], str]
+    wait: str
+    limitation: tuple[names.SiteName | None, str]
+    group: group_states.Group
 
 
 class ActiveRoles:
@@ -67,6 +77,7 @@ class ActiveRoles:
         self._polling: set[names.ServerName] = set()
         self._next_turn = 0.0
         self._named: tuple[object, naming.Names] = (None, naming.Names())
+        self._described: dict[str, _Described] = {}
 
     @property
     def stored_records(self) -> dict[str, records.Record]:
@@ -104,10 +115,9 @@ class ActiveRoles:
         machine.tick(contests, fleet, requests, set(map(identities.set, board.retries)), now)
         changed = {name for name, vote in machine.votes.items() if vote != self._stored.get(name)}
         messages = {}
-        steady = {name for name, one in machine.participants.items() if one.is_steady(now, STEADY_S)}
         for server, sets in machine.sets_of.items():
+            is_steady = all(name in machine.resting for name in sets)
             is_urgent = any(name in changed or machine.participants[name].is_changing for name in sets)
-            is_steady = steady.issuperset(sets) and requests.keys().isdisjoint(sets)
             is_due = is_urgent or is_poll_due(self._polled_at.get(server, 0.0), now, is_steady=is_steady)
             if is_due and server not in self._polling and (boot := self._boot(server, fleet)) is not None:
                 messages[server] = (boot, machine.message(server, boot, now))
@@ -122,31 +132,22 @@ class ActiveRoles:
 
     def _publish(self, contests: Mapping[str, standby.Contest], fleet: electorate.Fleet) -> None:
         """Make the state of the standby groups available to migrations and to requests, under their current names."""
-        ctx, board, now = self._ctx, self._ctx.component(failover.Board), self._ctx.clock.monotonic()
-        current = self._names
-        board.sets = {
-            current.set(name): (current.record(one.record), current.view(one.view(now)))
-            for name, one in self._machine.participants.items()
-            if one.record.instances
-        }
-        contests = {current.set(name): contest for name, contest in contests.items()}
-        board.retries &= {name for name, (record, _view) in board.sets.items() if record.failure}
-        instances: dict[tuple[names.ServerName, names.RoleName], str] = {}
-        waits, limitations = {}, {}
-        for name, (record, view) in board.sets.items():
-            instances |= {
-                (one.server, one.role): state for one, state in succession.states(record, view).items()
-            }
-            pending = board.requests.get(name)
-            intent = succession.Intent(request=None if pending is None else pending.request)
-            if reason := explanations.waits(record, view, intent):
-                waits[name] = reason
-            if name in contests and (reason := electorate.limitation(contests[name], record, fleet)):
-                limitations[name] = (contests[name].site, reason)
-        groups = {
-            name: protection.describe(record, view, (contests[name].site or "") if name in contests else "")
-            for name, (record, view) in board.sets.items()
-        }
+        ctx, board = self._ctx, self._ctx.component(failover.Board)
+        current, known, self._described = self._names, self._described, {}
+        for identity, participant in self._machine.participants.items():
+            if participant.record.instances:
+                name, rest = current.set(identity), self._machine.resting.get(identity)
+                one = known.get(name)
+                if one is None or rest is None or one.rest is not rest:
+                    one = self._describe(identity, contests.get(identity), fleet)
+                self._described[name] = one
+        described = self._described.items()
+        board.sets = {name: (one.record, one.view) for name, one in described}
+        board.retries &= {name for name, one in described if one.record.failure}
+        instances = {instance: state for _name, one in described for instance, state in one.states.items()}
+        waits = {name: one.wait for name, one in described if one.wait}
+        limitations = {name: one.limitation for name, one in described if one.limitation[1]}
+        groups = {name: one.group for name, one in described}
         if (instances, waits, limitations, groups) != (
             board.instances,
             board.waits,
@@ -161,13 +162,32 @@ class ActiveRoles:
             )
             ctx.views_changed()
 
+    def _describe(
+        self, identity: str, contest: standby.Contest | None, fleet: electorate.Fleet
+    ) -> _Described:
+        current, participant = self._names, self._machine.participants[identity]
+        record = current.record(participant.record)
+        view = current.view(participant.view(self._ctx.clock.monotonic()))
+        pending = self._ctx.component(failover.Board).requests.get(current.set(identity))
+        intent = succession.Intent(request=None if pending is None else pending.request)
+        site = None if contest is None else contest.site
+        return _Described(
+            self._machine.resting.get(identity),
+            record,
+            view,
+            {(one.server, one.role): state for one, state in succession.states(record, view).items()},
+            explanations.waits(record, view, intent),
+            (site, "" if contest is None else electorate.limitation(contest, record, fleet)),
+            protection.describe(record, view, site or ""),
+        )
+
     # --- the document and the servers -------------------------------------------------------------------------------
 
     @property
     def _names(self) -> naming.Names:
         expanded = self._ctx.state.expanded
         if self._named[0] is not expanded:
-            self._named = expanded, naming.Names.of(expanded, self._named[1])
+            self._named, self._described = (expanded, naming.Names.of(expanded, self._named[1])), {}
         return self._named[1]
 
     async def _current_contests(self) -> Mapping[str, standby.Contest]:

@@ -9,10 +9,22 @@ from collections.abc import Container, Mapping
 
 import msgspec
 
-from coordinator import names
+from coordinator import limits, names
 from coordinator.config import standby
 from coordinator.propagation.failover import electorate, older, records, succession, voting
 from coordinator.propagation.protocol import activity
+
+STEADY_S = limits.HEARTBEAT_S + 0.5
+"""A set can be steady only while all of its servers have responded within this time."""
+
+
+class Rest(msgspec.Struct, frozen=True):
+    """The state of a steady set between two reports. The set's vote takes no step, because nothing can come of it."""
+
+    contest: standby.Contest | None
+    until: float
+    """When a report is overdue."""
+    servers: set[names.ServerName]
 
 
 class Message(msgspec.Struct, frozen=True):
@@ -42,6 +54,9 @@ class Coordinator:
         self.can_vote: dict[names.ServerName, bool] = {}
         self.sets_of: dict[names.ServerName, list[str]] = {}
         """The servers to poll, each with the failover sets that it takes part in."""
+        self.resting: dict[str, Rest] = {}
+        """The steady sets, for which nothing has changed since their last step."""
+        self._fleet: electorate.Fleet | None = None
         self._older: dict[names.ServerName, tuple[records.Stamp, dict[names.RoleName, str]]] = {}
         self._informed: set[tuple[names.ServerName, str, records.Version]] = set()
 
@@ -66,23 +81,19 @@ class Coordinator:
         owners = {
             instance: name for name, owner in self.participants.items() for instance in owner.record.instances
         }
-        self.sets_of = {}
+        resting = self.resting if fleet == self._fleet else {}
+        self._fleet = msgspec.structs.replace(fleet, can_vote=dict(fleet.can_vote))
+        self.sets_of, self.resting = {}, {}
         for name, participant in self.participants.items():
-            contest = contests.get(name)
-            if contest is not None or participant.record.instances:
-                record = participant.record
-                servers = (*record.settings.voters, *(instance.server for instance in record.instances))
-                participant.identities = {
-                    server: fleet.contacts[server].server_id for server in servers if server in fleet.contacts
-                }
-                settings = _unshared(electorate.settings(contest, participant, fleet, now), record, owners)
-                dead = frozenset(
-                    instance.server for instance in record.instances if instance.server not in fleet.contacts
-                )
-                incumbents = () if contest is None else contest.incumbents
-                intent = succession.Intent(settings, requests.get(name), dead, name in retries, incumbents)
-                electorate.tick(participant, intent, fleet, now)
-            for server in self._servers(participant.record, contest, fleet):
+            contest, rest = contests.get(name), resting.get(name)
+            is_asked = name in requests or name in retries
+            if rest is None or is_asked or now >= rest.until or contest != rest.contest:
+                intent = succession.Intent(request=requests.get(name), retry=name in retries)
+                _step(participant, contest, intent, fleet, owners, now)
+                rest = _rest(participant, contest, self._servers(participant.record, contest, fleet), now)
+            if now < rest.until and not is_asked:
+                self.resting[name] = rest
+            for server in rest.servers:
                 self.sets_of.setdefault(server, []).append(name)
 
     def message(self, server: names.ServerName, boot: int, now: float) -> Message:
@@ -98,6 +109,9 @@ class Coordinator:
         self, server: names.ServerName, boot: int, sent: Message, answer: activity.Answer, now: float
     ) -> None:
         """Handle a server's response to the failover message `sent`."""
+        for name in self.sets_of.get(server, ()):
+            if self.resting.pop(name, None) is not None:
+                self.participants[name].view(now)  # the standbys count as synced until the new report
         self.can_vote[server] = answer.reports is not None
         if answer.reports is not None:
             self._older.pop(server, None)
@@ -131,6 +145,45 @@ class Coordinator:
             }
         candidates = () if contest is None else electorate.candidates(contest, record, fleet)
         return {*contacts, *candidates, *(instance.server for instance in record.instances)}
+
+
+def _step(
+    participant: voting.Participant,
+    contest: standby.Contest | None,
+    asked: succession.Intent,
+    fleet: electorate.Fleet,
+    owners: Mapping[standby.Instance, str],
+    now: float,
+) -> None:
+    """Advance the vote of one set. `asked` holds what users have requested."""
+    record = participant.record
+    if contest is None and not record.instances:
+        return
+    servers = (*record.settings.voters, *(instance.server for instance in record.instances))
+    participant.identities = {
+        server: fleet.contacts[server].server_id for server in servers if server in fleet.contacts
+    }
+    settings = _unshared(electorate.settings(contest, participant, fleet, now), record, owners)
+    dead = frozenset(
+        instance.server for instance in record.instances if instance.server not in fleet.contacts
+    )
+    incumbents = () if contest is None else contest.incumbents
+    intent = succession.Intent(settings, asked.request, dead, asked.retry, incumbents)
+    electorate.tick(participant, intent, fleet, now)
+
+
+def _rest(
+    participant: voting.Participant,
+    contest: standby.Contest | None,
+    servers: set[names.ServerName],
+    now: float,
+) -> Rest:
+    """Return the rest after a step, which ends immediately unless the set is steady."""
+    silent_s = STEADY_S
+    if participant.is_steady(now, STEADY_S):
+        contacts = participant.record.settings.contacts
+        silent_s = max((participant.silent_s(one.server, now) for one in contacts), default=STEADY_S)
+    return Rest(contest, now + (STEADY_S - silent_s), servers)
 
 
 def _unshared(

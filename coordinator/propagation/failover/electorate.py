@@ -102,8 +102,8 @@ def settings_of(
     """Return the settings of a failover set with the members `wanted`. `contest` supplies the site, the choice of
     voters, and the lease of the instances whose servers do not report one.
     """
-    record, lease_s = participant.record, _lease_s(contest, participant, now)
-    seen = participant.view(now).seen
+    record, seen = participant.record, participant.view(now).seen
+    lease_s = _lease_s(contest, record, seen)
     wanted = tuple(_at_running_address(member, record, seen.get(member.instance)) for member in wanted)
     instances = tuple(member.instance for member in wanted)
     contest = msgspec.structs.replace(contest, instances=instances, lease_s=lease_s)
@@ -173,11 +173,12 @@ def _lingering(
             yield member
 
 
-def _lease_s(contest: standby.Contest, participant: voting.Participant, now: float) -> float:
+def _lease_s(
+    contest: standby.Contest, record: records.Record, seen: Mapping[standby.Instance, succession.Seen]
+) -> float:
     """Return the longest finite lease that the running revision of any instance specifies, or 0 for an indefinite
     lease. Each instance then has enough time to stop before its lease expires.
     """
-    record, seen = participant.record, participant.view(now).seen
     default_s, current_s = (
         0.0 if one == records.INDEFINITE else one for one in (contest.lease_s, record.settings.lease_s)
     )
