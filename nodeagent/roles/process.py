@@ -366,6 +366,7 @@ class ProcessRole:
 
     async def _before_start(self) -> None:
         """Prepare a start of the program: set its resource limits and run `pre_start`. Raises `OSError` on failure."""
+        await self._tree.probes.close()  # a starter from between two runs is outside the program's cgroup
         current = self._program
         if self._wanted is machine.Wanted.STOPPED:
             raise OSError("the start of the program was cancelled")

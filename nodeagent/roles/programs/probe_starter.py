@@ -57,7 +57,8 @@ class Probes:
                 return outcome
         outcome = await captured.run(launcher, command, within_s)
         self._successes = self._successes + 1 if outcome.good else 0
-        if self._starter is None and self._successes >= self._required:
+        # A starter with its own mount namespace could miss later mounts, which a probe may check.
+        if self._starter is None and self._successes >= self._required and not command.bounds.read_only:
             try:
                 self._starter = _Starter(launcher, command)
             except OSError:

@@ -83,6 +83,15 @@ async def test_the_starter_and_its_commands_run_as_the_user_of_the_role(role):
     assert not any(variable.startswith(b"odd.name") for variable in procfs.environment(pid))
 
 
+async def test_a_command_with_a_mount_namespace_of_its_own_always_runs_directly(role, tmp_path):
+    role.command = msgspec.structs.replace(role.command, bounds=effects.Bounds(read_only=str(tmp_path)))
+    spawn, started = role.launcher.spawn, []
+    role.launcher.spawn = lambda command: started.append(command.argv) or spawn(command)
+    for _ in range(5):
+        assert (await role.run("true")).good
+    assert started == [("true",)] * 5
+
+
 async def test_a_command_that_prints_more_than_a_pipe_holds_finishes(role):
     await role.starter()
     outcome = await role.run("seq", "100000")
