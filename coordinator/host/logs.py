@@ -11,6 +11,7 @@ Invariants:
 """
 
 import logging
+import os
 import sys
 import time
 import types
@@ -29,6 +30,7 @@ FLOOD_LINES = (
 FLOOD_WINDOW_S = 10.0
 _SECRET_WORDS = ("secret", "token", "password", "private", "authorization")
 _FACTS = "facts"
+_PRIORITIES = {logging.DEBUG: 7, logging.INFO: 6, logging.WARNING: 4, logging.ERROR: 3}
 
 Fact = object
 """The value of a log field. Numbers, booleans and None are logged unchanged; any other value needs a readable
@@ -121,11 +123,30 @@ class TextFormatter(logging.Formatter):
     """Formats each record as text for a terminal, without the fields that are common to the whole process."""
 
     def format(self, record: logging.LogRecord) -> str:
-        facts = "".join(
-            f" {key}={_escape_controls(_redact(key, value))}" for key, value in _facts(record).items()
-        )
-        line = f"{_time(record, '%H:%M:%S')} {record.levelname.lower():7} {_event(record)}{facts}"
-        return f"{line}\n{_stack(record)}" if record.exc_info else line
+        return f"{_time(record, '%H:%M:%S')} {record.levelname.lower():7} {_text(record)}"
+
+
+class JournalFormatter(logging.Formatter):
+    """Begins each line with the priority, which systemd's journal reads and removes: sd-daemon(3)."""
+
+    def __init__(self, json: JsonFormatter | None) -> None:
+        """Create the formatter. Without `json`, it writes text, and leaves the time and the level to the journal."""
+        super().__init__()
+        self._json = json
+
+    def format(self, record: logging.LogRecord) -> str:
+        text = _text(record) if self._json is None else self._json.format(record)
+        priority = _PRIORITIES.get(record.levelno, _PRIORITIES[logging.ERROR])
+        return "\n".join(f"<{priority}>{line}" for line in text.split("\n"))
+
+
+def is_journal(file: int | str) -> bool:
+    """Return whether a file descriptor or a path is the stream that systemd has connected to its journal."""
+    try:
+        status = os.stat(file)  # noqa: PTH116 also takes a descriptor
+    except OSError:
+        return False
+    return os.environ.get("JOURNAL_STREAM") == f"{status.st_dev}:{status.st_ino}"
 
 
 def configure(
@@ -134,16 +155,19 @@ def configure(
     form: str = "auto",
     level: str = "info",
     facts: Mapping[str, Fact] | None = None,
+    journal: bool = False,
 ) -> None:
     """Send all logs to `stream` (default: stderr), replacing any earlier configuration.
 
-    `form` is `json`, `text` or `auto`. `facts` are added to every JSON line.
+    `form` is `json`, `text` or `auto`. `facts` are added to every JSON line. `journal` says that the stream
+    leads to systemd's journal.
     """
     stream = sys.stderr if stream is None else stream
     text = form == "text" or (form == "auto" and stream.isatty())
     handler = logging.StreamHandler(stream)
     handler.addFilter(Flood())
-    handler.setFormatter(TextFormatter() if text else JsonFormatter(dict(facts or {})))
+    json = None if text else JsonFormatter(dict(facts or {}))
+    handler.setFormatter(JournalFormatter(json) if journal else json or TextFormatter())
     sys.excepthook = _log_uncaught
     root = logging.getLogger()
     for old in list(root.handlers):
@@ -151,6 +175,13 @@ def configure(
     root.addHandler(handler)
     root.setLevel(logging.WARNING)  # for libraries
     logging.getLogger(ROOT).setLevel(level.upper())
+
+
+def _text(record: logging.LogRecord) -> str:
+    facts = "".join(
+        f" {key}={_escape_controls(_redact(key, value))}" for key, value in _facts(record).items()
+    )
+    return f"{_event(record)}{facts}\n{_stack(record)}" if record.exc_info else f"{_event(record)}{facts}"
 
 
 def _event(record: logging.LogRecord) -> str:

@@ -102,6 +102,7 @@ ExecStop={program} server stop --on-shutdown --dir {directory}
 KillMode=process
 User={unit.user}
 UMask=0077
+Environment=TIERCAST_LOG_FORM=text
 Restart=on-failure
 RestartSec=2
 TimeoutStartSec=300

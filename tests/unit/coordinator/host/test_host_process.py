@@ -88,6 +88,21 @@ def test_text_is_one_line_and_an_exception_follows(lines: io.StringIO) -> None:
     assert rest[-1].startswith("ValueError")
 
 
+@pytest.mark.parametrize(("form", "first"), [("text", "<4>slow count=3"), ("json", '<4>{"time"')])
+def test_every_line_for_the_journal_begins_with_its_priority(
+    lines: io.StringIO, form: str, first: str
+) -> None:
+    logs.configure(lines, form=form, journal=True)
+    logs.Log("x").warning("slow", count=3)
+    try:
+        int("bad")
+    except ValueError:
+        logs.Log("x").crashed("broke")
+    warning, *error = lines.getvalue().splitlines()
+    assert warning.startswith(first)
+    assert {line[:3] for line in error} == {"<3>"}
+
+
 def test_a_level_below_the_configured_one_writes_nothing(lines: io.StringIO) -> None:
     logs.configure(lines, level="warning")
     logs.Log("x").info("quiet")
