@@ -80,6 +80,8 @@ class RoleDescribed(msgspec.Struct, frozen=True):
     """If the role is a job, its schedule, its last run and its queued runs."""
     runs: tuple[job_messages.Run, ...] | msgspec.UnsetType = msgspec.UNSET
     """If the role is a job, its recent runs, newest first."""
+    memory_limit: str | msgspec.UnsetType = msgspec.UNSET
+    """If the program has a memory limit, how the server enforces it."""
 
 
 class ReadLog(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

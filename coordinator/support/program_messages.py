@@ -30,6 +30,8 @@ class History(msgspec.Struct, frozen=True):
     began: float = 0.0
     restarts: Mapping[str, int] = {}
     exits: tuple[Exit, ...] = ()
+    memory_limit: str = ""
+    """How the memory limit of the latest run is enforced. It is reported only if one role was requested."""
 
 
 class LogRange(msgspec.Struct, frozen=True, kw_only=True):

@@ -424,6 +424,8 @@ async def test_a_file_may_be_the_program_and_its_memory_is_bounded(
         node.take(("web1", "process", {**params, "limits": {"memory": "100M"}}))
         await node.reaches("ready")
         await processes.eventually(lambda: node.output("web1") == "bounded\n")
+        (note,) = tmp_path.rglob("web1.memory-limit")
+        assert "100M for the data segment of each process" in note.read_text()
         node.take(("web1", "process", {**params, "limits": {"cpu": "50%"}}))
         ack = await node.reaches("accepted", "refused", "limit_unavailable")
         assert "cgroup v2 is required" in ack.detail

@@ -43,6 +43,7 @@ def described(console: session.Session, view: programs.RoleDescribed) -> Iterato
     if view.began or view.exits:
         facts["running"] = f"since {printing.moment(view.began)}" if view.began else "no"
         facts["restarts"] = restarts(view)
+    facts |= {"memory": view.memory_limit} if view.memory_limit else {}
     if view.job:
         facts |= _job_facts(view.job)
     if view.instances:

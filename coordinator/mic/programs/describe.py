@@ -92,6 +92,7 @@ def _build_description(
         began=history.began,
         restarts=history.restarts,
         exits=history.exits[::-1],
+        memory_limit=history.memory_limit or msgspec.UNSET,
         instances=instances,
         failure=ctx.component(failover.Board).failure(record.name),
         fence=record.fence,

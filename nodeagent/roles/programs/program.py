@@ -20,7 +20,7 @@ from coordinator.host import compatibility, settings
 from coordinator.support import masking, syscalls
 from nodeagent.roles import placeholders, ports, process_params, secret_params
 from nodeagent.roles.programs import executables, program_files, resource_limits, secret_files
-from nodeagent.supervision import accounts, control_group, orphans
+from nodeagent.supervision import accounts, control_group, limit_note, orphans
 
 PORT_FREE_S, PORT_PAUSE_S = 3.0, 0.05
 
@@ -223,6 +223,8 @@ class Program:
         cannot be set.
         """
         resource_limits.enforce(self.params.limits, self._group())
+        note = resource_limits.memory_enforcement(self.params.limits)
+        limit_note.write(pathlib.Path(self.context.node_directory), self.context.role, note)
 
     def _group(self) -> pathlib.Path | None:
         return control_group.place(pathlib.Path(self.context.node_directory), self.context.role)

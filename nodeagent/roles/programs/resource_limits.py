@@ -62,6 +62,17 @@ def data_bytes(limits: process_params.Limits) -> int:
     return memory if memory is not None and control_group.obstacle("memory") else 0
 
 
+def memory_enforcement(limits: process_params.Limits) -> str:
+    """Describe how this server enforces the memory limit. Return an empty string if there is no limit."""
+    if limits.memory is None:
+        return ""
+    if obstacle := control_group.obstacle("memory"):
+        return (
+            f"at most {limits.memory} for the data segment of each process (RLIMIT_DATA), because {obstacle}"
+        )
+    return f"at most {limits.memory} for all processes together (cgroup)"
+
+
 def enforce(limits: process_params.Limits, group: pathlib.Path | None) -> None:
     """Write the limits to the program's cgroup. Raises `RoleRefusedError` (`limit_unavailable`)."""
     memory = None if data_bytes(limits) else process_params.size_bytes(limits.memory)

@@ -17,7 +17,7 @@ from coordinator.host import settings
 from coordinator.propagation import operations
 from coordinator.support import program_messages
 from nodeagent.servershell.workers import node
-from nodeagent.supervision import exits, log_reader
+from nodeagent.supervision import exits, limit_note, log_reader
 
 LOOK_S = 0.25  # how late a new line is seen by one who waits for it
 WAIT_S = 10.0
@@ -33,7 +33,7 @@ class Programs:
     def __init__(
         self, layout: settings.Layout, nodes: Callable[[], Mapping[names.NodeName, node.Node]]
     ) -> None:
-        self._logs = layout.logs
+        self._logs, self._directories = layout.logs, layout.nodes
         self._nodes = nodes
 
     async def log(self, request: program_messages.LogRequest) -> program_messages.LogPage:
@@ -71,12 +71,16 @@ class Programs:
 
     async def exits(self, request: program_messages.ExitsRequest) -> dict[str, program_messages.History]:
         """Return the recent exits of one role, or the last exit of every role."""
-        if request.role:
-            history = (
-                exits.read(str(self._logs / f"{request.role}.log")) if _NAME.fullmatch(request.role) else None
-            )
-            return {} if history is None else {request.role: history}
-        return dict(await self.histories())
+        if not request.role:
+            return dict(await self.histories())
+        if not _NAME.fullmatch(request.role):
+            return {}
+        history = exits.read(str(self._logs / f"{request.role}.log"))
+        for worker in self._nodes().values():
+            if request.role in worker.roles:
+                note = limit_note.read(self._directories / worker.name, request.role)
+                history = msgspec.structs.replace(history, memory_limit=note)
+        return {request.role: history}
 
     async def histories(self) -> Mapping[str, program_messages.History]:
         """Return the history of every role that has a program, reduced to the restart counts, the start time and
