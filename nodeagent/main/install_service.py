@@ -119,6 +119,8 @@ def install(machine: Machine, wanted: Wanted, user: str | None) -> Iterator[str]
     yield f"wrote    {programs}: stops the programs at shutdown, even without the server agent"
     machine.call("daemon-reload")
     machine.call("enable", wanted.name)
+    for folder in (*path.parent.glob("multi-user.target.wants"), path.parent):
+        _sync(folder)  # systemctl does not, so a power cut would undo the installation
     yield "enabled  the service starts at boot"
     if wanted.now:
         machine.call("restart", wanted.name)
@@ -274,4 +276,13 @@ def _write(path: pathlib.Path, text: str) -> None:
     temporary = path.with_name(f".{path.name}.new")
     temporary.write_text(text, encoding="utf-8")
     temporary.chmod(0o644)
+    _sync(temporary)
     temporary.replace(path)
+
+
+def _sync(path: pathlib.Path) -> None:
+    descriptor = os.open(path, os.O_RDONLY)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
