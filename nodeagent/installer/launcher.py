@@ -11,11 +11,14 @@ Invariants:
 - Launchers and agents of different versions share the state file, so its keys never change their meaning.
 """
 
+from __future__ import annotations
+
 import contextlib
 import fcntl
 import json
 import os
 import pathlib
+import re
 import signal
 import sys
 import time
@@ -25,7 +28,7 @@ VARIABLE = "TIERCAST_LAUNCHER"
 """The environment variable in which the launcher passes its pid to the agent."""
 SWITCH = 75
 """The exit code with which an agent asks the launcher to start the version in the state file."""
-START_S = 60.0  # the time after which systemd's watchdog also gives up
+START_S = 50.0  # shorter than the 60 s after which systemd's watchdog would end the launcher
 TRIAL_S = 300.0  # longer than the agent's own limit, so it only ends an agent that hangs
 STARTS = 3  # a power cut during a trial is no fault of the new version, but a series of restarts may be
 LOOK_S = 0.2
@@ -150,8 +153,18 @@ class _Agent:
             while self._log is not None and (data := os.read(self._log, 65536)):
                 lines = [line for line in data.decode(errors="replace").splitlines() if line.strip()]
                 causes = [line for line in lines if not line.lstrip().startswith("hint:")]
-                self.last_line = causes[-1].strip() if causes else self.last_line
+                self.last_line = re.sub(r"^<\d>", "", causes[-1].strip()) if causes else self.last_line
                 os.write(2, data)
+
+
+def _feed_watchdog() -> None:
+    """Restart the timer of systemd's watchdog. During a trial, the launcher's own deadlines apply instead."""
+    import socket  # noqa: PLC0415 every command starts with this module
+
+    address = re.sub(r"^@", "\0", os.environ.get("NOTIFY_SOCKET", ""))
+    with contextlib.suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
+        if address and "WATCHDOG_USEC" in os.environ:
+            manager.sendto(b"WATCHDOG=1", socket.MSG_DONTWAIT, address)
 
 
 def _try(prefix: pathlib.Path, command: list[str]) -> tuple[int, str]:
@@ -164,6 +177,7 @@ def _try(prefix: pathlib.Path, command: list[str]) -> tuple[int, str]:
     while (code := agent.wait()) is None:
         if is_proven or cause:
             continue
+        _feed_watchdog()
         trial = read(prefix).get("trial")
         is_proven = trial is None
         limit_s = TRIAL_S if trial and trial.get("started") else START_S
@@ -199,7 +213,11 @@ def supervise(prefix: pathlib.Path, arguments: list[str]) -> int:
         code, cause = _try(prefix, _command(prefix, state["current"], arguments))
     if not cause:
         return code
-    sys.stderr.write(f"version {state['current']} failed, returning to {state['previous']}: {cause}\n")
+    journal = os.fstat(2)
+    priority = "<3>" if os.environ.get("JOURNAL_STREAM") == f"{journal.st_dev}:{journal.st_ino}" else ""
+    sys.stderr.write(
+        f"{priority}version {state['current']} failed, returning to {state['previous']}: {cause}\n"
+    )
     with contextlib.suppress(OSError):
         write(prefix, given_up(state, cause))
         return SWITCH
