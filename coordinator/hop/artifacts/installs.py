@@ -11,27 +11,25 @@ Invariants:
 """
 
 import asyncio
-import pathlib
 import re
 import socket
-import zlib
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable
 
 import anyio
 import anyio.to_thread
 import msgspec
 
 from coordinator import errors, limits
-from coordinator.artifacts import messages, release
+from coordinator.artifacts import messages
 from coordinator.hop import enrollment, streams
-from coordinator.hop.artifacts import depot, service
+from coordinator.hop.artifacts import depot, install_blocks, service
 from coordinator.host import logs
 from coordinator.propagation.protocol import join_messages
 from coordinator.support import rate_limit, redaction
 from coordinator.trust import connection_limit
 
 ROOM = 32  # the machines of several sites; the others try again
-BLOCK_BYTES = 256 * 1024  # takes seconds on a slow line, and little is lost if the line fails
+BLOCK_BYTES = install_blocks.BLOCK_BYTES
 PIECE_BYTES = 16 * 1024  # the other transfers on a limited uplink wait for one piece
 DATA, WAITING, REJECTED, UNAVAILABLE = b"D", b"W", b"R", b"U"
 _REQUEST = re.compile(rb"([0-9a-f]{12}) ([0-9a-f]{64})(?: ([0-9]{1,12}))?\n")
@@ -59,6 +57,7 @@ class Service:
         self._sources = rate_limit.Buckets(enrollment.SOURCES)
         self._quiet = connection_limit.Crowd(enrollment.ROOM)
         self._serving = 0
+        self._blocks: install_blocks.Blocks | None = None
 
     async def attend(self, connected: socket.socket, until: float) -> None:
         """Serve one connection until it ends. Errors are logged, not raised."""
@@ -102,8 +101,13 @@ class Service:
                 await _send(connected, _frame(UNAVAILABLE, problem.encode()))
                 return
             await _send(connected, _frame(WAITING, b""))
-        frames = _frames(self._depot.store.files(permit.digest), int(request[3]), 1 if self._is_relay else 6)
-        while frame := await anyio.to_thread.run_sync(next, frames, b""):
+        store = self._depot.store
+        if self._blocks is None or self._blocks.folder != store.files(permit.digest):
+            level = 1 if self._is_relay else 6  # the clients of a relay are on its own network
+            self._blocks = install_blocks.Blocks(store.files(permit.digest), store.scratch, level)
+        blocks = self._blocks.starting_at(int(request[3]))
+        while block := await anyio.to_thread.run_sync(next, blocks, b""):
+            frame = _frame(DATA, block)
             for start in range(0, len(frame), PIECE_BYTES):
                 piece = frame[start : start + PIECE_BYTES]
                 if self._pace is not None:
@@ -141,26 +145,3 @@ def _frame(kind: bytes, data: bytes) -> bytes:
 async def _send(connected: socket.socket, data: bytes) -> None:
     async with asyncio.timeout(streams.INSTALL.silent_s):
         await asyncio.get_running_loop().sock_sendall(connected, data)
-
-
-def _frames(folder: pathlib.Path, offset: int, level: int) -> Iterator[bytes]:
-    """Yield the index and the files of a release from `offset` on, as compressed frames. A relay needs only a low
-    compression `level`, because its clients are on the same network.
-    """
-    index, description = release.read_index(folder / release.INDEX)
-    block = b""
-    for name, size in ((release.INDEX, len(index)), *((name, size) for name, size, _ in description.files)):
-        if not (folder / name).resolve().is_relative_to(folder.resolve()):
-            raise errors.DamagedError("the index of the release names a file outside the release")
-        while offset < size:
-            with (folder / name).open("rb") as file:
-                file.seek(offset)
-                data = file.read(min(BLOCK_BYTES - len(block), size - offset))
-            if not data:
-                raise errors.DamagedError("a file of the release is too short")
-            block, offset = block + data, offset + len(data)
-            if len(block) == BLOCK_BYTES:
-                yield _frame(DATA, zlib.compress(block, level))
-                block = b""
-        offset -= size
-    yield _frame(DATA, zlib.compress(block, level))
