@@ -18,7 +18,7 @@ PIP := -m pip --disable-pip-version-check --no-input --quiet --quiet
 
 help:
 	@echo "make demo         Run two sites on this machine: apply a change, disconnect a site and let it catch up"
-	@echo "make dist         Build the release archive in dist/; PYTHONS, ARCHITECTURES and VERSION change what it contains"
+	@echo "make dist         Build the release archive in dist/; INTERPRETER, PYTHONS, ARCHITECTURES and VERSION change what it contains"
 	@echo "make docs         Build the manual as a site with search in build/docs"
 	@echo "make check        Run the static checks and the fastest test suites"
 	@echo "make test         Run the static checks, the in-process tests and a system on loopback; needs no root"
@@ -26,14 +26,15 @@ help:
 	@echo "make soak         Run a random search or a measurement with SOAK=\"SUITE SECONDS\", or list the suites"
 	@echo "make lint         Run only the static checks: ruff, mypy and lint-imports"
 	@echo "make packages     Install the missing Debian packages of packages.txt (needs root)"
-	@echo "make lock         Regenerate requirements.lock from pyproject.toml"
+	@echo "make lock         Regenerate requirements.lock and distribution/wheels.lock from pyproject.toml"
 	@echo "make clean        Remove all generated files, including .venv"
 
 demo: $(INSTALLED)
 	@$(BIN)/tiercast demo
 
 dist: $(INSTALLED)
-	@$(BIN)/python -m distribution --pythons "$(PYTHONS)" --architectures "$(ARCHITECTURES)" --version "$(VERSION)"
+	@$(BIN)/python -m distribution --pythons "$(PYTHONS)" --architectures "$(ARCHITECTURES)" --version "$(VERSION)" \
+	  --interpreter "$(INTERPRETER)"
 
 docs: $(INSTALLED)
 	@$(BIN)/python -m distribution.manual build/docs
@@ -51,7 +52,8 @@ test: $(INSTALLED)
 
 # System tests spend more time waiting than computing, so there are more workers than cores.
 test-system: packages $(COMPILED)
-	@$(BIN)/python -m tests.support.etcd_releases
+	@$(BIN)/python -m tests.support.release_builds & $(BIN)/python -m tests.support.etcd_releases; \
+	wait $$! || echo "the tests that install a release will fail" >&2
 	@$(PYTEST) --numprocesses 5 -m system
 
 # An interrupted run resumes where it stopped. The results are appended to build/soak/results.md.
@@ -116,6 +118,7 @@ lock:
 	    | sed "s/^backports.zstd==.*/&; python_version < '3.14'/"; } > build/lock/requirements
 	@mv build/lock/requirements requirements.lock && rm -rf build/lock
 	@grep -c == requirements.lock | sed 's/$$/ packages pinned in requirements.lock/'
+	@$(MAKE) --silent $(INSTALLED) && $(BIN)/python -m distribution.wheels
 
 clean:
 	rm -rf .venv build dist *.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache

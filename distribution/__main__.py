@@ -12,12 +12,10 @@ import click
 from coordinator import program
 from coordinator.artifacts import release
 from coordinator.support import units
-from distribution import archive, manual, wheels
+from distribution import archive, build, interpreter, manual, wheels
 from nodeagent.installer import install
 
-CHECKOUT = pathlib.Path(__file__).parent.parent
-PYTHONS = ("3.11", "3.12", "3.13", "3.14")
-ARCHITECTURES = ("x86_64", "aarch64")
+CHECKOUT = build.CHECKOUT
 
 
 def _chosen(text: str, known: tuple[str, ...], variable: str) -> list[str]:
@@ -27,27 +25,47 @@ def _chosen(text: str, known: tuple[str, ...], variable: str) -> list[str]:
     return [word for word in known if word in words]
 
 
+def _interpreters(named: str, architectures: list[str]) -> dict[str, interpreter.Interpreter]:
+    """Return the Python that the release carries for each architecture, or nothing if none can be had."""
+    if named:
+        python = interpreter.at(pathlib.Path(named))
+        _chosen(python.version, wheels.PYTHONS, "INTERPRETER")
+        if architectures != [platform.machine()]:
+            raise click.ClickException("INTERPRETER serves only the architecture of this machine")
+        return {platform.machine(): python}
+    try:
+        return {one: interpreter.pinned(build.INTERPRETERS, one) for one in architectures}
+    except interpreter.UnavailableError as error:
+        click.echo(f"warning: the release will not carry its own Python, because {error}", err=True)
+        return {}
+
+
 @click.command()
-@click.option("--pythons", default="", help="The versions of Python [default: all that Tiercast supports].")
+@click.option("--interpreter", "named", default="", help="Carry the Python below this directory.")
+@click.option("--pythons", default="", help="Carry no Python, and serve these versions of the machine's.")
 @click.option("--architectures", default="", help="The architectures [default: that of this machine].")
 @click.option("--version", default="", help="The version number [default: that of the source].")
-def main(pythons: str, architectures: str, version: str) -> None:
+def main(named: str, pythons: str, architectures: str, version: str) -> None:
     """Build dist/tiercast-VERSION.tar.zst."""
     version = version or program.VERSION
     if not re.fullmatch(release.VERSION_PATTERN, version):
         raise click.ClickException(f"invalid version {version!r}; write it as 0.4.1 or 0.4.1+2")
+    if named and pythons:
+        raise click.ClickException("INTERPRETER and PYTHONS cannot be combined")
+    machines = _chosen(architectures or platform.machine(), wheels.ARCHITECTURES, "ARCHITECTURES")
+    served = _chosen(pythons, wheels.PYTHONS, "PYTHONS")
+    click.echo("collecting the dependencies in build/", err=True)
+    carried = {} if served else _interpreters(named, machines)
     platforms = [
-        wheels.Platform(architecture, python)
-        for architecture in _chosen(architectures or platform.machine(), ARCHITECTURES, "ARCHITECTURES")
-        for python in _chosen(pythons, PYTHONS, "PYTHONS") or PYTHONS
+        wheels.Platform(one, python)
+        for one in machines
+        for python in ([carried[one].version] if carried else served or wheels.PYTHONS)
     ]
-    click.echo("collecting the dependencies in build/wheels", err=True)
-    by_platform = wheels.fetch(CHECKOUT, CHECKOUT / "build" / "wheels", platforms)
+    (CHECKOUT / "build").mkdir(exist_ok=True)
     with tempfile.TemporaryDirectory(dir=CHECKOUT / "build") as scratch:
         folder = pathlib.Path(scratch)
-        archive.assemble(CHECKOUT, by_platform, version, folder)
         manual.build(folder / "lib" / "any" / "coordinator" / "api" / "manual")
-        index = archive.write_index(folder, version, platforms)
+        index = build.fill(folder, version, platforms, carried)
         path = archive.write(folder, index, CHECKOUT / "dist")
     name = path.relative_to(CHECKOUT)
     click.echo(f"built    {name} ({units.written_size(path.stat().st_size)})")

@@ -41,6 +41,12 @@ class Description(msgspec.Struct, frozen=True):
         ...,
     ]
     """The path, size and SHA-256 digest of each file."""
+    python: str = ""
+    """The version of the Python that the release carries, or an empty string if it uses the machine's."""
+
+    def runs_on(self, platform: str) -> bool:
+        """Return whether the release runs on a server that reports this platform."""
+        return (f"{platform.partition('-')[0]}-{self.python}" if self.python else platform) in self.platforms
 
     @property
     def name(self) -> str:

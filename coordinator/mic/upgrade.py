@@ -117,11 +117,11 @@ async def _check(ctx: context.RequestContext, reference: Reference) -> None:
 
 def _check_platforms(description: release.Description, servers: list[upgrades.ServerRelease]) -> None:
     if others := [
-        f"{one.server} ({one.platform})" for one in servers if one.platform not in description.platforms
+        f"{one.server} ({one.platform})" for one in servers if not description.runs_on(one.platform)
     ]:
         raise errors.RefusedError(
             f"version {description.version} was built for {wording.listing(description.platforms)}, so it does not run on {wording.listing(others)}",
-            hint="build the release with `make dist PYTHONS=... ARCHITECTURES=... VERSION=...`, under a new version number",
+            hint="build the release with its own Python and a new version number, as in `make dist ARCHITECTURES=... VERSION=...`",
         )
 
 

@@ -1,41 +1,93 @@
 """The program that `python3 tiercast-VERSION.tar.zst` runs.
 
 Python cannot read zstd before version 3.14. The archive therefore ends with a frame that zstd skips and that Python
-runs as a zip application. The zip file contains this module, the installer and a decompressor for each platform.
+runs as a zip application. The zip file contains this module, the installer and a decompressor: the C library if the
+release carries its own Python, and otherwise a Python module for each platform.
 """
 
 from __future__ import annotations
 
+import ctypes
 import importlib
+import io
 import json
 import pathlib
+import platform
 import shutil
 import sys
 import tarfile
 import zipfile
+import zlib
 from collections.abc import Iterator
 from typing import IO, Any
 
-
-def _decompressor(archive: zipfile.ZipFile, library: str, scratch: pathlib.Path) -> Any:  # noqa: ANN401 a module
-    members = [name for name in archive.namelist() if name.startswith(library)]
-    if not members:
-        return importlib.import_module("compression.zstd")
-    archive.extractall(scratch, members)  # noqa: S202 a part of this very program
-    sys.path.insert(0, str(scratch / library))
-    return importlib.import_module("backports.zstd")
+LIBRARY, PIECE = "libzstd.so.1", "piece"
+_READ_BYTES = 128 * 1024
 
 
-def _contents(path: pathlib.Path, prefix: pathlib.Path, install: Any) -> Iterator[IO[bytes]]:  # noqa: ANN401 a module
+class _Buffer(ctypes.Structure):
+    """`ZSTD_inBuffer` and `ZSTD_outBuffer`."""
+
+    _fields_ = (("data", ctypes.c_char_p), ("size", ctypes.c_size_t), ("position", ctypes.c_size_t))
+
+
+class _Decompressed:
+    """Reads a zstd file with the C library, which any version of Python can call."""
+
+    def __init__(self, file: IO[bytes], library: ctypes.CDLL) -> None:
+        library.ZSTD_createDStream.restype = ctypes.c_void_p
+        library.ZSTD_decompressStream.restype = ctypes.c_ssize_t  # an error is a negated code
+        self._file, self._library, self._input = file, library, _Buffer()
+        self._stream = ctypes.c_void_p(library.ZSTD_createDStream())
+
+    def read(self, size: int) -> bytes:
+        memory = ctypes.create_string_buffer(size)
+        output = _Buffer(ctypes.cast(memory, ctypes.c_char_p), size, 0)
+        while True:
+            buffers = ctypes.byref(output), ctypes.byref(self._input)
+            if self._library.ZSTD_decompressStream(self._stream, *buffers) < 0:
+                raise EOFError
+            if output.position:
+                return ctypes.string_at(memory, output.position)
+            if self._input.position == self._input.size:
+                data = self._file.read(_READ_BYTES)
+                if not data:
+                    return b""
+                self._input = _Buffer(data, len(data), 0)
+
+
+def _decompressed(
+    file: IO[bytes],
+    inner: zipfile.ZipFile,
+    scratch: pathlib.Path,
+    install: Any,  # noqa: ANN401 a module
+) -> tuple[Any, type[Exception]]:
+    """Return a reader of the archive's tar file, and the exception with which the reader reports damage."""
+    if json.loads(inner.read(install.INDEX)).get("python"):
+        name = f"python/{platform.machine()}/lib/{LIBRARY}"
+        library = inner.extract(name, scratch) if name in inner.namelist() else LIBRARY
+        return _Decompressed(file, ctypes.CDLL(library)), EOFError
+    folder = f"lib/{install.this_platform()}/"
+    members = [name for name in inner.namelist() if name.startswith(folder)]
+    inner.extractall(scratch, members)  # noqa: S202 a part of this very program
+    sys.path.insert(0, str(scratch / folder))
+    zstd = importlib.import_module("backports.zstd" if members else "compression.zstd")
+    return zstd.ZstdFile(file), zstd.ZstdError
+
+
+def _contents(
+    path: pathlib.Path,
+    inner: zipfile.ZipFile,
+    prefix: pathlib.Path,
+    install: Any,  # noqa: ANN401 a module
+) -> Iterator[IO[bytes]]:
     scratch = prefix / "versions" / ".zstd"  # /tmp may forbid the loading of libraries
-    with zipfile.ZipFile(path) as archive:
+    with path.open("rb") as file:
         try:
-            zstd = _decompressor(archive, f"lib/{install.this_platform()}/", scratch)
-            with zstd.ZstdFile(path) as stream:
-                shutil.rmtree(scratch, ignore_errors=True)
-                yield from _members(stream, (zstd.ZstdError, EOFError, tarfile.TarError))
-        except zipfile.BadZipFile as error:
-            raise install.InstallError(f"{path} is damaged; copy it again") from error
+            stream, damage = _decompressed(file, inner, scratch, install)
+        finally:
+            shutil.rmtree(scratch, ignore_errors=True)
+        yield from _members(stream, (damage, EOFError, tarfile.TarError))
 
 
 class _Member:
@@ -64,10 +116,16 @@ def _members(stream: IO[bytes], damage: tuple[type[Exception], ...]) -> Iterator
 
 def main() -> None:
     path, install = pathlib.Path(sys.argv[0]), importlib.import_module("install")
-    with install.reporting(), zipfile.ZipFile(path) as archive:
-        index = archive.read(install.INDEX)
-        options = install.parse(json.loads(index), sys.argv[1:])
-        install.install(index, _contents(path, options.prefix, install), options)
+    with install.reporting():
+        try:
+            with zipfile.ZipFile(path) as archive:
+                pieces = [archive.read(name) for name in archive.namelist() if name.startswith(PIECE)]
+            inner = zipfile.ZipFile(io.BytesIO(b"".join(pieces)))
+            index = inner.read(install.INDEX)
+            options = install.parse(json.loads(index), sys.argv[1:])
+            install.install(index, _contents(path, inner, options.prefix, install), options)
+        except (zipfile.BadZipFile, zlib.error) as error:
+            raise install.InstallError(f"{path} is damaged; copy it again") from error
 
 
 if __name__ == "__main__":

@@ -20,6 +20,7 @@ def main() -> None:
             index = archive.read(install.INDEX)
             release = json.loads(index)
             options = install.parse(release, sys.argv[1:])
+            install.repeat_with_sudo(options, sys.argv)
             install.install_once(index, install.opened(release, archive.open), options)
             if IDENTITY in archive.namelist():
                 install.adopt(options, archive.read(IDENTITY))

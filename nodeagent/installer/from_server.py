@@ -8,14 +8,18 @@ Invariant: no downloaded code runs before its digest has been checked.
 
 from __future__ import annotations
 
+import argparse
+import base64
 import hashlib
 import io
 import json
+import os
 import pathlib
 import socket
 import sys
 import time
 import types
+import urllib.parse
 import zlib
 from collections.abc import Iterator
 from typing import IO, Any
@@ -24,6 +28,8 @@ SILENT_S = 60.0
 PATIENCE_S = 600.0  # without any progress; the line can then be repeated
 PAUSE_S, REPORT_S = 2.0, 5.0
 FRAME_BYTES = 1024 * 1024
+PROXY = "TIERCAST_PROXY"  # `server join` reads it too
+_AGAIN = "import json,os,sys;t,A,r,e=json.load(sys.stdin);os.environ.update(e);r=r.encode();exec(r)"
 
 Address = Any  # a host and a port
 
@@ -32,9 +38,35 @@ def _printable(data: bytes) -> str:
     return "".join(character for character in data.decode(errors="replace") if character.isprintable())
 
 
-def _blocks(address: Address, request: str) -> Iterator[bytes]:
+def _written(address: Address) -> str:
+    return f"[{address[0]}]:{address[1]}" if ":" in address[0] else f"{address[0]}:{address[1]}"
+
+
+def _open_tunnel(
+    connection: socket.socket, stream: IO[bytes], address: Address, proxy: urllib.parse.SplitResult
+) -> None:
+    lines = [f"CONNECT {_written(address)} HTTP/1.1", f"Host: {_written(address)}"]
+    if proxy.username:
+        credentials = urllib.parse.unquote_to_bytes(f"{proxy.username}:{proxy.password or ''}")
+        lines.append(f"Proxy-Authorization: Basic {base64.b64encode(credentials).decode()}")
+    connection.sendall("\r\n".join([*lines, "", ""]).encode())
+    status = stream.readline(FRAME_BYTES)
+    if status[9:10] != b"2":
+        raise OSError(f"the proxy did not open the connection: {_printable(status[:80])}")
+    while stream.readline(FRAME_BYTES).strip():
+        pass
+
+
+def _blocks(address: Address, request: str, url: str) -> Iterator[bytes]:
     """Yield the blocks that one connection delivers, and an empty block while the server fetches the release."""
-    with socket.create_connection(address, SILENT_S) as connection, connection.makefile("rb") as stream:
+    try:
+        proxy = urllib.parse.urlsplit(url if "://" in url else f"//{url}")
+        first = (proxy.hostname, proxy.port or 1080) if url else tuple(address)
+    except ValueError:
+        sys.exit("error: the proxy's address must have the form http://host:port")
+    with socket.create_connection(first, SILENT_S) as connection, connection.makefile("rb") as stream:
+        if url:
+            _open_tunnel(connection, stream, address, proxy)
         connection.sendall(request.encode())
         while True:
             header = stream.read(5)
@@ -53,10 +85,11 @@ def fetch(token: str, addresses: list[Address], output: IO[bytes], size: int) ->
     """Append the stream to `output` until that has `size` bytes. A failed connection is resumed at the next address."""
     request = f"install/1 {token.split('.')[2]} {hashlib.sha256(token.encode()).hexdigest()}"
     progressed = reported = time.monotonic()
-    attempts = 0
+    attempts, proxies = 0, dict.fromkeys((os.environ.get(PROXY, ""), ""))
+    routes = [(address, proxy) for address in addresses for proxy in proxies]
     while output.tell() < size:
-        address = addresses[attempts % len(addresses)]
-        blocks = _blocks(address, f"{request} {output.tell()}\n")
+        address, proxy = routes[attempts % len(routes)]
+        blocks = _blocks(address, f"{request} {output.tell()}\n", proxy)
         while output.tell() < size:
             try:
                 block = next(blocks)
@@ -74,7 +107,7 @@ def fetch(token: str, addresses: list[Address], output: IO[bytes], size: int) ->
         if time.monotonic() - progressed > PATIENCE_S:
             sys.exit("error: the download makes no progress\nhint: run the line again to resume the download")
         attempts += 1
-        time.sleep(0 if attempts % len(addresses) else PAUSE_S)
+        time.sleep(0 if attempts % len(routes) else PAUSE_S)
 
 
 def _verified(token: str, addresses: list[Address], head: io.BytesIO, size: int, digest: str) -> bytes:
@@ -101,16 +134,23 @@ def _files(token: str, addresses: list[Address], index: bytes, path: pathlib.Pat
 
 def main(token: str, addresses: list[Address], pinned: dict[str, Any]) -> None:
     """Download, install, join and start. `pinned` has the size and the digest of the release's index."""
+    parser = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
+    parser.add_argument("--proxy", default=os.environ.get(PROXY, ""))
+    given, arguments = parser.parse_known_args()
+    environment = {PROXY: given.proxy.strip()}
+    os.environ.update(environment)
     head, install = io.BytesIO(), types.ModuleType("install")
     index = _verified(token, addresses, head, pinned["size"], pinned["digest"])
     release = json.loads(index)
     exec(_verified(token, addresses, head, *release["files"][0][1:]), vars(install))  # noqa: S102 the verified installer
     with install.reporting():
-        options = install.parse(release, sys.argv[1:])
+        options = install.parse(release, arguments)
+        again = [token, addresses, globals().get("r", b"").decode(), environment]  # `r` is this script
+        install.repeat_with_sudo(options, ["-Ic", _AGAIN, *arguments], json.dumps(again).encode())
         files = _files(token, addresses, index, options.prefix / f"download-{pinned['digest'][:12]}")
         install.install_once(index, files, options)
         if pinned["joins"]:
-            places = [f"--at={f'[{host}]' if ':' in host else host}:{port}" for host, port in addresses]
-            install.join(options, places, token)
+            install.join(options, [f"--at={_written(address)}" for address in addresses], token)
+        del os.environ[PROXY]  # an agent would pass it on to programs
         install.start(options)
     sys.exit(0)

@@ -3,7 +3,9 @@
     PREFIX/bin/tiercast                the launcher
     PREFIX/versions/VERSION/release/   the files of the release
     PREFIX/versions/VERSION/           a virtual environment that imports from those files
+    PREFIX/versions/VERSION/python/    the interpreter, if the release carries one
     PREFIX/site-packages/              the user's own packages, which every version imports
+    PREFIX/site-packages-3.13/         those for one version of Python
 
 A release contains this file as `install.py`. A server agent of any version calls it with `--stage` and `--prefix`. The
 syntax is that of Python 3.7, so that an unsupported Python can report that it is unsupported.
@@ -12,6 +14,7 @@ Invariants:
 
 - Nothing is changed before the machine has been checked.
 - The folder of a version appears in one rename, after all of its files have been verified and written to disk.
+- A version is neither staged nor used if it cannot load a role type that the server can load now.
 """
 
 from __future__ import annotations
@@ -44,10 +47,27 @@ START_S = 120.0
 _READ_BYTES = 1024 * 1024
 _SPARE_BYTES = 128 * 1024 * 1024  # for byte code, and for the server's own data
 _COMMAND = "import sys\nfrom coordinator.cli.start import main\n\nsys.exit(main())\n"
+_SHEBANG_BYTES = 120  # Linux before 5.1 reads 127 bytes of the line
+_ROLE_TYPES = """
+import importlib.metadata, json
+types = {}
+for point in importlib.metadata.entry_points(group="nodeagent.roles"):
+    if point.module.partition(".")[0] not in ("coordinator", "nodeagent"):
+        types[point.name] = [point.dist.name, ""]
+        try:
+            point.load().load()
+        except BaseException as error:
+            types[point.name][1] = " ".join(f"{type(error).__name__}: {error}".split())[:200]
+print("\\nrole types", json.dumps(types))
+"""
 
 
 class InstallError(Exception):
     """An error whose message is meant for the user."""
+
+    def __init__(self, message: str) -> None:
+        super().__init__(message)
+        self.message = message
 
 
 def say(text: str) -> None:
@@ -62,7 +82,8 @@ def served(release: dict[str, Any]) -> str:
     """Describe the machines on which a release runs."""
     parts = [name.split("-") for name in release["platforms"]]
     architectures, pythons = (", ".join(dict.fromkeys(part[i] for part in parts)) for i in (0, 1))
-    return f"Linux on {architectures} with glibc {release['glibc']} or newer, and Python {pythons}"
+    python = f"with its own Python {release['python']}" if release.get("python") else f"and Python {pythons}"
+    return f"Linux on {architectures} with glibc {release['glibc']} or newer, {python}"
 
 
 def check(release: dict[str, Any]) -> None:
@@ -74,12 +95,19 @@ def check(release: dict[str, Any]) -> None:
     is_standard = sys.implementation.name == "cpython" and not getattr(sys, "abiflags", "")
     is_standard = is_standard and sys.maxsize > 2**32
     has_glibc = bool(glibc) and _numbers(glibc) >= _numbers(release["glibc"])
-    if not (is_standard and has_glibc and this_platform() in release["platforms"]):
+    if release.get("python"):
+        is_served = f"{platform.machine()}-{release['python']}" in release["platforms"]
+        is_served = is_served and sys.version_info >= (3, 9) and sys.maxsize > 2**32
+        hint = "run the installer with a 64-bit Python 3.9 or newer, or build the release with `make dist ARCHITECTURES=...`"
+    else:
+        is_served = is_standard and this_platform() in release["platforms"]
+        hint = "use another Python, or a release that carries its own Python"
+    if not (is_served and has_glibc):
         python = platform.python_version() + ("" if is_standard else " (not a standard 64-bit build)")
         raise InstallError(
             f"Tiercast {release['version']} was built for {served(release)}, but this machine runs {platform.system()} "
             f"on {platform.machine()} with {'glibc ' + glibc if glibc else 'no glibc'} and Python {python}\n"
-            "hint: use another Python, or build the release with `make dist PYTHONS=... ARCHITECTURES=...`"
+            f"hint: {hint}"
         )
 
 
@@ -93,22 +121,93 @@ def _python() -> pathlib.Path:
     return real.with_name("python3") if real.with_name("python3").resolve() == real else real
 
 
+# --- role types -------------------------------------------------------------------------------------------------------
+
+
+def _role_types(python: pathlib.Path) -> dict[str, list[str]]:
+    """Return the package of each of the user's role types in an environment, and why the type does not load, if so."""
+    command = [str(python), "-PBc", _ROLE_TYPES]
+    try:
+        result = subprocess.run(  # noqa: S603 a Python of this server
+            command, stdin=subprocess.DEVNULL, capture_output=True, timeout=START_S, check=False
+        )
+    except (OSError, subprocess.TimeoutExpired) as error:
+        cause = getattr(error, "strerror", f"no result within {START_S:.0f} s")
+    else:
+        found = re.findall(rb"^role types (.*)$", result.stdout, re.MULTILINE)
+        if found:
+            return dict(json.loads(found[-1]))
+        lines = result.stderr.decode(errors="replace").strip().splitlines()
+        cause = lines[-1] if lines else f"exit status {result.returncode}"
+    raise InstallError(f"{python} cannot load the role types: {cause}")
+
+
+def check_role_types(folder: pathlib.Path, earlier: Iterable[pathlib.Path]) -> None:
+    """Raise `InstallError` unless the version in `folder` loads every role type that an `earlier` Python loads."""
+    needed = {}
+    for python in earlier:
+        with contextlib.suppress(InstallError):  # an environment that no longer works runs no role
+            needed.update({name: row[0] for name, row in _role_types(python).items() if not row[1]})
+    found = _role_types(folder / "bin" / "python")
+    causes = {name: found.get(name, ["", "the package is not installed"])[1] for name in sorted(needed)}
+    lost = [f"{name} of the package {needed[name]} ({cause})" for name, cause in causes.items() if cause]
+    if lost:
+        release = json.loads((folder / "release" / INDEX).read_bytes())
+        version, packages = release.get("python"), folder.parent.parent / "site-packages"
+        target = f"for Python {version} into {packages}-{version}" if version else f"into {packages}"
+        raise InstallError(
+            f"Tiercast {release['version']} cannot load the role type {', '.join(lost)}\n"
+            f"hint: install the package and its dependencies {target}, or uninstall it if no role uses it"
+        )
+
+
+def _current_python(prefix: pathlib.Path) -> list[pathlib.Path]:
+    """Return the Python of the version that the launcher runs, if there is one."""
+    try:
+        version = json.loads((prefix / "state.json").read_bytes())["current"]
+    except (OSError, ValueError, LookupError, TypeError):
+        version = (
+            (prefix / "installed").read_text(encoding="ascii") if (prefix / "installed").exists() else ""
+        )
+    return [prefix / "versions" / version / "bin" / "python"] if version else []
+
+
+def _server_python(options: argparse.Namespace) -> list[pathlib.Path]:
+    """Return the Python of the server's agent or unit, which may be that of an installation with pip."""
+    if not options.dir.is_dir() or options.dir.stat().st_uid != os.geteuid():
+        return []  # `start` does not convert such a server, and another user's code must not run here
+    agent, unit = _agent_in(options.dir), re.sub(r"(\.service)?$", ".service", options.unit, count=1)
+    if agent:
+        process = pathlib.Path(f"/proc/{agent}")
+        name = os.fsdecode((process / "cmdline").read_bytes()).split("\0")[0]
+        return [(process / "cwd").resolve() / (name if "/" in name else shutil.which(name) or name)]
+    text = (UNITS / unit).read_text(encoding="utf-8") if _is_own_unit(unit) else ""
+    commands = re.findall(r'^ExecStart="?(.*?)"? server run', text, re.MULTILINE)
+    is_this_server = f"# Server: {options.dir}\n" in text
+    return [pathlib.Path(command).with_name("python") for command in commands if is_this_server]
+
+
 # --- one version ------------------------------------------------------------------------------------------------------
 
 
-def place(index: bytes, contents: Iterable[IO[bytes]], prefix: pathlib.Path) -> pathlib.Path:
+def place(
+    index: bytes, contents: Iterable[IO[bytes]], prefix: pathlib.Path, earlier: Iterable[pathlib.Path] = ()
+) -> pathlib.Path:
     """Install a version without using it, and return its folder. `contents` yields the files in the order of the
-    index, and is not read if the version is already installed and intact.
+    index, and is not read if the version is already installed and intact. The version must load the role types of
+    the current version and of the `earlier` Pythons.
     """
     release = json.loads(index)
     folder = prefix / "versions" / str(release["version"])
+    earlier = dict.fromkeys([*_current_python(prefix), *earlier])
     if (folder / "release" / INDEX).exists():
         if (folder / "release" / INDEX).read_bytes() != index:
             raise InstallError(
                 f"another build of version {release['version']} is already installed in {folder}\n"
                 "hint: give the new build its own number, as in `make dist VERSION=0.4.1+2`"
             )
-        if all(_is_intact(folder / "release" / name, digest) for name, _, digest in release["files"]):
+        if _is_whole(folder, release):
+            check_role_types(folder, earlier)
             return folder
     scratch = prefix / "versions" / ".new"
     shutil.rmtree(scratch, ignore_errors=True)
@@ -123,6 +222,9 @@ def place(index: bytes, contents: Iterable[IO[bytes]], prefix: pathlib.Path) -> 
         (scratch / "release" / INDEX).write_bytes(index)
         (scratch / "release" / INDEX).chmod(0o444)
         _make_environment(scratch, folder, release)
+        check_role_types(scratch, earlier)
+        _compile(scratch, folder, release)
+        _write_settings(scratch, folder, release)
         _sync(prefix)
         shutil.rmtree(folder, ignore_errors=True)  # a damaged copy
         scratch.rename(folder)
@@ -147,6 +249,16 @@ def _is_intact(path: pathlib.Path, digest: str) -> bool:
         return hashlib.sha256(path.read_bytes()).hexdigest() == digest
     except OSError:
         return False
+
+
+def _is_whole(folder: pathlib.Path, release: dict[str, Any]) -> bool:
+    """Return whether a version has all its files, and an interpreter."""
+    copied = f"python/{platform.machine()}/bin/"
+    return (folder / "bin" / "python").exists() and all(
+        _is_intact(folder / "release" / name, digest)
+        and (not name.startswith(copied) or _is_intact(_interpreter(folder, release), digest))
+        for name, _, digest in release["files"]
+    )
 
 
 def _installed_files(prefix: pathlib.Path) -> dict[str, pathlib.Path]:
@@ -176,25 +288,47 @@ def _write(path: pathlib.Path, source: IO[bytes], wanted: tuple[int, str], twin:
     path.chmod(0o444)
 
 
+def _interpreter(folder: pathlib.Path, release: dict[str, Any]) -> pathlib.Path:
+    """Return the interpreter of the version in `folder`, outside its virtual environment."""
+    return folder / "python" / "bin" / f"python{release['python']}" if release.get("python") else _python()
+
+
+def _write_settings(scratch: pathlib.Path, folder: pathlib.Path, release: dict[str, Any]) -> None:
+    """Write the settings with which the environment in `scratch` works when it is in `folder`."""
+    settings = f"home = {_interpreter(folder, release).parent}\ninclude-system-site-packages = false\n"
+    (scratch / "pyvenv.cfg").write_text(settings, encoding="utf-8")
+
+
 def _make_environment(scratch: pathlib.Path, folder: pathlib.Path, release: dict[str, Any]) -> None:
-    architecture = platform.machine()
+    architecture, python = platform.machine(), _interpreter(scratch, release)
+    names = [name for name in release["platforms"] if name.startswith(architecture + "-")]
+    if release.get("python"):  # the files of a release are shared, and are therefore never executable
+        python.parent.mkdir(parents=True)
+        shutil.copyfile(scratch / "release" / "python" / architecture / "bin" / python.name, python)
+        python.chmod(0o755)
+        (scratch / "python" / "lib").symlink_to(f"../release/python/{architecture}/lib")
+        python, names = ".." / python.relative_to(scratch), [f"{architecture}-{release['python']}"]
     (scratch / "bin").mkdir()
-    (scratch / "bin" / "python").symlink_to(_python())
+    (scratch / "bin" / "python").symlink_to(python)
     (scratch / "bin" / "tiercast").write_text(f"#!{folder}/bin/python -P\n{_COMMAND}", encoding="utf-8")
     (scratch / "bin" / "tiercast").chmod(0o755)
-    settings = f"home = {_python().parent}\ninclude-system-site-packages = false\n"
-    (scratch / "pyvenv.cfg").write_text(settings, encoding="utf-8")
-    for name in release["platforms"]:
-        if name.startswith(architecture + "-"):
-            packages = scratch / "lib" / f"python{name.split('-')[1]}" / "site-packages"
-            packages.mkdir(parents=True)
-            paths = [f"../../../release/lib/{part}" for part in (name, architecture, "any")]
-            lines = "".join(f"{path}\n" for path in (*paths, "../../../../../site-packages"))
-            (packages / "tiercast.pth").write_text(lines, encoding="ascii")
-    for part in (this_platform(), architecture, "any"):
-        library = pathlib.Path("release", "lib", part)
+    _write_settings(scratch, scratch, release)
+    for name in names:
+        version = name.split("-")[1]
+        packages = scratch / "lib" / f"python{version}" / "site-packages"
+        packages.mkdir(parents=True)
+        paths = [f"../../../release/lib/{part}" for part in (name, architecture, "any")]
+        paths += [f"../../../../../site-packages{ending}" for ending in (f"-{version}", "")]
+        (packages / "tiercast.pth").write_text("".join(f"{path}\n" for path in paths), encoding="ascii")
+
+
+def _compile(scratch: pathlib.Path, folder: pathlib.Path, release: dict[str, Any]) -> None:
+    architecture, python = platform.machine(), _interpreter(scratch, release)
+    own = f"{architecture}-{release['python']}" if release.get("python") else this_platform()
+    for part in (f"python/{architecture}", f"lib/{own}", f"lib/{architecture}", "lib/any"):
+        library = pathlib.Path("release", part)
         if (scratch / library).is_dir():
-            _run(sys.executable, "-I", "-m", "compileall", "-qq", "-d", folder / library, scratch / library)
+            _run(python, "-I", "-m", "compileall", "-qq", "-d", folder / library, scratch / library)
 
 
 def _run(*command: object, data: bytes = b"") -> int:
@@ -204,7 +338,12 @@ def _run(*command: object, data: bytes = b"") -> int:
 def install_launcher(folder: pathlib.Path) -> None:
     """Make the launcher of the version in `folder` the `tiercast` command, unless it already is."""
     path = folder.parent.parent / "bin" / "tiercast"
-    data = f"#!{_python()} -IS\n".encode() + (folder / "release" / "launcher.py").read_bytes()
+    python = _interpreter(folder, json.loads((folder / "release" / INDEX).read_bytes()))
+    source, first = (folder / "release" / "launcher.py").read_bytes(), os.fsencode(f"#!{python} -IS\n")
+    data = first + source
+    if len(first) > _SHEBANG_BYTES or len(first.split()) > 2:
+        # The kernel cannot run such a line, so the shell starts Python. Its lines become part of the docstring.
+        data = os.fsencode(f'#!/bin/sh\n""":"\nexec {shlex.quote(str(python))} -IS "$0" "$@"\n') + source[3:]
     path.parent.mkdir(exist_ok=True)
     if not path.exists() or path.read_bytes() != data:
         _launcher(folder)["replace"](path, data, 0o755)
@@ -236,6 +375,7 @@ def _link(prefix: pathlib.Path) -> None:
     if str(prefix) == PREFIX and not os.path.lexists(link):
         with contextlib.suppress(OSError):
             link.symlink_to(command)
+            _sync(link.parent)
     if pathlib.Path(shutil.which("tiercast") or LINK).resolve() != command.resolve():
         say(f"next       put {command.parent} first in your PATH")
 
@@ -381,10 +521,25 @@ def changing(prefix: pathlib.Path) -> Iterator[None]:
         yield
 
 
+def repeat_with_sudo(options: argparse.Namespace, arguments: list[str], data: bytes = b"") -> None:
+    """If the installation needs root, run Python again through sudo, and exit. In front of a printed line, sudo would
+    apply only to the line's first command.
+    """
+    place = options.prefix if options.prefix.exists() else options.prefix.parent
+    if (
+        os.geteuid()
+        and str(options.prefix) == PREFIX
+        and not os.access(place, os.W_OK)
+        and shutil.which("sudo")
+    ):
+        say(f"note       only root may write to {PREFIX}, so the installation continues with sudo")
+        sys.exit(_run("sudo", sys.executable, *arguments, "--dir", options.dir, data=data))
+
+
 def install(index: bytes, contents: Iterable[IO[bytes]], options: argparse.Namespace) -> None:
     """Install a release that the user has chosen, and convert a running server that was installed with pip."""
     with changing(options.prefix):
-        folder = place(index, contents, options.prefix)
+        folder = place(index, contents, options.prefix, [] if options.stage else _server_python(options))
         if options.stage:
             return
         _use(folder)
@@ -397,7 +552,9 @@ def install_once(index: bytes, contents: Iterable[IO[bytes]], options: argparse.
     """Install the release for a new server, unless an earlier run or the user has installed one."""
     with changing(options.prefix):
         if not (options.prefix / "installed").exists():
-            _use(place(index, contents, options.prefix))
+            _use(place(index, contents, options.prefix, _server_python(options)))
+        else:
+            check_role_types(_current_python(options.prefix)[0].parent.parent, _server_python(options))
     _link(options.prefix)
 
 

@@ -42,6 +42,8 @@ class Upgrader:
         self._obstacles: dict[str, tuple[float, str]] = {}
         """The time and the cause of the last failure to install each version."""
         self._due: tuple[str, float] = ("", 0.0)
+        self._checked: tuple[str, float, str] = ("", 0.0, "")
+        """The version whose role types were checked last, the time of the check, and the cause if it failed."""
         self._tidied_at = -math.inf
         self._retries = shell.retries
         self._artifacts.fetch_too(())
@@ -103,7 +105,7 @@ class Upgrader:
         if needed is None:
             return False
         if self._retries != shell.retries:
-            self._retries, self._obstacles = shell.retries, {}
+            self._retries, self._obstacles, self._checked = shell.retries, {}, ("", 0.0, "")
             self._save(msgspec.structs.replace(self._state, failure=None))
         is_installing = await self._install(by_version)
         return await self._switch(by_version) or is_installing
@@ -170,7 +172,25 @@ class Upgrader:
             self._due = wanted, max(now + upgrade.turn_s(expanded, own.name), settled_at)
         if now < self._due[1] or not (shell.crew.is_running and shell.crew.refresh.is_idle):
             self._report(f"waiting for its turn to start Tiercast {wanted}")
-        else:
+        elif await self._passes_check(wanted):
             _LOG.info("switching to another version", version=wanted)
             self._save(upgrade.begin(self._state, wanted, shell.nodes, reach))
         return True
+
+    async def _passes_check(self, version: str) -> bool:
+        """Return whether a version has just loaded the server's role types, which may have changed since the version
+        was installed. The check takes time, so it counts only in the next step, which sees the latest revision.
+        """
+        checked, at, cause = self._checked
+        if checked == version and self._clock.monotonic() - at < AGAIN_S:
+            if cause:
+                self._report(obstacle=f"cannot switch to Tiercast {version}: {cause}")
+            return not cause
+        try:
+            await self._versions.check(version)
+        except errors.RefusedError as error:
+            _LOG.error("cannot switch to another version", version=version, reason=error.message)
+            self._checked = version, self._clock.monotonic(), error.message
+        else:
+            self._checked = version, self._clock.monotonic(), ""
+        return False

@@ -1,14 +1,20 @@
-"""Builds releases of the checkout for this machine, some of them with a fault."""
+"""Builds releases of the checkout for this machine, some of them with a fault.
+
+`python -m tests.support.release_builds` downloads what the builds need, because the tests have no network.
+"""
 
 import pathlib
 import platform
+import shutil
+import subprocess
 import sys
+import tempfile
 
 from coordinator import program
-from distribution import archive, wheels
+from distribution import archive, build, interpreter, wheels
+from tests.released import releases
 
-CHECKOUT = pathlib.Path(__file__).resolve().parents[2]
-WHEELS = CHECKOUT / "build" / "wheels"
+CHECKOUT, WHEELS = build.CHECKOUT, build.WHEELS
 PLATFORM = wheels.Platform(platform.machine(), f"{sys.version_info[0]}.{sys.version_info[1]}")
 PYTHON = str(pathlib.Path(sys.executable).resolve())
 """An interpreter without the packages of the checkout."""
@@ -19,6 +25,46 @@ LEFT_OUT = ("aetcd", "grpcio", "protobuf", "pydantic")
 def download_wheels():
     """Fill build/wheels from the package index. A build needs no network after that."""
     return wheels.fetch(CHECKOUT, WHEELS, [PLATFORM])
+
+
+def has_wheels():
+    """Return whether a `Builder` needs no network."""
+    needed = wheels.needed(CHECKOUT, PLATFORM)
+    return len(wheels.best((path.name for path in WHEELS.glob("*.whl")), PLATFORM, needed)) == len(needed)
+
+
+def _pinned():
+    python = interpreter.pinned(build.INTERPRETERS, PLATFORM.architecture)
+    return python, PLATFORM._replace(python=python.version)
+
+
+def with_python(directory):
+    """Return the archive that `make dist` builds, without the manual and with faster compression."""
+    python, served = _pinned()
+    with tempfile.TemporaryDirectory(dir=directory) as name:
+        index = build.fill(pathlib.Path(name), program.VERSION, [served], {served.architecture: python})
+        return archive.write(pathlib.Path(name), index, directory, level=1)
+
+
+def last_release():
+    """Return the archive that the source of 0.4.0 builds for `/usr/bin/python3`, without the packages in `LEFT_OUT`.
+    It is built only once.
+    """
+    version = pathlib.Path("/usr/bin/python3").resolve().name.removeprefix("python")
+    path = CHECKOUT / "build" / "releases" / version / f"tiercast-{releases.V0_4.version}.tar.zst"
+    if not path.exists():
+        path.parent.mkdir(parents=True, exist_ok=True)
+        with tempfile.TemporaryDirectory(dir=path.parent) as name:
+            source = ["git", "-C", CHECKOUT, "archive", releases.V0_4.commit, "--", ".", ":!tests"]
+            subprocess.run(["tar", "-x"], input=subprocess.check_output(source), cwd=name, check=True)
+            shutil.copytree(WHEELS, pathlib.Path(name, "build", "wheels"))  # most are the same
+            script = (
+                "from distribution import wheels; wheels.EXTRAS = ('speed',); import distribution.__main__"
+            )
+            command = [sys.executable, "-c", script, "--pythons", version]
+            subprocess.run(command, cwd=name, stdout=subprocess.DEVNULL, check=True)
+            pathlib.Path(name, "dist", path.name).replace(path)
+    return path
 
 
 class Builder:
@@ -37,7 +83,12 @@ class Builder:
             path.write_text(text.replace(old, new, 1), encoding="utf-8")
         try:
             index = archive.write_index(self._folder, version, [PLATFORM])
-            return archive.write(self._folder, index, self._directory)
+            return archive.write(self._folder, index, self._directory, level=1)
         finally:
             for path, text in zip(paths, originals, strict=True):
                 path.write_text(text, encoding="utf-8")
+
+
+if __name__ == "__main__":
+    wheels.fetch(CHECKOUT, WHEELS, [_pinned()[1]])
+    last_release()

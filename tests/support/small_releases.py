@@ -2,6 +2,7 @@
 
 import json
 import pathlib
+import random
 import re
 import shutil
 import sys
@@ -33,9 +34,10 @@ def folder(directory, version, code=PRINTS_VERSION, platform=release_builds.PLAT
     return top
 
 
-def packed(directory, version):
+def packed(directory, version, padding_bytes=0):
     """Return the path of an archive."""
     top, platform = folder(directory, version), release_builds.PLATFORM
+    (top / "lib" / "any" / "padding").write_bytes(random.Random(0).randbytes(padding_bytes))
     if sys.version_info < (3, 14):
         decompressor = pathlib.Path(sys.modules[zstd.ZstdError.__module__].__file__).parent
         target = top / "lib" / str(platform) / "backports" / "zstd"

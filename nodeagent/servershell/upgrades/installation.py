@@ -4,12 +4,15 @@ import contextlib
 import fcntl
 import os
 import pathlib
+import platform
 import shutil
+import subprocess
 import sys
 from collections.abc import Container
 from typing import Protocol
 
 import anyio
+import anyio.to_thread
 import msgspec
 
 from coordinator import errors, program
@@ -22,7 +25,8 @@ class Installation(Protocol):
     """The installed versions of one server. Every method can raise `OSError`."""
 
     @property
-    def platform(self) -> str: ...
+    def platform(self) -> str:
+        """The architecture, and the version of the Python on which a release without a Python of its own would run."""
 
     def installed(self) -> str:
         """Return the version that was last installed by hand, or an empty string if it is gone."""
@@ -35,6 +39,9 @@ class Installation(Protocol):
 
     async def stage(self, files: pathlib.Path) -> None:
         """Install the release in the folder `files` without using it. Raises `RefusedError` if that fails."""
+
+    async def check(self, version: str) -> None:
+        """Raise `RefusedError` unless an installed version runs, and loads the role types that this one loads."""
 
     def tidy(self, needed: Container[str]) -> None:
         """Adopt the launcher of the running version, and remove the versions that nothing needs or runs."""
@@ -56,7 +63,7 @@ class SideBySide:
 
     def __init__(self, prefix: pathlib.Path) -> None:
         self._prefix = prefix
-        self.platform = install.this_platform()
+        self._python, self.platform = _machine_python(prefix)
 
     def installed(self) -> str:
         version = launcher.installed(self._prefix)
@@ -79,17 +86,24 @@ class SideBySide:
         launcher.write(self._prefix, msgspec.to_builtins(state))
 
     async def stage(self, files: pathlib.Path) -> None:
-        command = [sys.executable, "-I", str(files / "install.py"), "--stage", "--prefix", str(self._prefix)]
+        try:
+            python = sys.executable if release.read_index(files / release.INDEX)[1].python else self._python
+        except errors.UsageError as error:
+            raise errors.RefusedError(error.message) from error
+        if not python:
+            raise errors.RefusedError("the release has no Python of its own, and this machine has no python3")
+        command = [python, "-I", str(files / "install.py"), "--stage", "--prefix", str(self._prefix)]
         child = await anyio.run_process(command, check=False)
         if child.returncode:
-            lines = [
-                line
-                for line in child.stderr.decode(errors="replace").splitlines()
-                if not line.startswith("hint:")
-            ]
-            raise errors.RefusedError(
-                lines[-1].removeprefix("error: ") if lines else "the installer was killed"
+            raise _refusal(child.stderr.decode(errors="replace"))
+
+    async def check(self, version: str) -> None:
+        try:
+            await anyio.to_thread.run_sync(
+                install.check_role_types, self._prefix / "versions" / version, [pathlib.Path(sys.executable)]
             )
+        except install.InstallError as error:
+            raise _refusal(error.message) from None
 
     def tidy(self, needed: Container[str]) -> None:
         with (self._prefix / "install.lock").open("wb") as lock:
@@ -105,6 +119,28 @@ class SideBySide:
             for folder in (one for one in unneeded if os.fsencode(one) + b"/" not in commands):
                 shutil.rmtree(versions / ".old", ignore_errors=True)
                 shutil.rmtree(folder.rename(versions / ".old"))
+
+
+def _refusal(output: str) -> errors.RefusedError:
+    lines = [line for line in output.splitlines() if not line.startswith("hint:")]
+    return errors.RefusedError(lines[-1].removeprefix("error: ") if lines else "the installer was killed")
+
+
+def _machine_python(prefix: pathlib.Path) -> tuple[str, str]:
+    """Return the path and the platform of the machine's own Python, preferring one that a version already uses. The
+    Python of one version must not serve another, because it is removed with its version.
+    """
+    if not pathlib.Path(sys.prefix, "python").exists():
+        return sys.executable, install.this_platform()
+    used = [
+        str(one / "bin" / "python") for one in prefix.glob("versions/[0-9]*") if not (one / "python").exists()
+    ]
+    for python in (*used, "python3"):
+        with contextlib.suppress(OSError, subprocess.SubprocessError):
+            command = [python, "-ISc", "import sys; print(*sys.version_info[:2], sep='.')"]
+            result = subprocess.run(command, capture_output=True, text=True, timeout=10, check=True)  # noqa: S603 a fixed program
+            return python, f"{platform.machine()}-{result.stdout.strip()}"
+    return "", install.this_platform()
 
 
 def _commands() -> bytes:

@@ -40,6 +40,9 @@ class Versions:
         await anyio.sleep(2.0)
         self._present.add(version)
 
+    async def check(self, version):
+        await anyio.sleep(0.5)
+
     def tidy(self, needed):
         self._present = {version for version in self._present if version in needed or version == SOURCE}
 

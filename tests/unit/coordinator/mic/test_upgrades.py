@@ -1,9 +1,12 @@
 """The coordinator checks a release, rolls it out, and lets new machines download it."""
 
+import asyncio  # noqa: TID251 the shortest way to write a proxy
+import base64
 import functools
 import hashlib
 import io
 import socket
+import zlib
 
 import anyio
 import anyio.to_thread
@@ -255,3 +258,43 @@ async def test_the_line_runs_only_what_it_pins_and_downloads_only_with_a_valid_t
             assert "was revoked" in await run_line(created, place, prefix)
             tasks.cancel_scope.cancel()
     assert not prefix.exists()
+
+
+async def test_the_line_downloads_through_a_proxy_and_the_release_is_compressed_once(
+    system, tmp_path, monkeypatch
+):
+    await system.upload("1.0")
+    request = servers.CreateLine(server="new", install=True)
+    created = msgspec.convert((await system.ask(Verb.LINE_CREATE, request))[1], servers.LineMade)
+    heads, compressed, compress = [], [], zlib.compress
+    monkeypatch.setattr(
+        zlib, "compress", lambda data, level: compressed.append(data) or compress(data, level)
+    )
+
+    async def tunnel(reader, writer):
+        heads.append(await reader.readuntil(b"\r\n\r\n"))
+        writer.write(b"HTTP/1.1 200 OK\r\nVia: proxy\r\n\r\n")
+        responses, requests = await asyncio.open_connection(*listener.getsockname())
+        requests.write(await reader.readline())
+        writer.write(await responses.read())
+        requests.close()
+        writer.close()
+
+    with socket.create_server(("127.0.0.1", 0)) as listener, socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        place = f"127.0.0.1:{closed.getsockname()[1]}"
+        async with (
+            await asyncio.start_server(tunnel, "127.0.0.1", 0) as proxy,
+            anyio.create_task_group() as tasks,
+        ):
+            tasks.start_soon(serve, system, listener)
+            url = f"http://ada:a%40b@127.0.0.1:{proxy.sockets[0].getsockname()[1]}"
+            assert "riscv64" in await run_line(created, place, f"{tmp_path} --proxy {url}")
+            monkeypatch.setenv("TIERCAST_PROXY", url)
+            assert "riscv64" in await run_line(created, place, tmp_path)
+            tasks.cancel_scope.cancel()
+    credentials = base64.b64encode(b"ada:a@b").decode()
+    assert set(heads) == {
+        f"CONNECT {place} HTTP/1.1\r\nHost: {place}\r\nProxy-Authorization: Basic {credentials}\r\n\r\n".encode()
+    }
+    assert compressed.count(compressed[0]) == 1

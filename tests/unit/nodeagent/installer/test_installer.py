@@ -1,14 +1,19 @@
 """A release installs itself with nothing but Python, and its launcher always ends on a version that works."""
 
+import ast
 import json
+import os
+import socket
 import subprocess
 
 import pytest
 
+from coordinator import errors
 from coordinator.artifacts import archives, content, manifest, release, store
 from coordinator.support import syscalls
-from distribution import wheels
+from distribution import archive, pins, wheels
 from nodeagent.installer import launcher
+from nodeagent.servershell.upgrades import installation
 from tests.support import release_builds, small_releases
 
 ENDS_TRIAL = 'STATE.write_text(json.dumps({"current": VERSION})); print(VERSION)'
@@ -44,6 +49,80 @@ def test_a_damaged_archive_installs_nothing(tmp_path):
     done = install(path, prefix)
     assert (done.returncode, "is damaged" in done.stderr) == (1, True)
     assert not list(prefix.glob("versions/*"))
+
+
+@pytest.mark.parametrize("share", [0.01, 0.3, 0.6, 0.9, 0.9999])
+def test_a_truncated_archive_says_so(tmp_path, share):
+    path = small_releases.packed(tmp_path, "1.0", padding_bytes=500_000)
+    os.truncate(path, int(path.stat().st_size * share))
+    done = install(path, tmp_path / "opt")
+    assert (done.returncode, done.stderr) == (1, f"error: {path} is truncated; copy it again\n")
+
+
+def test_the_scripts_of_a_release_have_the_syntax_of_the_oldest_python_that_installs_it():
+    oldest = tuple(map(int, archive.INSTALLING_PYTHONS[0].split(".")))
+    for name in (*archive.SCRIPTS, "from_archive.py"):
+        assert ast.parse((archive._INSTALLER / name).read_text(), feature_version=oldest).body
+
+
+def test_every_wheel_of_every_platform_is_pinned():
+    for platform in (
+        wheels.Platform(one, python) for one in wheels.ARCHITECTURES for python in wheels.PYTHONS
+    ):
+        needed = wheels.needed(release_builds.CHECKOUT, platform)
+        assert wheels.best(pins.read(wheels.LOCK), platform, needed).keys() == needed.keys(), (
+            "run `make lock`"
+        )
+
+
+def test_a_cached_wheel_with_another_digest_is_rejected(tmp_path):
+    for name in pins.read(wheels.LOCK):
+        (tmp_path / name).write_text("something else")
+    with pytest.raises(SystemExit, match="does not have the digest"):
+        wheels.fetch(release_builds.CHECKOUT, tmp_path, [release_builds.PLATFORM])
+
+
+def add_role_type(prefix, version):
+    """Install a role type of the user's own, which only one version can load."""
+    about = prefix / "site-packages" / "tills-1.dist-info"
+    about.mkdir()
+    (about / "METADATA").write_text("Name: tills\nVersion: 1\n")
+    (about / "entry_points.txt").write_text("[nodeagent.roles]\ntill = tills:Till\n")
+    (about.parent / "tills.py").write_text(
+        "from coordinator.cli import start\n"
+        f"class Till:\n def load(): assert start.VERSION == {version!r}, 'it needs {version}'\n"
+    )
+
+
+@pytest.mark.parametrize("options", [(), ("--stage",)])
+def test_a_version_that_cannot_load_a_role_type_of_the_server_is_not_installed(tmp_path, options):
+    prefix = tmp_path / "opt"
+    install(small_releases.folder(tmp_path, "1.0") / "install.py", prefix)
+    add_role_type(prefix, "1.0")
+    done = install(small_releases.folder(tmp_path, "2.0") / "install.py", prefix, *options)
+    assert (done.returncode, "till of the package tills (AssertionError: it needs 1.0)" in done.stderr) == (
+        1,
+        True,
+    )
+    assert [path.name for path in (prefix / "versions").iterdir()] == ["1.0"]
+
+
+def test_a_role_type_that_is_already_broken_prevents_no_upgrade(tmp_path):
+    prefix = tmp_path / "opt"
+    install(small_releases.folder(tmp_path, "1.0") / "install.py", prefix)
+    add_role_type(prefix, "0.1")
+    assert install(small_releases.folder(tmp_path, "2.0") / "install.py", prefix).returncode == 0
+
+
+@pytest.mark.anyio
+async def test_the_agent_checks_a_role_type_that_was_added_after_a_version_was_staged(tmp_path, monkeypatch):
+    prefix = on_trial(tmp_path, "pass")
+    versions = installation.SideBySide(prefix)
+    monkeypatch.setattr("sys.executable", str(prefix / "versions" / "1.0" / "bin" / "python"))
+    await versions.check("2.0")
+    add_role_type(prefix, "1.0")
+    with pytest.raises(errors.RefusedError, match="cannot load the role type till"):
+        await versions.check("2.0")
 
 
 def test_another_machine_is_rejected_before_anything_changes(tmp_path):
@@ -88,8 +167,22 @@ def test_the_launcher_keeps_a_new_version_only_if_that_ends_its_trial(tmp_path, 
 def test_the_launcher_ends_a_new_version_that_hangs(tmp_path):
     prefix = on_trial(tmp_path, "import signal; signal.pause()")
     command = prefix / "bin" / "tiercast"
-    command.write_text(command.read_text().replace("START_S = 60.0", "START_S = 0.0"))
+    command.write_text(command.read_text().replace(f"START_S = {launcher.START_S}", "START_S = 0.0"))
     assert run(command, "server", "run").stdout == "1.0\n"
+
+
+def test_the_launcher_keeps_the_watchdog_of_systemd_quiet_during_a_trial(tmp_path, monkeypatch):
+    prefix, name = on_trial(tmp_path, "import signal; signal.pause()"), os.urandom(8).hex()
+    monkeypatch.setenv("NOTIFY_SOCKET", f"@{name}")
+    monkeypatch.setenv("WATCHDOG_USEC", "60000000")
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
+        manager.bind(f"\0{name}")
+        manager.settimeout(60)
+        with subprocess.Popen([prefix / "bin" / "tiercast", "server", "run"]) as process:
+            try:
+                assert manager.recv(100) == b"WATCHDOG=1"
+            finally:
+                process.terminate()
 
 
 @pytest.mark.parametrize("state", [b"", b'{"current": "3.0"}', b"[]"])
