@@ -178,7 +178,9 @@ class ActiveRoles:
             {(one.server, one.role): state for one, state in succession.states(record, view).items()},
             explanations.waits(record, view, intent),
             (site, "" if contest is None else electorate.limitation(contest, record, fleet)),
-            protection.describe(record, view, site or ""),
+            protection.describe(
+                record, protection.with_unchecked(view, self._ctx.state.expanded), site or ""
+            ),
         )
 
     # --- the document and the servers -------------------------------------------------------------------------------

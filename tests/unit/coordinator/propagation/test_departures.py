@@ -10,6 +10,7 @@ from coordinator.propagation.failover import (
     evidence,
     handovers,
     placements,
+    protection,
     records,
     voting,
 )
@@ -103,3 +104,13 @@ def test_a_dissolved_group_releases_the_instance_whose_server_cannot_see_the_hol
 
     assert members(dissolved) == [FIRST]
     assert members(ALONE) == [FIRST, SECOND]
+
+
+@pytest.mark.parametrize(("synced", "state"), [('["true"]', "protected"), ("null", "unprotected")])
+def test_the_document_shows_a_missing_synced_command_that_an_older_agent_does_not_report(synced, state):
+    change = f"templates: {{pg: {{params: {{synced: {synced}}}}}}}"
+    expanded = expansion.expand(source_documents.compiled(GROUP, change))
+    told = {FIRST: activity.Told(FIRST.role, "active"), SECOND: activity.Told(SECOND.role, "standby", 0.5)}
+    view = evidence.View({one: evidence.Seen(told[one], True, True, False, 30.0) for one in told})
+    view = protection.with_unchecked(view, expanded)
+    assert protection.describe(record(FIRST, synced=(SECOND,)), view, "b001").state == state
