@@ -82,6 +82,10 @@ class RoleDescribed(msgspec.Struct, frozen=True):
     """If the role is a job, its recent runs, newest first."""
     memory_limit: str | msgspec.UnsetType = msgspec.UNSET
     """If the program has a memory limit, how the server enforces it."""
+    health: str = ""
+    progress: str = ""
+    presence: str = ""
+    """The role's condition, as in the list of roles. The three fields are empty if the role is disabled or not placed."""
 
 
 class ReadLog(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from coordinator.apitypes import base, views
+from coordinator.apitypes import base, programs, views
 from coordinator.cli import session
 from coordinator.cli.output import printing
 from coordinator.support import conditions, states
@@ -11,9 +11,9 @@ HEAD = ("HEALTH", "PROGRESS", "PRESENCE")
 NOT_INSTALLED = "not installed"
 
 
-def of(view: base.SiteView | base.ServerView) -> conditions.Condition:
-    """Return the condition of a site or a server, also from the response of a coordinator before 0.5.0."""
-    if view.presence:
+def of(view: base.SiteView | base.ServerView | programs.RoleDescribed) -> conditions.Condition:
+    """Return the condition in a view. That of a site or a server is derived if the coordinator is older than 0.5.0."""
+    if view.presence or isinstance(view, programs.RoleDescribed):
         return conditions.Condition(view.health, view.progress, view.presence)
     if isinstance(view, base.ServerView):
         is_online = view.linked
@@ -24,7 +24,7 @@ def of(view: base.SiteView | base.ServerView) -> conditions.Condition:
     )
 
 
-def cells(view: base.SiteView | base.ServerView) -> tuple[str, str, str]:
+def cells(view: base.SiteView | base.ServerView | programs.RoleDescribed) -> tuple[str, str, str]:
     """Return the cells for the columns `HEAD`."""
     health, progress, presence = of(view)
     is_outdated = health and presence == conditions.OFFLINE

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 from coordinator.apitypes import base, jobs, programs, views
 from coordinator.cli import session
-from coordinator.cli.output import printing
+from coordinator.cli.output import condition_text, printing
 from coordinator.host import durations
 from coordinator.support import job_messages, program_messages
 
@@ -40,6 +40,7 @@ def described(console: session.Session, view: programs.RoleDescribed) -> Iterato
         "node": view.node or "-",
         "revision": f"{state.revision or '-'} ({state.level})" if state is not None else "-",
     }
+    facts |= {"state": ", ".join(filter(None, condition_text.cells(view)))} if view.presence else {}
     if view.began or view.exits:
         facts["running"] = f"since {printing.moment(view.began)}" if view.began else "no"
         facts["restarts"] = restarts(view)

@@ -10,7 +10,7 @@ from coordinator.config import expansion, standby
 from coordinator.mic.programs import places
 from coordinator.mic.request import context, server_requests, visibility
 from coordinator.mic.state import failover
-from coordinator.mic.views import histories
+from coordinator.mic.views import histories, lists
 from coordinator.propagation import operations
 from coordinator.propagation.failover import records
 from coordinator.support import program_messages, redaction
@@ -36,6 +36,8 @@ async def describe(
     described = _build_description(ctx, placed, (node, state, reason), history)
     if is_offline:
         described = msgspec.structs.replace(described, offline=True)
+    if (condition := await lists.condition_of(ctx, caller, placed)) is not None:
+        described = msgspec.structs.replace(described, **condition._asdict())
     if asked.with_params and visibility.sites(ctx, caller.person) is None:
         return msgspec.structs.replace(described, params=_without_secrets(placed.running_params))
     return described

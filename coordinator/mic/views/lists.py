@@ -15,7 +15,7 @@ import msgspec
 from coordinator import names
 from coordinator import role as role_contract
 from coordinator.apitypes import base, views
-from coordinator.config import references, selection
+from coordinator.config import expansion, references, selection
 from coordinator.mic.artifacts import usage
 from coordinator.mic.request import context, health, visibility
 from coordinator.mic.servers import unplaced
@@ -225,6 +225,18 @@ async def roles(ctx: context.RequestContext, caller: context.Caller, request: vi
     return views.RolesView(
         ctx.state.version, total, counted, page, next_cursor, versions, _unmatched(ctx, caller, request)
     )
+
+
+async def condition_of(
+    ctx: context.RequestContext, caller: context.Caller, placed: expansion.PlacedRole
+) -> conditions.Condition | None:
+    """Return the condition that the list of roles shows for one role, or None if the role is not listed."""
+    await health.load_revisions(ctx)
+    await placement_index.update(ctx)
+    places = _places(ctx, caller, views.Roles(server=placed.server)) if placed.server else []
+    rows = (row for place in places for row in _roles(ctx, place, "") if row.role == placed.name)
+    row = next((_with_failed_run(ctx, one) for one in rows), None)
+    return None if row is None else conditions.Condition(row.health, row.progress, row.presence)
 
 
 def _with_group(ctx: context.RequestContext, row: views.RoleRow) -> views.RoleRow:

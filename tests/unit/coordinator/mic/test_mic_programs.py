@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from coordinator import errors, names
-from coordinator.apitypes import base, programs
+from coordinator.apitypes import base, programs, views
 from coordinator.domains import accounts
 from coordinator.mic import dispatch, service
 from coordinator.mic.programs import logs
@@ -77,6 +77,21 @@ async def test_a_role_is_described_by_its_server_with_its_last_exits_first() -> 
         None,
         "n1 is offline or did not respond (unreachable)",
     )
+
+
+async def test_a_described_role_has_the_condition_of_its_row_in_the_list():
+    world, served, tree = await placed()
+    for presence in ("online", "offline"):
+        _, found = await world.ask(served, Verb.ROLE, programs.DescribeRole("web1"))
+        _, listed = await world.ask(served, Verb.ROLES, views.Roles(server="n1"))
+        row = next(one for one in listed["roles"] if one["role"] == "web1")
+        assert [found[name] for name in ("health", "progress", "presence")] == [
+            row["health"],
+            row["progress"],
+            presence,
+        ]
+        if presence == "online":
+            tree.leave(next(one for one in tree.links if one != mic_world.FIRST))
 
 
 async def test_a_log_is_asked_of_the_server_that_has_it_with_all_that_was_wanted() -> None:

@@ -109,7 +109,7 @@ def test_a_dissolved_group_releases_the_instance_whose_server_cannot_see_the_hol
 @pytest.mark.parametrize(("synced", "state"), [('["true"]', "protected"), ("null", "unprotected")])
 def test_the_document_shows_a_missing_synced_command_that_an_older_agent_does_not_report(synced, state):
     change = f"templates: {{pg: {{params: {{synced: {synced}}}}}}}"
-    expanded = expansion.expand(source_documents.compiled(GROUP, change))
+    expanded = expansion.expand(source_documents.check(GROUP, change).document)
     told = {FIRST: activity.Told(FIRST.role, "active"), SECOND: activity.Told(SECOND.role, "standby", 0.5)}
     view = evidence.View({one: evidence.Seen(told[one], True, True, False, 30.0) for one in told})
     view = protection.with_unchecked(view, expanded)
