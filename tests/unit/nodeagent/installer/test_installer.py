@@ -11,7 +11,7 @@ import pytest
 from coordinator import errors
 from coordinator.artifacts import archives, content, manifest, release, store
 from coordinator.support import syscalls
-from distribution import archive, pins, wheels
+from distribution import archive, interpreter, pins, wheels
 from nodeagent.installer import launcher
 from nodeagent.servershell.upgrades import installation
 from tests.support import release_builds, small_releases
@@ -80,6 +80,16 @@ def test_a_cached_wheel_with_another_digest_is_rejected(tmp_path):
         (tmp_path / name).write_text("something else")
     with pytest.raises(SystemExit, match="does not have the digest"):
         wheels.fetch(release_builds.CHECKOUT, tmp_path, [release_builds.PLATFORM])
+
+
+def test_a_downloaded_python_with_another_digest_is_rejected_and_not_cached(tmp_path, monkeypatch):
+    async def download(_package, path):
+        path.write_text("something else")
+
+    monkeypatch.setattr(interpreter, "_download", download)
+    with pytest.raises(SystemExit, match="does not have the digest"):
+        interpreter.pinned(tmp_path, "x86_64")
+    assert not list(tmp_path.iterdir())
 
 
 def add_role_type(prefix, version):
