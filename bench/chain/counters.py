@@ -6,6 +6,7 @@ import socket
 import struct
 from collections.abc import Container, Iterable, Iterator
 
+from bench import footprint
 from coordinator.host import procfs
 
 _TICK_S = 1 / os.sysconf("SC_CLK_TCK")
@@ -36,6 +37,41 @@ def cpu_s(pids: Iterable[int]) -> Counts:
             threads = sum(int(path.read_text().split()[0]) for path in folder.glob("task/*/schedstat"))
             result[pid] = children * _TICK_S + threads / 1e9
     return result
+
+
+def _tree(root: int) -> dict[int, list[bytes]]:
+    """Return the fields of /proc/<pid>/stat after the name, for a process and its descendants, including zombies."""
+    fields: dict[int, list[bytes]] = {}
+    children: dict[int, list[int]] = {}
+    for folder in procfs.PROC.glob("[0-9]*"):
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+            own = fields[int(folder.name)] = (folder / "stat").read_bytes().rpartition(b")")[2].split()
+            children.setdefault(int(own[1]), []).append(int(folder.name))
+    result, pending = {}, [root] if root in fields else []
+    while pending:
+        pid = pending.pop()
+        result[pid] = fields[pid]
+        pending += children.get(pid, ())
+    return result
+
+
+def descendants(root: int) -> list[int]:
+    """Return a process and its descendants. This process is never included, because it only measures."""
+    return [pid for pid in _tree(root) if pid != os.getpid()]
+
+
+def tree_cpu_s(root: int) -> float:
+    """Return the CPU time of `descendants`, including the children that they have waited for."""
+    return _TICK_S * sum(sum(map(int, own[11:15])) for pid, own in _tree(root).items() if pid != os.getpid())
+
+
+def tree_memory_bytes(root: int) -> int:
+    """Return the proportional memory of `descendants`."""
+    total = 0
+    for pid in descendants(root):
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError, StopIteration):
+            total += footprint.memory_bytes(pid)
+    return total
 
 
 def line_bytes(site: Container[str]) -> Counts:

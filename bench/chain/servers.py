@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 from bench import footprint
 from bench.chain import counters, document
-from bench.demo import cleanup, cluster, observe, story
+from bench.demo import addresses, cleanup, cluster, observe, story
 from coordinator import limits
 from coordinator.host import clock, procfs, settings
 from coordinator.runtime import server_state
@@ -39,18 +39,10 @@ class Chain:
 
     def start(self) -> None:
         """Create the head office and join the other servers. Raises `UnseenError` on a failure."""
-        office, world = document.OFFICE, self._world
-        words = ("--name", office.name, "--address", office.address, "--site", office.site)
-        self._run(
-            "server", "init", *words, "--master-domain", "acme", "--dir", str(world.directory(office.name))
-        )
-        world.start(office.name)
-        _until(lambda: world.run("status").code == 0, "the head office did not start")
+        start_office(self._world, document.OFFICE)
         for place in (*document.CHANGED_SITE, *document.OTHER_SITE):
-            line = self._run("token", "create", "--server", place.name, "-o", "name").last
-            where = ("--at", f"{office.address}:{limits.PORT_MIC}", "--dir", str(world.directory(place.name)))
-            self._run("server", "join", line, *where, "--local-address", place.address)
-            world.start(place.name)
+            join(self._world, document.OFFICE, place)
+            self._world.start(place.name)
         self._apply(self._write(document.RUNNING_SITES), "all")
 
     def await_idle(self) -> None:
@@ -128,12 +120,32 @@ class Chain:
         return story.good(self._world.run(*words))
 
 
-def _until(condition: Callable[[], bool], problem: str) -> None:
-    until = time.monotonic() + story.READY_S
+def start_office(world: cluster.World, office: addresses.Place) -> None:
+    """Create and start the first server. Raises `UnseenError` on a failure."""
+    words = ("--name", office.name, "--address", office.address, "--site", office.site)
+    story.good(
+        world.run(
+            "server", "init", *words, "--master-domain", "acme", "--dir", str(world.directory(office.name))
+        )
+    )
+    world.start(office.name)
+    until(lambda: world.run("status").code == 0, "the head office did not start")
+
+
+def join(world: cluster.World, office: addresses.Place, place: addresses.Place) -> None:
+    """Join a server without starting it. Raises `UnseenError` on a failure."""
+    line = story.good(world.run("token", "create", "--server", place.name, "-o", "name")).last
+    where = ("--at", f"{office.address}:{limits.PORT_MIC}", "--dir", str(world.directory(place.name)))
+    story.good(world.run("server", "join", line, *where, "--local-address", place.address))
+
+
+def until(condition: Callable[[], bool], problem: str, timeout_s: float = story.READY_S) -> None:
+    """Wait for a condition. Raises `UnseenError` if it does not hold in time."""
+    began = time.monotonic()
     while not condition():
-        if time.monotonic() > until:
-            raise observe.UnseenError(f"{problem} within {story.READY_S:g} s")
-        time.sleep(story.LOOK_S)
+        if (waited_s := time.monotonic() - began) > timeout_s:
+            raise observe.UnseenError(f"{problem} within {timeout_s:g} s")
+        time.sleep(max(story.LOOK_S, waited_s / 20))
 
 
 def _children_s() -> float:

@@ -5,7 +5,7 @@ from collections.abc import Iterable, Sequence
 from bench import measures
 from coordinator.cli.output import printing
 
-BENCH, TIERCAST, ETCD = "chain", "Tiercast", "etcd"
+BENCH, TIERCAST, ETCD, SALT = "chain", "Tiercast", "etcd", "Salt"
 TITLES = {
     "servers_count": "Servers in the document",
     "document_bytes": "Size of the compiled document",
@@ -25,6 +25,18 @@ TITLES = {
 }
 COMPARED = frozenset(("office_memory_bytes", "relay_memory_bytes", "server_cpu_us", "server_memory_bytes"))
 """The figures that are also shown as a multiple of the figure for the smallest document."""
+STEPS = {"one": "A change at one branch", "all": "A change everywhere", "release": "A release of 2 MB"}
+_COSTS = {"ms": "time", "cpu_us": "CPU time of all machines", "office_cpu_us": "CPU time of the head office"}
+DAY_TITLES = {
+    **{
+        f"{step}_{name}": f"{title}: {cost}" for step, title in STEPS.items() for name, cost in _COSTS.items()
+    },
+    "idle_office_cpu_us": "Idle: CPU time of the head office per second",
+    "idle_branch_cpu_us": "Idle: CPU time of a branch per second",
+    "idle_office_memory_bytes": "Idle: memory of the head office",
+    "idle_branch_memory_bytes": "Idle: memory of a branch",
+}
+"""The rows for a chain in which every branch runs."""
 
 
 def case(system: str, sites: int) -> str:
@@ -46,6 +58,20 @@ def arranged(figures: Sequence[measures.Measure], names: Iterable[str] = TITLES)
 
     rows = [[TITLES[name], *(cell(column, name) for column in cases)] for name in names]
     return [["One changed variable", *cases], *rows]
+
+
+def of_day(figures: Sequence[measures.Measure], names: Iterable[str] = DAY_TITLES) -> list[list[str]]:
+    """Return the head and the rows for real branches, with the ratio of the first system to each other system."""
+    medians = {(measure.case, measure.figure): measure for measure in measures.medians(figures)}
+    ours, *peers = dict.fromkeys(measure.case for measure in figures)
+    rows = [["", ours, *(title for peer in peers for title in (peer, "Ratio"))]]
+    for name in names:
+        own = medians.get((ours, name))
+        rows.append([DAY_TITLES[name], _words(own) if own else "-"])
+        for other in (medians.get((peer, name)) for peer in peers):
+            ratio = f"{own.value / other.value:.2f}" if own and other and other.value else "-"
+            rows[-1] += [_words(other) if other else "-", ratio]
+    return rows
 
 
 def _words(measure: measures.Measure) -> str:

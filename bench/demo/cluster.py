@@ -49,10 +49,13 @@ class World:
     an error.
     """
 
-    def __init__(self, places: Mapping[str, addresses.Place] = addresses.PLACES) -> None:
+    def __init__(
+        self, places: Mapping[str, addresses.Place] = addresses.PLACES, command_s: float | None = None
+    ) -> None:
         """Create the temporary directory. `places` maps the name of each server that may be started to its site
-        and address.
+        and address. `command_s` replaces the default timeout of a command.
         """
+        self._command_s = command_s or COMMAND_S
         self._places = places
         self.root = pathlib.Path(tempfile.mkdtemp(prefix=PREFIX))
         self.context_file = self.root / "contexts.yaml"
@@ -121,10 +124,10 @@ class World:
         time.
         """
         try:
-            out, talk = running.communicate(timeout=COMMAND_S)
+            out, talk = running.communicate(timeout=self._command_s)
         except subprocess.TimeoutExpired:
             raise observe.UnseenError(
-                f"`tiercast {' '.join(words)}` did not finish within {COMMAND_S:g} s"
+                f"`tiercast {' '.join(words)}` did not finish within {self._command_s:g} s"
             ) from None
         self._waiting.remove(running)
         return Ran(words, running.returncode, out, talk, time.monotonic() - begun)

@@ -1,0 +1,149 @@
+"""Measures a day's work on a chain in which every branch runs: two changes, a release and idling."""
+
+import os
+import pathlib
+import resource
+import time
+from collections.abc import Callable, Iterator
+from typing import Protocol
+
+import msgspec
+
+from bench import measures, showing
+from bench.chain import counters, table
+from bench.demo import addresses, observe
+from bench.propagation import cpu_load
+
+OFFICE = addresses.Place("office", "central", "127.0.36.1")
+MAX_BRANCHES = 250
+RELEASE_BYTES = 2_000_000
+SETTLE_S = 1.0
+"""The wait after a command, so that the work which follows its end is counted too."""
+COMMAND_S = 900.0
+PROGRAM = ("sleep", "1000000")
+SETTINGS_FILE, RELEASE_FILE = "shop.conf", "shop.bin"
+
+
+def places(count: int) -> list[addresses.Place]:
+    """Return the only server of each branch."""
+    return [addresses.Place(f"b{one}-a", f"b{one}", f"127.0.40.{one}") for one in range(1, count + 1)]
+
+
+class Wanted(msgspec.Struct, frozen=True):
+    """What the branches are to run."""
+
+    first_tax: int = 0
+    """The setting of the first branch."""
+    tax: int = 0
+    """The setting of all other branches."""
+    version: int = 0
+
+
+class System(Protocol):
+    """A head office and its branches."""
+
+    name: str
+
+    def start(self, release: pathlib.Path) -> None:
+        """Start all servers, and let them run `Wanted()` with the file `release`."""
+
+    def upload(self, version: int, release: pathlib.Path) -> None:
+        """Make a release available at the head office."""
+
+    def apply(self, wanted: Wanted, *, only_first: bool) -> None:
+        """Make a change, and wait for every branch. `only_first` says that only the first branch is affected."""
+
+    def files(self, branch: addresses.Place) -> tuple[pathlib.Path, pathlib.Path]:
+        """Return the settings file and the release of a branch's program."""
+
+    @property
+    def office_pid(self) -> int:
+        """The process from which all processes of the head office descend."""
+
+
+class Day:
+    """The measurements of one system. All its processes must descend from this process."""
+
+    def __init__(self, system: System, count: int, folder: pathlib.Path) -> None:
+        self._system, self._places = system, places(count)
+        self._release, self._wanted = folder / RELEASE_FILE, Wanted()
+
+    def run(self, changes: int, idle_s: float) -> Iterator[measures.Measure]:
+        """Yield the figures. Raises `UnseenError` if a change has not reached the files of every branch."""
+        showing.progress(f"starting {self._system.name} with {len(self._places)} branches")
+        self._release.write_bytes(os.urandom(1000))
+        self._system.start(self._release)
+        for step, action in (("one", self._change_one), ("all", self._change_all), ("release", self._ship)):
+            for _ in range(changes):
+                showing.progress(f"{self._system.name}: {table.STEPS[step]}")
+                yield from self._figures(step, self._measure(action))
+                self._check()
+        showing.progress(f"{self._system.name}: idling")
+        time.sleep(idle_s)  # both systems clean up after a change
+        idle = self._measure(lambda: time.sleep(idle_s))
+        elapsed_s = idle.pop("ms") / 1000 + SETTLE_S
+        idle = {name: value / elapsed_s if name.endswith("_us") else value for name, value in idle.items()}
+        office, everything = (
+            counters.tree_memory_bytes(pid) for pid in (self._system.office_pid, os.getpid())
+        )
+        memory = {
+            "office_memory_bytes": office,
+            "branch_memory_bytes": (everything - office) / len(self._places),
+        }
+        yield from self._figures("idle", idle | memory)
+
+    def _change_one(self) -> None:
+        self._wanted = msgspec.structs.replace(self._wanted, first_tax=self._wanted.first_tax + 1)
+        self._system.apply(self._wanted, only_first=True)
+
+    def _change_all(self) -> None:
+        tax = self._wanted.first_tax + 1
+        self._wanted = Wanted(tax, tax, self._wanted.version)
+        self._system.apply(self._wanted, only_first=False)
+
+    def _ship(self) -> None:
+        self._wanted = msgspec.structs.replace(self._wanted, version=self._wanted.version + 1)
+        self._release.write_bytes(os.urandom(RELEASE_BYTES))
+        self._system.upload(self._wanted.version, self._release)
+        self._system.apply(self._wanted, only_first=False)
+
+    def _check(self) -> None:
+        release = self._release.read_bytes()
+        for place in self._places:
+            tax = self._wanted.first_tax if place is self._places[0] else self._wanted.tax
+            try:
+                settings, stored = (path.read_bytes() for path in self._system.files(place))
+            except OSError:
+                settings = stored = b""
+            if (settings, stored) != (f"tax={tax}\n".encode(), release):
+                raise observe.UnseenError(
+                    f"{self._system.name} reported success, but {place.site} lacks the change"
+                )
+
+    def _cpu_s(self) -> tuple[float, float]:
+        """Return the CPU time of the head office with the commands, and that of the whole system."""
+        commands = sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2])
+        office = counters.tree_cpu_s(self._system.office_pid)
+        return commands + office, commands + counters.tree_cpu_s(os.getpid())
+
+    def _measure(self, action: Callable[[], None]) -> dict[str, float]:
+        before, load, began = self._cpu_s(), cpu_load.Watch(), time.monotonic()
+        running_before = counters.tree_cpu_s(os.getpid())
+        action()
+        elapsed_s = time.monotonic() - began
+        time.sleep(SETTLE_S)
+        office_s, total_s = (now - earlier for now, earlier in zip(self._cpu_s(), before, strict=True))
+        return {
+            "ms": elapsed_s * 1000,
+            "cpu_us": total_s * 1e6,
+            "office_cpu_us": office_s * 1e6,
+            "branch_cpu_us": (total_s - office_s) * 1e6 / len(self._places),
+            "foreign": load.beside_children(counters.tree_cpu_s(os.getpid()) - running_before),
+        }
+
+    def _figures(self, step: str, values: dict[str, float]) -> Iterator[measures.Measure]:
+        foreign, case = round(values.pop("foreign"), 3), f"{self._system.name}, {len(self._places)} branches"
+        for name, value in values.items():
+            yield measures.Measure(
+                bench=table.BENCH, case=case, figure=f"{step}_{name}", value=round(value, 1), foreign=foreign
+            )

@@ -1,0 +1,156 @@
+"""Runs a chain of real branches with Salt: one master, and one minion for each branch.
+
+The state writes a settings file and a release, and signals the branch's program if either has changed. Salt runs with
+its defaults, except that it looks up no host names and has longer timeouts, because all minions share one machine.
+"""
+
+import json
+import os
+import pathlib
+import pwd
+import shutil
+import subprocess
+from collections.abc import Mapping
+
+import msgspec
+from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.asymmetric import rsa
+
+from bench.chain import branches, servers, table
+from bench.demo import addresses, cluster, observe
+
+PORTS = (4505, 4506)
+_STATE = """\
+{% import_json "wanted.json" as wanted %}
+settings:
+  file.managed:
+    - name: {{ grains.shop }}/shop.conf
+    - contents: tax={{ wanted.first_tax if grains.id == wanted.first else wanted.tax }}
+release:
+  file.managed:
+    - name: {{ grains.shop }}/shop.bin
+    - source: salt://shop-{{ wanted.version }}.bin
+signal:
+  cmd.run:
+    - name: kill -CONT {{ grains.program }}
+    - onchanges: [{file: settings}, {file: release}]
+"""
+
+
+def folder() -> pathlib.Path | None:
+    """Return the folder of Salt's commands, or None if Salt is not on the `PATH`."""
+    master = shutil.which("salt-master")
+    return (
+        None
+        if master is None or shutil.which("salt-minion") is None
+        else pathlib.Path(master).absolute().parent
+    )
+
+
+class Salt:
+    """The `branches.System` that is Salt."""
+
+    name = table.SALT
+
+    def __init__(self, world: cluster.World, count: int, commands: pathlib.Path) -> None:
+        self._world, self._commands, self._places = world, commands, branches.places(count)
+        self._office, self._states = world.directory(branches.OFFICE.name), world.root / "states"
+        self.office_pid = 0
+
+    def start(self, release: pathlib.Path) -> None:
+        self._states.mkdir()
+        (self._states / "shop.sls").write_text(_STATE, encoding="utf-8")
+        (self._office / "pki/minions").mkdir(parents=True)
+        settings = {"interface": branches.OFFICE.address, "file_roots": {"base": [str(self._states)]}}
+        self.office_pid = self._launch("master", branches.OFFICE, settings)
+        servers.until(
+            lambda: observe.answers((branches.OFFICE.address, PORTS[1])),
+            "Salt did not start",
+            branches.COMMAND_S,
+        )
+        for place in self._places:
+            self._start_minion(place)
+        pending = {place.name for place in self._places}
+
+        def have_responded() -> bool:
+            pending.difference_update(self._call(sorted(pending), 10, "test.ping"))
+            return not pending
+
+        servers.until(have_responded, "Salt's minions did not start", branches.COMMAND_S)
+        self.upload(0, release)
+        self.apply(branches.Wanted(), only_first=False)
+
+    def _start_minion(self, place: addresses.Place) -> None:
+        root, pem = self._world.directory(place.name), serialization.Encoding.PEM
+        (root / "pki").mkdir(parents=True)
+        key = rsa.generate_private_key(65537, 2048)
+        private = key.private_bytes(
+            pem, serialization.PrivateFormat.TraditionalOpenSSL, serialization.NoEncryption()
+        )
+        public = key.public_key().public_bytes(pem, serialization.PublicFormat.SubjectPublicKeyInfo)
+        (root / "pki/minion.pem").write_bytes(private)
+        (root / "pki/minion.pub").write_bytes(public)
+        (self._office / "pki/minions" / place.name).write_bytes(public)
+        self._world.launch(place.name, list(branches.PROGRAM))
+        settings = {
+            "id": place.name,
+            "master": branches.OFFICE.address,
+            "grains": {"shop": str(root), "program": self._world.beside[-1].pid},
+            "auth_timeout": 120,
+            "request_channel_timeout": 600,
+            "return_retry_timer": 120,
+            "return_retry_timer_max": 180,
+        }
+        self._launch("minion", place, settings)
+
+    def _launch(self, kind: str, place: addresses.Place, settings: Mapping[str, object]) -> int:
+        root = self._world.directory(place.name)
+        common = {
+            "root_dir": str(root),
+            "pki_dir": str(root / "pki"),
+            "user": pwd.getpwuid(os.getuid()).pw_name,
+            "enable_fqdns_grains": False,
+        }
+        (root / kind).write_text(json.dumps({**common, **settings}), encoding="utf-8")
+        self._world.launch(place.name, [str(self._commands / f"salt-{kind}"), "--config-dir", str(root)])
+        return self._world.beside[-1].pid
+
+    def upload(self, version: int, release: pathlib.Path) -> None:
+        shutil.copyfile(release, self._states / f"shop-{version}.bin")
+
+    def apply(self, wanted: branches.Wanted, *, only_first: bool) -> None:
+        names = [place.name for place in self._places[: 1 if only_first else None]]
+        values = {**msgspec.structs.asdict(wanted), "first": names[0]}
+        (self._states / "wanted.json").write_text(json.dumps(values), encoding="utf-8")
+        if missing := set(names) - self._call(names, branches.COMMAND_S - 60, "state.apply", "shop"):
+            raise observe.UnseenError(f"Salt's state failed on {len(missing)} of {len(names)} minions")
+
+    def _call(self, minions: list[str], timeout_s: float, *words: str) -> set[str]:
+        """Run a function on some minions, and return those on which it has succeeded."""
+        options = (
+            "--config-dir",
+            str(self._office),
+            "--timeout",
+            f"{timeout_s:.0f}",
+            "--static",
+            "--out",
+            "json",
+        )
+        argv = [str(self._commands / "salt"), *options, "--list", ",".join(minions), *words]
+        try:
+            ran = subprocess.run(
+                argv, capture_output=True, check=False, timeout=branches.COMMAND_S, cwd=self._world.root
+            )
+            results = json.loads(ran.stdout)
+        except (subprocess.TimeoutExpired, ValueError):
+            return set()
+        return {
+            minion
+            for minion, result in results.items()
+            if result is True
+            or (isinstance(result, dict) and all(state["result"] for state in result.values()))
+        }
+
+    def files(self, branch: addresses.Place) -> tuple[pathlib.Path, pathlib.Path]:
+        root = self._world.directory(branch.name)
+        return root / branches.SETTINGS_FILE, root / branches.RELEASE_FILE
