@@ -20,6 +20,7 @@ VERSIONS = {
     "redis": "redis-server --version",
     "cc": "cc --version",
     "nats": "nats-server --version",
+    "salt": "salt --version",
     "java": "java --version",
 }
 

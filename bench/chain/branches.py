@@ -10,12 +10,14 @@ from typing import Protocol
 import msgspec
 
 from bench import measures, showing
-from bench.chain import counters, table
+from bench.chain import counters, table, uplink
 from bench.demo import addresses, observe
 from bench.propagation import cpu_load
 
 OFFICE = addresses.Place("office", "central", "127.0.36.1")
 MAX_BRANCHES = 250
+BRANCH_BYTES = 120 * 2**20
+"""The memory that a branch needs while it starts."""
 RELEASE_BYTES = 2_000_000
 SETTLE_S = 1.0
 """The wait after a command, so that the work which follows its end is counted too."""
@@ -37,6 +39,15 @@ class Wanted(msgspec.Struct, frozen=True):
     tax: int = 0
     """The setting of all other branches."""
     version: int = 0
+
+
+class Plan(msgspec.Struct, frozen=True):
+    """What to measure."""
+
+    changes: int
+    """How often each kind of change is repeated. A release is measured once."""
+    idle_s: float
+    uplink_bytes_per_s: float | None = None
 
 
 class System(Protocol):
@@ -68,16 +79,33 @@ class Day:
         self._system, self._places = system, places(count)
         self._release, self._wanted = folder / RELEASE_FILE, Wanted()
 
-    def run(self, changes: int, idle_s: float) -> Iterator[measures.Measure]:
+    def run(self, plan: Plan) -> Iterator[measures.Measure]:
         """Yield the figures. Raises `UnseenError` if a change has not reached the files of every branch."""
         showing.progress(f"starting {self._system.name} with {len(self._places)} branches")
         self._release.write_bytes(os.urandom(1000))
         self._system.start(self._release)
-        for step, action in (("one", self._change_one), ("all", self._change_all), ("release", self._ship)):
-            for _ in range(changes):
-                showing.progress(f"{self._system.name}: {table.STEPS[step]}")
-                yield from self._figures(step, self._measure(action))
-                self._check()
+        for _ in range(plan.changes):
+            yield from self._step("one", self._change_one)
+        for _ in range(plan.changes):
+            yield from self._step("all", self._change_all)
+        if plan.uplink_bytes_per_s is None:
+            yield from self._step("release", self._ship)
+        else:
+            payload_bytes = RELEASE_BYTES * len(self._places)
+            with uplink.limited(OFFICE.address, plan.uplink_bytes_per_s, payload_bytes):
+                figures = self._step("release", self._ship)
+            yield from figures
+            needed_ms = 1000 * payload_bytes / plan.uplink_bytes_per_s
+            yield from self._figures("release", {"needed_ms": needed_ms, "foreign": 0.0})
+        yield from self._idle(plan.idle_s)
+
+    def _step(self, step: str, action: Callable[[], None]) -> list[measures.Measure]:
+        showing.progress(f"{self._system.name}: {table.STEPS[step]}")
+        values = self._measure(action)
+        self._check()
+        return list(self._figures(step, values))
+
+    def _idle(self, idle_s: float) -> Iterator[measures.Measure]:
         showing.progress(f"{self._system.name}: idling")
         time.sleep(idle_s)  # both systems clean up after a change
         idle = self._measure(lambda: time.sleep(idle_s))

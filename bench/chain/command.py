@@ -6,19 +6,30 @@ import asyncio
 import contextlib
 import os
 import shutil
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 import click
 
 from bench import measures, saved, showing
-from bench.chain import branches, counters, document, etcd_peer, salt_peer, servers, table, tiercast_branches
-from bench.demo import cluster, preflight
-from bench.propagation import cpu_load
+from bench.chain import (
+    branches,
+    counters,
+    document,
+    etcd_peer,
+    salt_peer,
+    servers,
+    table,
+    tiercast_branches,
+    uplink,
+)
+from bench.demo import addresses, cluster, preflight
+from bench.propagation import checks, cpu_load
 from bench.propagation.report import results
 from coordinator import errors, limits
 from coordinator.cli.output import printing
 from coordinator.config import model
 from coordinator.host import process_tree
+from coordinator.support import units
 
 
 @click.command()
@@ -42,7 +53,7 @@ from coordinator.host import process_tree
     "--branches",
     "count",
     type=click.IntRange(1, branches.MAX_BRANCHES),
-    help="Run this many real branches instead, and compare with Salt. A branch needs about 150 MiB of memory.",
+    help="Run this many real branches instead, and compare with Salt. A branch needs about 120 MiB of memory.",
 )
 @click.option(
     "--idle-seconds",
@@ -51,9 +62,21 @@ from coordinator.host import process_tree
     show_default=True,
     help="How long the real branches idle.",
 )
+@click.option(
+    "--uplink",
+    "bandwidth",
+    metavar="BANDWIDTH",
+    help="Send the release to the real branches through an uplink of this speed, such as 20Mbit. This needs root.",
+)
 @printing.output("table", "json")
 def chain(
-    form: str, sizes: Sequence[int], changes: int, count: int | None = None, idle_seconds: float = 30
+    form: str,
+    sizes: Sequence[int],
+    changes: int,
+    *,
+    count: int | None = None,
+    idle_seconds: float = 30,
+    bandwidth: str | None = None,
 ) -> int:
     """Change one variable in the document of a whole chain, and measure the time, and the CPU time, memory and
     traffic of each tier. The head office and two branches run as real servers. etcd is measured too, if it is
@@ -62,33 +85,55 @@ def chain(
     With --branches, every branch runs as a real server. The benchmark then measures a change at one branch, a change
     everywhere, a release and idling. Salt is measured too, if it is on the PATH.
     """
-    source = click.get_current_context().get_parameter_source
-    ignored = "idle_seconds" if count is None else "sizes"
-    if source(ignored) is not click.core.ParameterSource.DEFAULT:
-        raise errors.UsageError(
-            "--idle-seconds needs --branches"
-            if count is None
-            else "--sites cannot be combined with --branches"
+    if count is None:
+        if _is_given("idle_seconds") or bandwidth is not None:
+            raise errors.UsageError("--idle-seconds and --uplink need --branches")
+        preflight.check_free(_endpoints(document.RUNNING.values()), "benchmark")
+        figures = _measure(sorted(set(sizes)), changes)
+    else:
+        if _is_given("sizes"):
+            raise errors.UsageError("--sites cannot be combined with --branches")
+        plan = branches.Plan(
+            changes, idle_seconds, None if bandwidth is None else _bytes_per_s(bandwidth, count)
         )
-    places = document.RUNNING.values() if count is None else (branches.OFFICE, *branches.places(count))
-    ports = (limits.PORT_SHELL, limits.PORT_IC, limits.PORT_MIC, limits.PORT_RAFT, limits.PORT_WS)
-    endpoints = {(place.address, port) for place in places for port in ports}
-    if count is not None:
-        endpoints |= {(branches.OFFICE.address, port) for port in salt_peer.PORTS}
-    preflight.check_free(endpoints, "benchmark")
-    figures = (
-        _measure(sorted(set(sizes)), changes) if count is None else _measure_day(count, changes, idle_seconds)
-    )
+        checks.memory(count * branches.BRANCH_BYTES, "--branches")
+        if bandwidth is not None:
+            uplink.enter_private_network()
+        endpoints = _endpoints((branches.OFFICE, *branches.places(count)))
+        preflight.check_free(
+            endpoints | {(branches.OFFICE.address, port) for port in salt_peer.PORTS}, "benchmark"
+        )
+        figures = _measure_day(count, plan)
     return showing.drain(showing.Showing(form, None, tables=_show), figures)
 
 
-def _measure_day(count: int, changes: int, idle_s: float) -> Iterator[showing.Item]:
+def _is_given(option: str) -> bool:
+    return click.get_current_context().get_parameter_source(option) is not click.core.ParameterSource.DEFAULT
+
+
+def _endpoints(places: Iterable[addresses.Place]) -> set[tuple[str, int]]:
+    ports = (limits.PORT_SHELL, limits.PORT_IC, limits.PORT_MIC, limits.PORT_RAFT, limits.PORT_WS)
+    return {(place.address, port) for place in places for port in ports}
+
+
+def _bytes_per_s(bandwidth: str, count: int) -> float:
+    try:
+        bytes_per_s = units.bytes_per_s(bandwidth)
+    except ValueError as problem:
+        raise errors.UsageError(f"invalid --uplink: {problem}") from None
+    if bytes_per_s * branches.COMMAND_S / 2 < count * branches.RELEASE_BYTES:
+        raise errors.UsageError(
+            f"--uplink is too slow: the release would take more than {branches.COMMAND_S / 2:g} s",
+            hint="raise --uplink or reduce --branches",
+        )
+    return bytes_per_s
+
+
+def _measure_day(count: int, plan: branches.Plan) -> Iterator[showing.Item]:
     process_tree.adopt_orphans()  # a process that detaches itself still counts
     places = {place.name: place for place in (branches.OFFICE, *branches.places(count))}
     with cluster.World(places, branches.COMMAND_S) as world:
-        yield from branches.Day(tiercast_branches.Tiercast(world, count), count, world.root).run(
-            changes, idle_s
-        )
+        yield from branches.Day(tiercast_branches.Tiercast(world, count), count, world.root).run(plan)
     with contextlib.suppress(ChildProcessError):
         while os.waitpid(-1, os.WNOHANG)[0]:
             pass
@@ -96,9 +141,7 @@ def _measure_day(count: int, changes: int, idle_s: float) -> Iterator[showing.It
         yield results.Missing(system="salt", missing="not on the PATH; install it with `pip install salt`")
         return
     with cluster.World({}) as world:
-        yield from branches.Day(salt_peer.Salt(world, count, commands), count, world.root).run(
-            changes, idle_s
-        )
+        yield from branches.Day(salt_peer.Salt(world, count, commands), count, world.root).run(plan)
 
 
 def _measure(sizes: Sequence[int], changes: int) -> Iterator[showing.Item]:

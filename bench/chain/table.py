@@ -31,6 +31,7 @@ DAY_TITLES = {
     **{
         f"{step}_{name}": f"{title}: {cost}" for step, title in STEPS.items() for name, cost in _COSTS.items()
     },
+    "release_needed_ms": "A release of 2 MB: time that the uplink needs for the payload",
     "idle_office_cpu_us": "Idle: CPU time of the head office per second",
     "idle_branch_cpu_us": "Idle: CPU time of a branch per second",
     "idle_office_memory_bytes": "Idle: memory of the head office",
@@ -64,8 +65,8 @@ def of_day(figures: Sequence[measures.Measure], names: Iterable[str] = DAY_TITLE
     """Return the head and the rows for real branches, with the ratio of the first system to each other system."""
     medians = {(measure.case, measure.figure): measure for measure in measures.medians(figures)}
     ours, *peers = dict.fromkeys(measure.case for measure in figures)
-    rows = [["", ours, *(title for peer in peers for title in (peer, "Ratio"))]]
-    for name in names:
+    rows = [["Measurement", ours, *(title for peer in peers for title in (peer, "Ratio"))]]
+    for name in filter({measure.figure for measure in figures}.__contains__, names):
         own = medians.get((ours, name))
         rows.append([DAY_TITLES[name], _words(own) if own else "-"])
         for other in (medians.get((peer, name)) for peer in peers):
@@ -80,4 +81,6 @@ def _words(measure: measures.Measure) -> str:
     if measure.figure.endswith("_count"):
         return f"{measure.value:,.0f}"
     value_ms = measure.value / 1000 if measure.figure.endswith("_us") else measure.value
+    if value_ms >= 1000:
+        return f"{value_ms / 1000:,.1f} s"
     return f"{value_ms:,.{int(value_ms < 10)}f} ms"

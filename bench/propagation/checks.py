@@ -33,7 +33,7 @@ def check(need: Need) -> None:
     """Raise `UsageError`, with a remedy, if the machine lacks a resource that the run needs."""
     _descriptors(need.links_of_one + SPARE_DESCRIPTORS)
     _ports(need.agents)
-    _memory(need.agents * (AGENT_BYTES + BODIES_HELD * need.document_bytes) + need.programs * PROCESS_BYTES)
+    memory(need.agents * (AGENT_BYTES + BODIES_HELD * need.document_bytes) + need.programs * PROCESS_BYTES)
 
 
 def _descriptors(needed: int) -> None:
@@ -85,11 +85,12 @@ def _left_bytes(group: pathlib.Path) -> float:
     return math.inf if most == "max" else int(most) - int(used)
 
 
-def _memory(needed_bytes: int) -> None:
+def memory(needed_bytes: int, options: str = "--servers or --document-size") -> None:
+    """Raise `UsageError` if less memory is available. `options` are the options that reduce the need."""
     lines = dict(line.split(":", 1) for line in MEMORY.read_text().splitlines())
     free_bytes = min(int(lines["MemAvailable"].split()[0]) * 1024, _left_bytes(CGROUP))
     if free_bytes < needed_bytes:
         raise errors.UsageError(
             f"not enough memory: {int(free_bytes) >> 20} MiB available (about {needed_bytes >> 20} MiB needed)",
-            hint="reduce --servers or --document-size",
+            hint=f"reduce {options}",
         )
