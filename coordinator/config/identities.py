@@ -141,7 +141,9 @@ def _role_identities(
 
 
 def _renames(gone: list[_Role], added: list[_Role], sites: _Sites) -> Iterator[tuple[_Role, _Role]]:
-    """Pair the roles that have lost their names with the roles that have new ones."""
+    """Pair the roles that have lost their names with the roles that have new ones. Every program has a state
+    directory, so a program need not be declared stateful to keep it.
+    """
     unpaired = {one.name: one for one in added}
     remaining = []
     for before in gone:
@@ -152,13 +154,13 @@ def _renames(gone: list[_Role], added: list[_Role], sites: _Sites) -> Iterator[t
         else:
             remaining.append(before)
     alike: dict[object, tuple[list[_Role], list[_Role]]] = collections.defaultdict(lambda: ([], []))
-    servers = {one.server for one in remaining if is_stateful(one) or one.type in references.JOBS}
+    servers = {one.server for one in remaining}
     for side, roles in enumerate((remaining, unpaired.values())):
         for placed in roles:
             if placed.server in servers:
                 alike[placed.server, placed.type, _settings(placed)][side].append(placed)
     for olds, news in alike.values():
-        if len(olds) == len(news) == 1 and (is_stateful(olds[0]) or olds[0].type in references.JOBS):
+        if len(olds) == len(news) == 1:
             yield olds[0], news[0]
 
 

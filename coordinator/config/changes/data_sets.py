@@ -113,6 +113,18 @@ def warnings(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[str]:
                 )
 
 
+def unguarded(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[str]:
+    """Yield a warning if programs stop being stateful, because no rule guards their data in later changes."""
+    changed = model.differing(old.roles, new.roles)
+    before, after = ([one.roles[name] for name in changed if name in one.roles] for one in (old, new))
+    stateful = {one.identity for one in before if identities.is_stateful(one)}
+    if roles := [one for one in after if one.identity in stateful and not identities.is_stateful(one)]:
+        yield (
+            f"{_listed(roles)} will no longer be stateful, so a later change can move or replace "
+            f"{'them' if roles[1:] else 'it'} without the data; set `stateful: true` to prevent that"
+        )
+
+
 def incomplete_groups(old: model.Document, new: model.Document, goal: model.Document) -> list[str]:
     """Return the groups of `goal` for which `new` starts an instance before the group is formed. Such an instance would
     become active, without data, beside the running one.

@@ -158,6 +158,7 @@ def plan(  # noqa: PLR0913 the state of the world, each part by name
     warnings += data_warnings + of_keys
     warnings += tuple(Warned("exec", text) for text in exec_warnings.warnings(before, expanded))
     warnings += tuple(Warned("standby", text) for text in data_sets.warnings(before, expanded))
+    warnings += tuple(Warned("data", text) for text in data_sets.unguarded(before, expanded))
     removals = removal_guard.removals(before.document, target, difference)
     return Plan(
         "refused" if refusals else "direct", difference, refusals, warnings, offline_outcomes, removals

@@ -127,6 +127,17 @@ def test_a_role_that_only_changes_its_name_keeps_its_data_and_its_old_name_is_fr
     assert (identity(target, "b001-sales"), identity(target, "b001-pg")) == ("b001-pg", "b001-pg-2")
 
 
+def test_a_role_that_stops_being_stateful_gets_a_warning_and_keeps_its_data_in_a_later_rename():
+    undeclared = "templates: {pg: {params: {stateful: null}}}"
+    first = after(None, SHOP_ALONE)
+    active = after(first, SHOP_ALONE, undeclared)
+    (warning,) = plan(first, active).warnings
+    assert warning.message.startswith("b001-pg on b001-b, b002-pg on b002-b will no longer be stateful")
+    renamed = after(active, SHOP_ALONE, undeclared, role())
+    assert identity(renamed, "b001-sales") == "b001-pg"
+    assert not plan(active, renamed).warnings
+
+
 @pytest.mark.parametrize(
     ("change", "expected"),
     [
