@@ -30,6 +30,10 @@ def _is_documented(records, run, writer, lost):
     later = [request.document for request in requests if request.at > writer.started_at]
     if writer.role != run.role and not all(document.roles_like(one, "db", run.site) for one in later):
         return records.excuse("P1: the operator has removed the whole database")
+    if writer.server != run.server and any(
+        _is_undeclared(one, writer.role) for one in requests[-len(later) - 1 :]
+    ):
+        return records.excuse("P1: the operator has moved a program that is not stateful")
     if records.disturbed(lost[0], site=run.site, only={"image"}):
         return records.excuse("P1: nothing shows that the disk is an old image")
     was_alone = any("group" not in request.document["roles"].get(run.role, {}) for request in requests)
@@ -47,6 +51,14 @@ def _is_documented(records, run, writer, lost):
     )
     is_bounded = lost[-1] - lost[0] <= SYNCED_S + (longest_lease_s(requests) if is_isolated else 0)
     return is_bounded and records.excuse("P1: a failover loses the last writes")
+
+
+def _is_undeclared(request, role):
+    """Return whether a request's document runs the database without `stateful` and without a standby."""
+    settings = request.document["roles"].get(role)
+    if settings is None or "group" in settings:
+        return False
+    return "stateful" not in request.document["templates"]["db"]["params"] | settings.get("params", {})
 
 
 def _has_lost_its_voters(records, writer, since):
