@@ -38,6 +38,8 @@ class Target(msgspec.Struct, frozen=True):
     """The user that commands run as, or an empty string if the document does not allow them."""
     ports: tuple[int, ...] = ()
     """The ports that may be forwarded."""
+    installed: bool = True
+    """False if the server has never connected."""
 
 
 class Targets(msgspec.Struct, frozen=True):

@@ -18,7 +18,7 @@ from coordinator.apitypes import remote
 from coordinator.config import exec_policy, findings, model, selection, topology
 from coordinator.mic.programs import places
 from coordinator.mic.remote import audit_entries, inputs, sessions, transfer
-from coordinator.mic.request import context, server_requests, visibility
+from coordinator.mic.request import context, health, server_requests, visibility
 from coordinator.propagation import operations
 from coordinator.propagation.protocol import exec_orders
 from coordinator.support import exec_messages
@@ -58,9 +58,17 @@ async def targets(
     if not selected:
         raise errors.NotFoundError("no server matches all the selectors")
     online, consents = _online(ctx), {one: exec_policy.consent(document, sites[one]) for one in selected}
+    ids = {expected.name: server_id for server_id, expected in ctx.master.convergence.asked.items()}
     return remote.Targets(
         tuple(
-            remote.Target(one, sites[one], one in online, consent.user, tuple(sorted(consent.ports)))
+            remote.Target(
+                one,
+                sites[one],
+                one in online,
+                consent.user,
+                tuple(sorted(consent.ports)),
+                health.is_installed(ctx, ids.get(one)),
+            )
             for one, consent in consents.items()
         )
     )

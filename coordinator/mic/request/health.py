@@ -59,6 +59,11 @@ def of_server(ctx: context.RequestContext, server: names.ServerId) -> conditions
     return conditions.Condition(role_states.server_health(ack), _progress(ctx, server, ack), presence)
 
 
+def is_installed(ctx: context.RequestContext, server: names.ServerId | None) -> bool:
+    """Return whether a server has ever connected. `server` is None for a server that has no identity yet."""
+    return server is not None and of_server(ctx, server).presence != conditions.NOT_INSTALLED
+
+
 def _awaits_stage(ctx: context.RequestContext, server: names.ServerId) -> bool:
     return (
         ctx.state.latest_rollout.in_progress is not None

@@ -12,7 +12,6 @@ from coordinator.mic.request import context, health
 from coordinator.mic.state import membership, rollout_record
 from coordinator.propagation import convergence, restart_gate, role_states
 from coordinator.propagation.protocol import objects
-from coordinator.support import conditions
 
 _Health = restart_gate.Health
 
@@ -81,7 +80,7 @@ def census(
             continue
         is_missing = server is None or is_offline(view, server)
         down = not_ready(server) if server is not None and view.facts[server].links else None
-        is_installed = not is_missing or _is_installed(ctx, server)
+        is_installed = not is_missing or health.is_installed(ctx, server)
         for role in roles:
             state = _Health.DOWN if down is None or role.name in down else _Health.READY
             result += (
@@ -97,10 +96,6 @@ def census(
                 if one in sets and role.running
             )
     return tuple(result)
-
-
-def _is_installed(ctx: context.RequestContext, server: names.ServerId | None) -> bool:
-    return server is not None and health.of_server(ctx, server).presence != conditions.NOT_INSTALLED
 
 
 def is_offline(view: convergence.Convergence, server: names.ServerId) -> bool:

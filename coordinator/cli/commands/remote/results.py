@@ -14,13 +14,13 @@ import msgspec
 
 from coordinator.apitypes import remote
 from coordinator.cli import exits, fleet, session
-from coordinator.cli.output import printing
+from coordinator.cli.output import condition_text, printing
 from coordinator.support import exec_messages, units, wording
 
 NOT_STARTED = "not-started"
 LINE_BYTES = 64 * 1024  # a longer line is printed in parts
 Sink = Callable[[bytes], None]
-_SKIPPED = {exec_messages.OFFLINE: "offline", NOT_STARTED: "not started"}
+_SKIPPED = ("offline", condition_text.NOT_INSTALLED, "not started")
 
 
 class Result(msgspec.Struct):
@@ -37,6 +37,7 @@ class Result(msgspec.Struct):
     errors: bytearray = msgspec.field(default_factory=bytearray)
     """The standard error that has not been printed yet, if it is kept separate."""
     has_unread_input: bool = False
+    is_installed: bool = True
     _frames: bytearray = msgspec.field(default_factory=bytearray)
     _header_bytes: int = 0
 
@@ -70,8 +71,13 @@ class Result(msgspec.Struct):
         return [cause for cause in (code, self.last.detail, unread) if cause]
 
     @property
+    def label(self) -> str:
+        """The state in words."""
+        return self.state.replace("-", " ") if self.is_installed else condition_text.NOT_INSTALLED
+
+    @property
     def verdict(self) -> str:
-        return self.state.replace("-", " ") + (f" ({'; '.join(self.causes)})" if self.causes else "")
+        return self.label + (f" ({'; '.join(self.causes)})" if self.causes else "")
 
     @property
     def truncation(self) -> str:
@@ -114,11 +120,11 @@ def report(console: session.Session, results: Sequence[Result], form: str, *, is
             console.message(f"{result.server}: {result.verdict}")
         return
     else:
-        _print_groups(console, [result for result in results if result.state not in _SKIPPED])
-    for state, words in _SKIPPED.items():
-        if skipped := [result.server for result in results if result.state == state]:
-            console.message(f"{words}: {wording.listing(skipped, fleet.SERVERS_LISTED)}")
-    counts = collections.Counter(result.state.replace("-", " ") for result in results)
+        _print_groups(console, [result for result in results if result.label not in _SKIPPED])
+    for label in _SKIPPED:
+        if skipped := [result.server for result in results if result.label == label]:
+            console.message(f"{label}: {wording.listing(skipped, fleet.SERVERS_LISTED)}")
+    counts = collections.Counter(result.label for result in results)
     truncated = sum(result.is_truncated for result in results)
     note = f"; the output of {wording.count(truncated, 'server')} was truncated" if truncated else ""
     console.message(", ".join(f"{count} {state}" for state, count in counts.items()) + note)

@@ -30,7 +30,10 @@ class Run:
         self._console, self._api, self._request = console, api, request
         self.results = {
             one.server: results.Result(
-                one.server, one.site, results.NOT_STARTED if one.online else exec_messages.OFFLINE
+                one.server,
+                one.site,
+                results.NOT_STARTED if one.online else exec_messages.OFFLINE,
+                is_installed=one.online or one.installed,
             )
             for one in targets
         }

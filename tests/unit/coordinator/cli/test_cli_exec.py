@@ -28,6 +28,17 @@ def finished(server, state, output=b""):
     return results.Result(server, "north", state, bytearray(output), len(output))
 
 
+def test_a_server_that_has_never_connected_is_not_called_offline():
+    out, rows = io.StringIO(), [finished("n1", "succeeded"), finished("n2", "offline")]
+    rows.append(results.Result("n3", "north", "offline", is_installed=False))
+    results.report(console(out), rows, "table", is_plain=False)
+    assert out.getvalue().splitlines()[1:] == [
+        "offline: n2",
+        "not installed: n3",
+        "1 succeeded, 1 offline, 1 not installed",
+    ]
+
+
 def test_equal_results_are_grouped_and_no_output_has_an_escape_sequence():
     out, hostile = io.StringIO(), b"\x1b]0;title\x07\xc2\x9b2J\rn9: succeeded"
     rows = [
