@@ -88,12 +88,15 @@ def power_cut(chain, server):
 
 @step(lambda chain: [(server,) for server in sorted(chain.off)], weight=4)
 def power_on(chain, server):
-    """Start a server. Its shop must come back from what the server holds, with or without a line."""
-    had_started = bool(chain.record.starts(server))
     chain.power_on(server)
+    expect_shop(chain, server)
+
+
+def expect_shop(chain, server):
+    """After a boot, the shop must come back from what the server holds, with or without a line."""
     _note_reachability(chain)
     answers = chain.clients[site_of(server)].answers
-    if had_started and not chains.until(lambda: answers[server], 120):
+    if chain.record.starts(server) and not chains.until(lambda: answers[server], 120):
         chain.record.violations.append(
             f"P5: the shop on {server} did not start after the server was switched on"
         )

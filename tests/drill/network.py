@@ -83,12 +83,20 @@ def add_site(site, number):
 def add_machine(name, site, number):
     _create(name)
     _ip(site, f"link add {name} type veth peer name eth0 netns {name}", f"link set {name} master lan up")
+    add_address(name, site, number)
+
+
+def add_address(machine, site, number):
     _ip(
-        name,
+        machine,
         f"address add {address(site, number)}/24 dev eth0",
         "link set eth0 up",
         f"route add default via {address(site, -9)}",
     )
+
+
+def remove_address(machine):
+    _ip(machine, "address flush dev eth0")
 
 
 def set_line(site, state):

@@ -1,4 +1,4 @@
-"""A short drill with a fixed seed: a branch behind NAT loses its line, misses a staged release, and returns."""
+"""A short drill with fixed steps: a branch behind NAT loses its line, misses a staged release, and returns."""
 
 import json
 import subprocess
@@ -11,7 +11,8 @@ import pytest
 @pytest.mark.programs
 def test_the_promises_hold_in_a_short_drill(tmp_path, pytestconfig):
     report = tmp_path / "report.json"
-    command = [sys.executable, "-m", "tests.drill", "--seed", "22", "--steps", "3", "--report", report]
+    steps = "line north cut; release all staged; reconnect north"
+    command = [sys.executable, "-m", "tests.drill", "--seed", "22", "--replay", steps, "--report", report]
     done = subprocess.run(command, cwd=pytestconfig.rootpath, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
     counts = json.loads(report.read_text())["counts"]
