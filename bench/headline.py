@@ -28,7 +28,8 @@ PEERS = {
     TREE: "Bare tree in Python",
     "tree-c": "Bare tree in C",
 }
-HEADLINE = ("apply_ms", "rollout_ms", "server_memory_bytes")
+BRANCHES = "branches"
+HEADLINE = ("one_ms", "all_ms", "release_ms")
 MEMORY = {
     "agent_bytes": "The server agent",
     "worker_bytes": "Each worker process",
@@ -37,6 +38,18 @@ MEMORY = {
     "early_program_bytes": "Each program, with its share of a fork server that is still running",
     "total_bytes": "The whole server",
 }
+
+
+KV = {
+    "CPU time per put, one member, 64 clients": ("puts of 100 bytes, 64 clients", "server_cpu_us_per_put"),
+    "CPU time per put, one member, one client": ("puts of 100 bytes, 1 clients", "server_cpu_us_per_put"),
+    "CPU time per get, one member, 64 clients": ("gets of 100 bytes, 64 clients", "server_cpu_us_per_get"),
+    "CPU time per get, one member, one client": ("gets of 100 bytes, 1 clients", "server_cpu_us_per_get"),
+    "Write outage after the leader of three members is killed": ("leader killed", "writes_stopped_s"),
+    "Write outage after the leader is frozen": ("leader frozen", "writes_stopped_s"),
+    "Write outage when the leader is paused for 3 s": ("leader paused for 3 s", "writes_stopped_s"),
+}
+"""The end of the case and the name of the figure for each row."""
 
 
 class UnusableError(errors.TiercastError):
@@ -67,13 +80,13 @@ class Folder:
                 return row
         raise UnusableError(f"{name}.jsonl has no figures for {system} with the transport {transport}")
 
-    def chain(self) -> Sequence[measures.Measure]:
-        """Return the figures of `bench chain`. Raises `UnusableError` if they are missing or were measured on a
+    def figures(self, name: str) -> Sequence[measures.Measure]:
+        """Return the figures in a result file. Raises `UnusableError` if they are missing or were measured on a
         loaded machine.
         """
-        figures = self.read(chain_table.BENCH).figures
+        figures = self.read(name).figures
         if any(measure.loaded for measure in figures):
-            raise UnusableError(f"{chain_table.BENCH}.jsonl was measured on a loaded machine")
+            raise UnusableError(f"{name}.jsonl was measured on a loaded machine")
         return figures
 
 
@@ -90,9 +103,16 @@ def _task(row: results.Row) -> str:
     return f"a {results.size(kind.document_bytes)} change to {kind.agents:,} servers at {kind.sites} sites"
 
 
-def _chain(folder: Folder, names: Iterable[str] = chain_table.TITLES) -> str:
-    head, *rows = chain_table.arranged(folder.chain(), names)
-    machine = folder.read(chain_table.BENCH).where
+def _chain(folder: Folder) -> str:
+    return _captioned(folder, chain_table.BENCH, chain_table.arranged(folder.figures(chain_table.BENCH)))
+
+
+def _branches(folder: Folder, names: Iterable[str] = chain_table.DAY_TITLES) -> str:
+    return _captioned(folder, BRANCHES, chain_table.of_day(folder.figures(BRANCHES), names))
+
+
+def _captioned(folder: Folder, name: str, table: list[list[str]]) -> str:
+    (head, *rows), machine = table, folder.read(name).where
     caption = "" if machine is None else f"\n\nThe machine had {machine.cores} cores ({machine.machine})."
     return markdown.table(head, rows) + caption
 
@@ -146,12 +166,45 @@ def _memory(folder: Folder) -> str:
     return markdown.table((figures[0].case, "Proportional memory (PSS)"), lines)
 
 
+def _value(figures: Iterable[measures.Measure], system: str, ending: str, figure: str) -> str:
+    """Return a figure with its unit, or a dash if it was not measured."""
+    for one in figures:
+        if one.case.startswith(f"{system}, ") and one.case.endswith(ending) and one.figure == figure:
+            unit = "µs" if "_us" in figure else figure.rpartition("_")[2]
+            return f"{one.value:,.{int(unit == 's')}f} {unit}"
+    return "-"
+
+
+def _kv(folder: Folder) -> str:
+    figures = measures.medians(folder.figures("kv"))
+    rows = [
+        (title, *(_value(figures, system, *key) for system in ("tiercast etcd listener", "etcd")))
+        for title, key in KV.items()
+    ]
+    return markdown.table(("Measurement", "Tiercast", "etcd"), rows)
+
+
+def _lines(folder: Folder) -> str:
+    figures = measures.medians(folder.figures("lines"))
+    lines = dict.fromkeys(one.case.partition("; ")[2] for one in figures if one.figure == "converged_ms")
+    columns = [(system, "converged_ms") for system in ("tiercast", "etcd", "nats")]
+    columns.append(("tiercast", "reconnect_current_ms"))
+    rows = [
+        (line.capitalize(), *(_value(figures, system, f"; {line}", figure) for system, figure in columns))
+        for line in lines
+    ]
+    return markdown.table(("Line", "Tiercast", "etcd", "NATS", "Tiercast catches up after an outage"), rows)
+
+
 BLOCKS: Mapping[str, Callable[[Folder], str]] = {
-    "headline": functools.partial(_chain, names=HEADLINE),
+    "headline": functools.partial(_branches, names=HEADLINE),
+    "branches": _branches,
     "chain": _chain,
     "agents": _agents,
     "full": _full,
     "memory": _memory,
+    "kv": _kv,
+    "lines": _lines,
 }
 
 

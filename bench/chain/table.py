@@ -44,8 +44,8 @@ def case(system: str, sites: int) -> str:
     return f"{system}, {sites:,} sites"
 
 
-def arranged(figures: Sequence[measures.Measure], names: Iterable[str] = TITLES) -> list[list[str]]:
-    """Return the head and the rows of the table of medians. `names` selects the rows."""
+def arranged(figures: Sequence[measures.Measure]) -> list[list[str]]:
+    """Return the head and the rows of the table of medians."""
     medians = {(measure.case, measure.figure): measure for measure in measures.medians(figures)}
     cases = list(dict.fromkeys(measure.case for measure in figures))
 
@@ -57,7 +57,7 @@ def arranged(figures: Sequence[measures.Measure], names: Iterable[str] = TITLES)
             return f"{_words(measure)} ({measure.value / first.value:.2f} times)"
         return _words(measure)
 
-    rows = [[TITLES[name], *(cell(column, name) for column in cases)] for name in names]
+    rows = [[TITLES[name], *(cell(column, name) for column in cases)] for name in TITLES]
     return [["One changed variable", *cases], *rows]
 
 

@@ -52,7 +52,7 @@ class Tiercast:
     def start(self, release: pathlib.Path) -> None:
         servers.start_office(self._world, branches.OFFICE)
         self.upload(0, release)
-        self._apply(branches.Wanted(), "none")
+        self._apply(branches.Wanted(), "reachable")
         with concurrent.futures.ThreadPoolExecutor(os.cpu_count()) as pool:
             for place in pool.map(self._join, branches.places(self._count)):
                 self._world.start(place.name)

@@ -1,11 +1,11 @@
 #!/bin/bash
 # Regenerates a folder of results, unattended. Run it on a machine that has nothing else to do.
-#   bench/results/measure.sh two-cores               all sections; 25 minutes on two cores
-#   bench/results/measure.sh two-cores headline      the figures of README.md and the first tables of docs/bench.md
+#   bench/results/measure.sh two-cores               all sections
+#   bench/results/measure.sh two-cores headline      the figures of README.md and docs/bench.md
 #   bench/results/measure.sh two-cores herd idle     only these sections; the other files stay
 #   bench/results/measure.sh two-cores pages         measures nothing, and only renders the saved results again
 #   bench/results/measure.sh /tmp/try quick [...]    the same at tiny sizes, to test the script
-#   MINUTES=60 bench/results/measure.sh ...          for a slower machine; sections that would end later are skipped
+#   MINUTES=90 bench/results/measure.sh ...          for a slower machine; sections that would end later are skipped
 # A section that fails leaves a log and keeps its previous result. The other sections still run.
 set -u -o pipefail
 folder=${1:?specify a folder, as in: $0 two-cores}
@@ -14,7 +14,7 @@ cd "$(dirname "$0")/../.."
 case $folder in /*) into=$folder ;; *) into=bench/results/$folder ;; esac
 bench=(.venv/bin/tiercast bench)
 [ -x "${bench[0]}" ] || { echo "${bench[0]} does not exist; \`make test\` or \`make demo\` creates it" >&2; exit 1; }
-last=$((${MINUTES:-40} * 60 - 10)) longest=360  # the limits for the whole run and for one section, in seconds
+last=$((${MINUTES:-60} * 60 - 10))  # the limit for the whole run, in seconds
 failed=0
 
 if [ "${1:-}" = quick ]; then
@@ -23,14 +23,14 @@ if [ "${1:-}" = quick ]; then
   growth="--servers 10,20,40 --sites 1,2,4 --document-sizes 1KiB,4KiB,16KiB --at-servers 20 --at-sites 2 --revisions 1"
   herd="--servers 40 --rounds 1" idle="--servers 40 --sites 4 --seconds 2" documents="--servers 20,40 --rounds 1"
   convergence="--revisions 1" kv="--seconds 0.2 --events 50 --watchers 50 --changes 2 --failovers 0" store="--rounds 1 --seconds 0.1"
-  chain="--sites 3 --sites 5 --changes 1"
+  chain="--sites 3 --sites 5 --changes 1" branches="--branches 2 --changes 1 --idle-seconds 1"
   lines="--servers 4 --sites 2 --only change --revisions 1 --line 80ms,256kbit" lines_large=$lines
 else
   tree="--servers 1000 --sites 10" small=1KiB middle=64KiB large=1MiB revisions="30 10 3 8" many=10000
   growth="--revisions 8"
   herd="--servers 1000 --rounds 2" idle="--servers 1000 --sites 10 --seconds 15" documents="--rounds 2"
   convergence="--revisions 10" kv="--seconds 3 --failovers 3" store="--rounds 1 --seconds 1"
-  chain="--changes 5"
+  chain="--changes 5" branches="--branches 100 --changes 1 --uplink 20Mbit"
   lines="--servers 100 --sites 10"
   lines_large="--servers 1000 --sites 10 --only change --line 80ms --line 80ms,256kbit --line 600ms,256kbit"
 fi
@@ -46,6 +46,9 @@ section propagation-1KiB  propagation $tree --document-size $small --revisions $
 section full-1KiB         propagation $tree --document-size $small --revisions $of_ours --mode full --tls --rounds 1
 section chain             chain $chain
 section footprint         footprint
+section kv                kv $kv
+section lines             lines $lines --peers etcd,nats
+section branches          chain $branches
 headline=("${sections[@]}")
 section propagation-64KiB propagation $tree --document-size $middle --change both --revisions $of_middle --mode lean --peers all --also-tls
 section propagation-1MiB  propagation $tree --document-size $large --change both --revisions $of_large --mode lean --peers all \
@@ -55,11 +58,9 @@ section full-64KiB        propagation $tree --document-size $middle --change bot
 section growth      growth $growth
 section herd        herd $herd --loop both
 section idle        idle $idle
-section lines       lines $lines --peers etcd,nats
 section lines-1000  lines $lines_large
 section documents   documents $documents
 section convergence convergence $convergence
-section kv          kv $kv
 section store       store $store
 section propagation-10000 propagation --servers $many --sites 10 --document-size $small --revisions $of_ours --mode lean \
   --peers tree-c,tree-python,etcd --also-tls --rounds 1
@@ -78,7 +79,8 @@ done
 mkdir -p "$into" || exit 1
 
 for name in "${wanted[@]}"; do
-  began=$SECONDS room=$((last - SECONDS))
+  began=$SECONDS room=$((last - SECONDS)) longest=360
+  [ "$name" != branches ] || longest=1800
   rm -f "$into/$name.log" "$into/$name.partial"
   if [ $room -lt 45 ]; then
     echo "== $name: skipped after $SECONDS s"; failed=$((failed + 1)); continue

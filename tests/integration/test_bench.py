@@ -12,6 +12,7 @@ import pytest
 
 from bench import links, measures
 from bench import saved as saving
+from bench.chain import table
 from bench.propagation import cpu_load, program, run, running_system, workload
 from bench.propagation.report import results
 from coordinator import errors
@@ -204,3 +205,29 @@ def test_the_bench_of_the_api_measures_what_it_says() -> None:
     found = saving.of(done.stdout.decode().splitlines(), "api").figures
     assert len(found) == 13 * 3
     assert all(one.value > 0 for one in found)
+
+
+@pytest.mark.system
+@pytest.mark.timeout(600)
+def test_real_branches_get_two_changes_and_a_release_through_a_limited_uplink():
+    options = (
+        "--branches",
+        "2",
+        "--changes",
+        "1",
+        "--idle-seconds",
+        "0.1",
+        "--uplink",
+        "20Mbit",
+        "-o",
+        "json",
+    )
+    done = subprocess.run(
+        [sys.executable, "-P", "-c", COMMAND, "chain", *options], capture_output=True, text=True, check=False
+    )
+    assert done.returncode == 0, done.stderr
+    figures = saving.of(done.stdout.split("\n"), "branches").figures
+    values = {one.figure: one.value for one in figures if one.case == "Tiercast, 2 branches"}
+    assert values.keys() >= table.DAY_TITLES.keys()
+    assert values["release_needed_ms"] == 1600
+    assert values["all_cpu_us"] >= values["all_office_cpu_us"] > 0

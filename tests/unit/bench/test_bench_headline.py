@@ -22,17 +22,34 @@ def save(folder, name, times_ms, foreign=0.0):
     (folder / f"{name}.jsonl").write_text("\n".join(map(results.line, lines)))
 
 
-def save_chain(folder, foreign=0.0):
-    figures = (
-        ("Tiercast, 3 sites", "server_cpu_us", 20_000),
-        *(("Tiercast, 100 sites", "server_cpu_us", value) for value in (29_000, 30_000, 90_000)),
-        ("etcd, 100 sites", "rollout_ms", 2.5),
-    )
+CHAIN = (
+    ("Tiercast, 3 sites", "server_cpu_us", 20_000),
+    *(("Tiercast, 100 sites", "server_cpu_us", value) for value in (29_000, 30_000, 90_000)),
+    ("etcd, 100 sites", "rollout_ms", 2.5),
+)
+BRANCHES = (
+    ("Tiercast, 100 branches", "all_ms", 4000),
+    ("Tiercast, 100 branches", "all_cpu_us", 6e6),
+    ("Salt, 100 branches", "all_ms", 50_000),
+)
+KV = (
+    ("tiercast https, puts of 100 bytes, 1 clients", "server_cpu_us_per_put", 1500),
+    ("tiercast etcd listener, puts of 100 bytes, 1 clients", "server_cpu_us_per_put", 557),
+    ("etcd, 3 members, leader frozen", "writes_stopped_s", 1.21),
+)
+LINES = (
+    ("tiercast, 100 agents; 600 ms, 256 kbit/s, 1% loss", "converged_ms", 1644),
+    ("tiercast, 100 agents; 600 ms, 256 kbit/s", "converged_ms", 642),
+    ("nats, 100 agents; 600 ms, 256 kbit/s", "converged_ms", 973),
+)
+
+
+def save_chain(folder, foreign=0.0, file="chain", figures=CHAIN):
     lines = [
         measures.line(measures.Measure(bench="chain", case=case, figure=name, value=value, foreign=foreign))
         for case, name, value in figures
     ]
-    (folder / "chain.jsonl").write_text("\n".join(lines))
+    (folder / f"{file}.jsonl").write_text("\n".join(lines))
 
 
 def test_every_block_is_rendered_and_each_ratio_comes_from_one_run(tmp_path):
@@ -43,13 +60,20 @@ def test_every_block_is_rendered_and_each_ratio_comes_from_one_run(tmp_path):
     save(tmp_path, headline.FULL, {("tiercast", "tls"): 777.0})
     shutil.copy(ROOT / "bench/results/two-cores/footprint.jsonl", tmp_path)
     save_chain(tmp_path)
+    save_chain(tmp_path, file=headline.BRANCHES, figures=BRANCHES)
+    save_chain(tmp_path, file="kv", figures=KV)
+    save_chain(tmp_path, file="lines", figures=LINES)
     pages = [pathlib.Path(shutil.copy(ROOT / name, tmp_path)) for name in ("README.md", "docs/bench.md")]
     assert headline.update(tmp_path, pages) == []
     readme, manual = (page.read_text() for page in pages)
-    assert "| From the activation to the last acknowledgement | - | - | 2.5 ms |" in readme
+    assert "| A change everywhere: time | 4.0 s | 50.0 s | 0.08 |" in readme
+    assert "| A change everywhere: CPU time of all machines | 6.0 s | - | - |" in manual
     assert "| The product's agents, mutual TLS | 58 ms | 2.9 |" in manual
     assert "| Minimal agents, no TLS | 44 ms | 1.1 |" in manual
     assert "777 ms" in manual
+    assert "| CPU time per put, one member, one client | 557 µs | - |" in manual
+    assert "| Write outage after the leader is frozen | - | 1.2 s |" in manual
+    assert "| 600 ms, 256 kbit/s | 642 ms | - | 973 ms | - |" in manual
     assert "| Branch server at another site: CPU time | 20 ms | 30 ms (1.50 times) | - |" in manual
     assert "| From the activation to the last acknowledgement | - | - | 2.5 ms |" in manual
     assert all(f"<!-- figures: {name} -->" in readme + manual for name in headline.BLOCKS)
