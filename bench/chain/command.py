@@ -120,7 +120,7 @@ def _bytes_per_s(bandwidth: str, count: int) -> float:
     try:
         bytes_per_s = units.bytes_per_s(bandwidth)
     except ValueError:
-        raise errors.UsageError("--uplink must be a bandwidth such as 256kbit or 20Mbit") from None
+        raise errors.UsageError(f"--uplink must be {units.BANDWIDTH_FORM}") from None
     if bytes_per_s * branches.COMMAND_S / 2 < count * branches.RELEASE_BYTES:
         raise errors.UsageError(
             f"--uplink is too slow: the release would take more than {branches.COMMAND_S / 2:g} s",
