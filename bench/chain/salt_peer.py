@@ -1,7 +1,8 @@
 """Runs a chain of real branches with Salt: one master, and one minion for each branch.
 
 The state writes a settings file and a release, and signals the branch's program if either has changed. Salt runs with
-its defaults, except that it looks up no host names and has longer timeouts, because all minions share one machine.
+its defaults, except that it looks up no host names, logs when a minion is ready, and has longer timeouts, because all
+minions share one machine.
 """
 
 import json
@@ -20,6 +21,7 @@ from bench.chain import branches, servers, table
 from bench.demo import addresses, cluster, observe
 
 PORTS = (4505, 4506)
+_READY = b"Minion is ready to receive requests"
 _STATE = """\
 {% import_json "wanted.json" as wanted %}
 settings:
@@ -56,6 +58,7 @@ class Salt:
         self._world, self._commands, self._places = world, commands, branches.places(count)
         self._office, self._states = world.directory(branches.OFFICE.name), world.root / "states"
         self.office_pid = 0
+        self._starting: set[str] = set()
 
     def start(self, release: pathlib.Path) -> None:
         self._states.mkdir()
@@ -70,15 +73,28 @@ class Salt:
         )
         for place in self._places:
             self._start_minion(place)
+            self._await_minions(starting=os.cpu_count() or 1)
+        self._await_minions(starting=0)
         pending = {place.name for place in self._places}
 
         def have_responded() -> bool:
-            pending.difference_update(self._call(sorted(pending), 10, "test.ping"))
+            pending.difference_update(self._call(sorted(pending), 10 + len(pending), "test.ping"))
             return not pending
 
         servers.until(have_responded, "Salt's minions did not start", branches.COMMAND_S)
         self.upload(0, release)
         self.apply(branches.Wanted(), only_first=False)
+
+    def _await_minions(self, *, starting: int) -> None:
+        """Wait until at most `starting` minions are not ready. Minions that all start together time out."""
+
+        def are_few() -> bool:
+            self._starting = {
+                one for one in self._starting if _READY not in self._world.log(one).read_bytes()
+            }
+            return len(self._starting) <= starting
+
+        servers.until(are_few, "Salt's minions did not start", branches.COMMAND_S / 5)
 
     def _start_minion(self, place: addresses.Place) -> None:
         root, pem = self._world.directory(place.name), serialization.Encoding.PEM
@@ -96,12 +112,15 @@ class Salt:
             "id": place.name,
             "master": branches.OFFICE.address,
             "grains": {"shop": str(root), "program": self._world.beside[-1].pid},
+            "log_level": "info",
+            "log_level_logfile": "warning",
             "auth_timeout": 120,
             "request_channel_timeout": 600,
             "return_retry_timer": 120,
             "return_retry_timer_max": 180,
         }
         self._launch("minion", place, settings)
+        self._starting.add(place.name)
 
     def _launch(self, kind: str, place: addresses.Place, settings: Mapping[str, object]) -> int:
         root = self._world.directory(place.name)
