@@ -1,6 +1,6 @@
 """A copy of a branch server's disk boots beside the original."""
 
-import shutil
+import subprocess
 
 from tests.drill import chain as chains
 from tests.drill import faults, network
@@ -19,9 +19,10 @@ def clone_disk(chain, server):
     number = chain.notes["clones"] = chain.notes.get("clones", 0) + 1
     copy = f"copy{number}"
     faults.power_cut(chain, server)
+    subprocess.run(["cp", "--archive", chain.root / server, chain.root / copy], check=True)
     # The machines share a kernel, so the copy would stop the programs in the original's cgroups.
-    ignored = shutil.ignore_patterns("*.sock", "control-group")
-    shutil.copytree(chain.root / server, chain.root / copy, symlinks=True, ignore=ignored)
+    for record in list((chain.root / copy).rglob("control-group")):
+        record.unlink()
     faults.power_on(chain, server)
     network.add_machine(copy, site_of(server), 100 + number)
     chains.until(lambda: chain.run("exec", "--on", server, "--", "true").returncode == 0, 90)
