@@ -204,7 +204,7 @@ def _must_keep(records, role, setting, old, new):
         if asking and one.number >= asking[0].number and changes.can_undo(one)
     ]
     causes = asking[:1] + [
-        one for one in asking if undos and one.number > undos[0]
+        one for one in asking if (undos and one.number > undos[0]) or _replaces(one, asking[0])
     ]  # an undone change starts anew
     if changes.undoing(records, role, setting, old, new):
         causes.append(
@@ -214,6 +214,13 @@ def _must_keep(records, role, setting, old, new):
         return False
     later = [one for one in records.accepted() if one.number > min(cause.number for cause in causes)]
     return not any("skip" in one.words or ("--now" in one.words and one.kind != "release") for one in later)
+
+
+def _replaces(request, earlier):
+    """Return whether a request has taken the place of a staged rollout, and has announced that it takes no turns."""
+    return (
+        request.option("replace") and earlier.option("stages") and "all replicas together" in request.output
+    )
 
 
 def _check_keep(records, stopped):
