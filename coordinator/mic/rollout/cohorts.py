@@ -77,6 +77,15 @@ def divide(layout: Layout, members: Collection[Member], version: names.Version) 
     return (*cohorts, records.Cohort(REST, tuple(member.id for unit in rest for member in unit)))
 
 
+def unreachable_stages(layout: Layout, members: Collection[Member], version: names.Version) -> list[str]:
+    """Return the named stages that a lenient layout omits although the change affects their servers."""
+    offline = {selector for member in members if not member.online for selector in _selectors(member)}
+    if not layout.lenient or offline.isdisjoint(layout.stages):
+        return []
+    omitted = offline - {cohort.text for cohort in divide(layout, members, version)}
+    return [stage for stage in layout.stages if stage in omitted]
+
+
 def divide_upgrade(
     layout: Layout, members: Collection[Member], version: names.Version, leader: str
 ) -> tuple[tuple[records.Cohort, ...], int]:

@@ -193,13 +193,19 @@ def warnings(
     plan: transition.Plan,
 ) -> Iterator[transition.Warned]:
     """Yield a warning if default stages cannot protect a change, or if a new site has to wait for the stages."""
-    if not policy.stages or plan.refusals or not affected(ctx, document, plan.difference):
+    if not policy.stages or plan.refusals or not (members := affected(ctx, document, plan.difference)):
         return
     if obstacle := _obstacle_to_stages(ctx, document, plan.difference, is_migration=False):
         if policy.lenient:
             message = f"the stages are omitted, because {obstacle}; to stage the rest of the change, apply that part separately"
             yield transition.Warned("stages", message)
-    elif new := sorted(document.sites.keys() - ctx.state.document.sites.keys()):
+        return
+    layout = cohorts.Layout(policy.stages, policy.lenient, policy.by_site)
+    for stage in cohorts.unreachable_stages(layout, _without_frozen(ctx, policy, members), ctx.state.version):
+        cause = "offline or frozen" if policy.skip_frozen else "offline"
+        message = f"the stage {stage} is omitted, because its servers are {cause}; they will not test the change before the other servers"
+        yield transition.Warned("stages", message)
+    if new := sorted(document.sites.keys() - ctx.state.document.sites.keys()):
         message = f"new sites start their roles in the last stage: {wording.listing(new)}"
         yield transition.Warned("stages", f"{message}; to open them earlier, apply them before the rest")
 

@@ -31,7 +31,7 @@ def check_start(records, run):
         is_early = canaries and run.site not in canaries
     if not is_early:
         return
-    if "stages are omitted" in request.output:
+    if "stages are omitted" in request.output or f"the stage {first} is omitted" in request.output:
         records.excuse("P2: the command has warned about the stages")
         return
     raise BrokenPromiseError("P2", f"{run.role} was restarted before the stage `{first}` had passed")

@@ -74,3 +74,11 @@ async def test_a_change_that_cannot_be_staged_warns_and_keeps_its_turns(chain):
     response = await chain.change(document("v2", rollout=PILOT, change=with_second_relay))
     assert any(warning.startswith("stages: the stages are omitted") for warning in response["warnings"])
     assert (await chain.dark_sites(24), chain.versions()) == (set(), "v2 v2 v2 v2 v2 v2")
+
+
+@pytest.mark.parametrize(("offline", "warns"), [("a", True), ("b", False)], ids=["canary", "other"])
+async def test_the_plan_says_that_an_offline_default_stage_is_omitted(chain, offline, warns):
+    await chain.set_line(offline, is_up=False)
+    response = await chain.change(document("v2", rollout=PILOT))
+    warning = "stages: the stage label:ring=pilot is omitted, because its servers are offline;"
+    assert any(one.startswith(warning) for one in response["warnings"]) == warns
