@@ -2,7 +2,7 @@
 
 import math
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 
 import msgspec
 
@@ -92,7 +92,7 @@ class Observer:
         counted = await _replicas(ctx, record)
         ready: dict[names.ServerName, list[restart_gate.Replica]] = {}
         for replica in counted:
-            if replica.health is restart_gate.Health.READY:
+            if replica.health in {restart_gate.Health.READY, restart_gate.Health.RESTARTING}:
                 ready.setdefault(replica.server, []).append(replica)
         target = ctx.state.content.target
         window = None if target is None else target.content.window
@@ -250,9 +250,25 @@ async def _replicas(ctx: context.RequestContext, record: Record) -> tuple[restar
     }
     # The revision may remove or rename a replica, so the replicas of these servers come from the new document.
     return (
-        *(one for one in counted if one.server not in started),
+        *_with_owed_restarts(view, (one for one in counted if one.server not in started)),
         *(one for one in replicas.census(ctx, sets, wanted, not_ready) if one.server in started),
     )
+
+
+def _with_owed_restarts(
+    view: convergence.Convergence, counted: Iterable[restart_gate.Replica]
+) -> Iterator[restart_gate.Replica]:
+    """Count a replica as restarting if its server may get its turn for an earlier change at any moment."""
+    due = {
+        entry.name
+        for server, entry in view.asked.items()
+        if view.defers(server)
+        and (ack := view.facts[server].ack) is not None
+        and ack.code in {messages.TURN_PENDING, messages.REPLICAS_DOWN}
+    }
+    for replica in counted:
+        is_due = replica.health is restart_gate.Health.READY and replica.server in due
+        yield msgspec.structs.replace(replica, health=restart_gate.Health.RESTARTING) if is_due else replica
 
 
 def _stops(sets: Iterable[str], ready: Iterable[restart_gate.Replica]) -> replicas.Stops:
