@@ -24,6 +24,7 @@ class ProcessParams(role.Params, frozen=True):
     reload: str | None = None
     ready: Ready | None = None
     stateful: bool = False
+    identity: str | None = None
     artifacts: Mapping[str, str] = {}
 
 
