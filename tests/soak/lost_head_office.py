@@ -158,6 +158,10 @@ class _Chain:
         rows = [] if result.code else json.loads(result.out)
         return any((row["server"], row["sync"]) == ("hq1", "converged") for row in rows)
 
+    def has_branches(self) -> bool:
+        """Return whether the document with the branches is active. A join token takes its address from it."""
+        return "b1-a" in self._attempt("servers", "-o", "json").out
+
     def join(self, server: str, address: str) -> None:
         site = server.partition("-")[0]
         self.local(server, *self.run("token", "create", "--server", server).split()[2:], site=site)
@@ -218,6 +222,7 @@ def _found(chain: _Chain) -> None:
     chain.run("secret", "put", "backup/passphrase", "--from-file", chain.passphrase)
     chain.put_secret("password", "first")
     chain.release(1)
+    town.until(chain.has_branches, "the document is active", WITHIN_S)
     town.until(chain.is_head_office_ready, "the web role has restarted", WITHIN_S)
     for server, address in (("b1-a", "192.168.1.11"), ("b1-b", "192.168.1.12"), ("b2-a", "192.168.1.11")):
         chain.join(server, address)
