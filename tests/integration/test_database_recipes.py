@@ -70,8 +70,13 @@ def test_postgresql_keeps_unlogged_tables_synchronous_commits_and_its_password()
         has_password = "select rolpassword is not null from pg_authid where rolname = 'postgres'"
         until(lambda: sql("n2", has_password) == "t", "the standby has the password")
 
-        assert sql("n2", "alter system set synchronous_standby_names = ''") == "ALTER SYSTEM"
-        assert sql("n2", "select pg_reload_conf()") == "t"
+        def is_overridden():
+            sql("n2", "alter system set synchronous_standby_names = ''")
+            sql("n2", "select pg_reload_conf()")
+            return sql("n2", "select current_setting('synchronous_standby_names') = ''") == "t"
+
+        assert sql("n1", "select current_setting('synchronous_standby_names')") == "standby"
+        until(is_overridden, "the standby has the emergency setting")
         for role, active, standby in (("db2", "n2", "n1"), ("db1", "n1", "n2")):
             site.run("switchover", "db", "--to", role, "--yes")
             assert site.settle() == (active, standby)
