@@ -1,6 +1,7 @@
 """A branch server boots with a full disk, or before it has its address."""
 
 import contextlib
+import re
 import shutil
 import subprocess
 import time
@@ -40,7 +41,8 @@ def boot_with_full_disk(chain, server):
     faults.power_cut(chain, server)
     with _full_disk(chain.root / server):
         faults.power_on(chain, server)
-        if not chains.until(lambda: f"of {server} is" in chain.run("status").stdout, 120):
+        problem = re.compile(rf"the disk \S+ of {server} is")
+        if not chains.until(lambda: problem.search(chain.run("status").stdout), 120):
             chain.record.violations.append(f"P4: the status does not report the full disk of {server}")
         faults.power_cut(chain, server)
     faults.power_on(chain, server)
