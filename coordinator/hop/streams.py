@@ -80,6 +80,7 @@ class Stream:
         `IdentityError`.
         """
         self._reader, self._writer, self._own, self._service = reader, writer, own, service
+        self._received = bytearray()
         try:
             self.peer = own.peer(writer.transport)
         except errors.IdentityError:
@@ -91,8 +92,8 @@ class Stream:
         connection has failed.
         """
         try:
+            self._writer.write(len(data).to_bytes(HEADER_BYTES, "big") + data)  # one TLS record, if it fits
             async with asyncio.timeout(self._service.silent_s):
-                self._writer.writelines((len(data).to_bytes(HEADER_BYTES, "big"), data))
                 await self._writer.drain()
         except (OSError, TimeoutError) as error:
             raise _connection_lost_error(error) from error
@@ -117,15 +118,16 @@ class Stream:
         """Read `size` bytes. The timeout applies to periods of silence, not to the total time, because the
         network may be slow.
         """
-        parts = []
-        while size:
+        received = self._received
+        while len(received) < size:
             async with asyncio.timeout(self._service.silent_s):
-                part = await self._reader.read(min(size, BUFFER_BYTES))
+                part = await self._reader.read(BUFFER_BYTES)
             if not part:
                 raise EOFError("closed")
-            parts.append(part)
-            size -= len(part)
-        return b"".join(parts)
+            received += part
+        data = bytes(memoryview(received)[:size])
+        del received[:size]
+        return data
 
     def close(self) -> None:
         """Close the connection. Data that was already sent is still delivered if the peer keeps reading."""

@@ -171,7 +171,8 @@ class Host:
             self._lacking = awaiting
             self._awaiting = tuple(item for item in self._awaiting if item.name in awaiting)
             self._inbox.append(events.Awaiting(awaiting))
-        self._inbox.append(events.Tick())
+        if self._inbox or (deadline is not None and self._clock.monotonic() >= deadline):
+            self._inbox.append(events.Tick())
 
     def _take(self, event: events.Input, tasks: anyio.abc.TaskGroup) -> None:
         for output in self._machine.handle(event, self._clock.monotonic()):

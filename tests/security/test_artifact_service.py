@@ -1,13 +1,15 @@
 """A coordinator, a site relay and servers with real TLS connections: who is served, how often, and how fast."""
 
+import contextlib
 import random
 import time
 
 import anyio
 import pytest
 
-from coordinator.artifacts import admission, messages, store
-from coordinator.hop import credentials, serve
+from coordinator import errors
+from coordinator.artifacts import admission, messages, store, transfer
+from coordinator.hop import credentials, serve, streams
 from coordinator.hop.artifacts import depot, download, replication, service
 from coordinator.host import clock
 from tests.security import cluster
@@ -167,3 +169,38 @@ async def test_a_relay_serves_its_cache_without_the_coordinator_and_replaces_a_d
     cached = relay.store.pack(tree.digest)
     cached.write_bytes(cached.read_bytes().replace(DATA[:8], bytes(8)))
     await tree.fetch(tree.depot("c2", address))
+
+
+async def test_a_cancelled_download_keeps_every_byte_that_has_arrived(tree, monkeypatch):
+    monkeypatch.setattr(download, "UNWRITTEN_S", 3600.0)
+    tree.bytes_per_s, client = 20_000, tree.depot("n2", tree.address)
+    job = client.fetch(tree.digest, "shop/1")
+    with anyio.fail_after(30):
+        while job.progress.done <= transfer.WINDOW_MIN_BYTES:
+            await job.wait(0.01)
+    job.scope.cancel()
+    await job.wait()
+    assert [file.stat().st_size for file in store.listing(client.store.partials)] == [job.progress.done]
+    tree.bytes_per_s = None
+    await tree.fetch(client)
+
+
+async def test_a_stream_separates_messages_that_arrive_together_or_in_parts(tree):
+    sent = [b"one", b"", DATA * 8, b"two"]
+
+    class Echo:
+        async def attend(self, connected, until):
+            stream = await streams.accept(connected, until, tree.coordinator.uplink.own)
+            with contextlib.closing(stream), contextlib.suppress(errors.UnreachableError):
+                while True:
+                    await stream.send(await stream.receive())
+
+    listener = await serve.serve("127.0.0.1", 0, tree.coordinator.uplink.own, None, strangers=Echo())
+    with contextlib.closing(
+        await streams.dial("127.0.0.1", listener.port, tree.depot("n2").uplink.own)
+    ) as own:
+        for message in sent:
+            await own.send(message)
+        received = [await own.receive() for _ in sent]
+    await listener.close("the test has ended")
+    assert received == sent

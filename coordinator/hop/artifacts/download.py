@@ -17,6 +17,9 @@ from coordinator.hop import link, streams
 from coordinator.host import logs
 from coordinator.support import endpoints
 
+UNWRITTEN_S = 2.0
+"""Small chunks are collected for this long, because the switch to a thread costs more than receiving one of them."""
+
 _LOG = logs.Log("artifacts")
 
 Address = streams.Address
@@ -91,6 +94,8 @@ class Download:
         self._first_source = 0
         """The number of the attempt (`Dial.source`) at which the preferred sources last changed."""
         self._received_bytes = 0
+        self._unwritten = bytearray()
+        self._write_at = 0.0
         self._logged = ""
 
     async def run(self) -> None:
@@ -131,7 +136,7 @@ class Download:
             case transfer.Open(offer):
                 return transfer.Opened(await anyio.to_thread.run_sync(self._open, offer))
             case transfer.Append(data):
-                await anyio.to_thread.run_sync(self._append, data)
+                await self._append(data)
                 return None
             case transfer.Install(offer):
                 await self._install(offer)
@@ -174,13 +179,22 @@ class Download:
         store.check_space(self._store.root, offer.size - size)
         return size
 
-    def _append(self, data: bytes) -> None:
+    async def _append(self, data: bytes) -> None:
+        self._unwritten += data
+        self._received_bytes += len(data)
+        now = self._uplink.clock.monotonic()
+        if len(self._unwritten) >= messages.CHUNK_BYTES or now >= self._write_at:
+            self._write_at = now + UNWRITTEN_S
+            await anyio.to_thread.run_sync(self._write)
+
+    def _write(self) -> None:
         assert self._file is not None
+        data, self._unwritten = self._unwritten, bytearray()
         self._file.write(data)
         self._file.flush()
-        self._received_bytes += len(data)
 
     async def _install(self, offer: messages.Offer) -> None:
+        await anyio.to_thread.run_sync(self._write)
         self._close()
         want, path = self._want, self._store.partial(offer.pack_id)
         try:
@@ -211,6 +225,6 @@ class Download:
         if self._stream is not None:
             self._stream.close()
         if self._file is not None:
-            with contextlib.suppress(OSError):  # the download resumes from the size of the file
-                self._file.close()
+            with contextlib.suppress(OSError), self._file:  # the download resumes from the size of the file
+                self._write()
         self._stream, self._file = None, None

@@ -161,6 +161,8 @@ class AtCoordinator:
         self._context, self._home, self._leader = context, home, leader
         self._known = home.content
         self._uplink: tuple[expansion.Expanded | None, float | None] = None, None
+        self._client_terms: dict[tuple[names.ServerName, names.SiteName], service.Terms] = {}
+        self._terms_document: expansion.Expanded | None = None
         self.depot = _depot(context, home, settings.Layout(context.server_directory).artifacts, self._route)
         policy = service.Policy(
             self._newest,
@@ -210,7 +212,15 @@ class AtCoordinator:
         )
 
     def _terms(self, client: objects.Admission) -> service.Terms:
-        document = self._document(client.site)
+        """Every chunk asks, so the terms are kept for as long as the document stays the same."""
+        document, key = self._document(client.site), (client.name, client.site)
+        if document is not self._terms_document:
+            self._terms_document, self._client_terms = document, {}
+        if key not in self._client_terms:
+            self._client_terms[key] = self._terms_in(document, client)
+        return self._client_terms[key]
+
+    def _terms_in(self, document: expansion.Expanded | None, client: objects.Admission) -> service.Terms:
         is_remote = client.site != self._context.site
         return service.Terms(
             bandwidth.bytes_per_s(document.document, client.site)
