@@ -4,6 +4,7 @@ These tasks need up to a few hundred MiB of memory and seconds of CPU time. A ch
 it exits, and never delays the heartbeats of its parent.
 """
 
+import gc
 import os
 import pathlib
 import signal
@@ -99,6 +100,7 @@ def _main() -> None:
         problem = translated(error) if isinstance(error, OSError) else error
         result = _Result(code=problem.code, message=problem.message)
     sys.stdout.buffer.write(msgspec.msgpack.encode(result))
+    gc.freeze()  # spares the collections of the interpreter's shutdown
 
 
 if __name__ == "__main__":

@@ -4,11 +4,14 @@ modules are being imported, prints no traceback.
 No module of this project may be imported before the signal handler is set.
 """
 
+import atexit
+import gc
 import os
 import signal
 from typing import NoReturn
 
 INTERRUPTED = 130
+COLLECT_AFTER = 100_000  # the imports create about as many objects, and none of them is garbage
 
 
 def main() -> NoReturn:
@@ -17,6 +20,8 @@ def main() -> NoReturn:
     handles_sigint = signal.getsignal(signal.SIGINT) is signal.default_int_handler
     if handles_sigint:
         signal.signal(signal.SIGINT, _end)
+    gc.set_threshold(COLLECT_AFTER)
+    atexit.register(gc.freeze)  # spares the collections of the interpreter's shutdown
     from coordinator.cli import main as command  # noqa: PLC0415 half of what there is to wait for
 
     if handles_sigint:

@@ -10,6 +10,10 @@ from coordinator.support import backoff
 
 PAUSE_MIN_S = 0.2
 PAUSE_MAX_S = 1.0  # a restart takes seconds, and a longer pause would add to them
+BRISK_S, PACE = 5.0, 0.1
+"""A wait that has lasted longer than `BRISK_S` leaves this share of the excess between two polls, up to `PAUSE_MAX_S`.
+The state of a large system changes all the time, and every poll costs the web role a TLS handshake.
+"""
 SLACK_S = 10.0  # the response to a long poll may arrive this much later than requested
 
 
@@ -58,6 +62,9 @@ class Poller:
                 yield view
                 if has_changed or clock.monotonic() - now >= PAUSE_MIN_S:
                     pauses = 0
+                    gap_s = min(PAUSE_MAX_S, PACE * (now - started - BRISK_S))
+                    if (left_s := now + gap_s - clock.monotonic()) > 0 and deadline - now > 2 * PAUSE_MAX_S:
+                        self._sleep(left_s)
                     continue
             pause_s = backoff.delay_s(pauses, PAUSE_MIN_S, PAUSE_MAX_S)
             self._sleep(min(pause_s, max(0.0, deadline - clock.monotonic())))
