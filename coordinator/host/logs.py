@@ -12,6 +12,7 @@ Invariants:
 
 import logging
 import os
+import re
 import sys
 import time
 import types
@@ -28,7 +29,7 @@ FLOOD_LINES = (
     100  # lines of one phrase in a window; 1,000 children may cause more, and a person reads no more
 )
 FLOOD_WINDOW_S = 10.0
-_SECRET_WORDS = ("secret", "token", "password", "private", "authorization")
+_SECRET_WORDS = re.compile("secret|token|password|private|authorization")
 _FACTS = "facts"
 _PRIORITIES = {logging.DEBUG: 7, logging.INFO: 6, logging.WARNING: 4, logging.ERROR: 3}
 
@@ -70,7 +71,10 @@ class Log:
 
     def _write(self, level: int, phrase: str, facts: dict[str, Fact], *, exception: bool = False) -> None:
         if self._logger.isEnabledFor(level):
-            self._logger.log(level, "%s", phrase, extra={_FACTS: self._facts | facts}, exc_info=exception)
+            logger, failure = self._logger, sys.exc_info() if exception else None
+            extra = {_FACTS: self._facts | facts}
+            # `Logger.log` would also search the stack for the caller, which no line shows.
+            logger.handle(logger.makeRecord(logger.name, level, "", 0, "%s", (phrase,), failure, extra=extra))
 
 
 class Flood(logging.Filter):
@@ -104,7 +108,7 @@ class JsonFormatter(logging.Formatter):
 
     def __init__(self, facts: Mapping[str, Fact]) -> None:
         super().__init__()
-        self._facts = facts
+        self._facts = {key: _redact(key, value) for key, value in facts.items()}
 
     def format(self, record: logging.LogRecord) -> str:
         line: dict[str, Fact] = {
@@ -113,7 +117,7 @@ class JsonFormatter(logging.Formatter):
             "log": record.name.removeprefix(f"{ROOT}."),
             "event": _event(record),
         }
-        line |= {key: _redact(key, value) for key, value in (*self._facts.items(), *_facts(record).items())}
+        line |= self._facts | {key: _redact(key, value) for key, value in _facts(record).items()}
         if record.exc_info:
             line["exception"] = _stack(record)
         return msgspec.json.encode(line).decode()
@@ -211,7 +215,7 @@ def _facts(record: logging.LogRecord) -> Mapping[str, Fact]:
 
 
 def _redact(key: str, value: Fact) -> Fact:
-    if any(word in key.lower() for word in _SECRET_WORDS):
+    if _SECRET_WORDS.search(key.lower()):
         return "[hidden]"
     if value is None or isinstance(value, bool | int | float):
         return value

@@ -212,9 +212,9 @@ class Shell:
             outputs += self._changed(now)
         if self.running.deferral.asks_for_time(now):
             outputs.append(events.ReadClock())
-        if self._is_routine(event, outputs):
-            if not isinstance(event, hop.Tick):
-                return tuple(outputs)  # a tick follows within a heartbeat
+        if _is_routine(event, outputs):
+            if self._is_at_rest and (isinstance(event, hop.Heard) or events.ReadClock() in outputs):
+                return tuple(outputs)  # the time follows at once, and a tick within a heartbeat
         elif outputs or not (isinstance(event, hop.Heard) and isinstance(event.frame, messages.Ack)):
             outputs += self._report_ack()  # accepted is reported before any process changes
         outputs += self._steer(now)
@@ -312,20 +312,14 @@ class Shell:
             return False
         return self._side(event.link) is not self.subscriber
 
-    def _is_routine(self, event: Input, outputs: list[Output]) -> bool:
-        """Return whether the server is ready without a remark, and `event` has led only to heartbeats or to the
-        handling of a failover poll.
-        """
+    @property
+    def _is_at_rest(self) -> bool:
+        """Whether the server is ready, and waits for nothing but its window."""
         reported = self._reported
-        if reported is None or reported.level is not messages.Level.READY or reported.code:
-            return False
-        is_request = isinstance(event, hop.Heard) and isinstance(
-            event.frame, messages.Heartbeat | messages.Ask
-        )
-        return (isinstance(event, hop.Tick) or (is_request and bool(outputs))) and all(
-            isinstance(one, events.Decided)
-            or (isinstance(one, hop.Send) and isinstance(one.frame, messages.Heartbeat))
-            for one in outputs
+        return (
+            reported is not None
+            and reported.level is messages.Level.READY
+            and reported.code in {"", messages.WINDOW_CLOSED}
         )
 
     def _side(self, link: names.LinkId) -> subscriber.Subscriber | publisher.Publisher:
@@ -656,3 +650,15 @@ class Shell:
         )
         notes = [hop.Note(hop.Severity.INFO, "server acks", facts)] if is_news else []
         return (*notes, *(output for output in outputs if isinstance(output, _OUTWARD)))
+
+
+def _is_routine(event: Input, outputs: list[Output]) -> bool:
+    """Return whether `event` has led only to heartbeats, or to work whose result arrives as another input."""
+    is_request = isinstance(event, hop.Heard) and isinstance(
+        event.frame, messages.Heartbeat | messages.Ask | messages.Offer
+    )
+    return (isinstance(event, hop.Tick | events.WallClock) or (is_request and bool(outputs))) and all(
+        isinstance(one, events.Decided | events.ReadClock | requests.Asked | hop.Store)
+        or (isinstance(one, hop.Send) and isinstance(one.frame, messages.Heartbeat))
+        for one in outputs
+    )

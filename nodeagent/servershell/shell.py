@@ -256,13 +256,15 @@ class ServerShell:
                 tasks.cancel_scope.cancel()
         finally:
             with anyio.CancelScope(shield=True):
-                if self._place.forks is not None:
-                    self._place.forks.close()
-                self._voters.close()
-                await self.driver.close("ServerShell stops")
-                await anyio.to_thread.run_sync(
-                    node_folder.leave_links, self._layout.nodes, self._layout.state
-                )
+                await self._close()
+
+    async def _close(self) -> None:
+        if self._place.forks is not None:
+            self._place.forks.close()
+        self._voters.close()
+        await self.driver.close("ServerShell stops")
+        await self._failover.votes.close()
+        await anyio.to_thread.run_sync(node_folder.leave_links, self._layout.nodes, self._layout.state)
 
     async def _keep_time(self) -> None:
         while True:

@@ -141,10 +141,15 @@ def write_grant(node: pathlib.Path, role: str, grant: Grant, *, durable: bool = 
     _write(node, f"{role}.grant", msgspec.json.encode(grant), durable=durable)
 
 
-@functools.lru_cache(maxsize=256)
+@functools.lru_cache(maxsize=4096)
+def path_in(folder: pathlib.Path | str, name: str = "") -> pathlib.Path:
+    """Return the path of a file that is used every second. Building a path costs more than reading a small file."""
+    return pathlib.Path(folder, name)
+
+
 def grant_path(node: pathlib.Path, role: str) -> pathlib.Path:
     """Return the path of a role's grant file."""
-    return node / FOLDER / f"{role}.grant"
+    return path_in(node, f"{FOLDER}/{role}.grant")
 
 
 def read_grant(node: pathlib.Path, role: str) -> Grant | None:
@@ -238,17 +243,12 @@ def _is_running(process: effects.ProcessId) -> bool:
 
 
 def _write(node: pathlib.Path, name: str, data: bytes, *, durable: bool) -> None:
-    folder = _folder(node)
+    folder = path_in(node, FOLDER)
     try:
         replace_file(folder, name, data, durable=durable)
     except FileNotFoundError:
         folder.mkdir(mode=0o700, exist_ok=True)
         replace_file(folder, name, data, durable=durable)
-
-
-@functools.lru_cache(maxsize=256)
-def _folder(node: pathlib.Path) -> pathlib.Path:
-    return node / FOLDER
 
 
 def replace_file(folder: pathlib.Path, name: str, data: bytes, *, durable: bool, mode: int = 0o600) -> None:

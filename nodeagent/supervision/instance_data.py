@@ -55,7 +55,7 @@ class Data:
     def __init__(self, state: pathlib.Path, directory: str | None, data_directory: str | None = "") -> None:
         self._state = state
         if directory is None or data_directory is None:
-            marked = _read_marked(state / MARKER) or Marked(standby.Marker())
+            marked = _read_marked(active_state.path_in(state, MARKER)) or Marked(standby.Marker())
             directory = marked.directory if directory is None else directory
             data_directory = marked.data_directory if data_directory is None else data_directory
         # An artifact is read-only and holds no data.
@@ -66,20 +66,20 @@ class Data:
     def folders(self) -> tuple[pathlib.Path, ...]:
         """The folders in which the data may be."""
         paths = (self._data_directory,) if self._data_directory else (str(self._state), self._directory)
-        return tuple(pathlib.Path(path) for path in dict.fromkeys(paths) if path)
+        return tuple(active_state.path_in(path) for path in dict.fromkeys(paths) if path)
 
     def marker(self, *, is_running: bool = False) -> standby.Marker:
         """Return the data's marker, or an empty marker if the data that was marked is no longer there.
 
         A running program may empty its own folders. Its data also stays in place if `data_directory` changes.
         """
-        marked = _read_marked(self._state / MARKER)
+        marked = _read_marked(active_state.path_in(self._state, MARKER))
         if marked is None or (not is_running and self._is_emptied(marked)):
             return standby.Marker()
         if not marked.data_directory or not self._data_directory:
             return marked.marker
         folder = marked.data_directory if is_running else self._data_directory
-        copy = _read_marked(pathlib.Path(folder, data_files.MARKER_COPY))
+        copy = _read_marked(active_state.path_in(folder, data_files.MARKER_COPY))
         if copy is None or copy.marker.id != marked.marker.id:  # a replica may have copied another's marker
             return standby.Marker()
         return standby.Marker(marked.marker.id, min(marked.marker.count, copy.marker.count))
@@ -95,9 +95,9 @@ class Data:
         """Remove the marker, so that the data counts only after it has been synced again. Raises `OSError` on
         failure.
         """
-        marked = _read_marked(self._state / MARKER)
+        marked = _read_marked(active_state.path_in(self._state, MARKER))
         if marked is not None and marked.marker.id:
-            _write(self._state / MARKER, Marked(standby.Marker()))
+            _write(active_state.path_in(self._state, MARKER), Marked(standby.Marker()))
 
     def mark(self, marker: standby.Marker, *, expects_files: bool = False) -> None:
         """Write the marker of a running program durably, unless it is already on disk. Raises `OSError` on failure,
@@ -105,43 +105,43 @@ class Data:
 
         A folder that has become empty is noted as empty, unless `expects_files` is set.
         """
-        stored = _read_marked(self._state / MARKER)
+        stored = _read_marked(active_state.path_in(self._state, MARKER))
         old = (
             stored
             if stored is not None and expects_files and stored.marker.id == marker.id
             else Marked(marker)
         )
         if self._data_directory:
-            path = pathlib.Path(self._data_directory, data_files.MARKER_COPY)
+            path = active_state.path_in(self._data_directory, data_files.MARKER_COPY)
             if _read_marked(path) != Marked(marker):
                 _write(path, Marked(marker))
-            is_filled = old.is_data_filled or data_files.is_filled(path.parent)
+            is_filled = old.is_data_filled or data_files.is_filled(active_state.path_in(self._data_directory))
             marked = Marked(marker, self._directory, (False, False), self._data_directory, is_filled)
         else:
-            directory = pathlib.Path(self._directory) if self._directory else None
+            directory = active_state.path_in(self._directory) if self._directory else None
             filled = (
                 old.filled[0] or data_files.is_filled(self._state),
                 old.filled[1] or data_files.is_filled(directory),
             )
             marked = Marked(marker, self._directory, filled)
         if marked != stored:
-            _write(self._state / MARKER, marked)
+            _write(active_state.path_in(self._state, MARKER), marked)
 
     def note_start(self) -> None:
         """Record that the program runs again."""
         with contextlib.suppress(OSError):
-            (self._state / DRAINED).unlink()
+            active_state.path_in(self._state, DRAINED).unlink()
 
     def note_stop(self) -> None:
         """Record that the program has stopped on request. If it has emptied a folder, nothing is lost."""
-        marked = _read_marked(self._state / MARKER)
+        marked = _read_marked(active_state.path_in(self._state, MARKER))
         if marked is not None and self._is_emptied(marked):
             with contextlib.suppress(OSError):
                 _write(self._state / DRAINED, marked.marker)
 
     def has_content(self) -> bool:
         """Return whether a program has left anything in the state directory."""
-        return os.path.lexists(self._state / MARKER) or data_files.is_filled(self._state)
+        return os.path.lexists(active_state.path_in(self._state, MARKER)) or data_files.is_filled(self._state)
 
     def size_bytes(self, *, is_exact: bool) -> int:
         """Return the size of the program's files. Unless `is_exact` is set, only the first file is counted."""

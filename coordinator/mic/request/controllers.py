@@ -47,6 +47,8 @@ async def run(ctx: context.RequestContext, controller: Controller) -> None:
                 continue
         if delay_s is None and controller.wakes_on_progress:
             await ctx.notifier.wait()
-            continue
-        with anyio.move_on_after(delay_s):
-            await (changed.wait() if controller.wakes_on_change or delay_s is None else anyio.sleep_forever())
+        elif delay_s is None or controller.wakes_on_change:
+            with anyio.move_on_after(delay_s):
+                await changed.wait()
+        else:
+            await anyio.sleep(delay_s)

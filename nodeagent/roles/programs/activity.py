@@ -390,7 +390,7 @@ class Activity:
                 self._read_grant()
                 self._set_timer()
                 left_s = self._duty.lease_s - duty.MARGIN_S - active_state.now_s()
-                pause_s = ticks.delay_s(REST_LOOKS * LOOK_S)
+                pause_s = REST_LOOKS * LOOK_S  # a renewal usually comes sooner
                 if left_s > 0:
                     pause_s = min(pause_s, left_s + ticks.EARLY_S)
                 elif self._may_be_active:

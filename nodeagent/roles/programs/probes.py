@@ -1,5 +1,6 @@
 """Runs one probe against a program: a TCP connection, an HTTP request or a command."""
 
+import contextlib
 import os
 import re
 import socket
@@ -33,10 +34,10 @@ async def run(
             )
             return None if outcome.good else outcome.describe(probe.exec[0], timeout_s)
         assert probe.port is not None
+        if probe.http is None:
+            await _connect(address, probe.port, timeout_s)
+            return None
         with anyio.fail_after(timeout_s):
-            if probe.http is None:
-                await _connect(address, probe.port)
-                return None
             async with await anyio.connect_tcp(address, probe.port) as stream:
                 return await _get(stream, probe.http, address)
     except TimeoutError:
@@ -49,14 +50,18 @@ async def run(
         return _connection_failure(address, probe.port)
 
 
-async def _connect(address: str, port: int) -> None:
+async def _connect(address: str, port: int, timeout_s: float) -> None:
     """Open a TCP connection and close it, at a fraction of the CPU time that a stream costs."""
     with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_STREAM) as probe:
         probe.setblocking(False)
         try:
             probe.connect((address, port))
         except BlockingIOError:
-            await anyio.wait_writable(probe.fileno())
+            with contextlib.suppress(OSError):
+                probe.getpeername()
+                return  # the program is on this machine, so the handshake is usually complete already
+            with anyio.fail_after(timeout_s):
+                await anyio.wait_writable(probe.fileno())
             if number := probe.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
                 raise OSError(number, os.strerror(number)) from None
 

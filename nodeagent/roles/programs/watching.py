@@ -12,6 +12,7 @@ from collections.abc import Callable
 import anyio
 import anyio.lowlevel
 
+from coordinator.host import ticks
 from coordinator.support import backoff
 from nodeagent.roles import durations
 from nodeagent.roles.programs import captured, notify_socket, probes, program, readiness
@@ -129,6 +130,11 @@ class Watch:
 
     async def _probe_health(self, epoch: int) -> None:
         probe = self.machine.params.health_probe
+        pause_s = interval_s = durations.seconds(probe.interval)
         while True:
-            await anyio.sleep(durations.seconds(probe.interval))
-            self._observe(readiness.Probed(epoch, await probes.run(self._current(), probe, self._runner)))
+            await anyio.sleep(pause_s)
+            problem = await probes.run(self._current(), probe, self._runner)
+            self._observe(readiness.Probed(epoch, problem))
+            # Commands and HTTP requests stay spread out, because those of many programs would slow each other down.
+            shares_wake_up = problem is None and probe.exec is None and probe.http is None
+            pause_s = ticks.delay_s(interval_s) if shares_wake_up else interval_s

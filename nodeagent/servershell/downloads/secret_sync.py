@@ -72,24 +72,27 @@ class SecretSync:
         """Delete the unneeded secrets, and request the next missing secret. Return the number of seconds until the
         next step, or None to wait for a notification.
         """
-        needed = await self._tracker.current(with_fallbacks=self._may_have_secrets)
+        needed = await self._tracker.current(with_fallbacks=False)
         if needed is None:
             return None
         wanted = needed.secrets
         longest_s = BODY_POLL_S if needed.lacks_document else VERIFY_S if wanted else None
-        if not self._may_have_secrets:  # the fallbacks were not read, so nothing may be deleted in this step
-            self._may_have_secrets = bool(wanted)
-            return 0.0 if wanted else longest_s
+        if not self._may_have_secrets and not wanted:
+            return longest_s
         stored = await anyio.to_thread.run_sync(self._stored, wanted)
         self._may_have_secrets = bool(wanted or stored)
         if stored != self._machine.running.stock.get("secrets"):
             self._feed(events.Stocked("secrets", stored))
+        pins = {reference.pin for reference in wanted}
+        if stored - pins:  # a secret may only be deleted if no fallback uses it
+            needed = await self._tracker.current(with_fallbacks=True)
+            if needed is None or needed.secrets != wanted:
+                return 0.0
         actions = self._needs.decide(wanted, stored, needed.kept, self._env.clock.monotonic())
         for pin in actions.delete:
             await anyio.to_thread.run_sync(self._cache.remove, pin)
         if actions.delete:
             await anyio.to_thread.run_sync(self._remove_decrypted, self._tracker.roles)
-        pins = {reference.pin for reference in wanted}
         self._downloads = {pin: download for pin, download in self._downloads.items() if pin in pins}
         if actions.fetch is not None:
             await self._fetch(own, actions.fetch)

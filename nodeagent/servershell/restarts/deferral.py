@@ -146,6 +146,13 @@ class Deferral:
         elif self._is_in_window(self.schedule):
             self._open_until = now + GRACE_S
         self._advance(self.schedule, now)
+        if (
+            self.state is State.CLOSED
+            and self.wait is not None
+            and self.wait.until > wall + limits.HEARTBEAT_S
+        ):
+            # This wait may last for days, so it shares the wake-ups of the heartbeats.
+            self.deadline = (now // limits.HEARTBEAT_S + 1) * limits.HEARTBEAT_S
 
     def _is_in_window(self, waiting: planning.Schedule) -> bool:
         if self._is_doubtful and waiting.period:

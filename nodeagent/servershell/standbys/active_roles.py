@@ -193,7 +193,8 @@ def state(
     describes the data too, and the marker that `due` returns is written first.
     """
     kept = directory if isinstance(directory, Storage) else Storage(directory)
-    states, folder = {one.mode: one for one in active_state.states(layout.nodes, role)}, layout.state / role
+    states = {one.mode: one for one in active_state.states(layout.nodes, role)}
+    folder = active_state.path_in(layout.state, role)
     if kept.is_plain:  # the last report of the former instance does not describe the program that follows it
         states.pop(Mode.STOPPED, None)
     reported = next((states[mode] for mode in _WORDS if mode in states), None)
@@ -214,7 +215,7 @@ def state(
             told = replace(told, stop_problem=stop.problem, position=stop.position, planned=True)
         elif os.path.lexists(folder / active_state.RUNNING):
             told = replace(told, stop_problem=active_state.INTERRUPTED)
-    told = replace(told, was_active=os.path.lexists(folder / active_state.FENCE))
+    told = replace(told, was_active=os.path.lexists(active_state.path_in(folder, active_state.FENCE)))
     if due is None:
         return told
     data = instance_data.Data(folder, kept.directory, kept.data_directory)
@@ -259,4 +260,4 @@ def _marked(
 
 
 def _folders(layout: settings.Layout, present: Sequence[Home], role: names.RoleName) -> list[pathlib.Path]:
-    return [layout.nodes / home.name for home in present if role in home.roles]
+    return [active_state.path_in(layout.nodes, home.name) for home in present if role in home.roles]

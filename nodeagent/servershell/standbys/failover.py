@@ -352,10 +352,10 @@ class Failover:
 
     def _is_polled_by(self, contact: records.Contact, sets: Sequence[str]) -> bool:
         """Return whether the lease holder's own requests, which carry reports both ways, make a request to it redundant."""
-        if not contact.server_id or not self._is_steady(sets):
-            return False
-        holders = (self.votes.participants[name].record.holder for name in sets)
-        return all(holder is not None and holder.server == contact.server for holder in holders)
+        known = self.votes.participants
+        holders = (known[name].record.holder if name in known else None for name in sets)
+        is_holder = all(holder is not None and holder.server == contact.server for holder in holders)
+        return bool(contact.server_id) and is_holder and self._is_steady(sets)
 
     async def _note_holders(self, known: Iterable[records.Record], sets: Container[str]) -> None:
         for record in known:

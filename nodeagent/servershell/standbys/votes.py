@@ -32,7 +32,7 @@ from coordinator.propagation.failover import (
     voting,
 )
 from coordinator.propagation.protocol import activity
-from coordinator.support import redaction
+from coordinator.support import disk_thread, redaction
 from nodeagent.servershell.standbys import active_roles
 from nodeagent.supervision import active_state
 
@@ -105,6 +105,18 @@ class Votes:
         self._unwritable: set[str] = set()
         self._markings: dict[tuple[str, names.RoleName], copies.Marking] = {}
         self._lock = anyio.Lock(fast_acquire=True)
+        self._disk: disk_thread.Worker | None = None
+        """Writes the grants every second, which costs much less in a thread of its own than in the shared pool."""
+
+    async def close(self) -> None:
+        """Wait until no grant is being written, and stop the thread that writes the grants."""
+        disk, self._disk = self._disk, None
+        if disk is not None:
+            await disk.close()
+
+    def _grant_thread(self) -> disk_thread.Worker:
+        self._disk = self._disk or disk_thread.Worker("grants")
+        return self._disk
 
     @property
     def own_site(self) -> site.Site:
@@ -262,7 +274,7 @@ class Votes:
                     and name not in blocked
                 }
 
-            states = await anyio.to_thread.run_sync(write) if local else dict.fromkeys(work, ())
+            states = await self._grant_thread().run(write) if local else dict.fromkeys(work, ())
             self._unwritable = work.keys() - states.keys()
             for name, instances in states.items():
                 work[name][0].observe(work[name][1], instances, now)

@@ -17,8 +17,7 @@ from coordinator.hop import link
 from coordinator.hop.artifacts import depot
 from coordinator.host import event_loop, lock, logs, machine_addresses, machine_record, process_tree, procfs
 from coordinator.mic.config import compiling
-from coordinator.store.backends.raft.disk import disk_thread
-from coordinator.support import syscalls
+from coordinator.support import disk_thread, syscalls
 from nodeagent.supervision import (
     child_setup,
     control_group,

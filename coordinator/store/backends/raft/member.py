@@ -35,8 +35,8 @@ from coordinator.store.backends.raft import (
     proposal_queue,
     room,
 )
-from coordinator.store.backends.raft.disk import compaction, disk_thread, files, recovery, snapshot
-from coordinator.support import redaction
+from coordinator.store.backends.raft.disk import compaction, files, recovery, snapshot
+from coordinator.support import disk_thread, redaction
 
 SNAPSHOT_BYTES: Final = 64 * 1024 * 1024
 SNAPSHOT_ENTRIES = 50_000  # replayed in about a second at the start

@@ -261,3 +261,13 @@ def test_a_denied_permit_names_the_replica_that_is_down():
     machine.read(utc("2026-01-10 01:00"), 0.0)
     machine.answered(machine.next_request(0.0)[0], "shopa2 on a2", 0.0)
     assert "cannot start until shopa2 on a2 is ready" in machine.remark[1]
+
+
+def test_a_closed_window_is_checked_with_the_heartbeats_and_still_opens_on_time():
+    machine, opens_at, readings = deferral.Deferral(), 10.5, []
+    machine.follow(NIGHTLY, 0.3)
+    while not machine.is_due:
+        readings.append(now := machine.deadline)
+        assert machine.asks_for_time(now)
+        machine.read(utc("2026-01-10 21:00") - opens_at + now, now)
+    assert readings == [0.3, 2, 4, 6, 8, 10, 11]

@@ -14,7 +14,8 @@ from typing import TypeVar
 
 from coordinator.store import mvcc
 from coordinator.store.backends.raft import log, messages
-from coordinator.store.backends.raft.disk import disk_thread, recovery, snapshot, transfer
+from coordinator.store.backends.raft.disk import recovery, snapshot, transfer
+from coordinator.support import disk_thread
 
 T = TypeVar("T")
 
