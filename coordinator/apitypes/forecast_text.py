@@ -145,7 +145,7 @@ def _why(group: forecast.Restarts, prediction: forecast.Forecast) -> str:
     return {
         forecast.CHANGE: waiting and f"; takes along the waiting {waiting}",
         forecast.EARLY: f"; starts the waiting {waiting} ahead of the window",
-        forecast.HANDOVER: "; to follow the new active instance of a standby group",
+        forecast.HANDOVER: "; to follow the active instance of a standby group",
         forecast.RESCHEDULED: f"; the waiting {waiting} moves to the window {group.window}",
     }.get(group.cause, f"; already scheduled{waiting and f' for {waiting}'}")
 

@@ -7,12 +7,12 @@ value from the document. The module is pure.
 """
 
 import types
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 import msgspec
 
 from coordinator import names
-from coordinator.config import expansion, public_addresses, references, standby
+from coordinator.config import expansion, model, public_addresses, references, standby
 
 
 class Holder(standby.Instance, frozen=True):
@@ -65,6 +65,64 @@ def following(
         if holder is not None and not (isinstance(holder, Holder) and placed.identity in holder.roles):
             values[reference] = _value(expanded, holder, reference, (placed, target)) or values[reference]
     return placed if values == placed.references else msgspec.structs.replace(placed, references=values)
+
+
+def instances(expanded: expansion.Expanded, placed: expansion.PlacedRole) -> Sequence[expansion.PlacedRole]:
+    """Return the instances of a role's standby set, or nothing if the role belongs to no set."""
+    return _instances_by_set(expanded.document).get(standby.name_of(placed), ()) if placed.lease else ()
+
+
+@model.derived
+def _instances_by_set(document: model.Document) -> Mapping[str, Sequence[expansion.PlacedRole]]:
+    expanded, result = expansion.expand(document), dict[str, list[expansion.PlacedRole]]()
+    for placed in (*expanded.by_type.get(references.PROCESS, ()), *expanded.seconds):
+        if placed.lease:
+            result.setdefault(standby.name_of(placed), []).append(placed)
+    return result
+
+
+def hidden_changes(
+    old: expansion.Expanded, new: expansion.Expanded, role: names.RoleName
+) -> dict[str, tuple[str, str]]:
+    """Return the old and the new value of each reference of a role that changes only if another instance than the
+    named one is active. Any instance may be active when the change starts, so the change affects the role.
+    """
+    before, after, result = old.roles.get(role), new.roles.get(role), dict[str, tuple[str, str]]()
+    if before is None or after is None:
+        return result
+    for reference, target in _targets(old, before):
+        is_unchanged = before.references[reference] == after.references.get(reference)
+        for instance in map(_instance, instances(old, target) if is_unchanged else ()):
+            if standby.role_of(new, instance) is not None:
+                was = _value(old, instance, reference, (before, target))
+                becomes = _value(new, instance, reference, (after, target))
+                if was and becomes and was != becomes:
+                    result[reference] = was, becomes
+    return result
+
+
+def clients_of_changed_instances(
+    old: expansion.Expanded, new: expansion.Expanded, servers: Iterable[names.ServerName]
+) -> Iterator[expansion.PlacedRole]:
+    """Yield the programs that refer to a set whose instance on one of `servers` gets another address or port."""
+    sets = {
+        standby.identity_of(placed)
+        for server in servers
+        for placed in old.by_server.get(server, ())
+        if placed.lease
+        and (after := standby.role_of(new, _instance(placed))) is not None
+        and _endpoint(old, placed) != _endpoint(new, after)
+    }
+    programs = expansion.programs(old) if sets else ()
+    return (one for one in programs if one.references and not sets.isdisjoint(followed(old, one)))
+
+
+def _instance(placed: expansion.PlacedRole) -> standby.Instance:
+    return standby.Instance(placed.server or names.ServerName(""), placed.identity)
+
+
+def _endpoint(expanded: expansion.Expanded, placed: expansion.PlacedRole) -> tuple[object, ...]:
+    return placed.address, _public_host(expanded, placed), references.port(placed.type, placed.params)
 
 
 def addresses(active: Active) -> dict[str, str]:

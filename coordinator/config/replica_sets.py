@@ -14,7 +14,7 @@ from collections import Counter
 from collections.abc import Collection, Iterator, Mapping
 
 from coordinator import names
-from coordinator.config import expansion, model, standby, topology
+from coordinator.config import active_references, expansion, model, standby, topology
 from coordinator.support import units
 
 SYSTEM, SITE = "system", "site"
@@ -65,6 +65,7 @@ def changing(
         for node in topology.nodes(current, server)
         for role in node.roles
         if after.get(role.name) != (node.name, role)
+        or active_references.hidden_changes(current, wanted, role.name)
     )
 
 

@@ -73,7 +73,7 @@ function how({ keep, servers }) {
 function why({ cause, waiting_revisions: numbers, window }, messages) {
   const waiting = listing(numbers.toReversed().map((number) => `revision ${number}${messages[number] ? ` (${messages[number]})` : ""}`), numbers.length, 2);
   if (cause === "early") return h("strong", { class: "warn" }, `${waiting}, ahead of the window`);
-  if (cause === "handover") return "to follow the new active instance of a standby group";
+  if (cause === "handover") return "to follow the active instance of a standby group";
   if (cause === "rescheduled") return `${waiting}, moved to the window ${window}`;
   if (cause === "change") return waiting ? `this change, with the waiting ${waiting}` : "this change";
   return waiting ? `${waiting}, already scheduled` : "already scheduled";

@@ -14,7 +14,7 @@ from typing import Any, Literal
 import msgspec
 
 from coordinator import names, role
-from coordinator.config import expansion, identities, model, release_labels, topology
+from coordinator.config import active_references, expansion, identities, model, release_labels, topology
 
 _PLAIN = {
     "site": "site",
@@ -171,8 +171,12 @@ def difference(old: model.Document, new: model.Document, catalogue: role.Catalog
 def between(old: expansion.Expanded, new: expansion.Expanded, catalogue: role.Catalogue) -> Difference:
     """Return the differences from `old` to `new`, as `difference` does, for documents that are already expanded."""
     servers = _changed_servers(old, new)
+    edited = servers | model.differing(old.document.servers, new.document.servers)
+    clients = list(active_references.clients_of_changed_instances(old, new, edited))
+    hidden = {one.name: active_references.hidden_changes(old, new, one.name) for one in clients}
+    servers |= {one.server for one in clients if one.server}
     old_spots, new_spots = _spots(old, servers), _spots(new, servers)
-    before, after, comparer = running(old), running(new), _Comparer(catalogue)
+    before, after, comparer = running(old), running(new), _Comparer(catalogue, hidden)
     changes = tuple(
         change
         for name in sorted({*old_spots, *new_spots, *model.differing(before, after)})
@@ -255,8 +259,11 @@ def _data_folder(old: expansion.PlacedRole, catalogue: role.Catalogue) -> str:
 class _Comparer:
     """Compares roles. Many roles share their parameters, so each pair of parameter maps is compared only once."""
 
-    def __init__(self, catalogue: role.Catalogue) -> None:
-        self._catalogue = catalogue
+    def __init__(
+        self, catalogue: role.Catalogue, hidden: Mapping[names.RoleName, Mapping[str, tuple[str, str]]]
+    ) -> None:
+        """`hidden` holds the result of `active_references.hidden_changes` for each role that may have any."""
+        self._catalogue, self._hidden = catalogue, hidden
         self._changes: dict[tuple[int, int], tuple[Change, ...]] = {}
         self._is_hot: dict[Hashable, bool] = {}
 
@@ -274,6 +281,10 @@ class _Comparer:
             return RoleChange(
                 old.name, Action.STOP, *spots, keeps=_data_folder(old, self._catalogue), template=template
             )
+        placed = new
+        for reference, (was, becomes) in self._hidden.get(new.name, {}).items():
+            old = msgspec.structs.replace(old, references={**old.references, reference: was})
+            new = msgspec.structs.replace(new, references={**new.references, reference: becomes})
         if old == new and spots[0] == spots[1]:
             return None
         assert spots[0] is not None
@@ -285,7 +296,7 @@ class _Comparer:
         changes = (*_changed_fields(old, new, (spots[0], spots[1])), *self._changes[params])
         action = self._action(old, new, renamed=spots[0].node != spots[1].node)
         keeps = _data_folder(old, self._catalogue) if action is Action.MOVE else ""
-        return RoleChange(new.name, action, *spots, changes, new, keeps, template)
+        return RoleChange(new.name, action, *spots, changes, placed, keeps, template)
 
     def _action(self, old: expansion.PlacedRole, new: expansion.PlacedRole, *, renamed: bool) -> Action:
         if old.server != new.server:

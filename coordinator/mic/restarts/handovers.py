@@ -1,7 +1,8 @@
 """Adds the programs that follow a standby group to a forecast. The module is pure.
 
 If a change removes or moves the active instance of a group, another instance becomes active. The standbys and the
-programs that refer to the group then restart with its address, although their definitions have not changed.
+programs that refer to the group then restart with its address, although their definitions have not changed. The
+standbys also restart if the active instance itself gets another address.
 """
 
 from collections.abc import Container, Iterator, Sequence
@@ -25,7 +26,9 @@ def followers(
     """
     (running, final), by_name, seen = documents, {server.name: server for server in servers}, set()
     staying = {
-        (one.server, one.identity) for one in final.roles.values() if "standby" in one.params and one.running
+        (one.server, one.identity): one.address
+        for one in final.roles.values()
+        if "standby" in one.params and one.running
     }
     for restart in found:
         name = restart.server.name
@@ -35,16 +38,21 @@ def followers(
             )
             if current is None or "standby" not in (placed := current.roles[role]).params:
                 continue
-            if (name, placed.identity) in staying or (name, role) in standbys or (name, role) in seen:
+            address = staying.get((name, placed.identity))
+            if address == placed.address or (name, role) in standbys or (name, role) in seen:
                 continue
             seen.add((name, role))
             timing = msgspec.structs.replace(restart.timing, keep=0)
-            for other in _following(current, placed):
+            for other in _following(current, placed) if address is None else _standbys(current, placed):
                 if (server := by_name.get(names.ServerName(other.server or ""))) is not None:
                     programs = (forecast.Program(other.name, forecast.RESTART, certain=False),)
                     yield projection.Restart(
                         server, programs, timing, forecast.HANDOVER, None, None, is_changed=False
                     )
+
+
+def _standbys(expanded: expansion.Expanded, active: expansion.PlacedRole) -> Iterator[expansion.PlacedRole]:
+    return (one for one in active_references.instances(expanded, active) if one != active)
 
 
 def _following(expanded: expansion.Expanded, leaving: expansion.PlacedRole) -> Iterator[expansion.PlacedRole]:

@@ -74,7 +74,8 @@ class Switch(msgspec.Struct, frozen=True):
 def affects(current: expansion.Expanded, wanted: expansion.Expanded, server: names.ServerName) -> bool:
     """Return whether a switch changes a server's roles or its release of Tiercast."""
     is_upgrade = release_labels.current(current.document) != release_labels.current(wanted.document)
-    return is_upgrade or topology.nodes(current, server) != topology.nodes(wanted, server)
+    has_other_nodes = topology.nodes(current, server) != topology.nodes(wanted, server)
+    return is_upgrade or has_other_nodes or bool(replica_sets.changing(current, wanted, server))
 
 
 def schedule(

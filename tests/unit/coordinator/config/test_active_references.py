@@ -6,7 +6,8 @@ from typing import Any
 import pytest
 
 from coordinator import names
-from coordinator.config import active_references, expansion, model, standby
+from coordinator.config import active_references, expansion, model, public_addresses, replica_sets, standby
+from coordinator.config.changes import diff
 from nodeagent.supervision import active_state
 from tests.support import builders
 
@@ -61,6 +62,28 @@ def test_a_program_uses_the_instance_that_is_active(active: active_references.Ac
 
 def test_the_document_says_where_that_instance_is() -> None:
     assert words(document("10.2.0.99"), "app1", SECOND)[0] == "10.2.0.99:6380"
+
+
+@pytest.mark.parametrize(
+    ("section", "name", "edit", "changes"),
+    [
+        ("servers", "n2", {"interfaces": {"lan": "10.2.0.99"}}, [("{address:redis1}", "10.2.0.12", "10.2.0.99")]),
+        ("servers", "n2", {"labels": {public_addresses.LABEL: "db.example"}}, [("{address:redis1}", "10.2.0.12", "db.example")]),
+        ("roles", "redis2", {"params": {**REDIS, "ready": {"tcp": 7000}}}, [("{port:redis1}", "6380", "7000")]),
+        ("roles", "redis2", {"params": {**REDIS, "ready": {"tcp": 6380}}}, []),
+    ],
+)  # fmt: skip
+def test_a_new_endpoint_of_an_instance_affects_a_program_that_names_another_instance(
+    section, name, edit, changes
+):
+    plain = builders.written(document())
+    plain[section][name] |= edit
+    old, new = map(expansion.expand, (document(), builders.document(**plain)))
+    difference = diff.between(old, new, {})
+    found = [change for one in difference.roles if one.role == "app1" for change in one.changes]
+    assert found == [diff.Change(*one) for one in changes]
+    assert [role for role, _ in replica_sets.changing(old, new, "c1")] == ["app1"] * len(changes)
+    assert diff.applied(difference, diff.running(old)) == diff.running(new)
 
 
 def test_the_instances_refer_to_each_other_as_they_are_written() -> None:
