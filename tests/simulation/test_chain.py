@@ -79,6 +79,11 @@ def test_a_failing_scenario_is_shrunk_to_the_steps_that_matter():
     assert scenario.parse(str(shrunk)) == shrunk
 
 
+@pytest.mark.parametrize(("needed", "credited"), [("a", "a"), ("e", "e"), ("", ""), ("ae", None)])
+def test_a_failure_is_credited_only_to_a_planted_bug_that_causes_it_alone(needed, credited):
+    assert shrink.culprit(list("abcde"), lambda planted: set(needed) <= set(planted)) == credited
+
+
 def test_the_checker_imports_nothing_from_the_product():
     script = "import sys, tests.simulation.chain.promises.status; print(*sys.modules)"
     loaded = subprocess.run(

@@ -15,7 +15,7 @@ import msgspec
 import coordinator
 import nodeagent
 from coordinator.host import role_types
-from tests.simulation.chain import planted, play, registry, scenario, search, shrink
+from tests.simulation.chain import mutation, planted, play, registry, scenario, search, shrink
 from tests.simulation.linux import host, shortcuts
 
 NOT_PRELOADED = ("__main__", "coordinator.api.etcd", "coordinator.store.backends.etcd", "nodeagent.testing")
@@ -39,7 +39,9 @@ def main():
     )
     parser.add_argument("--shrink", action="store_true", help="shorten each failing scenario")
     parser.add_argument(
-        "--plant", default="", help="plant this bug, or with `own` each bug whose steps are played"
+        "--plant",
+        default="",
+        help="plant this bug; `own` plants each bug whose steps are played, and `all` counts what --search finds",
     )
     parser.add_argument("--first", action="store_true", help="stop at the first failure")
     parser.add_argument("--json", action="store_true", help="print one object for each run")
@@ -47,7 +49,7 @@ def main():
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the files are removed
     prepare()
     if options.search:
-        return _search(options)
+        return _search_for_planted_bugs(options) if options.plant == "all" else _search(options)
     outcomes = []
     with contextlib.closing(play.Player(options.detail)) as player:
         for name, one in _scenarios(options):
@@ -88,6 +90,22 @@ def _search(options):
     )
     _print_exemptions(collections.Counter(progress.exemptions))
     return 1 if progress.findings else 0
+
+
+def _search_for_planted_bugs(options):
+    searcher, found = search.Search(options.search, lambda _finding: None, stops_at_first=True), set()
+    for bug, finding in mutation.find_bugs(searcher, int(options.what[0]), planted.BUGS):
+        _print_failure(
+            f"{bug or 'no planted bug'}, after {finding.after_cpu_s:.0f} s of CPU", finding.outcome
+        )
+        found.add(bug)
+    missed = [bug for bug in planted.BUGS if bug not in found]
+    print(
+        f"found {len(planted.BUGS) - len(missed)} of {len(planted.BUGS)} planted bugs "
+        f"in {searcher.progress.cpu_s:.0f} s of CPU; missed: {', '.join(missed) or 'none'}",
+        file=sys.stderr,
+    )
+    return 1 if "" in found else 0
 
 
 def _print_exemptions(counts):

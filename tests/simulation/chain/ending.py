@@ -4,7 +4,7 @@ import datetime as dt
 import re
 import zoneinfo
 
-from tests.simulation.chain.actions import backups, changes, looking, standbys, upgrades
+from tests.simulation.chain.actions import backups, changes, holds, looking, standbys, upgrades
 from tests.simulation.chain.promises import deadlines, service
 from tests.simulation.chain.records import BrokenPromiseError
 from tests.simulation.linux.kernel import KERNEL
@@ -27,6 +27,7 @@ def finish(world):
     for look in world.last_looks.values():
         look()
     world.end_faults()
+    holds.thaw_again(world)
     _await_active_instances(world)
     _await(world, "nothing says what these servers wait for", lambda: _waiting_without_reason(world))
     changes.see_rollout_through(world)

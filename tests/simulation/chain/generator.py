@@ -4,9 +4,13 @@ The generator only reads the world. Whatever it needs from Tiercast comes from t
 has chosen replay without it.
 """
 
+import itertools
+import re
+
 import msgspec
 
 from tests.simulation.chain import document, registry, scenario
+from tests.simulation.chain.promises import deadlines
 from tests.simulation.linux.kernel import KERNEL
 
 PARTS = (registry.CHANGE, registry.FAULT, registry.UNDO)
@@ -15,7 +19,12 @@ ATTEMPTS = 6
 """How often a step may be rejected, or have no effect, before the generator gives up."""
 CHEAP_S = 20.0
 """A kind of step that simulates more time than this on average is chosen less often."""
+DRAWS = 3
+"""A step's arguments are the least familiar of this many draws."""
+UNTRIED_WEIGHT = 12
+"""The extra weight of a kind of step that has never been taken. It shrinks with each use."""
 LEASE_S = 35
+UNCONFIRMED_S = 55
 
 
 class Coverage(msgspec.Struct):
@@ -23,6 +32,18 @@ class Coverage(msgspec.Struct):
     """For each situation, how often each step was chosen in it."""
     costs: dict[str, tuple[int, float]] = {}
     """For each kind of step, how often it was taken and how many seconds it has simulated."""
+    traits: dict[str, int] = {}
+    """How often each result of `_traits` was chosen."""
+
+    def note_traits(self, step):
+        for trait in _traits(step):
+            self.traits[trait] = self.traits.get(trait, 0) + 1
+
+    def familiarity(self, step):
+        return min((self.traits.get(trait, 0) for trait in _traits(step)), default=0)
+
+    def untried_weight(self, name):
+        return UNTRIED_WEIGHT / (1 + self.traits.get(name, 0))
 
     def count(self, situation, label):
         counts = self.tried.setdefault(situation, {})
@@ -42,6 +63,18 @@ class Coverage(msgspec.Struct):
 
 def _label(step):
     return f"{step.name} {step.arguments.get('what', '')}".strip()
+
+
+def _traits(step):
+    """Return the kind of a step, each argument that is not a place, and each pair of its options or settings."""
+    arguments = {key: value for key, value in step.arguments.items() if key not in {"site", "server"}}
+    options = re.findall(r"--[\w-]+", arguments.pop("options", ""))
+    settings = re.findall(r'"\w+": (?:"[^"]*"|\w+)', arguments.pop("settings", ""))
+    return [
+        step.name,
+        *(f"{step.name} {key}={value}" for key, value in arguments.items()),
+        *map(" ".join, itertools.combinations(sorted(options + settings), 2)),
+    ]
 
 
 def situation(world):
@@ -95,6 +128,7 @@ class Generator:
                 break
             (step,), began_at = self.rng.choices(steps, weights), KERNEL.now
             is_new = self.coverage.count(here, _label(step)) == 1
+            self.coverage.note_traits(step)
             if self._run.take(step):
                 self._pause()
                 times, total_s = self.coverage.costs.get(step.name, (0, 0.0))
@@ -108,14 +142,20 @@ class Generator:
         for name, kind in sorted(registry.STEPS.items()):
             if kind.part != part or not kind.weight or not kind.needs(draw):
                 continue
-            for _ in range(ATTEMPTS):
-                step = _drawn(name, draw)
-                if kind.when(self._world, **step.arguments):
-                    weight = kind.weight * (1 + 2 * kind.often(draw)) * (6 if name in self._favoured else 1)
-                    steps.append(step)
-                    weights.append(weight**2 * self.coverage.appeal(here, step))
-                    break
+            if step := self._least_familiar(name, draw):
+                weight = kind.weight * (1 + 2 * kind.often(draw)) * (6 if name in self._favoured else 1)
+                steps.append(step)
+                weights.append(
+                    (weight**2 + self.coverage.untried_weight(name)) * self.coverage.appeal(here, step)
+                )
         return steps, weights
+
+    def _least_familiar(self, name, draw, **fixed):
+        """Return a step of this kind that can have an effect now, or None."""
+        drawn = (_drawn(name, draw, **fixed) for _ in range(ATTEMPTS))
+        possible = (step for step in drawn if registry.STEPS[name].when(self._world, **step.arguments))
+        draws = self.rng.choice((1, DRAWS))  # otherwise, a step would hardly ever come without options
+        return min(itertools.islice(possible, draws), key=self.coverage.familiarity, default=None)
 
     def _draw(self):
         world, taken = self._world, self._run.steps
@@ -128,12 +168,14 @@ class Generator:
         return registry.Draw(self.rng, world.chain, branches, options, [step.name for step in taken], world)
 
     def _pause(self):
-        """Usually let the chain come to rest. A lasting fault beside a database may only show when the lease ends."""
+        """Usually let the chain come to rest. A fault may only show when a lease or a confirmation period ends."""
         world = self._world
         lasting = world.records.disturbed(KERNEL.now + 1, ignoring={"line", "maintenance", "clock"})
         is_fresh = any(KERNEL.now - one.began_at < 1 and world.databases.running(one.site) for one in lasting)
         if self.rng.random() < 0.15:
             self._take("settle", most=self.rng.choice((0, 1, 3)))
+        elif world.records.disturbed(KERNEL.now) and any(deadlines.unconfirmed(world.records, KERNEL.now)):
+            self._take("settle", least=UNCONFIRMED_S)
         else:
             self._take("settle", least=LEASE_S if is_fresh and self.rng.random() < 0.7 else 0)
 
@@ -152,7 +194,9 @@ class Generator:
         """Draw the document's settings, and reach a starting state. Real chains are often in several at once."""
         for name, chance in (("set_rollout", 0.5), ("omit", 0.3)):
             if self.rng.random() < chance:
-                self._run.take(_drawn(name, self._draw(), options="", release=0))
+                step = self._least_familiar(name, self._draw(), options="", release=0)
+                self.coverage.note_traits(step)
+                self._run.take(step)
                 self._take("settle")
         ways = {
             "failed over": self._fail_over,

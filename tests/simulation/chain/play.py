@@ -80,9 +80,9 @@ class Run:
     def begin(self, one):
         """Begin a scenario on the chain, which has been founded."""
         self._scenario = one
-        KERNEL.random.seed(one.seed)
-        if one.bug:
-            planted.BUGS[one.bug]()
+        KERNEL.random.seed(f"steps {one.seed}")  # seed 0 must not repeat the IDs and keys of the founding
+        for bug in filter(None, one.bug.split(",")):
+            planted.BUGS[bug]()
 
     def take(self, step):
         """Take a step, and return whether it had an effect."""

@@ -26,7 +26,7 @@ class Scenario(msgspec.Struct, frozen=True):
     branches: tuple[shapes.Branch, ...]
     steps: tuple[Step, ...]
     bug: str = ""
-    """The bug of `planted` with which the product runs."""
+    """The bugs of `planted` with which the product runs, separated by commas."""
     favoured: tuple[str, ...] | None = None
     """If it is set, `generator` chooses the steps."""
 

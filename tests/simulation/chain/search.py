@@ -24,6 +24,8 @@ WIDTHS = {registry.CHANGE: 6.0, registry.FAULT: 2.0, registry.UNDO: 1.0}
 """How many steps of each part start from a starting state. Fewer start from a later state."""
 FAMILIAR = 8
 """A situation gets twice as many steps until this many have been tried in it."""
+SEQUELS = 0.15
+"""The share of the kept runs that continue with another change, and so with a second sequence."""
 ENDINGS = 0.05
 """The share of the sequences after which the faults end and the chain must converge."""
 
@@ -50,18 +52,21 @@ class Search:
     def __init__(self, budget_s, report, bug="", *, stops_at_first=False):
         """`report` is called with the first finding of each kind."""
         self.progress = Progress()
-        self._budget_s, self._report, self._bug = budget_s, report, bug
-        self._stops_at_first = stops_at_first
+        self.bug = bug
+        self._budget_s, self._report = budget_s, report
+        self._stops_at_first, self._known = stops_at_first, 0
         self._counted_s = 0.0
         self._run = self._file = None
 
     def run(self, first_seed):
-        for number in itertools.count(first_seed // scenario.SEEDS_PER_CHAIN):
+        """A further call continues with the next chain."""
+        self._known = len(self.progress.findings)
+        for number in itertools.count(first_seed // scenario.SEEDS_PER_CHAIN + self.progress.chains):
             if self._is_over():
                 break
             root = play.temporary_folder()
             self._file = pathlib.Path(root, "progress.json")
-            one = msgspec.structs.replace(scenario.generate(number * scenario.SEEDS_PER_CHAIN), bug=self._bug)
+            one = msgspec.structs.replace(scenario.generate(number * scenario.SEEDS_PER_CHAIN), bug=self.bug)
             try:
                 self._in_child(play.in_child, self._search_chain, one)
             finally:
@@ -97,6 +102,8 @@ class Search:
             return
         self.progress.sequences += 1
         self._explore(parts[1:], rng, 0.2 if is_new else 0.08)
+        if is_new and rng.random() < SEQUELS:
+            self._branch(self._advance, generator.PARTS, rng.random())
         if rng.random() < ENDINGS and not self._is_over():
             ending.finish(self._run.world)
 
@@ -142,7 +149,8 @@ class Search:
 
     def _is_over(self):
         self._count_time()
-        return self.progress.cpu_s >= self._budget_s or (self._stops_at_first and self.progress.findings)
+        has_found = len(self.progress.findings) > self._known
+        return self.progress.cpu_s >= self._budget_s or (self._stops_at_first and has_found)
 
     def _save(self):
         self._count_time()

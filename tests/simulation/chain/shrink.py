@@ -34,6 +34,16 @@ def shrink(failing, outcome, play):
     return best[0], best[1]
 
 
+def culprit(bugs, fails):
+    """Return the planted bug that a failure needs, an empty name if it needs none, and None if it needs several."""
+    if fails([]):
+        return ""
+    while len(bugs) > 1:
+        middle = len(bugs) // 2
+        bugs = bugs[:middle] if fails(bugs[:middle]) else bugs[middle:]
+    return bugs[0] if fails(bugs) else None
+
+
 def _without(items, position):
     return items[:position] + items[position + 1 :]
 

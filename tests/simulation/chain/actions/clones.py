@@ -43,7 +43,7 @@ def _copy_of(world, original, place):
     lan = "workshop" if place == "elsewhere" else machine.lan
     copy = servers.Server(world, f"{original.name}-clone", original.site, address, lan)
     shutil.copytree(
-        original.directory, copy.directory, symlinks=True, ignore=shutil.ignore_patterns("*.sock")
+        original.directory, copy.directory, symlinks=True, ignore=shutil.ignore_patterns("*.sock", "wake")
     )
     copy.machine.start_program = _start_program
     copy.machine.activations = []

@@ -25,6 +25,12 @@ def _thaw(world, site):
             one.ended_at = math.inf
 
 
+def thaw_again(world):
+    """A restored coordinator cannot end a freeze until a late site has told it of that freeze."""
+    for site in sorted({one.site for one in world.records.freezes if one.ended_at == math.inf}):
+        _thaw(world, site)
+
+
 @registry.action(weight=2, part=registry.UNDO, when=registry.is_frozen, site=registry.site)
 def thaw(world, site):
     _thaw(world, "")

@@ -6,7 +6,7 @@ import json
 import zoneinfo
 
 from tests.simulation.chain import document, naming, registry
-from tests.simulation.chain.promises import addresses, problems, service, status
+from tests.simulation.chain.promises import addresses, forecasts, problems, service, status
 from tests.simulation.linux.kernel import KERNEL
 
 LOOK_AFTER_S = 15
@@ -34,6 +34,7 @@ def settle(world, least, most):
             break
         began_at = KERNEL.now
     world.sight.servers = servers(world) or []
+    forecasts.check_stops(world.records)
 
 
 def _is_at_rest(records, since):

@@ -1,7 +1,8 @@
 """P8: every restart that no fault caused was in a forecast, and every forecast restart happens unless a later change
 has replaced it.
 
-A program can stop before its command has printed the forecast, so the whole story is judged at its end.
+A program can stop before its command has printed the forecast, so stops are judged between the steps. Whether a
+restart is missing shows only at the end of the story.
 """
 
 import json
@@ -60,12 +61,18 @@ def read(output):
     return found.get("forecast")
 
 
-def check(records, now):
+def check_stops(records):
+    """Require a forecast for each stop so far, and return the entries of all forecasts."""
     entries = _entries(records)
     for run in sorted(
         (run for run in records.runs if run.stopped_at < math.inf), key=lambda run: run.stopped_at
     ):
         _check_announced(records, entries, run)
+    return entries
+
+
+def check(records, now):
+    entries = check_stops(records)
     for entry in entries:
         if entry.is_certain and not entry.role.startswith("report"):  # a job's run outlives its settings
             _check_happened(records, entries, entry, now)
