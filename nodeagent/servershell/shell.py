@@ -271,7 +271,7 @@ class ServerShell:
             self._observe_time()
             if not self._clock.is_stored:
                 await anyio.to_thread.run_sync(self._clock.store)
-            await ticks.sleep(limits.FRESH_S)
+            await ticks.sleep(limits.FRESH_S if self._clock.is_compared else limits.HEARTBEAT_S)
 
     def _observe_time(self) -> None:
         freshness, now = self.machine.subscriber.freshness, self._clock.monotonic()

@@ -3,6 +3,9 @@
 That clock is the machine's own, unless the coordinator's heartbeats have shown it to be wrong. The server agent keeps
 the correction and the latest known time in a file, which the worker processes read. Tiercast never sets the machine's
 clock.
+
+If it is the coordinator's clock that has jumped, the server keeps its time and opens no window. Otherwise, one wrong clock
+would restart every site in business hours.
 """
 
 import contextlib
@@ -18,6 +21,8 @@ from nodeagent.supervision import active_state
 FILE = "clock"
 TOLERANCE_S = 120.0
 """A smaller difference is not corrected, because a heartbeat can be delayed on a slow line."""
+DRIFT = 0.001
+"""The largest plausible difference between the rates of two clocks."""
 IN_TRANSIT_S = 10.0
 RECORD_S = 600.0
 READ_S = 1.0
@@ -31,6 +36,22 @@ class Record(msgspec.Struct, frozen=True):
     booted: float | None = None
     """If the machine's clock is wrong, the true Unix time at which the machine started."""
     boot_id: str = ""
+    agreed: float = 0.0
+    """The latest Unix time on which the machine's clock and the coordinator's have agreed."""
+
+
+class _Offset(msgspec.Struct):
+    """How far the coordinator's clock was ahead of the machine's when the server last accepted the coordinator's time."""
+
+    seconds: float
+    at: float
+    stepped_s: float = 0.0
+    """How far the machine's clock has jumped since."""
+
+    def explains(self, seconds: float, now: float) -> bool:
+        """Return whether a new offset can be due to the machine's clock. A jump after a suspension changes no offset."""
+        expected = (self.seconds, self.seconds - self.stepped_s)
+        return any(abs(seconds - one) <= TOLERANCE_S + DRIFT * (now - self.at) for one in expected)
 
 
 class ServerClock:
@@ -69,11 +90,17 @@ class KeptClock(ServerClock):
         self._read_at = math.inf
         self._observed = (self.monotonic(), self._machine.wall())
         self._is_disputed, self._stepped_at = False, -math.inf
+        self._offset: _Offset | None = None
 
     @property
     def is_doubtful(self) -> bool:
-        """Whether the clock is earlier than a time that the server has seen, or has just moved away from the coordinator's."""
+        """Whether the clock is earlier than a time that the server has seen, or disagrees with the coordinator's."""
         return self._is_disputed or self.wall() < self._record.latest - TOLERANCE_S
+
+    @property
+    def is_compared(self) -> bool:
+        """Whether this agent has accepted the coordinator's time at least once."""
+        return self._offset is not None
 
     def observe(self, heard: float = 0.0, *, current_since: float | None = None) -> None:
         """Note the time. `heard` is the coordinator's time according to its latest heartbeat, or 0.
@@ -84,15 +111,28 @@ class KeptClock(ServerClock):
         (before, own_before), now, own = self._observed, self.monotonic(), self._machine.wall()
         self._observed = (now, own)
         # After a step, such as at the end of a suspension, only a heartbeat that was sent later shows which clock is right.
-        if abs(own - own_before - (now - before)) > TOLERANCE_S / 10:
+        if abs(step_s := own - own_before - (now - before)) > TOLERANCE_S / 10:
             self._stepped_at = now
+            if self._offset is not None:
+                self._offset.stepped_s += step_s
         if current_since is not None and current_since >= max(before, self._stepped_at + IN_TRANSIT_S):
-            booted = heard - active_state.now_s() if abs(heard - own) > TOLERANCE_S else None
-            self._record = Record(heard, booted, procfs.boot_id())
+            self._accept_if_plausible(heard, own, now)
         self._is_disputed = current_since is not None and abs(heard - self.wall()) > TOLERANCE_S
         if not self._is_disputed:
             latest = max(self._record.latest, self.wall(), heard)
             self._record = msgspec.structs.replace(self._record, latest=latest)
+
+    def _accept_if_plausible(self, heard: float, own: float, now: float) -> None:
+        agreed = self._record.agreed
+        if abs(heard - own) <= TOLERANCE_S:
+            self._record = Record(heard, None, procfs.boot_id(), heard)
+        elif heard >= agreed - TOLERANCE_S and (
+            self._offset is None or self._offset.explains(heard - own, now)
+        ):
+            self._record = Record(heard, heard - active_state.now_s(), procfs.boot_id(), agreed)
+        else:
+            return
+        self._offset = _Offset(heard - own, now)
 
     @property
     def is_stored(self) -> bool:
@@ -101,6 +141,7 @@ class KeptClock(ServerClock):
         is_same = (
             new.boot_id == old.boot_id and abs((new.booted or 0.0) - (old.booted or 0.0)) < TOLERANCE_S / 10
         )
+        is_same &= bool(new.agreed) == bool(old.agreed)
         return is_same and -TOLERANCE_S / 10 < new.latest - old.latest < RECORD_S
 
     def store(self) -> None:

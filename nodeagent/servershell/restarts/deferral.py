@@ -374,7 +374,7 @@ def _describe_turn(revision: str, cause: str) -> str:
 def _describe_window(wait: restart_gate.Wait, waiting: planning.Schedule) -> str:
     if wait.subject == _CLOCK:
         return (
-            f"revision {waiting.revision} waits for its window, but this server's clock is wrong; "
+            f"revision {waiting.revision} waits for its window, but the coordinator's or this server's clock is wrong; "
             "set the clock, connect the server, or run `tiercast server open-window`"
         )
     if (zone := rollout_settings.zone_named(waiting.zone)) is None:

@@ -65,3 +65,38 @@ def test_a_heartbeat_from_before_a_step_of_the_clock_corrects_nothing(tmp_path, 
     assert (agent.is_doubtful, agent.wall()) == (True, NOW + 3601)
     agent.observe(NOW + 1)  # the line has gone quiet
     assert not agent.is_doubtful
+
+
+def hear(agent, machine, after_s, coordinator_error_s=0.0):
+    """Deliver a current heartbeat, and return whether the agent doubts its time, and the error of that time."""
+    machine.uptime_s += after_s
+    true = machine.wall() - machine.error_s
+    agent.observe(true + coordinator_error_s, current_since=machine.uptime_s)
+    return agent.is_doubtful, agent.wall() - true
+
+
+@pytest.mark.parametrize("jump_s", [-YEAR_S, -3600, 3600])
+@pytest.mark.parametrize("error_s", [0, -86400])
+def test_a_jump_of_the_coordinators_clock_is_not_followed(tmp_path, machine, error_s, jump_s):
+    machine.error_s = error_s
+    agent = server_time.KeptClock(tmp_path, machine)
+    assert hear(agent, machine, 10) == (False, 0)
+    assert hear(agent, machine, 10, jump_s) == hear(agent, machine, 86400, jump_s) == (True, 0)
+    assert hear(agent, machine, 10) == (False, 0)
+
+
+def test_a_jump_of_the_coordinators_clock_into_the_past_is_recognised_after_a_reboot(tmp_path, machine):
+    before = server_time.KeptClock(tmp_path, machine)
+    hear(before, machine, 10)
+    before.store()
+    machine.boot = "second"
+    assert hear(server_time.KeptClock(tmp_path, machine), machine, 60, -3600) == (True, 0)
+
+
+def test_a_jump_of_the_machines_clock_and_a_slow_drift_are_corrected(tmp_path, machine):
+    agent = server_time.KeptClock(tmp_path, machine)
+    hear(agent, machine, 10)
+    machine.error_s = 3600
+    hear(agent, machine, 10)
+    assert hear(agent, machine, 10) == (False, 0)
+    assert hear(agent, machine, 30 * 86400, 300) == (False, 300)
