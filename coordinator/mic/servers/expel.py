@@ -48,18 +48,31 @@ def _still_running(ctx: context.RequestContext, admission: objects.Admission) ->
     """
     view, name = ctx.master.convergence, admission.name
     facts = view.facts.get(admission.server_id)
-    if admission.state is not objects.AdmissionState.PLACED or facts is None:
+    if admission.state is objects.AdmissionState.EXPELLED:
         return ""
+    if admission.state is not objects.AdmissionState.PLACED or facts is None:
+        return _may_revert(ctx, name)
     is_listed = name in ctx.state.document.servers
     has_stopped = facts.ack is not None and facts.ack.level is messages.Level.RELEASED
     if has_stopped or (is_listed and not ctx.state.expanded.by_server.get(name)):
-        return ""
+        return _may_revert(ctx, name)
     running = f"{name} {'still runs' if facts.links else 'may still run'} its programs"
     restart = pending.restart_of(ctx, admission.server_id)
     if restart is None or not restart.conditions.period or not view.defers(admission.server_id):
         return f"{running}, and no change can stop them any longer"
     window = maintenance_windows.Window.parse(restart.conditions.period)
     return f"{running}, and waits for the maintenance window {window} to start revision {restart.revision}"
+
+
+def _may_revert(ctx: context.RequestContext, name: names.ServerName) -> str:
+    """Return a warning if the revision that has stopped a server's programs still needs a confirmation."""
+    target = ctx.state.content.target
+    if target is None or target.content.unconfirmed is None:
+        return ""
+    return (
+        f"{name} may start its programs again, because the confirmation of revision "
+        f"{target.content.active.revision} can no longer reach it"
+    )
 
 
 def _find_admission(ctx: context.RequestContext, wanted: str) -> objects.Admission:

@@ -51,7 +51,8 @@ def close_branch(world, site, options, expel):
 
 
 def _close_again(world, site):
-    """An undo may have brought the branch back, and its revoked servers can never connect."""
+    """An undo may bring the branch back, and its revoked servers can never connect."""
+    changes.abort(world)
     rows = world.tiercast("servers", "-o", "json")
     if rows.status == 0 and any(row["site"] == site and row["sync"] != "expelled" for row in rows.json()):
         world.apply(lambda _wanted: None, f"--replace --now --allow-removals {len(world.servers)}")
@@ -62,8 +63,11 @@ def _expel(world, server):
     result = world.tiercast("server", "expel", server.name, "--yes", "-m", "branch closed")
     if result.status in {0, 6, 8}:
         world.disturb("expel", server)
-    if result.status or re.search(r"still run|keeps? running|not stopped", result.output + result.errors):
+    if result.status or re.search(r"still run|programs again", result.output + result.errors):
         return
+    world.final_checks.append(
+        lambda: [f"{run} serves, and `server expel` did not say so" for run in serving()]
+    )
 
     def serving():
         return [
