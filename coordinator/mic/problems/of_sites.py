@@ -71,6 +71,13 @@ class Survey:
             return roles is None or problem.role in roles
         return problem.kind != problems.SERVER_OFFLINE and problem.server in self._unreported
 
+    def is_unresolved(self, problem: _Problem) -> bool:
+        """Return whether an earlier problem of a group stays listed. The group's state is unknown, and no offline server
+        of its site shows the operator that something is wrong.
+        """
+        is_explained = problem.site in self._offline_sites or problem.site in self._incomplete_sites
+        return problem.id in self._unknown_groups and not is_explained
+
     def _of_site(self, site: str, servers: Sequence[names.ServerId]) -> Iterator[_Problem]:
         facts = self._observed.facts
         online = [server for server in servers if facts[server].links]

@@ -54,6 +54,7 @@ def current(ctx: context.RequestContext, sites: Container[str] | None = None) ->
         for one in (*survey.found, *of_system.found(ctx, tracker.store))
         if ctx.settled or one.kind not in _OFFLINE or one.id in known
     ]
+    found += (one.problem for one in known.values() if one.is_listed and survey.is_unresolved(one.problem))
     tracker.register.observe(found, lambda problem: is_new or survey.is_unknown(problem), ctx.clock.wall())
     return [one for one in tracker.register.listed() if sites is None or one.site in sites]
 

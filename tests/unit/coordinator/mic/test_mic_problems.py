@@ -174,6 +174,10 @@ async def test_a_failed_job_and_a_group_without_protection_are_problems():
     assert await listed(chain) == {"job/a1/export": "warning", "group/db": "warning"}
     groups["db"] = group_states.Group("db", group_states.NO_ACTIVE, "db1 keeps crashing", "a")
     assert (await listed(chain))["group/db"] == "critical"
+    groups["db"] = group_states.Group("db", group_states.UNKNOWN, "no instance has reported", "a")
+    assert (await listed(chain))["group/db"] == "critical", (
+        "the site is online, so no other problem replaces this one"
+    )
     await chain.set_line("a", is_up=False)
     assert await listed(chain) == {"site_offline/a": "critical"}
 
