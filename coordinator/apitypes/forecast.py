@@ -46,7 +46,7 @@ class Program(msgspec.Struct, frozen=True, gc=False):
     """One of `start`, `stop`, `restart`, `reload` and `upgrade`."""
     certain: bool = True
     """False if the action depends on which revision the server runs by then, as it does for an offline server that may
-    have started a waiting change already.
+    have started a waiting change already. It is also false for a program that has fallen back to earlier parameters.
     """
 
 

@@ -39,6 +39,8 @@ class Server(msgspec.Struct, frozen=True, gc=False):
     is_waiting: bool
     """Whether the server has reported that it waits to start a newer revision."""
     protocol: int
+    fallbacks: tuple[names.RoleName, ...] = ()
+    """The roles that run with earlier parameters. A change back to those parameters does not restart them."""
 
 
 class Timing(msgspec.Struct, frozen=True, gc=False):
@@ -356,6 +358,13 @@ class Projection:
         timing = target.timing(server, wanted, self._revisions.document(wanted))
         cause = forecast.CHANGE if is_own else forecast.WAITING
         is_changed = is_own and _changes_roles(programs)
+        if server.fallbacks:
+            programs = tuple(
+                msgspec.structs.replace(one, certain=False)
+                if one.role in server.fallbacks and one.action != forecast.STOP
+                else one
+                for one in programs
+            )
         return Restart(server, programs, timing, cause, *target.conditions(server, wanted), is_changed)
 
     def _stays_put(self, server: Server, earlier: Timing, target: Instructions) -> bool:

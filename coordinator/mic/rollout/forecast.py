@@ -127,6 +127,7 @@ def _servers(ctx: context.RequestContext) -> Iterator[projection.Server]:
                 since,
                 view.defers(server),
                 messages.PROTOCOL if facts.ack is None else facts.ack.speaks,
+                () if facts.ack is None else tuple(one.role for one in facts.ack.roles if one.serves),
             )
 
 

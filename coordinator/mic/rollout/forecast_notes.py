@@ -130,7 +130,7 @@ def _rollout(after: mic_state.State, proposal: request.Proposal) -> Iterator[str
 def _reverts(record: rollout_record.Record) -> Iterator[str]:
     policy, reverted = (
         record.policy,
-        f"{'the migration' if record.migration else f'revision {record.version.revision}'} is reverted, and its programs restart again,",
+        f"{'the migration' if record.migration else f'revision {record.version.revision}'} is reverted, and its programs restart again or stop,",
     )
     if policy.auto_revert:
         yield f"{reverted} if a server fails before it has been healthy for {durations.written(policy.healthy_s)}"

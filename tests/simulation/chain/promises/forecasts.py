@@ -5,11 +5,13 @@ A program can stop before its command has printed the forecast, so stops are jud
 restart is missing shows only at the end of the story.
 """
 
+import itertools
 import json
 import math
 
 import msgspec
 
+from tests.simulation.chain import document
 from tests.simulation.chain.promises import addresses, changes
 from tests.simulation.chain.records import BrokenPromiseError
 
@@ -120,6 +122,8 @@ def _check_announced(records, entries, run):
         timely.is_used = timely.is_certain and not _is_cut_off(records, timely, run)
     elif reverted := next((entry for entry in reversed(own) if _is_reverted(records, entry, run)), None):
         reverted.is_reverted = not _is_cut_off(records, reverted, run)
+    elif _is_reverted_start(records, run):
+        return
     elif _follows_unseen_change(records, run):
         records.excuse("P8: a restore or a lost response has no forecast")
     elif valid:
@@ -162,6 +166,20 @@ def _is_reverted(records, entry, run):
         all(map(_announces_revert, later)) or _is_cut_off(records, entry, run) or records.broken_versions
     )
     return not entry.is_reverted and _may_revert(records, entry.request) and bool(is_announced)
+
+
+def _is_reverted_start(records, run):
+    """Return whether a change with an announced revert has added the program, and no later forecast has dropped the revert."""
+    requests = [one for one in records.accepted() if one.forecast and one.at <= run.stopped_at]
+    return any(
+        _is_reverted(records, Entry(request, {}, run.role, run.server, run.site, False, math.inf), run)
+        for before, request in itertools.pairwise(requests)
+        if _place(request, run.role) == (run.site, run.server) != _place(before, run.role)
+    )
+
+
+def _place(request, role):
+    return document.places(request.document).get(role)
 
 
 def _is_due(records, entry, run):
