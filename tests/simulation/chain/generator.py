@@ -192,7 +192,7 @@ class Generator:
 
     def reach(self, start):
         """Draw the document's settings, and reach a starting state. Real chains are often in several at once."""
-        for name, chance in (("set_rollout", 0.5), ("omit", 0.3)):
+        for name, chance in (("set_rollout", 0.5), ("omit", 0.3), ("omit", 0.3)):
             if self.rng.random() < chance:
                 step = self._least_familiar(name, self._draw(), options="", release=0)
                 self.coverage.note_traits(step)
