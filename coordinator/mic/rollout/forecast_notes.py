@@ -34,6 +34,8 @@ def of(
         one for one in moved if one.server.online and one.stopped and one.server.site in documents[1].sites
     ]
     yield from dict.fromkeys(note for document in documents for note in _replicas(ctx, stopping, document))
+    if proposal is not None and proposal.policy.keep:
+        yield from _beside_moves(ctx.state.expanded, moved)
     yield from _older_agents(moved)
     yield from _busy(ctx, moved)
     if proposal is not None and not proposal.is_unchanged:
@@ -78,6 +80,23 @@ def _replicas(
         at_site = msgspec.structs.replace(restart, conditions=objects.Conditions("", 1, replica_sets.SITE))
         for shortfall in list(budget.shortfalls(at_site)) or verdict.shortfalls:
             yield forecast.Note(LAST_REPLICA, f"the restart of {name} {shortfall}", (name,))
+
+
+def _beside_moves(active: expansion.Expanded, found: Sequence[projection.Restart]) -> Iterator[forecast.Note]:
+    """Name the servers whose replicas stop together despite `keep`, because they must follow a role that moves."""
+    started = {program.role for one in found for program in one.programs if program.action == forecast.START}
+    moving = sorted(started.intersection(role for one in found for role in one.stopped))
+    together: dict[tuple[str, str, int], list[projection.Restart]] = {}
+    for one in found if moving else ():
+        roles = () if one.timing.keep else filter(None, map(active.roles.get, one.stopped))
+        for name in {replica_sets.name_of(active, role) for role in roles}:
+            together.setdefault((one.server.site, name, one.timing.step), []).append(one)
+    yield from _note(
+        LAST_REPLICA,
+        f"keep does not apply to the servers that must follow the move of {wording.listing(moving)}, so apply "
+        "the move separately unless their replicas may stop together",
+        (one for group in together.values() if len(group) > 1 for one in group),
+    )
 
 
 def _older_agents(found: Sequence[projection.Restart]) -> Iterator[forecast.Note]:

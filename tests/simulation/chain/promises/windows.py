@@ -41,6 +41,9 @@ def check_start(records, run):
         return
     _check_sale(records, stopped)
     if run.program == "shop" and all(_must_keep(*question) for question in questions):
+        if any(_waives_keep(one, run.server) for question in questions for one in changes.asking(*question)):
+            records.excuse("P2: the plan has warned that keep does not apply to a move")
+            return
         if not any(one.option("keep-per") == "system" for one in records.accepted()):
             _check_keep(records, stopped)
         _check_kept_number(records, stopped, run)
@@ -214,6 +217,13 @@ def _must_keep(records, role, setting, old, new):
         return False
     later = [one for one in records.accepted() if one.number > min(cause.number for cause in causes)]
     return not any("skip" in one.words or ("--now" in one.words and one.kind != "release") for one in later)
+
+
+def _waives_keep(request, server):
+    notes = request.forecast["notes"] if request.forecast else ()
+    return any(
+        note["message"].startswith("keep does not apply") and server in note["servers"] for note in notes
+    )
 
 
 def _replaces(request, earlier):

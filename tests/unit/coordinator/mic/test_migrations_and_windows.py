@@ -58,7 +58,10 @@ async def test_only_the_site_of_a_moved_role_restarts_together():
         return change
 
     chain = await at_noon(document(change=with_cache("a1")))
-    await chain.change(document("v2", change=with_cache("a2")), 10, window=NIGHT)
+    response = await chain.change(document("v2", change=with_cache("a2")), 10, window=NIGHT)
+    assert [(note["kind"], note["servers"]) for note in response["forecast"]["notes"]] == [
+        ("last_replica", ["a1", "a2"])
+    ]
     await chain.at_utc(21, 0)
     assert (await chain.dark_sites(90), chain.versions()) == ({"a"}, "v2 v2 v2 v2 v1 v1")
 
