@@ -105,15 +105,18 @@ def is_offline(view: convergence.Convergence, server: names.ServerId) -> bool:
 
 
 def budget(
-    ctx: context.RequestContext, sets: Collection[str], expanded: expansion.Expanded | None = None
+    ctx: context.RequestContext,
+    sets: Collection[str],
+    expanded: expansion.Expanded | None = None,
+    owing: Collection[names.ServerId] = (),
 ) -> restart_gate.Budget:
     """Return the state of the replicas in `sets`, according to the latest acks. The replicas are those of the
-    document `expanded`, or else those of the active document.
+    document `expanded`, or else those of the active document. The servers in `owing` have not started their change yet.
     """
 
     def not_ready(server: names.ServerId) -> Collection[str] | None:
         ack = ctx.master.convergence.facts[server].ack
-        return None if ack is None else role_states.not_ready(ack)
+        return None if ack is None else role_states.not_ready(ack, is_untouched=server in owing)
 
     return restart_gate.Budget(census(ctx, sets, expanded or ctx.state.expanded, not_ready))
 

@@ -132,7 +132,7 @@ class _Round:
                 self._restarts[server] = restart_gate.Restart(entry.name, entry.site, owed.conditions, stops)
                 self._guarded[server] = await self._guarded_sets(self._restarts[server], owed.revision)
         sets = {name for restart in self._restarts.values() for _, name in restart.stops}
-        self._budget = replicas.budget(self._ctx, sets, self._state.expanded)
+        self._budget = replicas.budget(self._ctx, sets, self._state.expanded, self._owing)
 
     async def _guarded_sets(self, restart: restart_gate.Restart, revision: int) -> set[str]:
         """Return the sets for which one replica suffices, and of which the site has another one. Queueing a server for
