@@ -127,7 +127,11 @@ def _affects(records, request, server):
 
 def _roles(request, server):
     placed = [role for servers in request.document["structure"].values() for role in servers.get(server, ())]
-    return {role: request.programs.get(role) for role in placed}
+    return {role: request.programs.get(role) or _core_role(request.document, role, server) for role in placed}
+
+
+def _core_role(wanted, role, server):
+    return wanted["roles"].get(role), wanted["servers"][server]
 
 
 def _is_open(records, request, window, stopped):
@@ -210,9 +214,10 @@ def _must_keep(records, role, setting, old, new):
         one for one in asking if (undos and one.number > undos[0]) or _replaces(one, asking[0])
     ]  # an undone change starts anew
     if changes.undoing(records, role, setting, old, new):
-        causes.append(
-            changes.since(records, role, setting, old)[0]
+        undone, *following = changes.since(
+            records, role, setting, old
         )  # an undo goes in turns if the change did
+        causes += [undone, *(one for one in following if one.kind == "apply" and _replaces(one, undone))]
     if not causes or not all(map(_wants_turns, causes)):
         return False
     later = [one for one in records.accepted() if one.number > min(cause.number for cause in causes)]
