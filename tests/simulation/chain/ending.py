@@ -4,7 +4,7 @@ import datetime as dt
 import re
 import zoneinfo
 
-from tests.simulation.chain.actions import backups, changes, holds, looking, standbys, upgrades
+from tests.simulation.chain.actions import backups, branches, changes, holds, looking, standbys, upgrades
 from tests.simulation.chain.promises import deadlines, service
 from tests.simulation.chain.records import BrokenPromiseError
 from tests.simulation.linux.kernel import KERNEL
@@ -28,10 +28,12 @@ def finish(world):
         look()
     world.end_faults()
     holds.thaw_again(world)
+    branches.close_again(world)
     _await_active_instances(world)
     _await(world, "nothing says what these servers wait for", lambda: _waiting_without_reason(world))
     changes.see_rollout_through(world)
     changes.abort(world)
+    branches.close_again(world)
     backups.repair_again(world)
     _await_convergence(world)
     if world.records.requests[-1].is_certain:

@@ -47,14 +47,15 @@ def close_branch(world, site, options, expel):
             world.wait(3.0)
             for server in servers:
                 _expel(world, world.servers[server])
-            world.at_end(lambda: _close_again(world, site))
+            world.notes.setdefault("closed", []).append(site)
 
 
-def _close_again(world, site):
-    """An undo may bring the branch back, and its revoked servers can never connect."""
-    changes.abort(world)
+def close_again(world):
+    """An undo may have brought a closed branch back, and its revoked servers can never connect."""
+    if not (closed := world.notes.get("closed")):
+        return
     rows = world.tiercast("servers", "-o", "json")
-    if rows.status == 0 and any(row["site"] == site and row["sync"] != "expelled" for row in rows.json()):
+    if rows.status == 0 and any(row["site"] in closed and row["sync"] != "expelled" for row in rows.json()):
         world.apply(lambda _wanted: None, f"--replace --now --allow-removals {len(world.servers)}")
 
 
