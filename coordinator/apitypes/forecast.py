@@ -92,7 +92,7 @@ class Note(msgspec.Struct, frozen=True):
     """Something that can delay a restart or interrupt a service."""
 
     kind: str
-    """One of `last_replica`, `keep`, `busy`, `older_agent`, `rollout` and `revert`. Later versions may add values."""
+    """One of `last_replica`, `keep`, `busy`, `older_agent`, `stages`, `rollout` and `revert`. Later versions may add values."""
     message: str
     servers: tuple[str, ...] = ()
 

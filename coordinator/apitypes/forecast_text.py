@@ -12,7 +12,7 @@ SCHEDULED_GROUPS = 2  # more groups that the change leaves alone share one line
 NOTES = 8
 _UNCHANGED = "unchanged:"
 _ORIGINS = {"kind": "implied"}
-_WARNINGS = frozenset({"last_replica", "older_agent"})
+_WARNINGS = frozenset({"last_replica", "older_agent", "stages"})
 _UNINTERRUPTED = frozenset({forecast.START, forecast.RELOAD})
 
 

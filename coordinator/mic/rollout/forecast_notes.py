@@ -10,7 +10,7 @@ from coordinator.config import expansion, model, replica_sets, topology
 from coordinator.host import durations
 from coordinator.mic.request import context
 from coordinator.mic.restarts import projection
-from coordinator.mic.rollout import replicas, request
+from coordinator.mic.rollout import replicas, request, strategy
 from coordinator.mic.state import rollout_record
 from coordinator.mic.state import state as mic_state
 from coordinator.propagation import restart_gate
@@ -18,7 +18,7 @@ from coordinator.propagation.protocol import objects, restarts
 from coordinator.support import wording
 
 LAST_REPLICA, KEEP, BUSY, OLDER_AGENT = "last_replica", "keep", "busy", "older_agent"
-ROLLOUT, REVERT = "rollout", "revert"
+STAGES, ROLLOUT, REVERT = "stages", "rollout", "revert"
 
 
 def of(
@@ -36,6 +36,9 @@ def of(
     yield from dict.fromkeys(note for document in documents for note in _replicas(ctx, stopping, document))
     if proposal is not None and proposal.policy.keep:
         yield from _beside_moves(ctx.state.expanded, moved)
+    if proposal is not None:
+        omitted = strategy.migration_warnings(ctx, proposal.policy, proposal.migration_steps)
+        yield from (forecast.Note(STAGES, message) for message in omitted)
     yield from _older_agents(moved)
     yield from _busy(ctx, moved)
     if proposal is not None and not proposal.is_unchanged:

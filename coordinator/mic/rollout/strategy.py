@@ -1,6 +1,6 @@
 """Computes the steps of a rollout from its options (the policy) and from the plan for one document."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 import msgspec
 
@@ -13,6 +13,7 @@ from coordinator.config import (
     topology,
 )
 from coordinator.config.changes import diff, transition
+from coordinator.config.migration import steps as migration_steps
 from coordinator.mic.config import document_source, known_versions
 from coordinator.mic.holds import freezes
 from coordinator.mic.request import context
@@ -69,7 +70,9 @@ def with_steps(
     members = _without_frozen(ctx, policy, affected(ctx, document.document, difference))
     is_migration, obstacle = bool(record.migration), "it affects no server"
     if members:
-        obstacle = _obstacle_to_stages(ctx, document.document, difference, is_migration=is_migration)
+        obstacle = _obstacle_to_stages(
+            ctx.state.document, document.document, difference, is_migration=is_migration
+        )
     is_strict = bool(policy.stages) and not policy.lenient and record.migration is None
     if obstacle and is_strict:
         message = f"the change cannot be rolled out in stages: {obstacle}"
@@ -195,19 +198,44 @@ def warnings(
     """Yield a warning if default stages cannot protect a change, or if a new site has to wait for the stages."""
     if not policy.stages or plan.refusals or not (members := affected(ctx, document, plan.difference)):
         return
-    if obstacle := _obstacle_to_stages(ctx, document, plan.difference, is_migration=False):
+    if obstacle := _obstacle_to_stages(ctx.state.document, document, plan.difference, is_migration=False):
         if policy.lenient:
-            message = f"the stages are omitted, because {obstacle}; to stage the rest of the change, apply that part separately"
-            yield transition.Warned("stages", message)
+            yield transition.Warned("stages", _all_omitted(obstacle))
         return
-    layout = cohorts.Layout(policy.stages, policy.lenient, policy.by_site)
-    for stage in cohorts.unreachable_stages(layout, _without_frozen(ctx, policy, members), ctx.state.version):
-        cause = "offline or frozen" if policy.skip_frozen else "offline"
-        message = f"the stage {stage} is omitted, because its servers are {cause}; they will not test the change before the other servers"
-        yield transition.Warned("stages", message)
+    yield from (transition.Warned("stages", message) for message in _unreachable(ctx, policy, members))
     if new := sorted(document.sites.keys() - ctx.state.document.sites.keys()):
         message = f"new sites start their roles in the last stage: {wording.listing(new)}"
         yield transition.Warned("stages", f"{message}; to open them earlier, apply them before the rest")
+
+
+def migration_warnings(
+    ctx: context.RequestContext, policy: rollout_record.Policy, way: Sequence[migration_steps.Step]
+) -> Iterator[str]:
+    """Yield a warning for each step of a migration that changes running programs without the protection of its stages."""
+    before, lenient = ctx.state.document, msgspec.structs.replace(policy, lenient=True)
+    for number, step in enumerate(way if policy.stages else (), 1):
+        roles = () if step.plan is None else step.plan.difference.roles
+        if step.plan and any(one.action in {diff.Action.RESTART, diff.Action.HOT} for one in roles):
+            if obstacle := _obstacle_to_stages(
+                before, step.document, step.plan.difference, is_migration=True
+            ):
+                yield f"in step {number}, {_all_omitted(obstacle)}"
+            elif members := affected(ctx, step.document, step.plan.difference):
+                yield from (f"in step {number}, {message}" for message in _unreachable(ctx, lenient, members))
+        before = step.document
+
+
+def _all_omitted(obstacle: str) -> str:
+    return f"the stages are omitted, because {obstacle}; to stage the rest of the change, apply that part separately"
+
+
+def _unreachable(
+    ctx: context.RequestContext, policy: rollout_record.Policy, members: list[cohorts.Member]
+) -> Iterator[str]:
+    layout = cohorts.Layout(policy.stages, policy.lenient, policy.by_site)
+    cause = "offline or frozen" if policy.skip_frozen else "offline"
+    for stage in cohorts.unreachable_stages(layout, _without_frozen(ctx, policy, members), ctx.state.version):
+        yield f"the stage {stage} is omitted, because its servers are {cause}; they will not test the change before the other servers"
 
 
 def _for_cohort(template: rollout_record.Step, cohort: records.Cohort) -> rollout_record.Step:
@@ -215,10 +243,10 @@ def _for_cohort(template: rollout_record.Step, cohort: records.Cohort) -> rollou
 
 
 def _obstacle_to_stages(
-    ctx: context.RequestContext, document: model.Document, difference: diff.Difference, *, is_migration: bool
+    active: model.Document, document: model.Document, difference: diff.Difference, *, is_migration: bool
 ) -> str:
     """Return the reason why the change cannot be rolled out in stages, or an empty string if it can."""
-    before, after = topology.places(ctx.state.document), topology.places(document)
+    before, after = topology.places(active), topology.places(document)
     # The servers of a new site are in no stage. They start their roles when the revision becomes active.
     running_sites = {*before.values(), *(site for server, site in after.items() if server in before)}
     for change in difference.roles:
