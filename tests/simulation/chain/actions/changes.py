@@ -96,13 +96,24 @@ def _has_plain_history(world):
     are_applies = all(one.is_certain and one.words[0] == "apply" and one.kind == "apply" for one in later)
     have_steps = any(one.option("stages") or one.option("by") for one in later)
     have_steps = have_steps or any(re.search(MIGRATION_ID, one.output) for one in later)
-    has_rested = later[-1].at - later[-2].at >= looking.REST_S
+    has_rested = later[-1].at - later[-2].at >= looking.REST_S and not _was_in_turns(
+        world.records, *later[-2:]
+    )
     is_undone = any(map(changes.can_undo, later))
     return (
         are_applies
         and has_rested
         and not (have_steps or is_undone or later[-1].document == later[-2].document)
     )
+
+
+def _was_in_turns(records, request, following):
+    """Return whether a change was replaced between its restarts. It has then neither run everywhere nor only waited."""
+    since = max(request.at, following.at - 2 * looking.REST_S)
+    has_begun = any(since <= run.stopped_at <= following.at for run in records.runs)
+    ready = [(run.role, run.settings) for run in records.runs if run.ready_at < following.at - 1]
+    wanted = [(role, one[0]) for role, one in request.programs.items() if not role.startswith("report")]
+    return has_begun and any(one not in ready for one in wanted)
 
 
 @registry.action(weight=3, part=registry.UNDO, when=registry.has_open_rollout)
