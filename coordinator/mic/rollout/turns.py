@@ -278,9 +278,15 @@ def _unseen_sites(view: convergence.Convergence, expanded: expansion.Expanded) -
 async def _changing(
     ctx: context.RequestContext, state: mic_state.State, server: names.ServerId, restart: pending.Restart
 ) -> tuple[tuple[names.RoleName, str], ...]:
+    """Return the replicas that a restart stops. The budget knows a renamed replica by its new name, so that is included."""
+    name = ctx.master.convergence.asked[server].name
     current = await expanded_revision(ctx, state, pending.runs(ctx, server))
     wanted = await expanded_revision(ctx, state, restart.revision)
-    return replica_sets.changing(current, wanted, ctx.master.convergence.asked[server].name)
+    stops = replica_sets.changing(current, wanted, name)
+    vacated = {replica_set for role, replica_set in stops if role not in wanted.roles}
+    added = (role for role in wanted.by_server.get(name, ()) if vacated and role.name not in current.roles)
+    successors = ((role.name, replica_sets.name_of(wanted, role)) for role in added)
+    return (*stops, *(one for one in successors if one[1] in vacated))
 
 
 async def expanded_revision(
