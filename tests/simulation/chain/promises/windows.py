@@ -295,7 +295,8 @@ def _check_kept_number(records, stopped, run):
     is_only_change = all(new == request.number for _, _, new in changes.changed(run))
     if not is_only_change or request.option("urgent") or records.disturbed(request.at - RELAY_SILENT_S):
         return
-    is_per_site = (request.option("keep-per") or request.option("by")) == "site"
+    by = request.option("by") or request.document.get("rollout", {}).get("by")
+    is_per_site = (request.option("keep-per") or by) == "site"
     shops = [one for one in records.runs if one.program == "shop" and one.role != stopped.role]
     shops = [
         one for one in shops if one.role in request.programs and (one.site == run.site or not is_per_site)
