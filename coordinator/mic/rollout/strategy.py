@@ -68,11 +68,9 @@ def with_steps(
     if policy.is_plain and not needs_download and not is_upgrade:
         return msgspec.structs.replace(record, steps=(last,))
     members = _without_frozen(ctx, policy, affected(ctx, document.document, difference))
-    is_migration, obstacle = bool(record.migration), "it affects no server"
+    active, is_migration, obstacle = ctx.state.document, bool(record.migration), "it affects no server"
     if members:
-        obstacle = _obstacle_to_stages(
-            ctx.state.document, document.document, difference, is_migration=is_migration
-        )
+        obstacle = _obstacle_to_stages(active, document.document, difference, is_migration=is_migration)
     is_strict = bool(policy.stages) and not policy.lenient and record.migration is None
     if obstacle and is_strict:
         message = f"the change cannot be rolled out in stages: {obstacle}"
