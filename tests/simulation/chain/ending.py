@@ -33,6 +33,8 @@ def finish(world):
     _await(world, "nothing says what these servers wait for", lambda: _waiting_without_reason(world))
     changes.see_rollout_through(world)
     changes.abort(world)
+    if "cannot be aborted, because the recovery" in world.records.requests[-1].output:
+        changes.steer(world, "resume")  # as the error suggests
     branches.close_again(world)
     backups.repair_again(world)
     _await_convergence(world)
