@@ -195,18 +195,23 @@ def _restarting_in_turn(
     ctx: context.RequestContext, change: Change, servers: Sequence[names.ServerId], *, is_active: bool
 ) -> Collection[names.ServerId]:
     """Return the servers that must enforce `keep` themselves. In a staged rollout without a window, the coordinator
-    enforces it for the sites whose affected servers are all connected.
+    enforces it for the sites whose affected servers are all connected. It does not wait for a server in maintenance,
+    which may serve nevertheless.
     """
     policy, view = change.policy, ctx.master.convergence
     if policy.window or policy.kind:
         return frozenset(servers)
-    if not (policy.keep and is_active):
+    if not policy.keep:
         return ()
     if not change.is_gradual:
-        return frozenset(servers)
-    offline = {view.asked[one].site for one in servers if not view.facts[one].links or view.keeps_newer(one)}
-    offline |= {names.SiteName(site) for site in freezes.frozen_sites(ctx)}
-    return frozenset(server for server in servers if view.asked[server].site in offline)
+        return frozenset(servers if is_active else ())
+    sites = {view.asked[one].site for one in servers if one in view.excused and view.facts[one].links}
+    if is_active:
+        sites |= {
+            view.asked[one].site for one in servers if not view.facts[one].links or view.keeps_newer(one)
+        }
+        sites |= {names.SiteName(site) for site in freezes.frozen_sites(ctx)}
+    return frozenset(server for server in servers if view.asked[server].site in sites)
 
 
 def _period(ctx: context.RequestContext, change: Change, site: names.SiteName, *, is_active: bool) -> str:

@@ -1,7 +1,7 @@
 """The state machine of a revision that waits for the conditions of its restart. The module is pure.
 
 `restart_gate` decides, and this module collects what the gate needs to know. None of it depends on the coordinator.
-The wall clock is read every second, so daylight saving time and corrections of the clock take effect immediately.
+The wall clock is read every second or two, so daylight saving time and corrections of the clock take effect immediately.
 Delays are measured with the monotonic clock.
 """
 
