@@ -31,10 +31,7 @@ def finish(world):
     branches.close_again(world)
     _await_active_instances(world)
     _await(world, "nothing says what these servers wait for", lambda: _waiting_without_reason(world))
-    changes.see_rollout_through(world)
-    changes.abort(world)
-    if "cannot be aborted, because the recovery" in world.records.requests[-1].output:
-        changes.steer(world, "resume")  # as the error suggests
+    _end_rollout(world)
     branches.close_again(world)
     backups.repair_again(world)
     _await_convergence(world)
@@ -64,6 +61,13 @@ def finish(world):
     for check in world.final_checks:
         _await(world, "after the faults", check)
     world.checker.finished(KERNEL.now)
+
+
+def _end_rollout(world):
+    changes.see_rollout_through(world)
+    changes.abort(world)
+    if "cannot be aborted, because the recovery" in world.records.requests[-1].output:
+        changes.steer(world, "resume")  # as the error suggests
 
 
 def _await_convergence(world):
