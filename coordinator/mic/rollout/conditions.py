@@ -22,6 +22,7 @@ from coordinator.mic.rollout import windows
 from coordinator.mic.state import membership
 from coordinator.mic.state import state as mic_state
 from coordinator.mic.state.rollout_record import Policy
+from coordinator.propagation import role_states
 from coordinator.propagation.protocol import objects, restarts
 
 
@@ -205,13 +206,18 @@ def _restarting_in_turn(
         return ()
     if not change.is_gradual:
         return frozenset(servers if is_active else ())
-    sites = {view.asked[one].site for one in servers if one in view.excused and view.facts[one].links}
+    sites = {view.asked[one].site for one in servers if one in view.excused and _is_serving(ctx, one)}
     if is_active:
         sites |= {
             view.asked[one].site for one in servers if not view.facts[one].links or view.keeps_newer(one)
         }
         sites |= {names.SiteName(site) for site in freezes.frozen_sites(ctx)}
     return frozenset(server for server in servers if view.asked[server].site in sites)
+
+
+def _is_serving(ctx: context.RequestContext, server: names.ServerId) -> bool:
+    facts = ctx.master.convergence.facts[server]
+    return bool(facts.links) and facts.ack is not None and role_states.not_ready(facts.ack) == frozenset()
 
 
 def _period(ctx: context.RequestContext, change: Change, site: names.SiteName, *, is_active: bool) -> str:

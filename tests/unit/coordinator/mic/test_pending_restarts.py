@@ -250,3 +250,17 @@ def test_the_list_stays_small_with_a_thousand_sites():
     assert len(msgspec.msgpack.encode(listed)) < 2000
     owing = release.servers.union(*(owed.servers for owed in rotations))
     assert frozenset().union(*(restarts.selected(change, ordered) for change in listed)) == owing
+
+
+async def test_a_staged_rollout_does_not_wait_for_a_broken_replica_in_maintenance(chain):
+    def breaking(argument):
+        return lambda plain: plain["roles"]["shopb1"].update(
+            params={"command": ["/bin/shop", BROKEN, argument]}
+        )
+
+    await chain.change(document(change=breaking("old")), 10)
+    await chain.ask(Verb.MAINTAIN, holds.Maintain(names=("b1",), seconds=3600))
+    await chain.change(document("v2", change=breaking("new")), 0, by="site", stage_s=1.0)
+    assert not pending.of(chain.ctx, chain.ctx.state), "a relay would make b2 wait for the broken replica"
+    await chain.run(60)
+    assert (chain.versions().split()[3], chain.record.state) == ("v2", "done")
