@@ -223,8 +223,9 @@ class Node:
         wanted = events.WantedRole(ROLE, self.kind.name, dict(params), SERVER, SITE, self.address)
         with self._ack_changed:
             self._ack = None
-            self._portal.start_task_soon(self._take, view, wanted)
-            ack = self._wait_for_result()
+        # The portal waits for the event loop, which needs the lock in `_on_ack`, so the lock must be free here.
+        self._portal.call(self._host.take, view, [wanted])
+        ack = self._wait_for_result()
         if ack.outcome is messages.Outcome.REFUSED:
             raise role.RoleRefusedError(ack.code, ack.detail)
         if ack.outcome is messages.Outcome.FAILED:
@@ -234,13 +235,10 @@ class Node:
         """Wait until the role is ready or has failed, and return its acknowledgement. The wait needs no timeout,
         because the role host reports a role as failed if it does not become ready in time.
         """
-        self._ack_changed.wait_for(lambda: self._ack is not None and _is_final(self._ack))
-        assert self._ack is not None
-        return self._ack
-
-    async def _take(self, view: role.View, wanted: events.WantedRole) -> None:
-        assert self._host is not None
-        self._host.take(view, [wanted])
+        with self._ack_changed:
+            self._ack_changed.wait_for(lambda: self._ack is not None and _is_final(self._ack))
+            assert self._ack is not None
+            return self._ack
 
     def _on_ack(self, ack: acks.NodeAck) -> None:
         """Store the role's latest acknowledgement, and wake the test's thread. This callback runs in the thread of

@@ -8,6 +8,7 @@ from typing import Any, ClassVar
 
 import anyio
 import anyio.abc
+import anyio.lowlevel
 import pytest
 
 from coordinator import effects, names, role
@@ -105,3 +106,32 @@ def test_a_port_that_does_not_answer_is_named(tmp_path: pathlib.Path) -> None:
     liar = kind(ports=lambda _params: (unused,))
     with testing.Node(liar, tmp_path) as node, pytest.raises(AssertionError, match=f"lists {unused}"):
         node.start({})
+
+
+class Counter(Liar):
+    """Changes its report at every turn of the event loop."""
+
+    async def start(self, params, context):
+        await super().start(params, context)
+        self._count = 0
+        context.background(self._run)
+
+    async def _run(self):
+        while True:
+            self._count += 1
+            self._context.changed()
+            await anyio.lowlevel.checkpoint()
+
+    def report(self):
+        return role.Report(
+            role.Health.DEGRADED if self._count % 20 == 19 else role.Health.HEALTHY, "", str(self._count)
+        )
+
+
+def test_a_change_does_not_deadlock_with_a_concurrent_health_report(tmp_path):
+    counter = role.RoleType(
+        names.RoleTypeName("counter"), Params, lambda: Counter, hot=lambda _old, _new: True
+    )
+    with testing.Node(counter, tmp_path) as node:
+        node.start({})
+        assert {node.change({"word": str(number)}) for number in range(20)} == {"hot"}
