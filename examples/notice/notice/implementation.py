@@ -1,6 +1,7 @@
 """Serves the page to every client."""
 
 import errno
+import functools
 
 import anyio
 import anyio.abc
@@ -12,6 +13,7 @@ from notice import NoticeParams
 class Notice:
     def __init__(self) -> None:
         self._report = role.Report(role.Health.STOPPED)
+        self._listener: anyio.abc.Listener[anyio.abc.SocketStream] | None = None
 
     async def start(self, params: NoticeParams, context: role.Context) -> None:
         self._params = params
@@ -22,7 +24,7 @@ class Notice:
         except OSError as problem:
             code = "port_taken" if problem.errno == errno.EADDRINUSE else "cannot_listen"
             raise role.RoleRefusedError(code, f"port {params.port}: {problem.strerror}") from problem
-        context.background(self._serve)
+        context.background(functools.partial(self._listener.serve, self._answer))
         self._report = role.Report(role.Health.HEALTHY)
 
     async def apply(self, old: NoticeParams, new: NoticeParams) -> role.Applied:
@@ -35,14 +37,12 @@ class Notice:
         pass
 
     async def stop(self) -> None:
-        await self._listener.aclose()
+        if self._listener is not None:  # `stop` is also called after a start that has failed
+            await self._listener.aclose()
         self._report = role.Report(role.Health.STOPPED)
 
     def report(self) -> role.Report:
         return self._report
-
-    async def _serve(self) -> None:
-        await self._listener.serve(self._answer)
 
     async def _answer(self, stream: anyio.abc.SocketStream) -> None:
         body = self._params.page.replace("{text}", self._params.text).encode()

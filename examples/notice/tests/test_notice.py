@@ -1,5 +1,6 @@
 """Tests the role type in a simulated worker process, without a running system."""
 
+import contextlib
 import socket
 import urllib.request
 
@@ -16,10 +17,19 @@ def node(tmp_path):
         yield started
 
 
+@contextlib.contextmanager
+def reserved_port():
+    """Yield a port on which the role can listen, and which the kernel does not assign to another process."""
+    with socket.socket() as reservation:
+        reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        reservation.bind(("127.0.0.1", 0))
+        yield reservation.getsockname()[1]
+
+
 @pytest.fixture
 def port():
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        return free.getsockname()[1]
+    with reserved_port() as number:
+        yield number
 
 
 def page(port):
@@ -32,17 +42,17 @@ def test_another_text_is_taken_without_a_restart_and_another_port_with_one(node,
     assert page(port) == "closed\n"
     assert node.change({"port": port, "text": "open"}) == "hot"
     assert page(port) == "open\n"
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        other = free.getsockname()[1]
-    assert node.change({"port": other, "text": "open"}) == "restart"
-    node.stop()
+    with reserved_port() as other:
+        assert node.change({"port": other, "text": "open"}) == "restart"
+        node.stop()
 
 
-def test_a_port_that_is_taken_is_refused_and_the_old_one_goes_on(node, port):
+def test_a_port_that_is_taken_is_refused_and_the_old_one_goes_on(node, port, caplog):
     node.start({"port": port, "text": "closed"})
     with socket.create_server(("127.0.0.1", 0)) as taken, pytest.raises(role.RoleRefusedError) as refused:
         node.change({"port": taken.getsockname()[1], "text": "closed"})
     assert refused.value.code == "port_taken"
+    assert "while stopping" not in caplog.text
     assert page(port) == "closed\n"
 
 
