@@ -50,8 +50,11 @@ class Replica(msgspec.Struct, frozen=True):
     health: Health
     is_installed: bool = True
     """False if the replica's server has never connected. Such a replica matters only to its own site."""
+    is_in_maintenance: bool = False
 
     def __str__(self) -> str:
+        if self.is_in_maintenance:
+            return f"{self.role} on {self.server} (in maintenance)"
         absence = " (offline)" if self.is_installed else " (not installed)"
         return f"{self.role} on {self.server}{absence if self.health is Health.OFFLINE else ''}"
 

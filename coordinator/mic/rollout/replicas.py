@@ -91,6 +91,7 @@ def census(
                     names.SiteName(role.site or ""),
                     _Health.OFFLINE if is_missing else state,
                     is_installed,
+                    server in view.excused,
                 )
                 for one in _counted_in(expanded, role)
                 if one in sets and role.running
