@@ -38,6 +38,8 @@ class Record(msgspec.Struct, frozen=True):
     boot_id: str = ""
     agreed: float = 0.0
     """The latest Unix time on which the machine's clock and the coordinator's have agreed."""
+    accepted: tuple[float, float] | None = None
+    """The coordinator's time that the server last accepted, and the machine's uptime at that moment."""
 
 
 class _Offset(msgspec.Struct):
@@ -90,17 +92,24 @@ class KeptClock(ServerClock):
         self._read_at = math.inf
         self._observed = (self.monotonic(), self._machine.wall())
         self._is_disputed, self._stepped_at = False, -math.inf
-        self._offset: _Offset | None = None
+        self._offset = self._recalled_offset()
+        self.is_compared = False
+        """Whether this agent has accepted the coordinator's time at least once."""
+
+    def _recalled_offset(self) -> _Offset | None:
+        """Return the offset that follows from an earlier agent's record. Only the uptime measures the time since then
+        independently of both clocks, so the record is of no use after a reboot.
+        """
+        if self._record.accepted is None or self._record.boot_id != procfs.boot_id():
+            return None
+        heard, uptime_s = self._record.accepted
+        elapsed_s = active_state.now_s() - uptime_s
+        return _Offset(heard + elapsed_s - self._machine.wall(), self.monotonic() - elapsed_s)
 
     @property
     def is_doubtful(self) -> bool:
         """Whether the clock is earlier than a time that the server has seen, or disagrees with the coordinator's."""
         return self._is_disputed or self.wall() < self._record.latest - TOLERANCE_S
-
-    @property
-    def is_compared(self) -> bool:
-        """Whether this agent has accepted the coordinator's time at least once."""
-        return self._offset is not None
 
     def observe(self, heard: float = 0.0, *, current_since: float | None = None) -> None:
         """Note the time. `heard` is the coordinator's time according to its latest heartbeat, or 0.
@@ -123,16 +132,16 @@ class KeptClock(ServerClock):
             self._record = msgspec.structs.replace(self._record, latest=latest)
 
     def _accept_if_plausible(self, heard: float, own: float, now: float) -> None:
-        agreed = self._record.agreed
+        agreed, accepted = self._record.agreed, (heard, active_state.now_s())
         if abs(heard - own) <= TOLERANCE_S:
-            self._record = Record(heard, None, procfs.boot_id(), heard)
+            self._record = Record(heard, None, procfs.boot_id(), heard, accepted)
         elif heard >= agreed - TOLERANCE_S and (
             self._offset is None or self._offset.explains(heard - own, now)
         ):
-            self._record = Record(heard, heard - active_state.now_s(), procfs.boot_id(), agreed)
+            self._record = Record(heard, heard - active_state.now_s(), procfs.boot_id(), agreed, accepted)
         else:
             return
-        self._offset = _Offset(heard - own, now)
+        self._offset, self.is_compared = _Offset(heard - own, now), True
 
     @property
     def is_stored(self) -> bool:
