@@ -8,7 +8,7 @@ import msgspec
 
 from coordinator.api.requests import selectors
 from coordinator.api.responses import problems, statuses
-from coordinator.apitypes import routes
+from coordinator.apitypes import base, routes
 
 _REFERENCES = "#/components/schemas/{name}"
 _ABOUT_QUERY = {
@@ -94,6 +94,8 @@ def document() -> dict[str, Any]:
     known: _Known = dict(zip(ordered, map(_plain, references), strict=True))
     for shape, field in selectors.IN_BODY.items():  # a generated client would send the empty default
         del components[known[shape]["$ref"].rpartition("/")[2]]["properties"][field]["default"]
+    for shape in {_body(route) for route in routes.ROUTES}:
+        _publish_as_numbers(shape, components[known[shape]["$ref"].rpartition("/")[2]].get("properties", {}))
     paths: dict[str, dict[str, Any]] = {}
     for route in routes.ROUTES:
         paths.setdefault(route.path, {})[route.method.lower()] = _operation(route, known)
@@ -117,6 +119,15 @@ def document() -> dict[str, Any]:
             "securitySchemes": {"token": {"type": "http", "scheme": "bearer"}},
         },
     }
+
+
+def _publish_as_numbers(request: type[msgspec.Struct], properties: dict[str, Any]) -> None:
+    """Give the rollout options their released types, on which generated clients depend. A client selects the default
+    by omitting the option. Only the `keep` of a rollback was released as nullable.
+    """
+    for name in ("stage_s",) if request is base.Rollback else ("stage_s", "keep"):
+        if "anyOf" in properties.get(name, {}):
+            properties[name] = next(one for one in properties[name]["anyOf"] if one["type"] != "null")
 
 
 def _public_name(name: str) -> str:

@@ -178,6 +178,8 @@ class _Schemas:
         above = (*above, reference)
         one, other = _followed(self._old, one), _followed(self._new, other)
         if use != ANSWER and "anyOf" in other and "anyOf" not in one:  # more is accepted than before
+            if {"type": "null"} in other["anyOf"] and use == REQUEST:
+                yield f"{where}: has become nullable, which changes its type in a generated client"
             members = [_followed(self._new, member) for member in other["anyOf"]]
             default = {"default": other["default"]} if "default" in other else {}  # it belongs to the union
             other = next(({**member, **default} for member in members if _type(member) == _type(one)), other)
