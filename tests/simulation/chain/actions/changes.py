@@ -100,11 +100,8 @@ def _has_plain_history(world):
         world.records, *later[-2:]
     )
     is_undone = any(map(changes.can_undo, later))
-    return (
-        are_applies
-        and has_rested
-        and not (have_steps or is_undone or later[-1].document == later[-2].document)
-    )
+    is_same = later[-1].document == later[-2].document or "only the source text differs" in later[-1].output
+    return are_applies and has_rested and not (have_steps or is_undone or is_same)
 
 
 def _was_in_turns(records, request, following):
