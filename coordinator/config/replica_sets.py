@@ -69,6 +69,24 @@ def changing(
     )
 
 
+def is_rearranged(
+    current: expansion.Expanded, wanted: expansion.Expanded, server: names.ServerName, sets: Collection[str]
+) -> bool:
+    """Return whether a server hands a role over, takes one over, or gets its first replica of one of the `sets`. Such a
+    server takes no turn, so its state before the change says nothing about its replicas.
+    """
+    before, after = (
+        [role for role in one.by_server.get(server, ()) if role.running] for one in (current, wanted)
+    )
+    known = {name_of(current, role) for role in before}
+    added = {name_of(wanted, role) for role in after if not role.contest} - known
+    return not added.isdisjoint(sets) or any(
+        current.roles.get(role.name, role).server != wanted.roles.get(role.name, role).server
+        for role in (*before, *after)
+        if not role.contest
+    )
+
+
 def postpones_s(role: expansion.PlacedRole) -> float:
     """Return for how long a role may postpone a planned restart (`restart_when`), or 0."""
     check = role.params.get("restart_when") if role.type == _PROCESS else None

@@ -122,7 +122,9 @@ def _entries(
     servers = _affected(ctx, change)
     in_turn = _restarting_in_turn(ctx, change, servers, is_active=is_active)
     simultaneous = changed_servers(freezes.indivisible(ctx, change.difference))
-    bound = simultaneous if policy.kind else simultaneous | _depending_on_moves(ctx, change.difference)
+    moves = [one for one in change.difference.roles if one.action is diff.Action.MOVE and not policy.kind]
+    bound = simultaneous | _depending_on_moves(ctx, change.difference, moves)
+    neighbours = _at_sites_of(ctx, moves)  # they may look the role up, so they cannot start hours apart
     frozen = freezes.frozen_sites(ctx) if policy.skip_frozen else ()
     overriding = frozenset[names.ServerName]().union(*(owed.servers for owed in earlier))
     result, overdue = {}, kind == restarts.REVERT and policy.forced
@@ -132,7 +134,7 @@ def _entries(
         entry = ctx.master.convergence.asked[server]
         together = entry.name in bound or (policy.forced and not policy.keep)
         keep = policy.keep if server in in_turn and not together else 0
-        period = periods[entry.site]
+        together, period = together or entry.name in neighbours, periods[entry.site]
         if (
             period
             or keep
@@ -147,13 +149,15 @@ def _entries(
     return pending.grouped(change.revision, result)
 
 
-def _depending_on_moves(ctx: context.RequestContext, difference: diff.Difference) -> set[names.ServerName]:
-    """Return the servers that must follow a moved role immediately: those of its sites, and those that refer to it."""
-    moves = [change for change in difference.roles if change.action is diff.Action.MOVE]
+def _depending_on_moves(
+    ctx: context.RequestContext, difference: diff.Difference, moves: Sequence[diff.RoleChange]
+) -> set[names.ServerName]:
+    """Return the servers that must follow a moved role immediately: those that refer to it, and all servers of its
+    sites unless the role is a plain program that stays at its site.
+    """
     if not moves:
         return set()
     moved = {change.role for change in moves}
-    sites = {spot.site for change in moves for spot in (change.old, change.new) if spot}
     referring = {
         change.new.server
         for change in difference.roles
@@ -161,7 +165,17 @@ def _depending_on_moves(ctx: context.RequestContext, difference: diff.Difference
         and change.placed
         and not moved.isdisjoint(map(references.role_of, change.placed.references))
     }
-    return referring | {entry.name for entry in ctx.master.convergence.asked.values() if entry.site in sites}
+    return referring | _at_sites_of(ctx, [move for move in moves if not _is_local_program(move)])
+
+
+def _is_local_program(move: diff.RoleChange) -> bool:
+    role, sites = move.placed, {spot.site for spot in (move.old, move.new) if spot}
+    return role is not None and role.type == "process" and not role.contest and len(sites) == 1
+
+
+def _at_sites_of(ctx: context.RequestContext, moves: Sequence[diff.RoleChange]) -> set[names.ServerName]:
+    sites = {spot.site for move in moves for spot in (move.old, move.new) if spot}
+    return {entry.name for entry in ctx.master.convergence.asked.values() if entry.site in sites}
 
 
 def _affected(ctx: context.RequestContext, change: Change) -> list[names.ServerId]:

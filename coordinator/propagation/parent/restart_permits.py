@@ -49,6 +49,8 @@ class Request(msgspec.Struct, frozen=True, array_like=True):
     """The servers whose turn comes first."""
     awaits_offline: bool = False
     """Whether the server also waits for replicas that are offline."""
+    rearranged: tuple[names.ServerName, ...] = ()
+    """The servers whose replicas count only once they run the revision; see `replica_sets.is_rearranged`."""
 
     def verdict(
         self,
@@ -132,6 +134,8 @@ class Permits:
             health = self._health(replica, row, now)
             if is_unsure and health is _Health.OFFLINE:
                 health = _Health.DOWN  # its server may be restarting behind another relay
+            if health is _Health.READY and replica.server in request.rearranged and _is_behind(row, request):
+                health = _Health.RESTARTING
             seen = msgspec.structs.replace(replica, health=health)
             others.append(seen if row is not None and row.linked else as_reported(seen, request.reported))
         ahead = [
@@ -163,6 +167,15 @@ class Permits:
             return _Health.OFFLINE
         down = role_states.not_ready(row.ack)
         return _Health.DOWN if down is None or replica.role in down else _Health.READY
+
+
+def _is_behind(row: messages.Row | None, request: Request) -> bool:
+    """Return whether a server is still expected to start the revision. It may belong to a later stage, so only a
+    download extends the wait beyond the time of a turn.
+    """
+    if row is None or row.ack is None or row.ack.version.revision >= request.revision:
+        return False
+    return not request.has_waited or restarts.wait_reason(row.ack) is _Reason.DOWNLOAD
 
 
 def _is_about_to_start(row: messages.Row | None) -> bool:

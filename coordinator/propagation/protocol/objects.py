@@ -98,7 +98,7 @@ class Conditions(msgspec.Struct, frozen=True, array_like=True):
     keep_per: str = ""
     kind: str = ""
     together: bool = False
-    """Whether the servers restart together, even if an earlier change asked for `keep`."""
+    """Whether the servers must start the change in one go, so that its `keep` replaces that of earlier changes."""
     forced: bool = False
     """Whether the restart ignores the `restart_when` check of programs."""
     overdue: bool = False

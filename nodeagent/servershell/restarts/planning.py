@@ -139,10 +139,11 @@ def _in_turn(
     needs_clearance = bool(owed.period and turn) and not replica_sets.Layout(whole, window.promoted).is_local(
         server, sets, owed.keep, owed.keep_per
     )
+    rearranged = _rearranged(switch, others, sets)
     relays = tuple((relay.address, relay.port) for relay in topology.ics(switch.current, server))
     planned = msgspec.structs.replace(
         planned,
-        turn=turn if needs_clearance else len({turns[other] for other in earlier}),
+        turn=turn if needs_clearance else len({turns[other] for other in earlier}) + bool(rearranged),
         needs_clearance=needs_clearance,
         is_cleared=switch.own.server_id in (window.cleared or ()) and not is_cut_off,
     )
@@ -154,6 +155,7 @@ def _in_turn(
         permit,
         after=earlier[-AWAITED_SERVERS:] if owed.period else (),
         awaits_offline=restarts.awaits_offline(owed) and not is_uncertain,
+        rearranged=rearranged[:AWAITED_SERVERS],
     )
     replicas = restart_permits.other_replicas(wanted, server, permit)
     return msgspec.structs.replace(
@@ -164,6 +166,15 @@ def _in_turn(
         peers=_peers(switch, replicas, turns),
         is_cut_off=is_cut_off,
     )
+
+
+def _rearranged(
+    switch: Switch, others: set[names.ServerName], sets: set[str]
+) -> tuple[names.ServerName, ...]:
+    """Return the servers that precede all turns. Two such servers never wait for each other."""
+    own, current, wanted = switch.own.name, switch.current, switch.wanted
+    found = {one for one in (own, *others) if replica_sets.is_rearranged(current, wanted, one, sets)}
+    return () if own in found else tuple(sorted(found))
 
 
 def _peers(

@@ -88,3 +88,16 @@ def test_a_relay_that_has_just_started_waits_for_the_other_servers_to_connect():
     permits = restart_permits.Permits()
     assert not is_permitted(permits, "a2", 100.0, a2=row())
     assert is_permitted(permits, "a2", 100.0 + restart_permits.CONNECT_S, a2=row())
+
+
+@pytest.mark.parametrize(
+    ("revision", "reason", "has_waited", "is_denied"),
+    [(3, "", False, True), (3, "", True, False), (4, "download", True, True), (5, "", False, False)],
+)
+def test_a_moved_replica_counts_once_its_new_server_runs_the_revision(
+    revision, reason, has_waited, is_denied
+):
+    request = restart_permits.Request(5, "", 1, (("shopa2", "shop"),), has_waited, rearranged=("a1",))
+    target = row(revision)
+    rows = {"a1": replace(target, ack=replace(target.ack, wait_reason=reason)), "a2": row()}
+    assert bool(restart_permits.Permits().decide("a2", request, EXPANDED, rows.get, 0.0)) is is_denied
