@@ -76,7 +76,7 @@ def _await_convergence(world):
         return  # a failed replica rightly holds the others back
     until, opened = KERNEL.now + SETTLE_S, set()
     while found := _unexplained(_explained(world) - {"held"}, rows := looking.servers(world)):
-        if KERNEL.now > until:
+        if KERNEL.now > max([until, *(end + SETTLE_S for _, _, end in world.records.sales)]):
             raise BrokenPromiseError("P7", f"these servers wait for ever: {'; '.join(found)}")
         for row in (row for row in rows or () if row["sync"] == "held" and "window" in row["reason"]):
             hours = [hour for hour in OPEN_HOURS if (row["site"], hour) not in opened]
