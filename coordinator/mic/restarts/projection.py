@@ -29,6 +29,7 @@ class Server(msgspec.Struct, frozen=True, gc=False):
     """What the coordinator knows about a server."""
 
     id: names.ServerId
+    """The id, which is empty if the server has not enrolled yet."""
     name: names.ServerName
     site: names.SiteName
     online: bool
@@ -242,13 +243,12 @@ class Instructions:
             return _IMMEDIATELY
         key = server.site, owed, wanted
         if key not in self._timings:
-            self._timings[key] = self._timing(server, owed, document)
+            self._timings[key] = self.timing_of(server, owed, document)
         return self._timings[key]
 
-    def _timing(self, server: Server, owed: objects.Conditions, document: model.Document) -> Timing:
+    def timing_of(self, server: Server, owed: objects.Conditions, document: model.Document) -> Timing:
         """Follow the gate's answers from one wait to the next, as the server will."""
-        window, site = self.target.window, server.site
-        assert window is not None
+        window, site = self.target.window or objects.Window(""), server.site
         owed = msgspec.structs.replace(owed, period=restarts.period(owed, site, document, self._active))
         known = next((one for one in (document, self._active) if site in one.sites), self._former)
         situation = restart_gate.Situation(
@@ -330,6 +330,16 @@ class Projection:
             yield msgspec.structs.replace(first, programs=_uncertain(first.programs))
         if later is not None:
             yield self._in_stage(later, staged)
+
+    def after_joining(self, server: Server, owed: objects.Conditions) -> Iterator[Restart]:
+        """Yield the restart that a server owes if it enrolls before the staged revision becomes active."""
+        staged = self._staged
+        if staged and (programs := self._revisions.programs(server, server.runs, staged.revision)):
+            timing = staged.activation.timing_of(server, owed, self._revisions.document(staged.revision))
+            cause = forecast.CHANGE if staged.is_new else forecast.WAITING
+            yield self._in_stage(
+                Restart(server, _uncertain(programs), timing, cause, owed, None, staged.is_new), staged
+            )
 
     def _restart(self, server: Server, target: Instructions, wanted: int, own: Programs) -> Restart | None:
         """Return a server's switch to the revision `wanted`. `own` is the part that the change itself causes."""

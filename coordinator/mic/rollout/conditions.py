@@ -41,6 +41,8 @@ class Change(msgspec.Struct, frozen=True):
     """Whether the coordinator releases the revision to the servers in batches."""
     last_replicas: tuple[names.ServerId, ...] = ()
     """The servers that do not wait for the offline replicas of their site."""
+    staged: frozenset[names.ServerId] = frozenset()
+    """The servers that belong to a stage. A server that has joined during the rollout belongs to none."""
 
 
 def kind_of(policy: Policy) -> str:
@@ -210,8 +212,8 @@ def _restarting_in_turn(
     ctx: context.RequestContext, change: Change, servers: Sequence[names.ServerId], *, is_active: bool
 ) -> Collection[names.ServerId]:
     """Return the servers that must enforce `keep` themselves. In a staged rollout without a window, the coordinator
-    enforces it for the sites whose affected servers are all connected. It does not wait for a server in maintenance,
-    which may serve nevertheless.
+    enforces it for the sites whose affected servers are all connected and belong to a stage. It does not wait for a
+    server in maintenance, which may serve nevertheless.
     """
     policy, view = change.policy, ctx.master.convergence
     if policy.window or policy.kind:
@@ -225,6 +227,10 @@ def _restarting_in_turn(
         sites |= {
             view.asked[one].site for one in servers if not view.facts[one].links or view.keeps_newer(one)
         }
+        unstaged = (view.asked[one] for one in servers if one not in change.staged)
+        joined = {entry.name: entry.site for entry in unstaged if not entry.leaving}
+        too_old = set(known_versions.lacking(ctx, features.STAGES, joined))
+        sites |= {site for name, site in joined.items() if name not in too_old}
         sites |= {names.SiteName(site) for site in freezes.frozen_sites(ctx)}
     return frozenset(server for server in servers if view.asked[server].site in sites)
 

@@ -11,14 +11,14 @@ import msgspec
 
 from coordinator import limits, names
 from coordinator.apitypes import forecast
-from coordinator.config import expansion, model
+from coordinator.config import expansion, model, topology
 from coordinator.config.changes import diff
 from coordinator.mic.config import document_source, plan
 from coordinator.mic.request import context
 from coordinator.mic.request import rollout as history
 from coordinator.mic.restarts import handovers, pending, projection
 from coordinator.mic.rollout import conditions, engine, forecast_notes, policy, request, transaction
-from coordinator.mic.state import failover, holds, membership
+from coordinator.mic.state import failover, holds, membership, rollout_record
 from coordinator.mic.state import state as mic_state
 from coordinator.mic.state.rollout_record import State
 from coordinator.propagation.protocol import activity, effective, messages, objects
@@ -67,6 +67,7 @@ async def _restarts(
     revisions = await _revisions(ctx, after, servers, proposal)
     old, new = (_instructions(ctx, _target(state), state.document) for state in (before, after))
     staged = await _staged(ctx, after, revisions)
+    joining = [] if staged is None else list(_joining(ctx, after, staged.record, revisions))
     steps = [step async for step in _later_steps(ctx, after, proposal, is_staged=staged is not None)]
     starts_migration = any(step.is_own for step in steps) or bool(proposal and proposal.migration_steps)
     if steps and steps[0].number == 1 and steps[0].is_own:
@@ -87,6 +88,7 @@ async def _restarts(
     def project() -> list[projection.Restart]:
         projected = projection.Projection(revisions, old, new, staged)
         found = [restart for server in servers for restart in projected.restarts(server)]
+        found += (restart for one in joining for restart in projected.after_joining(*one))
         if starts_migration:
             found = [projection.in_first_step(restart) for restart in found]
         found += (restart for step in steps for restart in projection.in_step(step, servers))
@@ -129,6 +131,26 @@ def _servers(ctx: context.RequestContext) -> Iterator[projection.Server]:
                 messages.PROTOCOL if facts.ack is None else facts.ack.speaks,
                 () if facts.ack is None else tuple(one.role for one in facts.ack.roles if one.serves),
             )
+
+
+def _joining(
+    ctx: context.RequestContext,
+    after: mic_state.State,
+    record: rollout_record.Record,
+    revisions: projection.Revisions,
+) -> Iterator[tuple[projection.Server, objects.Conditions]]:
+    """Yield the servers that can still enroll during the stages of a rollout, with the conditions of their restart."""
+    if len(record.steps) == 1 and not record.steps[0].is_gradual:
+        return
+    enrolled, active = membership.by_name(ctx.state.content), after.version.revision
+    wanted = revisions.document(record.version.revision)
+    for name, site in topology.places(after.document).items():
+        if name not in enrolled:
+            server = projection.Server(
+                names.ServerId(""), name, site, False, active, active, False, messages.PROTOCOL
+            )
+            window = "" if record.ignores_window else conditions.window_of(ctx, record.policy, wanted, site)
+            yield server, objects.Conditions(window, record.policy.keep, record.policy.keep_per)
 
 
 def _probable_revision(ctx: context.RequestContext, server: names.ServerId) -> int:

@@ -127,7 +127,9 @@ def _busy(ctx: context.RequestContext, found: Sequence[projection.Restart]) -> I
     busy = (
         one
         for one in asking
-        if (ack := facts[one.server.id].ack) and restarts.wait_reason(ack) is restarts.Reason.BUSY
+        if one.server.id
+        and (ack := facts[one.server.id].ack)
+        and restarts.wait_reason(ack) is restarts.Reason.BUSY
     )
     yield from _note(BUSY, "programs on these servers are busy now", busy)
 

@@ -32,7 +32,9 @@ def asking(records, role, setting, old, new):
 
 def undoing(records, role, setting, old, new):
     """Return the requests that can have brought an earlier value back."""
-    if not any(value_in(request, role, setting) == new for request in records.accepted()):
+    # A role that an urgent change adds beside a staged release starts with a value that no request has given it.
+    first = next((run.settings.get(setting) for run in records.runs if run.role == role), None)
+    if first != new and not any(value_in(request, role, setting) == new for request in records.accepted()):
         return []
     later = since(records, role, setting, old)
     was_staged = any(later[0].option(name) for name in ("stages", "by")) or later[0].kind == "prepare"
