@@ -41,6 +41,8 @@ def check_groups(records, groups, now):
         return
     for group in groups:
         site, state = group["group"].removeprefix("db-"), group["state"]  # a closed site is no longer named
+        # While a single database moves, its two instances form a group that is named after the role.
+        site = next((run.site for run in records.runs if run.role == group["group"]), site)
         active = [run for run in records.runs if run.site == site and run.is_active]
         if state in {"protected", "unprotected"} and all(run.ended_at < now - STALE_S for run in active):
             raise BrokenPromiseError("P4", f"{group['group']} counts as {state}, but no instance is active")
