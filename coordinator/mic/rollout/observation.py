@@ -258,7 +258,12 @@ async def _replicas(ctx: context.RequestContext, record: Record) -> tuple[restar
 def _with_owed_restarts(
     view: convergence.Convergence, counted: Iterable[restart_gate.Replica]
 ) -> Iterator[restart_gate.Replica]:
-    """Count a replica as restarting if its server may get its turn for an earlier change at any moment."""
+    """Count a replica as restarting if its server may get its turn for an earlier change at any moment.
+
+    The same applies while its server applies an urgent change. That server is not ready, but the replica may still
+    serve, whereas a replica that is down could restart without regard to `keep`.
+    """
+    applying = {entry.name for one, entry in view.asked.items() if view.facts[one].sync is _Sync.APPLYING}
     due = {
         entry.name
         for server, entry in view.asked.items()
@@ -268,6 +273,7 @@ def _with_owed_restarts(
     }
     for replica in counted:
         is_due = replica.health is restart_gate.Health.READY and replica.server in due
+        is_due |= replica.health is restart_gate.Health.DOWN and replica.server in applying
         yield msgspec.structs.replace(replica, health=restart_gate.Health.RESTARTING) if is_due else replica
 
 
