@@ -162,7 +162,7 @@ def change_of(record: Record, revision: transaction.Revision) -> conditions.Chan
         record.ignores_window,
         record.steps[-1].is_gradual,
         record.last_replicas,
-        frozenset(server for step in record.steps for server in step.servers),
+        frozenset(record.servers),
     )
 
 
