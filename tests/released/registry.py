@@ -349,6 +349,15 @@ PARTIAL_READERS: dict[str, tuple[Any, ...]] = {
 """Types that decode a part of a format; they must accept what a released program sends."""
 
 EXAMPLES: dict[str, Any] = {
+    "receivers of notifications": {
+        "chat": {
+            "url": {"secret": "chat"},
+            "format": "slack",
+            "after": "2m",
+            "sites": ["b*"],
+            "severity": "critical",
+        }
+    },
     "parameters of greeter": {"port": 9000, "greeting": "how do you do", "delay": "2s"},
     "parameters of job": {
         "command": ["report"],

@@ -165,7 +165,19 @@ def _within_bounds(info: inspect.Type, value: Any) -> Any:
     if isinstance(info, inspect.BytesType):
         return value.ljust(info.min_length or 0, b".")
     if isinstance(info, inspect.StrType) and info.pattern:
-        candidates = (value, "2m", "64M", "0644", "a" * 16, "a" * 64, "db/a", "/a", "A")
+        candidates = (
+            value,
+            "2m",
+            "64M",
+            "0644",
+            "a" * 16,
+            "a" * 64,
+            "db/a",
+            "/a",
+            "A",
+            "a" * 12,
+            "{server}/",
+        )
         return next((one for one in candidates if re.search(info.pattern, one)), value)
     return value
 

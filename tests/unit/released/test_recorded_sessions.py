@@ -71,6 +71,11 @@ def test_every_difference_between_0_3_and_0_4_is_a_correction(name):
     assert list(session.differences(expected, releases.V0_4.read(name))) == []
 
 
+@pytest.mark.parametrize("name", ["session", "states"])
+def test_the_sessions_of_0_4_and_0_5_do_not_differ(name):
+    assert list(session.differences(releases.V0_4.read(name), releases.V0_5.read(name))) == []
+
+
 def test_the_manual_names_every_accepted_difference():
     page = " ".join((releases.HERE.parents[1] / "docs/compatibility.md").read_text(encoding="utf-8").split())
     table, notes = (

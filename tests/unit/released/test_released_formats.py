@@ -22,6 +22,7 @@ FORMATS_SHA256 = {
     releases.V0_2: "365f5d755658f8d4baa80c7c6f46c2a0fd2e0a86d01e7cbecc22ec1405538b78",
     releases.V0_3: "6488130e86b3ba428e66a5ec4f640d5343990e1f7d25b3b21656a29082a1f8ed",
     releases.V0_4: "ebd4f157138bede8cbc369e5d031955066052e126132d2d75b1cb4eaa838d4d8",
+    releases.V0_5: "55464b7853f4aa90e30a8279727f32d44b05c559615695b9b295d0c425d78481",
 }
 """A released format changes only together with a migration and a test of that migration."""
 RELEASED = {release: formats.released(release) for release in releases.ALL}
