@@ -11,8 +11,8 @@ import tiercast
 from bench.demo import addresses, cluster, observe, story
 from bench.outbox import workload
 from coordinator import limits
-from coordinator.hop.outbox import log
 from coordinator.host import clock, procfs, settings
+from nodeagent.servershell.outbox import log
 
 OFFICE = addresses.Place("hq", "central", "127.0.70.1")
 TEMPLATE = "/kv/sales/{server}/"

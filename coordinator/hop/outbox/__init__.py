@@ -1,1 +1,1 @@
-"""The network and disk code of reported keys and outboxes. `propagation.outbox` makes the decisions."""
+"""The stream on which reported keys and outbox entries travel from a server, through a site relay, to the coordinator."""

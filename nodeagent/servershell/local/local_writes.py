@@ -10,10 +10,10 @@ from coordinator import errors, limits
 from coordinator.apitypes import kv
 from coordinator.config import published_keys, topology, upward_keys
 from coordinator.hop import credentials, driver
-from coordinator.hop.outbox import spool, uplink
 from coordinator.host import settings
 from coordinator.support import units, wording
 from nodeagent.servershell import core
+from nodeagent.servershell.outbox import spool, uplink
 
 Kind = Literal["put", "delete", "send"]
 

@@ -13,13 +13,14 @@ import msgspec
 from coordinator import errors, limits
 from coordinator.config import upward_keys
 from coordinator.hop import driver, streams
-from coordinator.hop.outbox import pipe, spool
+from coordinator.hop.outbox import pipe
 from coordinator.host import logs
 from coordinator.propagation import mirror
 from coordinator.propagation.child import parent_search, subscriber
 from coordinator.propagation.outbox import messages, sending
 from coordinator.support import backlog, backoff, redaction
 from coordinator.trust import authority, signing, statements
+from nodeagent.servershell.outbox import spool
 
 LINGER_S = 10.0  # further entries within this time need no new TLS handshake
 RETRY_FIRST_S, RETRY_LIMIT_S = 0.2, 10.0

@@ -1,6 +1,5 @@
 """Holds a server's outboxes and reported keys, and runs their disk operations in a thread, one at a time."""
 
-import asyncio
 import contextlib
 import pathlib
 import zlib
@@ -13,16 +12,23 @@ import msgspec
 
 from coordinator import effects, errors, limits
 from coordinator.config import upward_keys
-from coordinator.hop.outbox import log
 from coordinator.host import disk, logs
 from coordinator.propagation.outbox import messages, sending
 from coordinator.support import redaction, units
+from nodeagent.servershell.outbox import log
 
 REPORTS = "reports"
 
 _LOG = logs.Log("outbox")
 _T = TypeVar("_T")
-_Waiting = list[tuple[bytes, asyncio.Future[messages.Position | errors.TiercastError]]]
+
+
+class _Write(msgspec.Struct):
+    value: bytes
+    outcome: messages.Position | errors.TiercastError | None = None
+
+
+_Waiting = list[_Write]
 
 
 class Spool:
@@ -89,13 +95,13 @@ class Spool:
         """Append an entry durably. Concurrent calls share one write. Raises `NoSpaceError` if the outbox is full, and
         the errors of `use`.
         """
-        result: asyncio.Future[messages.Position | errors.TiercastError] = asyncio.Future()
-        self._waiting.setdefault(template, []).append((value, result))
+        write = _Write(value)
+        self._waiting.setdefault(template, []).append(write)
         with anyio.CancelScope(shield=True):  # other callers depend on this write
             async with self._lock:
-                while not result.done():
+                while write.outcome is None:
                     await self._flush(template, self._waiting[template])
-        if isinstance(outcome := result.result(), errors.TiercastError):
+        if isinstance(outcome := write.outcome, errors.TiercastError):
             raise outcome
         return outcome
 
@@ -103,12 +109,12 @@ class Spool:
         group, size_bytes = _Waiting(), 0
         while waiting and size_bytes < log.FILE_BYTES and len(group) < log.FILE_ENTRIES:
             group.append(waiting.pop(0))
-            size_bytes += len(group[-1][0])
+            size_bytes += len(group[-1].value)
 
         def write() -> list[messages.Position]:
             if template not in self.logs:
                 self.logs = self.logs | {template: log.Log(self._root, template, self._clock, self._random)}
-            return self.logs[template].append([value for value, _result in group])
+            return self.logs[template].append([one.value for one in group])
 
         failure: errors.TiercastError = errors.NoSpaceError(
             f"the outbox {upward_keys.shown(template)} is full (limit {units.written_size(limits.OUTBOX_BYTES)} of undelivered entries)",
@@ -118,8 +124,8 @@ class Spool:
             positions = await self._in_thread(write)
         except errors.TiercastError as error:
             positions, failure = [], error
-        for index, (_value, result) in enumerate(group):
-            result.set_result(positions[index] if index < len(positions) else failure)
+        for index, one in enumerate(group):
+            one.outcome = positions[index] if index < len(positions) else failure
         self.notify()
 
     async def report(self, template: str, name: bytes, value: bytes | None) -> tuple[int, bool]:

@@ -8,8 +8,8 @@ import anyio
 import pytest
 
 from coordinator import errors, limits
-from coordinator.hop.outbox import log, spool
 from coordinator.propagation.outbox import messages, records
+from nodeagent.servershell.outbox import log, spool
 from tests.support import mic_world
 
 SALES = "/kv/sales/{server}/"
