@@ -193,3 +193,18 @@ def test_the_example_says_that_it_waits_where_no_server_answers(tmp_path: pathli
         assert waiting.stderr is not None
         assert waiting.stderr.readline() == f"{place}: No such file or directory; trying again\n"
         waiting.kill()
+
+
+@pytest.mark.parametrize("ending", [b"\n", b""])
+async def test_a_program_that_ends_its_input_still_gets_every_response(
+    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch, ending: bytes
+) -> None:
+    monkeypatch.setattr(view_socket, "HANG_UP_S", 0.01)
+    async with serving(tmp_path) as server:
+        program = Program(await anyio.connect_unix(server.path))
+        await program.stream.send(b'{"watch": "view"}' + ending)
+        await program.stream.send_eof()
+        for revision in (1, 2, 3):
+            server.accept(view(revision))
+            assert (await program.line())["revision"] == revision
+        await program.stream.aclose()

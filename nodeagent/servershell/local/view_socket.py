@@ -14,6 +14,7 @@ Invariants:
 import contextlib
 import functools
 import os
+import select
 import socket
 import struct
 from collections.abc import Awaitable, Callable
@@ -34,6 +35,7 @@ _LOG = logs.Log("window")
 SOCKET = "view"
 ASK_S = 5.0
 STUCK_S = 60.0  # for a client that does not read although there is new data
+HANG_UP_S = 2.0  # how often a client that has ended its input is checked
 ASK_BYTES = 8 * limits.STORE_KEY_BYTES  # a key, escaped as JSON
 WRITE_BYTES = ASK_BYTES + 6 * limits.OUTBOX_ENTRY_BYTES  # a value, escaped as JSON
 
@@ -250,7 +252,7 @@ async def _read_request(stream: anyio.abc.SocketStream) -> Asked:
     """Read and validate the client's request. Raises `UsageError` if the request is malformed."""
     data, part = bytearray(), b""
     try:
-        with anyio.fail_after(ASK_S):
+        with anyio.fail_after(ASK_S), contextlib.suppress(anyio.EndOfStream):  # the last newline is optional
             while b"\n" not in part and len(data) <= (WRITE_BYTES if b'"value"' in data else ASK_BYTES):
                 data += (part := await stream.receive())
         request = msgspec.json.decode(data.partition(b"\n")[0], type=Asked)
@@ -268,8 +270,18 @@ async def _read_request(stream: anyio.abc.SocketStream) -> Asked:
 
 async def _until_gone(stream: anyio.abc.SocketStream, scope: anyio.CancelScope) -> None:
     """Wait until the client disconnects; further input is ignored."""
-    try:
-        while True:
-            await stream.receive(ASK_BYTES)
-    except _GONE:
-        scope.cancel()
+    with contextlib.suppress(*_GONE):
+        with contextlib.suppress(anyio.EndOfStream):
+            while True:
+                await stream.receive(ASK_BYTES)
+        raw = stream.extra(anyio.abc.SocketAttribute.raw_socket)  # noqa: S610 anyio's, no query
+        while _is_reading(raw):  # noqa: ASYNC110 after the end of the input, a hang-up makes no new event
+            await anyio.sleep(HANG_UP_S)
+    scope.cancel()
+
+
+def _is_reading(connection: socket.socket) -> bool:
+    """Return whether a client that has ended its input still takes responses, as `socat` and `nc -N` do."""
+    hang_up = select.poll()
+    hang_up.register(connection, select.POLLHUP)
+    return not hang_up.poll(0)
