@@ -11,6 +11,7 @@ import contextlib
 import fcntl
 import os
 import pathlib
+import pwd
 import signal
 import struct
 import termios
@@ -28,6 +29,8 @@ from nodeagent.supervision import accounts, fork_protocol, machine, orphans
 
 DISCARD_PAUSE_S = 0.01  # a command that prints without end must not keep the agent busy
 STOP_S = 3.0  # between the stop signal and SIGKILL
+_IUTF8 = 0o40000  # of termios(3); Python names it only since 3.13
+_NO_SHELLS = ("", "nologin", "false")
 _LAST_READS = 64  # after the processes have exited, at most the content of a pipe is left
 
 
@@ -37,6 +40,23 @@ def as_user(account: accounts.Account, variables: dict[str, str]) -> effects.Com
     environment = {**fork_protocol.ENVIRONMENT, "HOME": home, "USER": account.name, "LOGNAME": account.name}
     bounds = effects.Bounds(account.user, account.group, account.groups, umask=0o022)
     return effects.Command((), environment | variables, home, "", bounds)
+
+
+def _shell_of(user: int) -> str:
+    """Return a user's login shell, or `/bin/sh` for a service account that has none."""
+    with contextlib.suppress(KeyError):
+        shell = pwd.getpwuid(os.geteuid() if user < 0 else user).pw_shell
+        if pathlib.PurePath(shell).name not in _NO_SHELLS:
+            return shell
+    return "/bin/sh"
+
+
+def _open_terminal() -> tuple[int, int]:
+    """Open a pseudo-terminal in which the backspace key erases a whole UTF-8 character."""
+    near_end, far_end = os.openpty()
+    input_flags, *others = termios.tcgetattr(far_end)
+    termios.tcsetattr(far_end, termios.TCSANOW, [input_flags | _IUTF8, *others])
+    return near_end, far_end
 
 
 class Command(exec_stream.Stream):
@@ -106,12 +126,13 @@ class Command(exec_stream.Stream):
         order, far_ends = self._order, dict[str, int]()
         environment = {
             "TERM": "dumb",
+            **({} if order.terminal is None else {"SHELL": _shell_of(setting.bounds.user)}),
             **setting.environment,
             **({} if order.terminal is None else {"TERM": order.terminal.kind}),
             **orphans.mark(self._directory, self._role),
         }
         try:
-            near_end, far_ends["output"] = os.pipe() if order.terminal is None else os.openpty()
+            near_end, far_ends["output"] = os.pipe() if order.terminal is None else _open_terminal()
             self._outputs[exec_messages.STDOUT] = near_end
             if order.terminal is not None:
                 self._resize(order.terminal)
