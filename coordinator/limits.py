@@ -233,8 +233,11 @@ EXEC_ORDER_S = 30.0  # from the server's ticket to the order that uses it; as lo
 EXEC_CALLER_S = 15.0  # the caller reads every two seconds, and may have to try another web role
 EXEC_SILENT_S = 60.0  # a session outlasts a line that is cut for less, including the time to reconnect
 EXEC_AT_ONCE = 100  # servers of one command, so that two such commands fit into the next limit
-EXEC_SESSIONS = 256  # in the whole system; the coordinator buffers up to 320 KiB for each
+EXEC_SESSIONS = (
+    256  # in the whole system, and as many connections; the coordinator buffers up to 320 KiB for each
+)
 EXEC_SERVER_SESSIONS = 16  # the server agent buffers up to EXEC_OUTPUT_BYTES for each
+EXEC_SERVER_CONNECTIONS = 32  # forwarded ones count separately, because a client may keep them idle for days
 
 # Artifacts.
 ARTIFACT_BYTES = 8 * 1024**3  # unpacked; a server needs room for two versions and a pack

@@ -27,7 +27,9 @@ class Select(_Request, frozen=True, kw_only=True):
     label: str = ""
     like: str = ""
     role: str = ""
-    """Selects the server of this role. For a role with a standby, `server` may name the instance."""
+    """Selects the server of this role. For a role with a standby, `server` may name the instance. Together with another
+    selector, a short name selects the servers of its copies.
+    """
 
 
 class Target(msgspec.Struct, frozen=True):
@@ -64,7 +66,7 @@ class Start(_Request, frozen=True, kw_only=True):
     (big-endian), and that much output.
     """
     role: Annotated[str, msgspec.Meta(max_length=limits.NAME_CHARACTERS)] = ""
-    """The role with whose user, directory and environment the command runs."""
+    """The role with whose user, directory and environment the command runs, by its full or its short name."""
 
 
 class Open(_Request, frozen=True, kw_only=True):
@@ -90,6 +92,8 @@ class Put(_Request, frozen=True, kw_only=True):
     digest: Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{64}$")]
     """The SHA-256 digest of the file."""
     on: str = ""
+    mode: Annotated[int, msgspec.Meta(ge=0, le=0o777)] = exec_messages.ANY_MODE
+    """The permission bits of the source. The copy gives its group and other users no more access than the source."""
 
 
 class Connect(_Request, frozen=True, kw_only=True):
@@ -100,6 +104,8 @@ class Connect(_Request, frozen=True, kw_only=True):
     port: Annotated[int, msgspec.Meta(ge=1, le=65535)]
     number: _Offset
     """A number that no other connection under this `id` has."""
+    half_close: bool = False
+    """Whether the session still takes input after the program on the server has ended its output."""
 
 
 class Send(_Request, frozen=True, kw_only=True):
@@ -173,6 +179,8 @@ class Session(msgspec.Struct, frozen=True):
     """How many processes the command had left running when it exited."""
     input_bytes: int = 0
     """How much of its standard input the command has read."""
+    half_closed: bool = False
+    """Whether this is the last data of a connection that still takes input."""
 
 
 class Sessions(msgspec.Struct, frozen=True):

@@ -169,6 +169,8 @@ EXEC_INPUT = Operation("exec-input", exec_orders.Input, int, _PARENT, 5, signed=
 EXEC_RUN = Operation("exec-run", exec_orders.Start, _Empty, _PARENT, 6, signed="exec-run",
                      action="run a command with -i, --raw or --as")
 EXEC_PUT = Operation("exec-put", exec_orders.Put, _Empty, _PARENT, 6, signed="exec-put", action="receive files")
+EXEC_PUT_PRIVATE = Operation("exec-put-private", exec_orders.Put, _Empty, _PARENT, 7, signed="exec-put-private",
+                             action="hide an uploaded file from other users")
 EXEC_CONNECT = Operation("exec-connect", exec_orders.Connect, _Empty, _PARENT, 6, signed="exec-connect",
                          action="forward ports")
 EXEC_WRITE = Operation("exec-write", exec_orders.Write, exec_messages.Written, _PARENT, 6, signed="exec-write",

@@ -26,6 +26,11 @@ NOT_STARTED = "not_started"
 TAKEN_OVER = "another command has resumed the upload"
 """Why an upload was stopped, if it must not be resumed again."""
 
+ANY_MODE = 0o666
+"""The mode of an upload's source if the caller does not state it."""
+READ_BY_OTHERS = 0o044
+"""The permissions that a server of 0.5.0 gives to every new file, whatever the mode of its source."""
+
 STDOUT, STDERR = 1, 2
 HEADER_BYTES = 5
 """If a command's standard error is kept separate, its data is a sequence of frames. The header of a frame has the
@@ -67,6 +72,8 @@ class Piece(msgspec.Struct, frozen=True):
     size: int
     """The length of the output so far, or the size that the file had when it was opened."""
     outcome: Outcome | None = None
+    is_half_closed: bool = False
+    """Whether the data of a connection ends at `size`, although the connection still takes input."""
 
 
 class Written(msgspec.Struct, frozen=True):
@@ -77,6 +84,11 @@ class Written(msgspec.Struct, frozen=True):
     """How much more it can accept now."""
     is_closed: bool = False
     """Whether the input has ended, or the session takes no more of it."""
+
+
+def is_private(mode: int) -> bool:
+    """Return whether a file with this mode is unreadable for its group or for other users."""
+    return mode & READ_BY_OTHERS != READ_BY_OTHERS
 
 
 def frame(descriptor: int, data: bytes) -> bytes:

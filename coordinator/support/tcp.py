@@ -8,13 +8,16 @@ call is being cancelled.
 """
 
 import asyncio  # noqa: TID251 the sockets of hop, api and store are asyncio's
+import fcntl
 import socket
 import struct
+import termios
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final
 
 FIRST_S: Final = 1.0
 RETRY_S: Final = 0.1  # out of descriptors or memory, until a connection is closed
+DELIVERY_PAUSE_S: Final = 0.02  # between two calls of `has_unsent`, for which the kernel has no event
 _LAST_DATA_RECV: Final = struct.Struct("52xI")  # milliseconds, in `struct tcp_info` of Linux
 _ROUND_TRIP: Final = struct.Struct("68xI")  # microseconds, in the same structure
 
@@ -73,6 +76,15 @@ def limit_unsent(connected: socket.socket, size_bytes: int) -> None:
     in transit does not count, so the throughput stays the same. Raises `OSError` on failure.
     """
     connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, size_bytes)
+
+
+def has_unsent(connected: socket.socket) -> bool:
+    """Return whether the peer may still receive data that it has not acknowledged. A reset would discard that data."""
+    try:
+        connected.getpeername()
+        return any(fcntl.ioctl(connected, termios.TIOCOUTQ, bytes(4)))
+    except OSError:  # the connection has ended
+        return False
 
 
 def waited_s(connected: socket.socket) -> float:

@@ -397,6 +397,7 @@ class ServerShell:
                 _handles(operations.EXEC_INPUT, self._exec.input),
                 _handles(operations.EXEC_RUN, self._exec.start),
                 _handles(operations.EXEC_PUT, self._exec.put),
+                _handles(operations.EXEC_PUT_PRIVATE, self._exec.put),
                 _handles(operations.EXEC_CONNECT, self._exec.connect),
                 _handles(operations.EXEC_WRITE, self._exec.write),
                 _handles(operations.IMPORT, self._import),

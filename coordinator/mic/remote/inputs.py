@@ -76,7 +76,7 @@ async def _wait_for_space(
     ctx: context.RequestContext, session: sessions.Session, request: remote.Send
 ) -> bool:
     line = session.line
-    if line.waiting >= transfer.WAITING:
+    if not transfer.may_wait(session):
         await anyio.sleep(transfer.PAUSE_S)
         return await _write(ctx, session, request, 0)
     line.waiting += 1

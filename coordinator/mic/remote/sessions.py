@@ -1,5 +1,6 @@
 """Holds the sessions of `tiercast exec`, `cp` and `port-forward` in the leader's memory."""
 
+import collections
 import contextlib
 import weakref
 from collections.abc import Callable, Coroutine, Iterator
@@ -96,6 +97,9 @@ class Session(msgspec.Struct, eq=False, kw_only=True):
     buffer: bytearray = msgspec.field(default_factory=bytearray)
     size: int = 0
     is_connected: bool = True
+    is_half_closed: bool = False
+    """Whether the data of a connection ends at `size`."""
+    has_told_half_close: bool = False
     written: exec_messages.Written = exec_messages.Written(0, pace.LARGEST_BYTES)
     """The server's latest report about the input."""
     opened: anyio.Event = msgspec.field(default_factory=anyio.Event)
@@ -111,6 +115,16 @@ class Session(msgspec.Struct, eq=False, kw_only=True):
     @property
     def received(self) -> int:
         return self.confirmed + len(self.buffer)
+
+    @property
+    def is_connection(self) -> bool:
+        return bool(self.need.port)
+
+    @property
+    def has_news(self) -> bool:
+        """Whether a read should return without waiting."""
+        has_ended = self.is_half_closed and self.received == self.size and not self.has_told_half_close
+        return bool(self.buffer or self.outcome or has_ended)
 
     def stop(self, reason: str) -> None:
         if not self.stop_reason:
@@ -130,7 +144,11 @@ class Session(msgspec.Struct, eq=False, kw_only=True):
     def view(self, max_bytes: int) -> remote.Session:
         data, outcome = bytes(self.buffer[:max_bytes]), self.outcome
         if outcome is None or len(data) < len(self.buffer):
-            return remote.Session(self.key, exec_messages.RUNNING, data, self.size, self.is_connected)
+            is_last = self.is_half_closed and self.confirmed + len(data) == self.size
+            self.has_told_half_close |= is_last
+            return remote.Session(
+                self.key, exec_messages.RUNNING, data, self.size, self.is_connected, half_closed=is_last
+            )
         return remote.Session(
             self.key, outcome.state, data, self.size + outcome.dropped_bytes, self.is_connected,
             outcome.exit_code, outcome.detail, outcome.duration_s, outcome.digest, outcome.stopped_processes,
@@ -144,7 +162,8 @@ class Table:
     def __init__(self) -> None:
         self.groups: dict[tuple[str, str], Group] = {}
         self.lines = weakref.WeakValueDictionary[names.SiteName, Line]()
-        self.in_progress = 0
+        self.in_progress = collections.Counter[bool]()
+        """The number of running sessions, by whether they are connections."""
         self._tasks: anyio.abc.TaskGroup | None = None
 
     async def run(self) -> None:
@@ -158,6 +177,17 @@ class Table:
             self.begin(lambda: self._attend(ctx, key))
             self.groups[key] = Group(key[1])
         return self.groups[key]
+
+    def check_capacity(self, count: int, *, are_connections: bool) -> None:
+        """Raise `BusyError` if so many further sessions cannot begin. Connections count separately, because a client
+        may keep them idle for days.
+        """
+        if self.in_progress[are_connections] + count > limits.EXEC_SESSIONS:
+            kind = "forwarded connections" if are_connections else "commands and copies"
+            raise errors.BusyError(
+                f"too many {kind} are in progress (limit {limits.EXEC_SESSIONS})",
+                hint="try again later" if are_connections else "try again later, or use a lower --at-once",
+            )
 
     def begin(self, task: Callable[[], Coroutine[None, None, None]]) -> None:
         if self._tasks is None:

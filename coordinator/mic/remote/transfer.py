@@ -26,6 +26,7 @@ from coordinator.support import exec_messages
 
 WAIT_S = 5.0  # at the server, below `server_requests.TIMEOUT_S`
 WAITING = 16  # per site; further sessions poll, so that the connection keeps capacity for other requests
+WAITING_CONNECTIONS = 12  # of these, so that idle connections do not slow down a terminal
 PAUSE_S = 1.0
 TURN_S = (
     limits.EXEC_SILENT_S / 3
@@ -44,7 +45,7 @@ async def attend(ctx: context.RequestContext, session: sessions.Session, opening
     try:
         outcome = await _open(ctx, session, opening) or await _follow(ctx, session)
     finally:
-        ctx.component(sessions.Table).in_progress -= 1
+        ctx.component(sessions.Table).in_progress[session.is_connection] -= 1
     if outcome.state == exec_messages.STOPPED and session.stop_reason:
         outcome = msgspec.structs.replace(outcome, detail=session.stop_reason)
     group = session.group
@@ -70,6 +71,11 @@ async def send(
 ) -> Response | server_requests.Failure:
     """Send a request to the session's server, within the part of the connection that is meant for bulk requests."""
     return (await ctx.servers.call_each(operation, {0: (session.server_id, request)}))[0]
+
+
+def may_wait(session: sessions.Session) -> bool:
+    """Return whether a request may wait at the session's server. Otherwise, the session polls."""
+    return session.line.waiting < (WAITING_CONNECTIONS if session.is_connection else WAITING)
 
 
 async def _open(ctx: context.RequestContext, session: sessions.Session, opening: Opening) -> _Outcome | None:
@@ -125,6 +131,7 @@ async def _follow(ctx: context.RequestContext, session: sessions.Session) -> _Ou
                     return _Outcome(exec_messages.UNKNOWN, detail="the command does not stop")
                 session.buffer += piece.data
                 session.size, session.is_connected = piece.size, True
+                session.is_half_closed = piece.is_half_closed
                 session.group.notify()
                 continue
             if piece.code == exec_messages.NOT_STARTED:
@@ -148,7 +155,7 @@ async def _next_piece(
     if session.stop_reason:
         return await _read(ctx, session, 0, wait_s=WAIT_S, stop=True)
     if session.received >= session.size:
-        if line.waiting >= WAITING:
+        if not may_wait(session):
             await anyio.sleep(PAUSE_S)
             return await _read(ctx, session, PROMPT_BYTES)
         line.waiting += 1

@@ -15,13 +15,13 @@ import msgspec
 
 from coordinator import errors, limits, names
 from coordinator.apitypes import remote
-from coordinator.config import exec_policy, findings, model, selection, topology
+from coordinator.config import exec_policy, expansion, findings, model, selection, topology
 from coordinator.mic.programs import places
 from coordinator.mic.remote import audit_entries, inputs, sessions, transfer
 from coordinator.mic.request import context, health, server_requests, visibility
 from coordinator.propagation import operations
 from coordinator.propagation.protocol import exec_orders
-from coordinator.support import exec_messages
+from coordinator.support import exec_messages, role_copies
 
 WAIT_S = 5.0
 GATHER_S = 0.2  # how long a response waits for data that the server already has, which spares requests
@@ -44,9 +44,13 @@ async def targets(
 ) -> remote.Targets:
     """Return the selected servers that the caller can see. Raises `NotFoundError` if a selector matches nothing."""
     fields, visible = msgspec.structs.asdict(request), visibility.sites(ctx, caller.person)
-    if role := fields.pop("role"):
-        fields["server"] = _program_place(ctx, caller, role, request.server).server
+    role = fields.pop("role")
     selector, document, sites = selection.Selector(**fields), ctx.state.document, _sites(ctx, caller)
+    if role:
+        hosts = _hosts_of_copies(ctx, caller, role, selector) or [
+            _program_place(ctx, caller, role, request.server).server
+        ]
+        selector = msgspec.structs.replace(selector, server=",".join(hosts))
     for unknown in selection.unmatched(document, selector, visible):
         kind, _, name = unknown[: places.SHOWN].partition("=")
         known = set(sites.values()) if kind == "site" else set(sites)
@@ -72,6 +76,38 @@ async def targets(
             for one, consent in consents.items()
         )
     )
+
+
+def _hosts_of_copies(
+    ctx: context.RequestContext, caller: context.Caller, name: str, selector: selection.Selector
+) -> list[_Server]:
+    """Return the selected servers that run a role with this short name. The result is empty without a selector, and if
+    a selected server runs a role with exactly this name.
+    """
+    if selector == selection.Selector():
+        return []
+    expanded = ctx.state.expanded
+    selected = selection.select(expanded, selector, visibility.sites(ctx, caller.person)).servers
+    found = {server: placed for server in selected if (placed := _role_on(ctx, server, name)) is not None}
+    if any(placed.name == name for placed in found.values()):
+        return []
+    return sorted(server for server, placed in found.items() if selector.server or not placed.second)
+
+
+def _role_on(ctx: context.RequestContext, server: _Server, name: str) -> expansion.PlacedRole | None:
+    """Return the role of a server that has this full name or, failing that, this short name."""
+    roles = [one for one in ctx.state.expanded.by_server.get(server, ()) if one.type not in model.CORE_TYPES]
+    copies = (one for one in roles if role_copies.is_copy(name, one.name, server, one.site or ""))
+    return next((one for one in roles if one.name == name), None) or next(copies, None)
+
+
+def _for_server(ctx: context.RequestContext, task: _Task, server: _Server) -> _Task:
+    """Return the task with the full name of its role, which differs from server to server for a short name."""
+    if not task.need.role or (placed := _role_on(ctx, server, task.need.role)) is None:
+        return task
+    operation, order = task.opening
+    opening = operation, functools.partial(order, role=placed.name)
+    return task._replace(opening=opening, need=task.need._replace(role=placed.name))
 
 
 async def start(
@@ -132,9 +168,11 @@ async def put_file(
         name=request.name,
         size_bytes=request.size,
         digest=request.digest,
+        mode=request.mode,
     )
     summary = f"upload {request.name} to {place.role}:{request.path} ({request.size} bytes, sha256:{request.digest})"
-    task = _Task(summary, (operations.EXEC_PUT, order), exec_policy.Need(upload=True), 0)
+    operation = operations.EXEC_PUT_PRIVATE if exec_messages.is_private(request.mode) else operations.EXEC_PUT
+    task = _Task(summary, (operation, order), exec_policy.Need(upload=True), 0)
     return await _begin(ctx, caller, request, (place.server,), task)
 
 
@@ -142,7 +180,7 @@ async def connect(
     ctx: context.RequestContext, caller: context.Caller, request: remote.Connect
 ) -> remote.Sessions:
     """Open a connection to a port of a server."""
-    order = functools.partial(exec_orders.Connect, port=request.port)
+    order = functools.partial(exec_orders.Connect, port=request.port, half_close=request.half_close)
     task = _Task(
         f"forward port {request.port}", (operations.EXEC_CONNECT, order), exec_policy.Need(port=request.port)
     )
@@ -182,33 +220,29 @@ async def _begin(
         ctx.may_change()
         online = _online(ctx)
         new = [server for server, key in keys.items() if server in online and key not in group.sessions]
-        if table.in_progress + len(new) > limits.EXEC_SESSIONS:
-            raise errors.BusyError(
-                f"too many commands, copies and connections are in progress (limit {limits.EXEC_SESSIONS})",
-                hint="try again later, or use a lower --at-once",
-            )
+        table.check_capacity(len(new), are_connections=bool(task.need.port))
         if unaudited := [server for server in new if (server, task.need.port) not in group.audited]:
             await audit_entries.write_start(
                 ctx, caller, request.id, f"started on {', '.join(unaudited)}: {summary}"
             )
             group.audited.update((server, task.need.port) for server in unaudited if task.need.port)
         for server in new:
-            site = sites[server]
+            site, own = sites[server], _for_server(ctx, task, server)
             user = (
-                request.role or exec_policy.user(ctx.state.document, site)
+                own.need.role or exec_policy.user(ctx.state.document, site)
                 if isinstance(request, remote.Start)
                 else ""
             )
             session = group.sessions[keys[server]] = sessions.Session(
-                key=keys[server], need=task.need, group=group, caller=caller, user=user,
+                key=keys[server], need=own.need, group=group, caller=caller, user=user,
                 role=request.role if isinstance(request, remote.Open) else "",
                 summary=summary, server=server, server_id=online[server], site=site,
                 line=table.lines.setdefault(site, sessions.Line()), max_bytes=task.max_bytes,
                 confirmed=request.offset if isinstance(request, remote.Open) else 0,
             )  # fmt: skip
-            table.in_progress += 1
+            table.in_progress[session.is_connection] += 1
             group.running += 1
-            table.begin(functools.partial(transfer.attend, ctx, session, task.opening))
+            table.begin(functools.partial(transfer.attend, ctx, session, own.opening))
     states = {
         key: exec_messages.RUNNING if key in group.sessions else exec_messages.OFFLINE
         for key in keys.values()
@@ -230,7 +264,7 @@ async def read(ctx: context.RequestContext, caller: context.Caller, request: rem
         group.attended(),
         anyio.move_on_after(min(request.wait_s, WAIT_S) if len(wanted) == len(request.offsets) else 0),
     ):
-        while not any(session.buffer or session.outcome for session in wanted.values()):
+        while not any(session.has_news for session in wanted.values()):
             await group.changed.wait()
         with anyio.move_on_after(GATHER_S):
             while any(

@@ -52,12 +52,18 @@ class Put(_Order, frozen=True):
     """The name of the file, if `path` is a directory."""
     size_bytes: int
     digest: str
+    mode: int = exec_messages.ANY_MODE
+    """The mode of the source. A server of 0.5.0 ignores it, so a private file is sent as an operation that such a
+    server rejects.
+    """
 
 
 class Connect(_Order, frozen=True):
     """Connects to a TCP port of the server itself."""
 
     port: int
+    half_close: bool = False
+    """Whether the session lasts until both directions have ended. Otherwise, it ends with the program's output."""
 
 
 class Write(_Order, frozen=True):

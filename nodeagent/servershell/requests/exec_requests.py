@@ -204,7 +204,7 @@ class ExecRequests:
         terms = self._admit(order.ticket, need)
         addresses = machine_addresses.ipv4() if model.AUTO in terms.addresses else ()
         connected = await exec_port.connect((*terms.addresses, *addresses), order.port)
-        session = exec_port.Connection()
+        session = exec_port.Connection(half_close=order.half_close)
         self._begin(order.ticket, session, terms, need, functools.partial(session.run, connected))
 
     async def write(self, order: exec_orders.Write) -> exec_messages.Written:
@@ -218,7 +218,7 @@ class ExecRequests:
         """Return a part of a session's data."""
         session = self._session(order.ticket)
         if order.stop or order.close:
-            session.stop("on request")
+            session.stop(exec_stream.ON_REQUEST)
         if order.close:
             del self._sessions[order.ticket], self._heard[order.ticket]
         return await session.read(order.offset, order.max_bytes, order.wait_s)
@@ -245,10 +245,14 @@ class ExecRequests:
         issued = self._tickets.pop(ticket, None)
         if issued is None or anyio.current_time() - issued > limits.EXEC_ORDER_S or self._tasks is None:
             raise operations.RejectedError(exec_messages.NOT_STARTED)
-        if sum(session.outcome is None for session in self._sessions.values()) >= limits.EXEC_SERVER_SESSIONS:
-            raise errors.RefusedError(
-                f"too many commands, copies and connections on the server (limit {limits.EXEC_SERVER_SESSIONS})"
-            )
+        kind, limit = (
+            ("forwarded connections", limits.EXEC_SERVER_CONNECTIONS)
+            if need.port
+            else ("commands and copies", limits.EXEC_SERVER_SESSIONS)
+        )
+        running = [session for session in self._sessions.values() if session.outcome is None]
+        if sum(isinstance(session, exec_port.Connection) == bool(need.port) for session in running) >= limit:
+            raise errors.RefusedError(f"too many {kind} on the server (limit {limit})")
         return self._permitted(need)
 
     def _session(self, ticket: str) -> _Session:

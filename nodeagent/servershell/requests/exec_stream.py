@@ -17,6 +17,8 @@ from coordinator.support import exec_messages
 
 READ_BYTES = 64 * 1024
 BUFFER_BYTES = 256 * 1024  # several of the coordinator's largest pieces
+ON_REQUEST = "on request"
+"""Why a session was stopped, if its caller has asked for that or has gone away."""
 
 
 class Stream:
@@ -28,6 +30,7 @@ class Stream:
         self._input, self._accepted, self._has_input_ended = bytearray(), 0, False
         self._scope, self._stop_reason = anyio.CancelScope(), ""
         self._changed = anyio.Event()
+        self._is_half_closed = self._has_news = False
 
     def stop(self, reason: str) -> None:
         self._stop_reason = self._stop_reason or reason
@@ -42,9 +45,12 @@ class Stream:
             self._confirmed = offset
             self._notify()
         with anyio.move_on_after(wait_s):
-            await self._until(lambda: self.outcome is not None or bool(max_bytes and self._output))
+            await self._until(
+                lambda: self.outcome is not None or self._has_news or bool(max_bytes and self._output)
+            )
+        self._has_news = False
         data = bytes(self._output[:max_bytes]) if offset == self._confirmed else b""
-        return exec_messages.Piece(data, self._size, self.outcome)
+        return exec_messages.Piece(data, self._size, self.outcome, self._is_half_closed)
 
     async def write(self, order: exec_orders.Write) -> exec_messages.Written:
         """Accept as much new input as fits into the buffer, and wait up to `wait_s` for further space."""
@@ -71,6 +77,10 @@ class Stream:
 
     def _append(self, data: bytes) -> None:
         self._output += data
+        self._notify()
+
+    def _end_output(self) -> None:
+        self._is_half_closed = self._has_news = True
         self._notify()
 
     async def _feed(self, descriptor: int) -> None:

@@ -4,6 +4,7 @@ The agent may run as root, while the role's program controls the directory. Inva
 
 - The data is collected outside the state directory, and stays there for a later session if this one is interrupted.
 - The destination is replaced in one step, and only by a durable file with the announced digest.
+- The destination gives its group and other users no more access than the source.
 - The destination's directory is opened one name at a time without following links, so nothing is written elsewhere.
 """
 
@@ -29,7 +30,7 @@ from nodeagent.servershell.requests import exec_stream
 KEPT_S = 7 * 24 * 3600.0  # a site may be offline for days in the middle of an upload
 OWN_FOLDER = "files"
 """The part of a state directory in which Tiercast keeps the role's files and the markers of its data."""
-MODE = 0o644  # of a new file; the state directory itself is private
+MODE = 0o644  # of a new file whose source is as open
 _DIRECTORY = os.O_RDONLY | os.O_NOFOLLOW | os.O_DIRECTORY
 
 
@@ -67,8 +68,15 @@ def _resolve(directory: pathlib.Path, order: exec_orders.Put) -> tuple[pathlib.P
     return root, target.relative_to(root)
 
 
+def _restricted(mode: int, source_mode: int) -> int:
+    """Return `mode` without the access that the source denies to its group and to other users. Whoever may read the
+    source keeps the permission to execute the destination.
+    """
+    return mode & (0o700 | source_mode & 0o066 | (source_mode & 0o044) >> 2)
+
+
 @contextlib.contextmanager
-def _opened(root: pathlib.Path, folder: pathlib.Path) -> Iterator[int]:
+def _opened(root: pathlib.Path, folder: pathlib.Path, source_mode: int) -> Iterator[int]:
     """Open a directory below `root`, and create it for the owner of its parent if it is missing."""
     with contextlib.ExitStack() as stack:
         descriptor = os.open(root, _DIRECTORY)
@@ -81,7 +89,7 @@ def _opened(root: pathlib.Path, folder: pathlib.Path) -> Iterator[int]:
             descriptor = os.open(name, _DIRECTORY, dir_fd=parent)
             stack.callback(os.close, descriptor)
             if is_new:
-                _adopt(descriptor, os.fstat(parent), 0o755)
+                _adopt(descriptor, os.fstat(parent), _restricted(0o755, source_mode))
                 os.fsync(parent)
         yield descriptor
 
@@ -93,13 +101,14 @@ def _adopt(descriptor: int, model: os.stat_result, mode: int) -> None:
     os.fsync(descriptor)
 
 
-def _publish(file: BinaryIO, partial: pathlib.Path, folder: int, name: str) -> None:
+def _publish(file: BinaryIO, partial: pathlib.Path, folder: int, name: str, source_mode: int) -> None:
     """Move the collected data to its destination, with the owner and the mode of the file that it replaces."""
     model, mode = os.fstat(folder), MODE
     with contextlib.suppress(FileNotFoundError):
         replaced = os.stat(name, dir_fd=folder, follow_symlinks=False)
         if stat.S_ISREG(replaced.st_mode) and replaced.st_nlink == 1:
             model, mode = replaced, replaced.st_mode & 0o777
+    mode = _restricted(mode, source_mode)
     _adopt(file.fileno(), model, mode)
     try:
         os.rename(partial, name, dst_dir_fd=folder)
@@ -177,7 +186,7 @@ class Upload(exec_stream.Stream):
             self.partial.unlink()
             return exec_messages.Outcome(exec_messages.CHANGED)
         root, target = _resolve(self._directory, self._order)
-        with _opened(root, target.parent) as folder:
-            _publish(file, self.partial, folder, target.name)
+        with _opened(root, target.parent, self._order.mode) as folder:
+            _publish(file, self.partial, folder, target.name, self._order.mode)
         path = os.fsencode(target).decode(errors="replace")
         return exec_messages.Outcome(exec_messages.SUCCEEDED, detail=path, digest=digest)

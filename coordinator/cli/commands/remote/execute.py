@@ -26,7 +26,7 @@ from coordinator.support import wording
         "tiercast exec --site 'b0*' --at-once 10 --stop-on-failure -- df -h",
         "tiercast exec --on b002-a -- sh -c 'dmesg | tail'",
         "tiercast exec --on b002-a -t -- bash",
-        "tiercast exec --as b002-db1 -i -- psql < fix.sql",
+        "tiercast exec --as db1 --site b002 -i -- psql < fix.sql",
     ),
 )
 @click.argument("command", nargs=-1, required=True, metavar="-- COMMAND [ARGUMENT]...")
@@ -35,7 +35,7 @@ from coordinator.support import wording
 )
 @click.option("-i", "--stdin", is_flag=True, help="Forward standard input to the command, and keep its standard error separate.")  # fmt: skip
 @click.option("--raw", is_flag=True, help="Print only the command's output, and keep its standard error separate. Select exactly one server.")  # fmt: skip
-@click.option("--as", "role", default="", metavar="ROLE", help="Run the command on the role's server, with the role's user, directory and environment.")  # fmt: skip
+@click.option("--as", "role", default="", metavar="ROLE", help="Run the command on the role's server, with the role's user, directory and environment. With --site, a short name is enough. For a container, the command runs on the host.")  # fmt: skip
 @click.option("--at-once", type=click.IntRange(min=1), metavar="N",
               help=f"Run the command on at most this many servers at a time [default: {limits.EXEC_AT_ONCE}, or 1 with --stop-on-failure].")  # fmt: skip
 @click.option("--stop-on-failure", is_flag=True, help="Do not start the command on further servers after it has failed on one.")  # fmt: skip

@@ -82,6 +82,7 @@ class Pump:
         self._thread: threading.Thread | None = None
         self._error: OSError | errors.TiercastError | None = None
         self._pending, self._has_ended, self._is_abandoned = bytearray(), False, False
+        self._read_error: OSError | None = None
         self.size_bytes = 0
         """How much has been read from the source."""
 
@@ -94,6 +95,11 @@ class Pump:
             self._thread = threading.Thread(target=self._run, args=(*running,), daemon=True)
             self._thread.start()
         return False
+
+    @property
+    def is_finished(self) -> bool:
+        """Whether the session has accepted all the input that it will get."""
+        return self._thread is not None and not self._thread.is_alive()
 
     def abandon(self) -> None:
         """Send nothing more, not even the end of the input."""
@@ -108,6 +114,9 @@ class Pump:
         try:
             while True:
                 self._fill()
+                if self._read_error is not None and not self._pending:
+                    self._error = self._read_error
+                    return
                 if self._is_abandoned:
                     return
                 offset, part = (
@@ -123,13 +132,17 @@ class Pump:
             self._error = error
 
     def _fill(self) -> None:
-        """Wait for data, and then read what else is ready."""
+        """Wait for data, and then read what else is ready. After an error, the data before it is still sent."""
         wait_ms = 0
-        while not self._has_ended and len(self._pending) < self._api.part_bytes:
+        while not (self._has_ended or self._read_error) and len(self._pending) < self._api.part_bytes:
             if self._pending and not _is_readable(self._descriptor, wait_ms):
                 return
             select.select([self._descriptor], [], [])  # the descriptor may be non-blocking
-            data = os.read(self._descriptor, PIPE_BYTES)
+            try:
+                data = os.read(self._descriptor, PIPE_BYTES)
+            except OSError as error:
+                self._read_error = error
+                return
             self._pending += data
             self.size_bytes += len(data)
             self._has_ended, wait_ms = not data, REFILL_MS if len(self._pending) >= select.PIPE_BUF else 0

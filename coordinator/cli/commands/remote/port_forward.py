@@ -3,6 +3,7 @@
 Each connection is a session of its own, with its own threads. Invariants:
 
 - The command listens on loopback only.
+- The end of one direction does not cut the other, and data that has arrived before an error is passed on.
 - A connection that ends abnormally is reset, so the local program never takes a part of a response for the whole.
 """
 
@@ -16,17 +17,18 @@ import struct
 import threading
 
 import click
+import msgspec
 
-from coordinator import errors
+from coordinator import errors, limits
 from coordinator.apitypes import remote
 from coordinator.cli import exits, interrupts, options, session
 from coordinator.cli.commands.remote import inputs, sessions
 from coordinator.client import api_client
 from coordinator.host import yes_option
-from coordinator.support import exec_messages, wording
+from coordinator.support import exec_messages, tcp, wording
 
 LOOPBACK = "127.0.0.1"
-CONNECTIONS = 64  # more than a server accepts; further ones wait in the listener's backlog
+CONNECTIONS = limits.EXEC_SERVER_CONNECTIONS  # further ones wait in the listener's backlog
 LOOK_S = 0.5
 _PORTS = re.compile(r"(?:([0-9]{0,5}):)?([0-9]{1,5})")
 
@@ -145,7 +147,7 @@ class Forwarder:
                 api,
                 connection,
                 pump,
-                remote.Connect(id=api.id, server=self._server, port=port, number=number),
+                remote.Connect(id=api.id, server=self._server, port=port, number=number, half_close=True),
             )
             if view.state == exec_messages.FORBIDDEN:
                 self._denial = errors.NotAllowedError(
@@ -169,13 +171,15 @@ class Forwarder:
         self, api: sessions.Sessions, connection: socket.socket, pump: inputs.Pump, request: remote.Connect
     ) -> remote.Session:
         """Move data until the session has ended. Return its last state, whose size is what did not arrive."""
-        (view,), offset = api.post("connect", request).as_(remote.Sessions).sessions, 0
+        view, offset, has_reader = _connect(api, request), 0, True
         try:
             while view.state == exec_messages.RUNNING:
+                if not has_reader and pump.is_finished:
+                    raise BrokenPipeError
                 pump.advance((view.server,))
                 (view,) = api.read({view.server: offset})
                 offset += len(view.data)
-                connection.sendall(view.data)
+                has_reader = has_reader and _pass_on(connection, view)
         finally:
             if view.state == exec_messages.RUNNING:
                 with contextlib.suppress(errors.TiercastError):
@@ -184,14 +188,37 @@ class Forwarder:
 
     def _close(self, connection: socket.socket, pump: inputs.Pump, *, is_reset: bool) -> None:
         """Close a connection, but only after the thread that reads its descriptor has ended."""
+        pump.abandon()
+        while tcp.has_unsent(connection):
+            self._console.sleep(tcp.DELIVERY_PAUSE_S)
         if is_reset:
             _reset_on_close(connection)
-        pump.abandon()
         with contextlib.suppress(OSError):
             connection.shutdown(socket.SHUT_RD if is_reset else socket.SHUT_RDWR)
         pump.join()
         connection.close()
         self._open.discard(connection)
+
+
+def _connect(api: sessions.Sessions, request: remote.Connect) -> remote.Session:
+    try:
+        answer = api.post("connect", request)
+    except errors.TiercastError as error:
+        if api_client.unknown_field(error) != "half_close":
+            raise
+        answer = api.post("connect", msgspec.structs.replace(request, half_close=False))  # an older system
+    return answer.as_(remote.Sessions).sessions[0]
+
+
+def _pass_on(connection: socket.socket, view: remote.Session) -> bool:
+    """Send data to the local program. Return False if the program has closed the connection."""
+    try:
+        connection.sendall(view.data)
+        if view.half_closed:
+            connection.shutdown(socket.SHUT_WR)
+    except OSError:
+        return False
+    return True
 
 
 def _reset_on_close(connection: socket.socket) -> None:

@@ -5,6 +5,7 @@ The server keeps what has arrived under the file's digest, so a later session or
 
 import contextlib
 import hashlib
+import os
 import pathlib
 import stat
 from typing import BinaryIO
@@ -15,6 +16,7 @@ from coordinator import errors
 from coordinator.apitypes import remote
 from coordinator.cli import session
 from coordinator.cli.commands.remote import progress, sessions
+from coordinator.client import api_client
 from coordinator.support import exec_messages, redaction, units
 
 
@@ -32,8 +34,9 @@ def upload(
         with pathlib.Path(source).open("rb") as file:
             digest = hashlib.file_digest(file, "sha256").hexdigest()
             name, size_bytes = pathlib.Path(source).name, file.tell()
+            mode = os.fstat(file.fileno()).st_mode & 0o777
             request = remote.Put(
-                id="", role=role, path=path, name=name, size=size_bytes, digest=digest, on=on
+                id="", role=role, path=path, name=name, size=size_bytes, digest=digest, on=on, mode=mode
             )
             view = Upload(console, request, file, timeout_s).perform()
     except OSError as error:
@@ -70,9 +73,23 @@ class Upload:
             hint="copy it when nothing writes to it",
         )
 
+    def _open(self, api: sessions.Sessions) -> remote.Session:
+        request = msgspec.structs.replace(self._request, id=api.id)
+        try:
+            return self._progress.open(api, "put", request)
+        except errors.TiercastError as error:
+            if api_client.unknown_field(error) != "mode":
+                raise
+        if exec_messages.is_private(request.mode):
+            raise errors.RefusedError(
+                f"the system runs an older version, which would let every user of the server read {request.name}",
+                hint="upgrade the servers, or make the file readable with `chmod go+r` if it is not private",
+            )
+        return self._progress.open(api, "put", msgspec.structs.replace(request, mode=exec_messages.ANY_MODE))
+
     def _attempt(self) -> remote.Session:
         api, offset, is_closed = sessions.Sessions(self._console, self._client), 0, False
-        view = self._progress.open(api, "put", msgspec.structs.replace(self._request, id=api.id))
+        view = self._open(api)
         try:
             while view.state == exec_messages.RUNNING:
                 if not is_closed:

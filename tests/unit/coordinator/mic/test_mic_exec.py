@@ -184,3 +184,19 @@ def test_a_piece_keeps_the_line_busy_for_at_most_half_a_second(line, limit, roun
         pacing.charge(size, now, limit)
         now, total = now + round_trip_s + size / line, total + size
     assert total / now > 0.35 * (limit or line)
+
+
+@pytest.mark.parametrize(("mode", "operation"), [(0o644, "exec-put"), (0o640, "exec-put-private")])
+async def test_a_private_file_is_sent_as_an_operation_that_an_older_server_rejects(mode, operation):
+    async with running() as (world, mic, tree):
+        document = msgspec.to_builtins(mic.ctx.state.document)
+        document["sites"]["north"]["labels"][exec_policy.UPLOAD_LABEL] = "true"
+        assert (await world.apply(mic, msgspec.convert(document, model.Document)))[0] == ""
+        role = next(
+            one.name for one in mic.ctx.state.expanded.by_server["n1"] if one.type not in model.CORE_TYPES
+        )
+        tree.answers[operation] = ("not_allowed", b"")
+        put = remote.Put(id=ID, role=role, path="x", name="x", size=0, digest="0" * 64, mode=mode)
+        assert (await world.ask(mic, Verb.EXEC_PUT, put))[0] == ""
+        assert await result(world, mic) == "failed"
+        assert operation in [getattr(sent.frame, "verb", "") for sent in tree.sent]

@@ -44,16 +44,16 @@ class Server:
         await self.requests.open(exec_orders.Open(*HEAD, ticket, role, path))
         return ticket
 
-    async def put(self, path, content, role="backup"):
+    async def put(self, path, content, role="backup", **more):
         ticket, digest = await self.requests.ticket(None), hashlib.sha256(content).hexdigest()
         await self.requests.put(
-            exec_orders.Put(*HEAD, ticket, role, path, "prices.csv", len(content), digest)
+            exec_orders.Put(*HEAD, ticket, role, path, "prices.csv", len(content), digest, **more)
         )
         return ticket
 
-    async def connect(self, port):
+    async def connect(self, port, **more):
         ticket = await self.requests.ticket(None)
-        await self.requests.connect(exec_orders.Connect(*HEAD, ticket, port))
+        await self.requests.connect(exec_orders.Connect(*HEAD, ticket, port, **more))
         return ticket
 
     async def write(self, ticket, data, *, is_last=True):
@@ -303,3 +303,66 @@ async def test_a_connection_reaches_a_listed_port_and_passes_on_the_end_of_its_i
     output, outcome = await server.finish(ticket)
     assert (output, outcome.state) == (b"REQUEST", "succeeded")
     assert await rejection(server.connect(port)) == "refused"
+
+
+@pytest.mark.parametrize(
+    ("source", "replaced", "copy", "folder"),
+    [(0o600, None, 0o600, 0o700), (0o640, None, 0o640, 0o750), (0o777, None, 0o644, 0o755),
+     (0o600, 0o644, 0o600, None), (0o644, 0o775, 0o755, None), (0o400, 0o755, 0o700, None), (0o644, 0o600, 0o600, None)],
+)  # fmt: skip
+async def test_an_upload_is_never_more_open_than_its_source(server, source, replaced, copy, folder):
+    target = server.state / "import" / "prices.csv"
+    if replaced is not None:
+        target.parent.mkdir()
+        target.touch()
+        target.chmod(replaced)
+    ticket = await server.put("import/", b"7", mode=source)
+    await server.write(ticket, b"7")
+    assert (await server.finish(ticket))[1].state == "succeeded"
+    assert target.stat().st_mode & 0o777 == copy
+    assert folder in {None, target.parent.stat().st_mode & 0o777}
+
+
+@pytest.fixture
+def listener(server):
+    with socket.create_server(("127.0.0.1", 0)) as listening:
+        server.terms = server.terms._replace(
+            consent=CONSENT._replace(ports=frozenset({listening.getsockname()[1]}))
+        )
+        yield listening
+
+
+async def test_a_program_that_ends_its_output_first_still_gets_all_input(server, listener):
+    ticket = await server.connect(listener.getsockname()[1], half_close=True)
+    with listener.accept()[0] as program, program.makefile("rb") as received:
+        program.shutdown(socket.SHUT_WR)
+        assert await server.read(ticket) == exec_messages.Piece(b"", 0, None, is_half_closed=True)
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(server.write, ticket, DATA)
+            assert await anyio.to_thread.run_sync(received.read) == DATA
+    assert (await server.finish(ticket))[1].state == "succeeded"
+
+
+async def test_input_that_was_accepted_is_delivered_after_the_caller_has_gone(server, listener):
+    ticket = await server.connect(listener.getsockname()[1], half_close=True)
+    data = DATA[: exec_stream.BUFFER_BYTES - 1]
+    with listener.accept()[0] as program, program.makefile("rb") as received:
+        await server.requests.write(exec_orders.Write(*HEAD, ticket, 0, data, is_last=True))
+        await server.requests.read(exec_orders.Read(*HEAD, ticket, 0, 0, stop=True))
+        assert await anyio.to_thread.run_sync(received.read) == data
+
+
+async def test_idle_connections_do_not_lock_out_commands_and_copies(server, listener, monkeypatch):
+    monkeypatch.setattr(limits, "EXEC_SERVER_CONNECTIONS", 2)
+    monkeypatch.setattr(limits, "EXEC_SERVER_SESSIONS", 2)
+    port = listener.getsockname()[1]
+    for _ in range(2):
+        await server.connect(port)
+    assert await rejection(server.connect(port)) == "refused"
+    await server.put("x", b"7")
+    assert (await server.finish(await server.start("true")))[1].state == "succeeded"
+
+
+async def test_a_terminal_erases_whole_characters_and_names_a_shell(server):
+    ticket = await server.start("sh", "-c", 'test -x "$SHELL" && stty -a', terminal=exec_messages.Terminal())
+    assert b"iutf8" in (await server.finish(ticket))[0].split()
