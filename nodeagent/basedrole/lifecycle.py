@@ -15,8 +15,11 @@ Invariants:
 
 from collections.abc import Iterable
 
+import msgspec
+
 from coordinator import names, role
-from nodeagent.basedrole import acks, events, role_state
+from coordinator.propagation.protocol import messages
+from nodeagent.basedrole import acks, events, outage, role_state
 from nodeagent.supervision import stop_order
 
 
@@ -25,6 +28,7 @@ class Machine:
 
     def __init__(self) -> None:
         self.slots: dict[names.RoleName, role_state.Slot] = {}
+        self._outages: dict[names.RoleName, outage.Outage] = {}
         self._view: role.View | None = None
         self._recalled: dict[names.RoleName, events.WantedRole] = {}
         self._latest: dict[names.RoleName, events.WantedRole] = {}
@@ -35,7 +39,8 @@ class Machine:
     @property
     def deadline(self) -> float | None:
         """The time at which the caller must send the next `Tick` input, or None if no timer is running."""
-        times = (item.deadline for item in self.slots.values())
+        times = [item.deadline for item in self.slots.values()]
+        times += (item.deadline for item in self._outages.values())
         return min((time for time in times if time is not None), default=None)
 
     def handle(self, event: events.Input, now: float) -> tuple[events.Output, ...]:
@@ -43,8 +48,9 @@ class Machine:
         outputs = self._order_stops(self._take(event, now))
         self.slots = {name: slot for name, slot in self.slots.items() if not slot.gone}
         if self._ending:
+            self._outages = {}
             return outputs if self.slots else (*outputs, events.AllStopped())
-        return (*self._report(), *outputs)
+        return (*self._report(now), *outputs)
 
     def _take(self, event: events.Input, now: float) -> Iterable[events.Output]:
         match event:
@@ -112,12 +118,18 @@ class Machine:
                 outputs.append(events.Tell(name, event.view))
         return outputs
 
-    def _report(self) -> tuple[events.Acked, ...]:
+    def _report(self, now: float) -> tuple[events.Acked, ...]:
         if self._view is None:
             return ()
-        wanted = (slot for slot in self.slots.values() if slot.wanted is not None)
-        ack = acks.roll_up(self._view.version, self._view.digest, (slot.ack() for slot in wanted))
+        wanted = [slot for slot in self.slots.values() if slot.wanted is not None]
+        self._outages = {slot.name: self._outages.get(slot.name) or outage.Outage() for slot in wanted}
+        ack = acks.roll_up(self._view.version, self._view.digest, (self._ack(slot, now) for slot in wanted))
         if ack == self._reported:
             return ()
         self._reported = ack
         return (events.Acked(ack),)
+
+    def _ack(self, slot: role_state.Slot, now: float) -> messages.RoleAck:
+        ack, current = slot.ack(), self._outages[slot.name]
+        current.observe(slot.phase, ack, now)
+        return msgspec.structs.replace(ack, outage=current.kind) if current.kind else ack

@@ -608,6 +608,7 @@ class Shell:
         )
         remark = acks.remark(self.intake.distrust, self._papers, stale=since is not None)
         code, detail = (verdict.code, verdict.detail) if verdict.code else remark
+        own_code = code
         if revert_reason := self.running.reverted:
             if code in {messages.ARTIFACT_PENDING, role_contract.SECRET_MISSING}:
                 revert_reason += f"; the unconfirmed version still runs: {detail}"
@@ -621,6 +622,7 @@ class Shell:
             detail=detail,
             awaited_revision=awaited,
             wait_reason=reason,
+            masked_code=own_code if code in messages.DEFERRING else None,
             holds=content.numbers,
             issuer=self._papers.issuer,
             workers=acks.old_workers(self.nodes),

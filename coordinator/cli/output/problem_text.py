@@ -46,4 +46,5 @@ def notes(view: base.StatusView) -> Iterator[str]:
 
 def explained_servers(view: base.StatusView) -> set[str]:
     """Return the servers that have not converged because of a listed problem of one of their roles."""
-    return {one.server for one in view.problems or () if one.kind == problems.ROLE}
+    listed = (one for one in view.problems or () if one.severity != problems.INFO)
+    return {one.server for one in listed if one.kind == problems.ROLE}

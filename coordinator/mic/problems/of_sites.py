@@ -5,15 +5,15 @@ Invariant: an offline site has exactly one problem, and a server that is not ins
 """
 
 import datetime as dt
-import shlex
 from collections.abc import Iterator, Sequence
 
 import msgspec
 
-from coordinator import names, role
+from coordinator import names
 from coordinator.apitypes import problems
 from coordinator.config import references
 from coordinator.mic.outbox import backlogs
+from coordinator.mic.problems import of_roles
 from coordinator.mic.request import context, health
 from coordinator.mic.state import failover, job_table, machine_table, membership
 from coordinator.propagation import convergence, role_states
@@ -28,13 +28,6 @@ REPORTED_CLOCK_S = 150.0  # from this difference on, a server reports its clock 
 CERTIFICATE_S = 60 * 86400.0  # a server renews its certificate when six months remain
 URGENT_CERTIFICATE_S = 7 * 86400.0
 
-_WARNINGS = {
-    "the server's certificate has expired": messages.EXPIRED,
-    "the server's parent sends objects": messages.REFUSES,
-    "the server has received no recent heartbeat": messages.STALE,
-    "the server's clock is": messages.CLOCK,
-}
-"""The ack code of a waiting server names the wait, so its warnings are recognised by the beginning of the detail."""
 _OF_SERVERS = frozenset({messages.REFUSES, messages.STALE, messages.ARTIFACT_DAMAGED, "document_lost"})
 _Problem = problems.OpenProblem
 
@@ -90,9 +83,11 @@ class Survey:
             return
         self._incomplete_sites.update([site] if not self._observed.excused.issuperset(offline) else ())
         yield from map(self._offline_server, offline)
+        acks = {self._observed.asked[one].name: ack for one in online if (ack := _current_ack(facts[one]))}
+        roles = of_roles.Site(self._ctx, acks)
         for server in online:
             item = self._observed.asked[server]
-            for problem in self._of_server(server, facts[server]):
+            for problem in self._of_server(server, acks.get(item.name), roles):
                 yield self._at(problem, item.site, item.name)
             if of_outbox := _of_outbox(item.name, backlogs.of_server(self._ctx, server)):
                 yield self._at(of_outbox, item.site, item.name)
@@ -145,21 +140,20 @@ class Survey:
 
     # --- a connected server ---------------------------------------------------------------------------------------
 
-    def _of_server(self, server: names.ServerId, facts: convergence.Facts) -> Iterator[_Problem]:
-        ack, name = facts.ack, self._observed.asked[server].name
-        if ack is None or not facts.heard or ack.epoch not in facts.links.values():
+    def _of_server(
+        self, server: names.ServerId, ack: messages.AckState | None, roles: of_roles.Site
+    ) -> Iterator[_Problem]:
+        name = self._observed.asked[server].name
+        if ack is None:
             self._unreported.add(name)
             return
-        code = ack.code
-        if code in messages.DEFERRING:
-            code = next((own for text, own in _WARNINGS.items() if ack.detail.startswith(text)), "")
+        code = messages.own_code(ack)
         if not self._observed.is_good(server):
             self._unready[name] = role_states.not_ready(ack)
-            of_roles = [problem for listed in ack.roles if (problem := _of_role(name, listed))]
-            yield from of_roles
-            if fault := self._fault(
-                server, ack, code, is_explained=any(one.kind == problems.ROLE for one in of_roles)
-            ):
+            found = list(roles.problems_of(name))
+            yield from found
+            is_explained = any(one.kind == problems.ROLE and one.severity != problems.INFO for one in found)
+            if fault := self._fault(server, ack, code, is_explained=is_explained):
                 yield _on_machine(problems.SERVER, name, *fault)
             if copy := self._remarks(server, of_copies=True):
                 summary = f"a clone of {name} is running"
@@ -275,23 +269,10 @@ class Survey:
                 )
 
 
-def _of_role(server: str, ack: messages.RoleAck) -> _Problem | None:
-    kind, severity = problems.ROLE, problems.WARNING
-    if ack.code == role.CERTIFICATE_EXPIRES:
-        kind, state = problems.CERTIFICATE, "needs a new certificate"
-    elif not role_states.of(ack).is_problem:
-        return None
-    elif ack.serves:
-        state = "runs with earlier parameters"
-    elif ack.outcome is messages.Outcome.OK:
-        state = "is degraded"
-    else:
-        severity, state = problems.CRITICAL, "has failed"
-    summary, command = f"{ack.role} on {server} {state}", f"tiercast describe {shlex.quote(ack.role)}"
-    cause = ack.detail or ack.code or str(ack.outcome)
-    return _Problem(
-        f"{kind}/{server}/{ack.role}", kind, severity, summary, cause, command, role=ack.role, code=ack.code
-    )
+def _current_ack(facts: convergence.Facts) -> messages.AckState | None:
+    """Return a server's ack if an open connection has reported it to this leader."""
+    ack = facts.ack
+    return ack if ack is not None and facts.heard and ack.epoch in facts.links.values() else None
 
 
 def _on_machine(kind: str, server: str, severity: str, summary: str, cause: str, part: str = "") -> _Problem:

@@ -35,6 +35,7 @@ def fitting(state: messages.AckState) -> messages.AckState | None:
         return None
     if (  # as most acks of healthy servers
         not (state.code or state.detail or state.roles or state.workers or state.wait_reason)
+        and not state.masked_code
         and len(state.digest) <= DIGEST_CHARACTERS
         and len(state.issuer) <= CODE_CHARACTERS
         and len(state.program) <= program.VERSION_CHARACTERS
@@ -81,6 +82,7 @@ def _truncate(state: messages.AckState, roles: int) -> messages.AckState:
         len(state.digest) <= DIGEST_CHARACTERS
         and len(state.code) <= CODE_CHARACTERS
         and len(state.wait_reason) <= CODE_CHARACTERS
+        and len(state.masked_code or "") <= CODE_CHARACTERS
         and len(state.detail) <= limits.DETAIL_CHARACTERS
         and len(state.roles) <= roles
         and _issuer_and_version_fit(state)
@@ -93,6 +95,7 @@ def _truncate(state: messages.AckState, roles: int) -> messages.AckState:
         digest=names.Digest(state.digest[:DIGEST_CHARACTERS]),
         code=state.code[:CODE_CHARACTERS],
         wait_reason=state.wait_reason[:CODE_CHARACTERS],
+        masked_code=state.masked_code and state.masked_code[:CODE_CHARACTERS],
         detail=state.detail[: limits.DETAIL_CHARACTERS],
         roles=tuple(_truncate_role(role) for role in state.roles[:roles]),
         issuer=state.issuer[:CODE_CHARACTERS],
@@ -127,6 +130,7 @@ def _fits(role: messages.RoleAck) -> bool:
         and len(role.code) <= CODE_CHARACTERS
         and len(role.detail) <= limits.DETAIL_CHARACTERS
         and len(role.health) <= CODE_CHARACTERS
+        and len(role.outage) <= CODE_CHARACTERS
         and role.artifacts == _truncate_artifacts(role.artifacts)
         and role.secrets == _truncate_pins(role.secrets)
     )
@@ -143,6 +147,7 @@ def _truncate_role(role: messages.RoleAck) -> messages.RoleAck:
         _truncate_artifacts(role.artifacts),
         _truncate_pins(role.secrets),
         role.serves,
+        role.outage[:CODE_CHARACTERS],
     )
 
 

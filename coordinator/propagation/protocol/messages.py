@@ -107,6 +107,9 @@ FETCHING = frozenset({ARTIFACT_PENDING, UPGRADE_PENDING})
 ARTIFACT_DAMAGED = "artifact_damaged"
 """The ack code of a server that is repairing a damaged artifact which a running program uses."""
 
+UNPLANNED, NORMAL_START, SLOW_START = "unplanned", "normal_start", "slow_start"
+"""The values of `RoleAck.outage`. A planned start is slow if it takes much longer than the role's earlier starts."""
+
 
 class ChildKind(enum.StrEnum):
     """The kind of process that connects to a parent. The kind determines what the child may read and report."""
@@ -150,6 +153,8 @@ class RoleAck(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """
     serves: bool = False
     """Whether the role is healthy with earlier parameters, because the desired ones have failed or are incomplete."""
+    outage: str = ""
+    """Why the role has not served for several seconds, or an empty string. It is omitted before protocol 7."""
 
 
 class OldWorker(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -200,6 +205,28 @@ class AckState(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Why that revision has not started (`restarts.Reason`). Agents and relays before protocol 6 omit both fields, so
     read them with `restarts.awaited_revision` and `restarts.wait_reason`.
     """
+    masked_code: str | None = None
+    """The code that a waiting server would report if `code` did not name the wait. Agents and relays before protocol 7
+    omit the field, so read it with `own_code`.
+    """
+
+
+_WARNINGS_OF_PROTOCOL_6 = {
+    "the server's certificate has expired": EXPIRED,
+    "the server's parent sends objects": REFUSES,
+    "the server has received no recent heartbeat": STALE,
+    "the server's clock is": CLOCK,
+}
+"""How releases up to 0.5.0 begin the detail of a waiting server that has a warning. They send no code for it."""
+
+
+def own_code(ack: AckState) -> str:
+    """Return the code that describes a server's state, even if the server is waiting to start a revision."""
+    if ack.code not in DEFERRING:
+        return ack.code
+    if ack.masked_code is not None:
+        return ack.masked_code
+    return next((code for text, code in _WARNINGS_OF_PROTOCOL_6.items() if ack.detail.startswith(text)), "")
 
 
 class Row(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -121,6 +121,49 @@ async def test_a_role_that_starts_again_has_not_recovered_yet():
     assert (await status_of(chain)).problems == before
 
 
+def not_ready(chain, server, outage, code="not_ready", health="progressing"):
+    level = messages.Level.APPLIED
+    shop = messages.RoleAck(f"shop{server}", level, messages.Outcome.OK, code, "", health, outage=outage)
+    report(chain, server, level=level, outcome=messages.Outcome.OK, roles=(shop,))
+
+
+async def test_a_planned_start_is_excused_while_another_replica_serves_or_the_start_is_normal():
+    chain = await quiet_chain()
+    not_ready(chain, "a1", messages.SLOW_START)
+    assert await listed(chain) == {}
+    not_ready(chain, "a2", messages.NORMAL_START)
+    assert await listed(chain) == {"role/a1/shopa1": "critical", "role/a2/shopa2": "info"}
+
+
+async def test_a_start_time_in_the_document_excuses_a_slow_start():
+    def allow_time(plain):
+        plain["templates"]["shop"]["params"]["ready"] = {"after": "10m"}
+
+    chain = await quiet_chain(change=allow_time)
+    for server in ("a1", "a2"):
+        not_ready(chain, server, messages.SLOW_START)
+    assert set((await listed(chain)).values()) == {"info"}
+
+
+async def test_an_unplanned_outage_is_critical_and_a_new_start_does_not_excuse_it():
+    chain = await quiet_chain()
+    not_ready(chain, "a1", messages.UNPLANNED)
+    assert await listed(chain) == {"role/a1/shopa1": "critical"}
+    for server in ("a1", "a2"):
+        not_ready(chain, server, messages.NORMAL_START)
+    assert await listed(chain) == {"role/a1/shopa1": "critical", "role/a2/shopa2": "info"}
+
+
+async def test_a_failed_probe_is_critical_when_the_site_has_no_ready_replica():
+    chain = await quiet_chain()
+    not_ready(chain, "a1", messages.UNPLANNED, "probe_failed", "degraded")
+    assert await listed(chain) == {"role/a1/shopa1": "warning"}
+    chain.agents["a2"].line_is_up = False
+    await chain.run(2)
+    not_ready(chain, "a1", messages.UNPLANNED, "probe_failed", "degraded")
+    assert (await listed(chain))["role/a1/shopa1"] == "critical"
+
+
 async def test_maintenance_silences_an_offline_server():
     chain = await quiet_chain()
     chain.agents["a2"].line_is_up = False
@@ -155,8 +198,12 @@ async def test_disks_clocks_and_certificates_are_problems_until_the_next_measure
 )
 async def test_a_waiting_release_does_not_hide_the_warnings_of_a_server(papers, distrust, stale, problem):
     chain = await quiet_chain()
-    _code, warning = acks.remark(distrust, agent_status.Papers(**papers), stale=stale)
-    report(chain, "a1", detail=f"{warning}; {chain.agents['a1'].ack.detail}")
+    code, warning = acks.remark(distrust, agent_status.Papers(**papers), stale=stale)
+    report(chain, "a1", detail=f"{warning}; {chain.agents['a1'].ack.detail}")  # as release 0.5.0 does
+    assert list(await listed(chain)) == [problem]
+    report(chain, "a1", masked_code="")
+    assert await listed(chain) == {}
+    report(chain, "a1", masked_code=code, detail="any other wording")
     assert list(await listed(chain)) == [problem]
 
 
