@@ -3,7 +3,7 @@
 `MODULES` maps each old name to the current name. If a module moves again, update its line; never remove a line.
 
 The old and the new name refer to the same module object, so classes and state are shared. The old modules in
-`NAMES` are an exception: each is a separate module object that contains only types.
+`NAMES` are an exception: each is a separate module object.
 """
 
 import importlib
@@ -408,7 +408,9 @@ MODULES = {
     "nodeagent.supervision.procfs": "coordinator.host.procfs",
 }
 _PEOPLE, _VIEWS, _PREPARE = (f"coordinator.apitypes.{name}:" for name in ("people", "views", "prepare"))
+_FORMER_CALLS = "coordinator.mic.former_calls:"
 NAMES = {
+    "coordinator.config.changes.standby_changes": {"obstacles": f"{_FORMER_CALLS}standby_obstacles"},
     "coordinator.cli.answers": {"Problem": "coordinator.client.api_client:Problem"},
     "coordinator.cli.answers_looking": {
         "Drafts": f"{_VIEWS}DraftsView",
@@ -437,9 +439,8 @@ NAMES = {
         "View": f"{_PREPARE}PreparedView",
     },
 }
-"""The old modules that defined API response types, which the commands of other packages still import. Each entry
-maps a type's old name to its current location. Each old module is a separate module object, because its successor
-may use the same name for something else.
+"""The old modules whose successors lack a name or use it for something else. Each entry maps an old name to its
+current location. Each of these old modules is a separate module object.
 """
 
 ATTRIBUTES: dict[str, str] = {
@@ -460,9 +461,9 @@ ATTRIBUTES: dict[str, str] = {
     "nodeagent.servershell.deferral:Switch": "nodeagent.servershell.restarts.planning:Switch",
     "nodeagent.servershell.deferral:affects": "nodeagent.servershell.restarts.planning:affects",
     "nodeagent.servershell.deferral:schedule": "nodeagent.servershell.restarts.planning:schedule",
-    "coordinator.mic.rollout.replicas:on_server": "coordinator.mic.rollout.replicas:census",
-    "coordinator.mic.rollout.turns:delays": "coordinator.mic.rollout.turns:updated",
-    "coordinator.mic.rollout.windows:turns": "coordinator.config.replica_sets:turns",
+    "coordinator.mic.rollout.replicas:on_server": f"{_FORMER_CALLS}on_server",
+    "coordinator.mic.rollout.turns:delays": f"{_FORMER_CALLS}delays",
+    "coordinator.mic.rollout.windows:turns": f"{_FORMER_CALLS}turns",
     "nodeagent.servershell.deferral:Peer": "coordinator.propagation.parent.restart_permits:Peer",
     "nodeagent.servershell.port_check:answer": "nodeagent.servershell.checks.port_check:check",
     "nodeagent.servershell.permissions:Asker": "coordinator.propagation.operations:Sender",
@@ -513,16 +514,16 @@ ATTRIBUTES: dict[str, str] = {
     "coordinator.store.watch:History": "coordinator.store.history:History",
     "coordinator.tiers.desk:Desk": "coordinator.mic.request.context:RequestContext",
     "coordinator.tiers.requests_joining:Proven": "coordinator.mic.request.permissions:Proven",
-    "coordinator.mic.rollout.strategy:describe": "coordinator.mic.rollout.forecast:of",
-    "coordinator.mic.restarts.outlook:next_restarts": "coordinator.mic.rollout.forecast:of",
-    "coordinator.mic.restarts.outlook:opening": "coordinator.mic.rollout.forecast:of",
-    "coordinator.mic.restarts.outlook:urgent": "coordinator.mic.rollout.forecast:of",
-    "coordinator.mic.restarts.outlook:named": "coordinator.support.wording:listing",
-    "coordinator.mic.rollout.request:check_options": "coordinator.mic.rollout.policy:check_options",
-    "coordinator.mic.rollout.request:policy_of": "coordinator.mic.rollout.policy:resolve",
-    "coordinator.mic.rollout.request:policy_of_0_2": "coordinator.mic.rollout.policy:resolve",
-    "coordinator.mic.rollout.conditions:with_site_windows": "coordinator.mic.rollout.situation:site_windows",
-    "coordinator.mic.rollout.conditions:for_undo": "coordinator.mic.rollout.situation:undone_keep",
+    "coordinator.mic.rollout.strategy:describe": f"{_FORMER_CALLS}describe",
+    "coordinator.mic.restarts.outlook:next_restarts": f"{_FORMER_CALLS}next_restarts",
+    "coordinator.mic.restarts.outlook:opening": f"{_FORMER_CALLS}opening",
+    "coordinator.mic.restarts.outlook:urgent": f"{_FORMER_CALLS}urgent",
+    "coordinator.mic.restarts.outlook:named": f"{_FORMER_CALLS}named",
+    "coordinator.mic.rollout.request:check_options": f"{_FORMER_CALLS}check_options",
+    "coordinator.mic.rollout.request:policy_of": f"{_FORMER_CALLS}policy_of",
+    "coordinator.mic.rollout.request:policy_of_0_2": f"{_FORMER_CALLS}policy_of_0_2",
+    "coordinator.mic.rollout.conditions:with_site_windows": f"{_FORMER_CALLS}with_site_windows",
+    "coordinator.mic.rollout.conditions:for_undo": f"{_FORMER_CALLS}for_undo",
     "coordinator.mic.config.apply:RuledOutError": "coordinator.mic.rollout.request:RuledOutError",
     "coordinator.mic.state.migrations:Migration": "coordinator.mic.state.records:Migration",
     "coordinator.hop.driver:Ground": "coordinator.hop.driver:DriverEnv",
@@ -535,7 +536,9 @@ ATTRIBUTES: dict[str, str] = {
     "nodeagent.supervision.launcher:end_now": "coordinator.host.process_tree:end_now",
     "nodeagent.supervision.launcher:send": "coordinator.host.process_tree:send",
 }
-"""Maps the former `module:name` of each renamed or moved class or function to its current `module:name`."""
+"""Maps the former `module:name` of each renamed or moved class or function to its current `module:name`, which
+must accept the released calls and return what they returned.
+"""
 
 PACKAGES = {name.rpartition(".")[0] for name in MODULES}
 """The packages that used to contain the moved modules. If such a package no longer exists on disk, importing it

@@ -1,31 +1,31 @@
-"""Checks that the modules, classes and functions of the releases can still be imported.
+"""Checks that the modules, classes and functions of the releases can still be imported and called.
 
 `modules.txt` in the folder of a release lists its modules. `names.json` lists the public classes and functions of each module.
-`documented.txt` lists what the release's documentation offered, with parameters; a colon marks a keyword-only one.
-`--freeze COMMIT` writes the first two.
-`retired.json` lists the internal names that 0.3.0 and 0.4.0 deleted. That list never grows.
+`signatures.txt` lists the signatures that no earlier release had. `--freeze COMMIT` writes these three files.
+`documented.txt` lists what the release's documentation offered.
+`retired.json` lists the internal names that 0.3.0 and 0.4.0 deleted, and `changed_signatures.txt` the internal signatures
+that releases up to 0.5.0 changed. These two lists never grow.
 """
 
 import argparse
 import ast
 import functools
 import importlib
-import inspect
 import json
 import pathlib
 import subprocess
 import tempfile
 import warnings
 from collections.abc import Iterator
-from typing import Any
 
-from tests.released import formats, releases
+from tests.released import formats, releases, signatures
 from tests.support import released_program
 
 RETIRED = releases.HERE / "retired.json"
 HOW_TO_KEEP = (
     "Keep a renamed or moved class or function importable: add a line to ATTRIBUTES in coordinator/renamed.py. "
-    "If the code was replaced, name its successor there."
+    "If its successor takes other arguments, name a function there that accepts the released ones. "
+    "Add new parameters and fields last, with a default."
 )
 
 
@@ -61,34 +61,31 @@ def missing() -> list[str]:
     return [place for place in promised() if place not in excused and find(place) is None]
 
 
-def documented() -> list[str]:
-    """Return the lines `module:name(parameters)` of every release's `documented.txt`. A default is written as `=`."""
-    files = sorted(releases.HERE.glob("*/documented.txt"))
+def _lines(pattern: str) -> list[str]:
+    files = sorted(releases.HERE.glob(pattern))
     return [line for file in files for line in file.read_text(encoding="utf-8").splitlines()]
 
 
-def parameters(function: Any) -> list[str]:
-    """Return the parameters of a function or class in the notation of `documented.txt`."""
-    marks = {
-        inspect.Parameter.KEYWORD_ONLY: ":",
-        inspect.Parameter.VAR_POSITIONAL: "*",
-        inspect.Parameter.VAR_KEYWORD: "**",
-    }
-    return [
-        f"{marks.get(one.kind, '')}{one.name}{'' if one.default is one.empty else '='}"
-        for one in inspect.signature(function).parameters.values()
-    ]
+def documented() -> list[str]:
+    """Return the lines `module:name(parameters)` of everything that a release has documented."""
+    return _lines("*/documented.txt")
 
 
-def accepts(current: list[str], released: list[str]) -> bool:
-    """Return whether every call that was valid for the `released` parameters is valid for the `current` ones."""
-    before, now = ([name.rstrip("=") for name in names if name[0] != ":"] for names in (released, current))
-    kept = all(
-        {name, f"{name}=", name.lstrip(":"), f"{name.lstrip(':')}="}.intersection(current)
-        for name in released
-    )
-    required = {name.lstrip(":") for name in current if name[-1] != "=" and name[0] != "*"}
-    return kept and now[: len(before)] == before and required <= {name.lstrip(":") for name in released}
+def released_signatures() -> list[str]:
+    """Return the lines `module:name(parameters)` of every public function, class and method of every release."""
+    return _lines("*/signatures.txt")
+
+
+def changed_signatures() -> set[str]:
+    """Return the signatures that a released version has already changed or deleted."""
+    return set(_lines("changed_signatures.txt"))
+
+
+def is_kept(line: str) -> bool:
+    """Return whether a name can be imported, and still accepts every call that its signature in `line` allowed."""
+    place, is_callable, released = line.removesuffix(")").partition("(")
+    found = find(place)
+    return found is not None and (not is_callable or signatures.binds(found, released.split()))
 
 
 def _public(file: pathlib.Path) -> Iterator[str]:
@@ -107,12 +104,16 @@ def _freeze(commit: str) -> None:
         if path.endswith(".py") and not path.endswith("__main__.py")
     }
     with tempfile.TemporaryDirectory() as place:
-        released_program.install(pathlib.Path(place), commit)
+        python = released_program.install(pathlib.Path(place), commit).with_name("python")
         names = {
             module: " ".join(dict.fromkeys(_public(pathlib.Path(place, "source", path))))
             for module, path in sorted(files.items())
             if not module.startswith("bench")
         }
+        lines = subprocess.check_output([python, "-I", signatures.__file__, *names], text=True).splitlines()
+    known = set(released_signatures())
+    with (releases.HERE / commit / "signatures.txt").open("a", encoding="utf-8") as file:
+        file.writelines(f"{line}\n" for line in lines if line not in known)
     (releases.HERE / commit / "modules.txt").write_text("\n".join(sorted(files)) + "\n", encoding="utf-8")
     formats.write(releases.HERE / commit / "names.json", {key: one for key, one in names.items() if one})
 

@@ -42,7 +42,7 @@ def in_query(query: Mapping[str, list[str]], user_agent: str) -> dict[str, list[
     return result
 
 
-def check_body(route: routes.Route, given: parameters.Given) -> None:
+def check_body(route: routes.Route, given: parameters.Given, user_agent: str = "") -> None:  # noqa: ARG001 a released parameter
     """Raise `UsageError` if a selector in the request body is blank or has an empty entry."""
     field = IN_BODY.get(route.body_type or route.request)
     if field is None or given.path.get("action", "skip") != "skip":

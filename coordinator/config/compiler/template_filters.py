@@ -43,7 +43,7 @@ _EQUALITY = frozenset({"eq", "ne", "==", "!=", "equalto"})
 _FIELD = re.compile(r"%(?:\((?P<name>[^()%]*)\))?(?P<form>[-+ #0-9.]*[a-zA-Z%])")
 
 
-def tested(value: Any) -> Any:
+def tested(value: Any, line: int = 0) -> Any:  # noqa: ARG001, PT028 a released parameter
     """Return a value that is used as a condition, and record a doubt if the value only looks false."""
     if template_values.reads_as_false(value):
         _doubt_boolean(value)
@@ -57,7 +57,7 @@ def _doubt_boolean(text: str) -> None:
     )
 
 
-def compared(operator: str, left: Any, right: Any) -> tuple[Any, Any]:
+def compared(operator: str, left: Any, right: Any, line: int = 0) -> tuple[Any, Any]:  # noqa: ARG001 a released parameter
     """Check the operands of a comparison or of `in`, and return them in the form in which they are compared."""
     if type(left) is int and type(right) is int:  # the common case in loops needs no checks
         return left, right

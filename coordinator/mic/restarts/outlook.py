@@ -1,7 +1,7 @@
 """Explains when servers will restart, for `status` and bundles."""
 
 import datetime as dt
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 
 from coordinator import names
 from coordinator.config import maintenance_windows, rollout_settings
@@ -89,13 +89,17 @@ def frozen_until(ctx: context.RequestContext, owed: objects.Conditions, site: na
     return 0.0 if window is None else restarts.frozen_until(window, owed, site)
 
 
-def waiting_for_windows(ctx: context.RequestContext) -> list[names.ServerId]:
-    """Return the servers, connected or not, that would restart if their windows opened now."""
-    asked = ctx.master.convergence.asked
+def waiting_for_windows(ctx: context.RequestContext, digests: Collection[str] = ()) -> list[names.ServerId]:
+    """Return the servers, connected or not, that would restart if their windows opened now. A server that runs a
+    document with one of the `digests` is left out.
+    """
+    asked, facts = ctx.master.convergence.asked, ctx.master.convergence.facts
     return [
         server
         for server, restart in pending.owing(ctx).items()
-        if restart.conditions.period and not frozen_until(ctx, restart.conditions, asked[server].site)
+        if restart.conditions.period
+        and not frozen_until(ctx, restart.conditions, asked[server].site)
+        and ((ack := facts[server].ack) is None or ack.digest not in digests)
     ]
 
 

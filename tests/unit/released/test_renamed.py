@@ -9,7 +9,7 @@ import pytest
 
 from coordinator import renamed
 from coordinator.cli import session
-from tests.released import python_names, releases
+from tests.released import python_names, releases, signatures
 
 RELEASED = sorted({name for release in releases.ALL for name in python_names.modules(release)})
 
@@ -33,31 +33,31 @@ def test_every_public_class_and_function_of_a_release_can_be_imported():
 
 
 def test_everything_that_a_release_documented_keeps_its_signature():
-    broken = []
-    for line in python_names.documented():
-        place, called, released = line.removesuffix(")").partition("(")
-        found = python_names.find(place)
-        if found is None or (
-            called and not python_names.accepts(python_names.parameters(found), released.split())
-        ):
-            broken.append(line)
-    assert not broken
+    assert [line for line in python_names.documented() if not python_names.is_kept(line)] == []
+
+
+def test_every_released_signature_still_binds():
+    broken = {line for line in python_names.released_signatures() if not python_names.is_kept(line)}
+    new = sorted(broken - python_names.changed_signatures())
+    assert not new, "\n".join((*new, python_names.HOW_TO_KEEP))
 
 
 @pytest.mark.parametrize(
     ("current", "compatible"),
     [
-        ("a b= :c", True),
-        ("a b= d= :c=", True),
-        ("a b :c", False),
-        ("x b= :c", False),
-        ("a d= b= :c", False),
-        ("a b=", False),
-        ("a b= :c :d", False),
+        (lambda a, b=0, *, c: None, True),
+        (lambda a, b=0, d=0, c=0: None, True),
+        (lambda *arguments, **options: None, True),
+        (lambda a, b, *, c: None, False),
+        (lambda x, b=0, *, c: None, False),
+        (lambda a, d=0, b=0, *, c: None, False),
+        (lambda a, *, b=0, c: None, False),
+        (lambda a, b=0: None, False),
+        (lambda a, b=0, *, c, d: None, False),
     ],
 )
 def test_a_signature_may_only_gain_optional_parameters_at_its_end(current, compatible):
-    assert python_names.accepts(current.split(), ["a", "b=", ":c"]) is compatible
+    assert signatures.binds(current, ["a", "b=", ":c"]) is compatible
 
 
 def test_every_former_attribute_is_the_current_object():

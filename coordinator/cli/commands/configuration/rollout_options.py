@@ -72,7 +72,7 @@ _FIELDS = (
 )
 
 
-def fields(values: dict[str, Any], *, runs: bool = True) -> dict[str, Any]:
+def fields(values: dict[str, Any], *, runs: bool = True, is_rollback: bool = False) -> dict[str, Any]:  # noqa: ARG001 a released parameter
     """Remove the rollout options from `values`, and return the fields of the request. Raises `UsageError` if the
     options are invalid or contradict each other.
 
