@@ -4,9 +4,21 @@
 on which the program runs. The module `tiercast.aio` provides both classes for asyncio.
 """
 
-from coordinator.apitypes.kv import Event, Item, LocalWrite
-from coordinator.errors import (
+from tiercast import isolation
+
+isolation.install()
+
+# ruff: noqa: E402 the imports below depend on the call above
+from tiercast.client import Changes, Client
+from tiercast.entries import Entry
+from tiercast.leases import Lease, Lock
+from tiercast.local import Local
+from tiercast.outcome import Outcome
+from tiercast.shared import (
     ConflictError,
+    Event,
+    Item,
+    LocalWrite,
     NoCoordinatorError,
     NoSpaceError,
     NotAllowedError,
@@ -19,11 +31,6 @@ from coordinator.errors import (
     UnreachableError,
     UsageError,
 )
-from tiercast.client import Changes, Client
-from tiercast.entries import Entry
-from tiercast.leases import Lease, Lock
-from tiercast.local import Local
-from tiercast.outcome import Outcome
 from tiercast.transactions import Compare, Delete, Get, Put
 from tiercast.transport import InvalidDocumentError
 

@@ -1,66 +1,131 @@
-"""The clients for asyncio programs. They have the same methods as the blocking clients.
+"""The clients for asyncio programs. They have the same methods as the blocking clients, and run the same code.
 
-Each request to the coordinator runs in a daemon thread, so a cancelled long poll never delays the program's exit.
-If you cancel a call that makes a change, the coordinator may still make the change.
+Cancelling a call closes its connection and releases its lease, lock or outbox entry. If you cancel a call that makes a
+change, the coordinator may still make the change.
 """
 
 import asyncio
 import concurrent.futures
 import contextlib
+import contextvars
 import functools
+import inspect
 import os
-import threading
-from collections.abc import AsyncIterator, Callable, Coroutine
+import socket
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Sequence
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
 import msgspec
 
-from coordinator import errors, limits
-from coordinator.apitypes import kv
-from coordinator.client import local_socket
-from tiercast import client, items, leases, local, transactions
+from coordinator.apitypes import base, kv
+from coordinator.client import api_client, local_socket
+from coordinator.client.portable import agent
+from coordinator.host import contexts
+from tiercast import client, entries, items, leases, local, operations, outcome, transactions, transport
 
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
-_LINE_BYTES = 8 * limits.KV_QUOTA_BYTES  # all keys in one response, escaped as JSON
 _LOST_CHECK_S = 0.05
 
 
-async def _in_thread(call: Callable[[], _T], undo: Callable[[_T], None] | None = None) -> _T:
-    """Run a blocking function in a thread, and return its result.
+class _Asyncio:
+    """The runtime that waits in the running event loop."""
 
-    Cancelling the awaiting task does not stop the function. If the function then succeeds, its result is passed to
-    `undo`, which can release whatever the function acquired.
-    """
-    future: concurrent.futures.Future[_T] = concurrent.futures.Future()
-    future.set_running_or_notify_cancel()
+    async def sleep(self, duration_s: float) -> None:
+        await asyncio.sleep(duration_s)
 
-    def run() -> None:
+    async def wait(self, connection: socket.socket, timeout_s: float | None, *, write: bool = False) -> None:
+        loop, descriptor = asyncio.get_running_loop(), connection.fileno()
+        is_ready: asyncio.Future[bool] = loop.create_future()
+
+        def wake(*, result: bool) -> None:
+            if not is_ready.done():
+                is_ready.set_result(result)
+
+        # The loop reports sockets before timers, so a response that arrived while the loop was busy still counts.
+        (loop.add_writer if write else loop.add_reader)(descriptor, functools.partial(wake, result=True))
+        timer = (
+            None if timeout_s is None else loop.call_later(timeout_s, functools.partial(wake, result=False))
+        )
         try:
-            future.set_result(call())
-        except Exception as error:  # noqa: BLE001 it is raised in the caller's task
-            future.set_exception(error)
+            if not await is_ready:
+                raise TimeoutError("timed out")
+        finally:
+            (loop.remove_writer if write else loop.remove_reader)(descriptor)
+            if timer is not None:
+                timer.cancel()
 
-    def clean_up() -> None:
-        if undo is not None and future.exception() is None:
-            undo(future.result())
-
-    threading.Thread(target=run, daemon=True).start()
-    try:
-        return await asyncio.wrap_future(future)
-    except asyncio.CancelledError:
-        threading.Thread(target=clean_up, daemon=True).start()
-        raise
+    async def resolve(self, host: str, port: int) -> Sequence[tuple[Any, ...]]:
+        with contextlib.suppress(socket.gaierror):
+            return socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)
+        return await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
 
 
-def _awaitable(
-    method: Callable[Concatenate[Any, _P], _T],
+_ASYNCIO = _Asyncio()
+
+
+def _method(
+    operation: Callable[Concatenate[transport.Transport, _P], Coroutine[Any, Any, _T]],
 ) -> Callable[Concatenate[Any, _P], Coroutine[Any, Any, _T]]:
-    @functools.wraps(method)
-    async def call(self: "Client | Local", /, *args: _P.args, **kwargs: _P.kwargs) -> _T:
-        return await _in_thread(lambda: method(self.blocking, *args, **kwargs))
+    @functools.wraps(getattr(client.Client, operation.__name__))
+    async def call(self: "Client", /, *args: _P.args, **kwargs: _P.kwargs) -> _T:
+        return await operation(self._api, *args, **kwargs)
 
     return call
+
+
+async def _handle(
+    process: Callable[[entries.Entry], object],
+    thread: concurrent.futures.Executor,
+    entry: entries.Entry,
+    finish: Callable[[], None],
+) -> None:
+    """Run the handler of `take`. A plain function may block, so it runs in `thread`."""
+    if inspect.iscoroutinefunction(process):
+        result: object = process(entry)
+    else:
+        call = asyncio.wrap_future(thread.submit(contextvars.copy_context().run, process, entry))
+        try:
+            result = await asyncio.shield(call)
+        except asyncio.CancelledError:
+            # A thread cannot be interrupted, and no other consumer may get the entry while the function runs.
+            with contextlib.suppress(Exception):
+                late_result = await asyncio.shield(call)
+                entries.check_finished(late_result)
+                if not isinstance(late_result, concurrent.futures.Future):
+                    finish()
+            raise
+    while isinstance(result, concurrent.futures.Future) or inspect.isawaitable(result):
+        result = await (
+            asyncio.wrap_future(result) if isinstance(result, concurrent.futures.Future) else result
+        )
+    entries.check_finished(result)
+    finish()
+
+
+class _LoopClient:
+    """Sends the requests of a blocking function from the event loop, so that a cancellation interrupts them."""
+
+    def __init__(
+        self, system: contexts.Context, loop: asyncio.AbstractEventLoop, stop: asyncio.Future[None]
+    ) -> None:
+        self._api = transport.Transport(transport.connect(system), 0.0, runtime=_ASYNCIO)
+        self._loop, self._stop = loop, stop
+        self.place = self._api.place
+
+    def call(self, ask: api_client.Ask) -> api_client.Answer:
+        if self._stop.done():
+            raise concurrent.futures.CancelledError
+        return asyncio.run_coroutine_threadsafe(self._send(ask), self._loop).result()
+
+    async def _send(self, ask: api_client.Ask) -> api_client.Answer:
+        request = asyncio.ensure_future(self._api.attempt(ask))
+        await asyncio.wait((request, self._stop), return_when=asyncio.FIRST_COMPLETED)
+        request.cancel()
+        return await request
+
+    def follow(self, ask: api_client.Ask) -> Iterator[bytes]:
+        return self._api.follow(ask)
 
 
 async def lost(held: leases.Lease | leases.Lock) -> None:
@@ -71,40 +136,81 @@ async def lost(held: leases.Lease | leases.Lock) -> None:
 
 @contextlib.asynccontextmanager
 async def _holding(lock: leases.Lock) -> AsyncIterator[leases.Lock]:
-    cancelled = threading.Event()
-    try:
-        await _in_thread(lambda: lock.acquire(cancelled), lambda _: lock.release())
-    finally:
-        cancelled.set()
+    await lock.enter(_ASYNCIO)
     try:
         yield lock
     except BaseException:
-        await _in_thread(lock.release)
+        await lock.leave(_ASYNCIO)
         raise
-    await _in_thread(lambda: lock.__exit__(None))
+    await lock.leave(_ASYNCIO, check_held=True)
 
 
 class Client:
     """The asyncio form of `tiercast.Client`."""
 
     def __init__(self, blocking: client.Client | None = None) -> None:
-        """Create a client that wraps the blocking client `blocking`. By default, connect to the system that the
-        environment variables and the current context select.
+        """Create a client that shares the settings and connections of `blocking`. By default, connect to the system
+        that the environment variables and the current context select.
         """
         self.blocking = blocking or client.Client()
 
-    get = _awaitable(client.Client.get)
-    get_prefix = _awaitable(client.Client.get_prefix)
-    put = _awaitable(client.Client.put)
-    delete = _awaitable(client.Client.delete)
-    txn = _awaitable(client.Client.txn)
-    poll = _awaitable(client.Client.poll)
-    wait_published = _awaitable(client.Client.wait_published)
-    take = _awaitable(client.Client.take)
-    leader = _awaitable(client.Client.leader)
-    status = _awaitable(client.Client.status)
-    apply = _awaitable(client.Client.apply)
-    wait = _awaitable(client.Client.wait)
+    @property
+    def _api(self) -> transport.Transport:
+        return self.blocking._api.on(_ASYNCIO)
+
+    get = _method(operations.get)
+    get_prefix = _method(operations.get_prefix)
+    put = _method(operations.put)
+    delete = _method(operations.delete)
+    txn = _method(operations.txn)
+    poll = _method(operations.poll)
+    wait_published = _method(operations.wait_published)
+    leader = _method(operations.leader)
+    status = _method(operations.status)
+    apply = _method(operations.apply)
+
+    def close(self) -> None:
+        """Close the idle connections. A later call opens a new connection."""
+        self.blocking.close()
+
+    async def take(
+        self,
+        prefix: str,
+        process: Callable[[entries.Entry], object],
+        *,
+        follow: bool = False,
+        ttl: float = 30.0,
+    ) -> int:
+        """The asyncio form of `tiercast.Client.take`. An entry is removed after `process` has been awaited.
+
+        A plain function runs in a thread, and a cancellation takes effect when the current call has returned.
+        """
+        thread = concurrent.futures.ThreadPoolExecutor(1, "tiercast handler")
+        try:
+            handle = functools.partial(_handle, process, thread)
+            return await entries.consume(self._api, prefix, handle, ttl, follow=follow)
+        finally:
+            thread.shutdown(wait=False)
+
+    async def wait(self, applied: base.Applied, *, timeout: float = 300.0) -> outcome.Outcome:
+        """The asyncio form of `tiercast.Client.wait`. The code that follows a change is shared with the command line,
+        and runs in a thread that a cancellation ends.
+        """
+        from tiercast import rollouts  # noqa: PLC0415 only this method needs the types of rollouts and migrations
+
+        loop, owner = asyncio.get_running_loop(), self.blocking
+        stop: asyncio.Future[None] = loop.create_future()
+        connect = functools.partial(_LoopClient, loop=loop, stop=stop)
+        thread = concurrent.futures.ThreadPoolExecutor(1, "tiercast wait")
+        waiting = loop.run_in_executor(
+            thread, rollouts.wait, applied, timeout, owner._system, connect, owner._add_address
+        )
+        thread.shutdown(wait=False)
+        try:
+            return await asyncio.shield(waiting)
+        finally:
+            stop.set_result(None)
+            await asyncio.gather(waiting, return_exceptions=True)
 
     async def watch(
         self, key: str, *, prefix: bool = False, revision: int = 0
@@ -120,11 +226,11 @@ class Client:
     @contextlib.asynccontextmanager
     async def lease(self, ttl: float = 30.0) -> AsyncIterator[leases.Lease]:
         """Hold a lease for the duration of an `async with` block."""
-        lease = await _in_thread(lambda: self.blocking.lease(ttl), leases.Lease.revoke)
+        lease = await leases.Lease.grant(self._api, ttl)
         try:
             yield lease
         finally:
-            await _in_thread(lease.revoke)
+            await lease.end(_ASYNCIO)
 
     def lock(
         self,
@@ -149,32 +255,30 @@ class Local:
     def __init__(self, directory: str | os.PathLike[str] | None = None) -> None:
         self.blocking = local.Local(directory)
 
-    read = _awaitable(local.Local.read)
-    get = _awaitable(local.Local.get)
-    view = _awaitable(local.Local.view)
-    put = _awaitable(local.Local.put)
-    delete = _awaitable(local.Local.delete)
-    send = _awaitable(local.Local.send)
+    async def read(self, key: str, *, prefix: bool = False) -> kv.LocalKeys:
+        return await local.read(_ASYNCIO, self.blocking.path, key, prefix=prefix)
+
+    async def get(self, key: str) -> kv.Item | None:
+        return next(iter((await self.read(key)).items), None)
+
+    async def view(self, *, document: bool = False) -> dict[str, Any]:
+        return await local.view(_ASYNCIO, self.blocking.path, document=document)
+
+    async def put(self, key: str, value: str | bytes, *, wait: float = 0.0) -> kv.LocalWrite:
+        return await local.write(_ASYNCIO, self.blocking.path, "put", key, value, wait)
+
+    async def delete(self, key: str, *, wait: float = 0.0) -> kv.LocalWrite:
+        return await local.write(_ASYNCIO, self.blocking.path, "delete", key, b"", wait)
+
+    async def send(self, prefix: str, value: str | bytes, *, wait: float = 0.0) -> kv.LocalWrite:
+        return await local.write(_ASYNCIO, self.blocking.path, "send", prefix, value, wait)
 
     async def watch(self, key: str, *, prefix: bool = False) -> AsyncIterator[kv.LocalChanges]:
         """Yield the current published keys and then their changes. This is the asyncio form of
         `tiercast.Local.watch`.
         """
         transactions.check_key(key)
-        socket_path, has_responded = self.blocking.path, False
-        while True:
-            try:
-                reader, writer = await asyncio.open_unix_connection(socket_path, limit=_LINE_BYTES)
-                with contextlib.closing(writer):
-                    writer.write(msgspec.json.encode({"watch": "keys", "key": key, "prefix": prefix}) + b"\n")
-                    while True:
-                        line = local_socket.checked(await reader.readline())
-                        has_responded = True
-                        yield items.in_batch(msgspec.json.decode(line, type=kv.LocalChanges))
-            except OSError as error:
-                if not has_responded:
-                    raise local_socket.unreachable(socket_path, error) from error
-            except errors.UnreachableError:
-                if not has_responded:
-                    raise
-            await asyncio.sleep(local_socket.RETRY_S)
+        changes = agent.Watch(_ASYNCIO, self.blocking.path, key, prefix=prefix)
+        with contextlib.closing(changes), local_socket.converting_errors():
+            while True:
+                yield items.in_batch(msgspec.json.decode(await changes.next(), type=kv.LocalChanges))

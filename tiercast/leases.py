@@ -2,6 +2,8 @@
 
 `Lease.alive` is never true after the lease could have expired at the coordinator. To guarantee this, the client
 counts the time to live from the moment at which it sent the last successful renewal.
+
+Renewals run in threads even in an asyncio program, so that a busy event loop does not cost the program its lease.
 """
 
 import contextlib
@@ -13,6 +15,7 @@ from typing import Self
 from coordinator import errors
 from coordinator.apitypes import kv
 from coordinator.client import key_requests
+from coordinator.client.portable import runtimes
 from tiercast import transactions, transport
 
 RENEWALS = 3  # per time to live, at least
@@ -37,18 +40,27 @@ class Lease:
     """
 
     def __init__(self, api: transport.Transport, ttl_s: float) -> None:
-        self._api = api
-        self._prompt = api.once(ttl_s / RENEWALS / 2)
+        runtimes.run(self._grant(api, ttl_s))
+
+    @classmethod
+    async def grant(cls, api: transport.Transport, ttl_s: float) -> Self:
+        """Create a lease through the runtime of `api`."""
+        lease = cls.__new__(cls)
+        await lease._grant(api, ttl_s)
+        return lease
+
+    async def _grant(self, api: transport.Transport, ttl_s: float) -> None:
+        self._api = api.on(runtimes.BLOCKING)
         self.ttl_s = ttl_s
         self._until = _now() + ttl_s
-        self.id = api.post(f"{key_requests.KV}/leases", {"ttl_s": ttl_s}).as_(kv.Lease).lease
+        self.id = (await api.submit(f"{key_requests.KV}/leases", {"ttl_s": ttl_s})).as_(kv.Lease).lease
         self._ended = threading.Event()
         self._guarded: tuple[str, int] | None = None
         self._check_due = self._took_s = 0.0
         self._updating = threading.Lock()
         if self._until - _now() < ttl_s / 2:  # the grant took long, so most of that time was not the lease's
             self._until = _now() + ttl_s
-            api.post(f"{key_requests.KV}/leases/{self.id}/keepalive")
+            await api.submit(f"{key_requests.KV}/leases/{self.id}/keepalive")
         threading.Thread(target=self._keep_alive, name=f"tiercast lease {self.id}", daemon=True).start()
 
     @property
@@ -75,9 +87,23 @@ class Lease:
 
     def revoke(self) -> None:
         """Delete the lease and its keys. If no coordinator responds, the lease expires instead."""
+        runtimes.run(self.end(runtimes.BLOCKING))
+
+    async def end(self, runtime: runtimes.Runtime) -> None:
+        """Revoke the lease through a runtime. If the caller is interrupted, a thread makes the one attempt instead."""
         self._ended.set()
+        try:
+            await self._request_revocation(runtime)
+        except BaseException:
+            threading.Thread(
+                target=lambda: runtimes.run(self._request_revocation(runtimes.BLOCKING)), daemon=True
+            ).start()
+            raise
+
+    async def _request_revocation(self, runtime: runtimes.Runtime) -> None:
+        api = self._api.on(runtime).once(self.ttl_s / RENEWALS / 2)
         with contextlib.suppress(errors.TiercastError):
-            self._prompt.post(f"{key_requests.KV}/leases/{self.id}/revoke")
+            await api.submit(f"{key_requests.KV}/leases/{self.id}/revoke")
 
     def _keep_alive(self) -> None:
         attempts, next_attempt, until = 0, 0.0, self._until
@@ -127,7 +153,11 @@ def exists(api: transport.Transport, key: str, revision: int) -> bool:
     """Return whether `key` still exists with the creation revision `revision`. A key that was deleted and created
     again does not count.
     """
-    page = api.call(key_requests.get("keys", {"key": key, "keys_only": True})).as_(kv.Ranged)
+    return runtimes.run(_exists(api, key, revision))
+
+
+async def _exists(api: transport.Transport, key: str, revision: int) -> bool:
+    page = (await api.send(key_requests.get("keys", {"key": key, "keys_only": True}))).as_(kv.Ranged)
     return any(item.create_revision == revision for item in page.items)
 
 
@@ -168,6 +198,10 @@ class Lock:
 
     def acquire(self, cancelled: threading.Event | None = None) -> None:
         """Wait for the lock. Raises `TimedOutError` after the timeout or once `cancelled` is set."""
+        runtimes.run(self.enter(runtimes.BLOCKING, cancelled))
+
+    async def enter(self, runtime: runtimes.Runtime, cancelled: threading.Event | None = None) -> None:
+        """Acquire the lock through a runtime. An interrupted call leaves the lock's queue."""
         if self._lease is not None:
             raise errors.UsageError(
                 f"this Lock object already holds or is waiting for the lock {self._name}",
@@ -175,15 +209,15 @@ class Lock:
             )
         deadline = math.inf if self._timeout is None else _now() + self._timeout
         try:
-            while not self._advance(deadline):
+            while not await self._advance(self._api.on(runtime), deadline):
                 if _now() >= deadline or (cancelled is not None and cancelled.is_set()):
                     raise errors.TimedOutError(f"gave up waiting for the lock {self._name}")  # noqa: TRY301 leaves the queue
         except BaseException:
-            self.release()
+            await self.leave(runtime)
             raise
         self._is_first = True
 
-    def _advance(self, deadline: float) -> bool:
+    async def _advance(self, api: transport.Transport, deadline: float) -> bool:
         """Make one attempt to acquire the lock, and return whether it succeeded.
 
         If this client is not yet in the lock's queue, it joins the queue first. If other clients are ahead in the
@@ -191,39 +225,49 @@ class Lock:
         """
         try:
             if self._lease is None or not self._lease.alive:
-                self._join()
-            queued, revision = key_requests.ahead(self._api, self._name, self.revision)
+                await self._join(api)
+            queued, revision = await key_requests.read_queue(api.send, self._name, self.revision)
             if queued:
                 wait_s = min(self._ttl_s / RENEWALS, key_requests.POLL_S, max(0.0, deadline - _now()))
-                key_requests.await_turn(self._api, queued, revision, wait_s)
-            elif exists(self._api, self.key, self.revision):
+                await key_requests.wait_for_turn(api.send, queued, revision, wait_s)
+            elif await _exists(api, self.key, self.revision):
                 return self._lease is not None and self._lease.alive
             else:
-                self.release()
+                await self.leave(api.runtime)
         except errors.TiercastError as error:
             if not transport.is_temporary(error) or _now() >= deadline:
                 raise
-            time.sleep(transport.PAUSE_S)
+            await api.pause()
         return False
 
-    def _join(self) -> None:
-        self.release()
-        lease = Lease(self._api, self._ttl_s)
+    async def _join(self, api: transport.Transport) -> None:
+        await self.leave(api.runtime)
+        lease = await Lease.grant(api, self._ttl_s)
         self.key = f"{key_requests.queue_of(self._name)}{lease.id:x}"
         try:
             request = transactions.request((), [transactions.Put(self.key, self._value, lease.id)], ())
-            self.revision = self._api.post(f"{key_requests.KV}/txn", request).as_(kv.Done).revision
+            self.revision = (await api.submit(f"{key_requests.KV}/txn", request)).as_(kv.Done).revision
         except BaseException:
-            lease.revoke()
+            await lease.end(api.runtime)
             raise
         lease.guard(self.key, self.revision)
         self._lease = lease
 
     def release(self) -> None:
         """Release the lock if this client holds it, or stop waiting for the lock otherwise."""
+        runtimes.run(self.leave(runtimes.BLOCKING))
+
+    async def leave(self, runtime: runtimes.Runtime, *, check_held: bool = False) -> None:
+        """Release the lock through a runtime. With `check_held`, raises `ConflictError` if the lock had been lost."""
+        was_lost = self._is_first and not self.held
         lease, self._lease, self._is_first = self._lease, None, False
         if lease is not None:
-            lease.revoke()
+            await lease.end(runtime)
+        if was_lost and check_held:
+            raise errors.ConflictError(
+                f"the lock {self._name} was lost before the work was finished",
+                hint="check the result of the work, because another process may have held the lock at the same time",
+            )
 
     def __enter__(self) -> Self:
         self.acquire()
@@ -231,10 +275,4 @@ class Lock:
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         """Release the lock. Raises `ConflictError` if it was lost while the block ran."""
-        was_lost = self._is_first and not self.held
-        self.release()
-        if was_lost and kind is None:
-            raise errors.ConflictError(
-                f"the lock {self._name} was lost before the work was finished",
-                hint="check the result of the work, because another process may have held the lock at the same time",
-            )
+        runtimes.run(self.leave(runtimes.BLOCKING, check_held=kind is None))

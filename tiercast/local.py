@@ -10,6 +10,7 @@ import msgspec
 
 from coordinator.apitypes import kv
 from coordinator.client import local_socket
+from coordinator.client.portable import agent, runtimes
 from tiercast import items, transactions
 
 
@@ -26,8 +27,7 @@ class Local:
 
     def read(self, key: str, *, prefix: bool = False) -> kv.LocalKeys:
         """Return one key or all keys with a prefix, together with the revision and the age of the local copy."""
-        transactions.check_key(key)
-        return items.in_listing(local_socket.read(self.path, key, prefix=prefix))
+        return runtimes.run(read(runtimes.BLOCKING, self.path, key, prefix=prefix))
 
     def get(self, key: str) -> kv.Item | None:
         """Return a key with its value, or None if it does not exist."""
@@ -57,14 +57,31 @@ class Local:
         return self._write("send", prefix, value, wait)
 
     def _write(self, kind: str, key: str, value: str | bytes, wait_s: float) -> kv.LocalWrite:
-        transactions.check_key(key)
-        return local_socket.write(
-            self.path, kind, key, value.encode() if isinstance(value, str) else value, wait_s
-        )
+        return runtimes.run(write(runtimes.BLOCKING, self.path, kind, key, value, wait_s))
 
     def view(self, *, document: bool = False) -> dict[str, Any]:
         """Return the configuration that this server has accepted. If `document` is set, the result includes the
         whole document.
         """
-        line = local_socket.ask(self.path, {"get": "document" if document else "view"})
-        return msgspec.json.decode(line, type=dict[str, Any])
+        return runtimes.run(view(runtimes.BLOCKING, self.path, document=document))
+
+
+async def read(runtime: runtimes.Runtime, path: str, key: str, *, prefix: bool) -> kv.LocalKeys:
+    transactions.check_key(key)
+    with local_socket.converting_errors():
+        line = await agent.read(runtime, path, key, prefix=prefix)
+    return items.in_listing(msgspec.json.decode(line, type=kv.LocalKeys))
+
+
+async def write(
+    runtime: runtimes.Runtime, path: str, kind: str, key: str, value: str | bytes, wait_s: float
+) -> kv.LocalWrite:
+    transactions.check_key(key)
+    with local_socket.converting_errors():
+        line = await agent.write(runtime, path, agent.write_request(kind, key, value, wait_s), wait_s)
+    return msgspec.json.decode(line, type=kv.LocalWrite)
+
+
+async def view(runtime: runtimes.Runtime, path: str, *, document: bool) -> dict[str, Any]:
+    with local_socket.converting_errors():
+        return msgspec.json.decode(await agent.view(runtime, path, document=document), type=dict[str, Any])

@@ -1,4 +1,4 @@
-"""Adds retries and specific error classes to the HTTPS client that the command line uses.
+"""Adds retries and specific error classes to the HTTPS client that the command line uses, for either runtime.
 
 Every attempt to send a change carries the same idempotency key, so the coordinator makes the change at most once.
 """
@@ -12,10 +12,12 @@ import msgspec
 from coordinator import errors
 from coordinator.apitypes import base
 from coordinator.client import api_client, https
+from coordinator.client.portable import runtimes
 from coordinator.host import contexts
 
 PAUSE_S = 0.25
 SILENT_S = 5  # after which a server's machine counts as down; a short loss of packets is shorter
+IDLE_S = 20.0  # the web role closes a connection that has been idle for 30 s
 REPEATABLE_S = 500.0  # the coordinator remembers an idempotency key for ten minutes
 _UNANSWERED = frozenset({"lost", errors.TimedOutError.code})
 """The errors of a web role that has forwarded a request and received no response."""
@@ -33,7 +35,7 @@ class InvalidDocumentError(errors.TiercastError):
 
 def connect(system: contexts.Context) -> api_client.Client:
     """Return an HTTPS client that gives up on a silent server early, because the caller repeats its requests."""
-    return https.HttpsClient(system, silent_s=SILENT_S)
+    return https.HttpsClient(system, silent_s=SILENT_S, idle_s=IDLE_S)
 
 
 def is_temporary(error: errors.TiercastError) -> bool:
@@ -72,7 +74,9 @@ class Transport:
         retry_s: float,
         response_s: float = api_client.ANSWER_S,
         skip: int = 0,
+        runtime: runtimes.Runtime = runtimes.BLOCKING,
     ) -> None:
+        self.runtime = runtime
         self._skip = skip
         self._client = client
         self._retry_s = retry_s
@@ -86,9 +90,28 @@ class Transport:
         """Return a transport that makes a single attempt and waits `response_s` seconds for its response.
         The attempt tries the first `skip` addresses last.
         """
-        return Transport(self._client, 0.0, response_s, skip)
+        return Transport(self._client, 0.0, response_s, skip, self.runtime)
 
-    def call(self, ask: api_client.Ask) -> api_client.Answer:
+    def on(self, runtime: runtimes.Runtime) -> "Transport":
+        """Return a transport with the same connections whose coroutines wait through `runtime`."""
+        return Transport(self._client, self._retry_s, self._response_s, self._skip, runtime)
+
+    def close(self) -> None:
+        """Close the idle connections."""
+        if isinstance(self._client, https.HttpsClient):
+            self._client.close()
+
+    async def pause(self) -> None:
+        """Wait before the next attempt."""
+        await self.runtime.sleep(PAUSE_S)
+
+    async def attempt(self, ask: api_client.Ask) -> api_client.Answer:
+        """Send a request once, with the errors of `api_client.Client`."""
+        if isinstance(self._client, https.HttpsClient):
+            return await self._client.send(self.runtime, ask)
+        return self._client.call(ask)
+
+    async def send(self, ask: api_client.Ask) -> api_client.Answer:
         """Send a request, and retry temporary failures. Raises `TiercastError` if the request is rejected or the
         retries run out.
 
@@ -103,7 +126,7 @@ class Transport:
         while True:
             sent = time.monotonic()
             try:
-                return _reject_cached(self._client.call(ask))
+                return _reject_cached(await self.attempt(ask))
             except errors.TiercastError as cause:
                 error, is_unanswered = typed(cause), api_client.code_of(cause) in _UNANSWERED
             if is_unanswered and ask.method != "GET":
@@ -114,12 +137,22 @@ class Transport:
                 unknown_outcome, deadline = error, min(deadline, sent + REPEATABLE_S)
             if not is_temporary(error) or time.monotonic() + PAUSE_S > deadline:
                 raise unknown_outcome or error
-            time.sleep(PAUSE_S)
+            await self.pause()
+
+    async def submit(
+        self, path: str, body: Mapping[str, object] | msgspec.Struct | None = None
+    ) -> api_client.Answer:
+        """Send a POST request with a JSON body and a new idempotency key. Raises the same errors as `send`."""
+        data = b"" if body is None else msgspec.json.encode(body)
+        return await self.send(api_client.post(path, data, secrets.token_hex(16)))
+
+    def call(self, ask: api_client.Ask) -> api_client.Answer:
+        """The blocking form of `send`."""
+        return runtimes.run(self.send(ask))
+
+    def post(self, path: str, body: Mapping[str, object] | msgspec.Struct | None = None) -> api_client.Answer:
+        """The blocking form of `submit`."""
+        return runtimes.run(self.submit(path, body))
 
     def follow(self, ask: api_client.Ask) -> Iterator[bytes]:
         return self._client.follow(ask)
-
-    def post(self, path: str, body: Mapping[str, object] | msgspec.Struct | None = None) -> api_client.Answer:
-        """Send a POST request with a JSON body and a new idempotency key. Raises the same errors as `call`."""
-        data = b"" if body is None else msgspec.json.encode(body)
-        return self.call(api_client.post(path, data, secrets.token_hex(16)))

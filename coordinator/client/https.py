@@ -5,11 +5,11 @@
   coordinator.
 - If a request for a change gets no response, the client never sends it to another server automatically, because the
   change may already have been made. The caller may repeat the request with the same idempotency key.
+- A connection is used again if the server has not closed it.
 - Refused connections are retried briefly (see `retry`).
 """
 
-import errno
-import http.client
+import contextlib
 import os
 import socket
 import ssl
@@ -19,59 +19,18 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 import msgspec
 
 from coordinator import effects, errors, limits
-from coordinator.client import api_client, proxy, retry
+from coordinator.client import api_client, connections, http_messages, retry
+from coordinator.client.portable import runtimes
 from coordinator.host import clock as clocks
 from coordinator.host import compatibility, contexts
-from coordinator.support import endpoints, redaction
+from coordinator.support import endpoints
 
 CONNECT_S = 5.0
 ANSWER_BYTES = 2 * limits.DOCUMENT_BYTES  # a document as a JSON string
-LINE_BYTES = 4 * 1024 * 1024  # of an event stream: the state of the largest system in one event
-
-
-_failed_proxies: dict[tuple[str, str], str] = {}
-"""Maps a pair of a proxy and a server to the reason why the proxy could not reach the server. An entry is added
-only if a direct connection then worked, and later requests to that server skip the proxy.
+IDLE_S = 2.0
+"""How long a connection is kept by default. If a kept connection has died unnoticed, the outcome of the next change is
+unknown, so only a caller that repeats its requests should keep connections longer.
 """
-
-
-class _Connection(http.client.HTTPSConnection):
-    """An HTTPS connection that uses the proxy from the environment variables. If no proxy is set or the proxy
-    fails, it connects directly.
-    """
-
-    def __init__(
-        self, server: tuple[str, int], timeout_s: float, tls: ssl.SSLContext, environment: Mapping[str, str]
-    ) -> None:
-        super().__init__(*server, timeout=timeout_s, context=tls)
-        self.proxy = proxy.choose(environment, self.host)
-        self._tls = tls
-        self._proxy_failure = ""
-
-    def connect(self) -> None:
-        if self.proxy is None:
-            super().connect()
-            return
-        target = f"{_bracketed(self.host)}:{self.port}"
-        self._proxy_failure = _failed_proxies.pop((self.proxy.url, target), "")
-        if not self._proxy_failure:
-            try:
-                with self.proxy.tunnel(target, self.timeout) as tunnel:
-                    self.sock = self._tls.wrap_socket(tunnel, server_hostname=self.host)
-            except (OSError, http.client.HTTPException) as error:
-                self._proxy_failure = _reason(error)
-            else:
-                return
-        super().connect()
-        _failed_proxies[self.proxy.url, target] = self._proxy_failure
-
-    def explain(self, error: Exception) -> str:
-        """Return why the connection failed, including any failure of the proxy."""
-        if self.proxy is None:
-            return _reason(error)
-        if not self._proxy_failure:
-            return f"{_reason(error)} (through {self.proxy.label})"
-        return f"{self.proxy.label} failed: {self._proxy_failure}; a direct connection also failed: {_reason(error)}"
 
 
 class HttpsClient:
@@ -85,11 +44,13 @@ class HttpsClient:
         environment: Mapping[str, str] = os.environ,
         *,
         silent_s: int = 0,
+        idle_s: float = IDLE_S,
     ) -> None:
         """Create the client. If `silent_s` is given, a request fails once the server's machine has been silent for
         that many seconds, as it is after a power failure.
         """
         self._silent_s = silent_s
+        self._pool = connections.Pool(idle_s)
         self._clock, self._sleep = clock, sleep
         self._environment = environment
         self._servers = [address(server) for server in context.servers]
@@ -98,6 +59,10 @@ class HttpsClient:
         self.place = context.servers[0]
 
     def call(self, ask: api_client.Ask) -> api_client.Answer:
+        """Send a request from a blocking program; see `send`."""
+        return runtimes.run(self.send(runtimes.BLOCKING, ask))
+
+    async def send(self, runtime: runtimes.Runtime, ask: api_client.Ask) -> api_client.Answer:
         """Send a request to each server in turn, and return the response of the first server that can reach a
         coordinator.
 
@@ -105,25 +70,25 @@ class HttpsClient:
         either, raise the first error.
         """
         fallbacks: list[api_client.Answer | api_client.ProblemError] = []
-        failures = self._new_failures(ask)
-        for connection in self._connections(ask, failures):
+        attempts = self._new_attempts(ask)
+        while connection := await self._next_connection(runtime, ask, attempts):
             try:
-                answer = self._answer(connection, ask)
+                answer = await self._answer(runtime, connection, ask)
             except api_client.ProblemError as problem:
                 if problem.problem.code not in _ELSEWHERE:
                     raise
                 fallbacks.append(problem)
-            except (OSError, http.client.HTTPException) as error:
-                self._try_last(connection)
+            except OSError as error:
+                self._avoid(connection)
                 if ask.method != "GET":
-                    raise _unknown_outcome(_place(connection), error) from error
-                failures.because(connection, error)
+                    raise _unknown_outcome(connection.place, error) from error
+                attempts.failed(connection, error)
             else:
                 if not answer.as_of:
                     return answer
                 fallbacks.insert(0, answer)
         if not fallbacks:
-            raise failures.error()
+            raise attempts.error()
         if isinstance(fallbacks[0], api_client.ProblemError):
             raise fallbacks[0]
         return fallbacks[0]
@@ -132,75 +97,83 @@ class HttpsClient:
         """Yield the lines of a streaming response from the first reachable server. If no data arrives for
         `ask.timeout_s` seconds, raises `UnreachableError`.
         """
-        failures = self._new_failures(ask)
-        for connection in self._connections(ask, failures):
+        self._pool.close()  # a stream is not repeated, so it gets a new connection
+        attempts = self._new_attempts(ask)
+        connection = runtimes.run(self._next_connection(runtimes.BLOCKING, ask, attempts))
+        if connection is None:
+            raise attempts.error()
+        with contextlib.closing(connection):
             try:
-                response = self._request(connection, ask)
-                if response.status >= 400:
-                    api_client.answered(response.status, response.read(ANSWER_BYTES))
-                while line := response.readline(LINE_BYTES):
-                    yield line.rstrip(b"\n")
-            except (OSError, http.client.HTTPException) as error:
-                raise errors.UnreachableError(f"{_place(connection)}: {connection.explain(error)}") from error
-            return
-        raise failures.error()
+                runtimes.run(
+                    connection.send(runtimes.BLOCKING, self._request(connection, ask), ask.timeout_s)
+                )
+                yield from _lines(connection, ask.timeout_s)
+            except OSError as error:
+                raise errors.UnreachableError(f"{connection.place}: {connection.explain(error)}") from error
 
-    def _try_last(self, connection: _Connection) -> None:
-        """Move a server that failed to the end of the list, so that later requests do not wait for it."""
-        failed = connection.host, connection.port
-        self._servers = sorted(self._servers, key=lambda server: server == failed)
+    def close(self) -> None:
+        """Close the idle connections. A later request opens a new one."""
+        self._pool.close()
 
-    def _new_failures(self, ask: api_client.Ask) -> "_Failures":
-        for_s = min(limits.CONNECT_PATIENCE_S, ask.timeout_s) if ask.patient else 0.0
-        return _Failures(retry.Patience(self._clock, self._sleep, for_s))
-
-    def _connections(self, ask: api_client.Ask, failures: "_Failures") -> Iterator[_Connection]:
-        """Yield an open connection to each reachable server in turn. For each server that cannot be reached, record
-        the reason in `failures`.
+    def _avoid(self, connection: connections.Connection) -> None:
+        """Move a server that failed to the end of the list, so that later requests do not wait for it. The idle
+        connections may have failed for the same reason, and are closed.
         """
-        servers, reached = self._servers, False
-        first = ask.skip % len(servers)
-        servers = servers[first:] + servers[:first]
-        while servers:
-            retryable = []
-            for host, port in servers:
-                timeout_s = min(CONNECT_S, ask.timeout_s)
-                connection = _Connection((host, port), timeout_s, self._tls, self._environment)
-                try:
-                    _connect(connection)
-                except (OSError, http.client.HTTPException) as error:
-                    self._try_last(connection)
-                    failures.because(connection, error)
-                    retryable += [(host, port)] if isinstance(error, retry.PASSING) else []
-                    continue
-                reached = True
-                try:
-                    yield connection
-                finally:
-                    connection.close()
-            servers = retryable if not reached and retryable and failures.patience.again() else []
+        self._servers = sorted(self._servers, key=lambda server: server == connection.server)
+        self._pool.close()
 
-    def _request(self, connection: _Connection, ask: api_client.Ask) -> http.client.HTTPResponse:
-        connection.sock.settimeout(ask.timeout_s)
-        if self._silent_s:
-            _detect_silence(connection.sock, self._silent_s)
-        headers = {"Accept": api_client.JSON, "User-Agent": "tiercast", "Connection": "close", **ask.headers}
+    def _new_attempts(self, ask: api_client.Ask) -> "_Attempts":
+        for_s = min(limits.CONNECT_PATIENCE_S, ask.timeout_s) if ask.patient else 0.0
+        servers = self._servers
+        first = ask.skip % len(servers)
+        return _Attempts(servers[first:] + servers[:first], retry.Patience(self._clock, self._sleep, for_s))
+
+    async def _next_connection(
+        self, runtime: runtimes.Runtime, ask: api_client.Ask, attempts: "_Attempts"
+    ) -> connections.Connection | None:
+        """Return an open connection to the next reachable server, or None if no server is left."""
+        while server := attempts.next_server():
+            connection = self._pool.take(server)
+            if connection is None:
+                connection = connections.Connection(server, self._tls, self._environment)
+                try:
+                    await _open(runtime, connection, min(CONNECT_S, ask.timeout_s), self._silent_s)
+                except OSError as error:
+                    self._servers = sorted(self._servers, key=server.__eq__)
+                    attempts.failed(connection, error)
+                    continue
+            attempts.has_connected = True
+            return connection
+        return None
+
+    def _request(self, connection: connections.Connection, ask: api_client.Ask) -> bytes:
+        host = connection.target if connection.target.isascii() else connection.target.encode("idna").decode()
+        headers = {"Host": host, "Accept": api_client.JSON, "User-Agent": "tiercast", **ask.headers}
         if self._token:
             headers["Authorization"] = f"Bearer {self._token}"
-        connection.request(ask.method, ask.path, body=ask.body or None, headers=headers)
-        return connection.getresponse()
+        return http_messages.request(ask.method, ask.path, headers, ask.body)
 
-    def _answer(self, connection: _Connection, ask: api_client.Ask) -> api_client.Answer:
-        response = self._request(connection, ask)
-        body = response.read(ANSWER_BYTES + 1)
-        if len(body) > ANSWER_BYTES:
-            raise errors.ProtocolError(f"the system's response is too large (limit {ANSWER_BYTES} bytes)")
-        if response.length:  # the part of the announced length that has not arrived
-            raise ConnectionResetError(errno.ECONNRESET, "the response is incomplete")
-        answer = api_client.answered(response.status, body, response.headers.get(api_client.AS_OF, ""))
-        moved = self._add_address(response.headers.get(api_client.MOVED, ""))
-        mode = compatibility.oldest(response.headers.get(compatibility.HEADER, ""))
-        return msgspec.structs.replace(answer, place=_place(connection), moved=moved, mode=mode)
+    async def _answer(
+        self, runtime: runtimes.Runtime, connection: connections.Connection, ask: api_client.Ask
+    ) -> api_client.Answer:
+        response = http_messages.Response()
+        try:
+            await connection.send(runtime, self._request(connection, ask), ask.timeout_s)
+            while not response.is_complete:
+                response.feed(await connection.receive(runtime, ask.timeout_s))
+                _check_size(response, ANSWER_BYTES)
+        finally:
+            # Closing the connection of an interrupted request also ends a long poll at the server.
+            if response.keeps_connection:
+                self._pool.give_back(connection)
+            else:
+                connection.close()
+        headers = response.headers
+        as_of = headers.get(api_client.AS_OF.lower(), "")
+        answer = api_client.answered(response.status, bytes(response.body), as_of)
+        moved = self._add_address(headers.get(api_client.MOVED.lower(), ""))
+        mode = compatibility.oldest(headers.get(compatibility.HEADER.lower(), ""))
+        return msgspec.structs.replace(answer, place=connection.place, moved=moved, mode=mode)
 
     def _add_address(self, moved: str) -> str:
         """Add the new address that a server has announced to the addresses for later requests. Return the new
@@ -217,22 +190,23 @@ class HttpsClient:
         return moved
 
 
-def _detect_silence(connected: socket.socket, silent_s: int) -> None:
-    """Make the kernel probe an idle connection, and end the connection if the peer acknowledges nothing for `silent_s`
-    seconds. A busy server is not affected, because its kernel answers the probes.
-    """
-    connected.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    idle_s = max(1, silent_s // 2)
-    options = {
-        "TCP_KEEPIDLE": idle_s,
-        "TCP_KEEPALIVE": idle_s,  # the same option on macOS
-        "TCP_KEEPINTVL": 1,
-        "TCP_KEEPCNT": max(1, silent_s - idle_s),
-        "TCP_USER_TIMEOUT": 1000 * silent_s,  # also covers a request that was never acknowledged
-    }
-    for name, value in options.items():
-        if hasattr(socket, name):
-            connected.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+def _check_size(response: http_messages.Response, limit_bytes: int) -> None:
+    if len(response.body) > limit_bytes:
+        raise errors.ProtocolError(f"the system's response is too large (limit {limit_bytes} bytes)")
+
+
+def _lines(connection: connections.Connection, timeout_s: float) -> Iterator[bytes]:
+    response = http_messages.Response()
+    while not response.is_complete:
+        searched = len(response.body)
+        response.feed(runtimes.run(connection.receive(runtimes.BLOCKING, timeout_s)))
+        if response.status < 400 and (end := response.body.rfind(b"\n", searched) + 1):
+            yield from bytes(response.body[: end - 1]).split(b"\n")
+            del response.body[:end]
+        _check_size(response, ANSWER_BYTES)
+    api_client.answered(response.status, bytes(response.body))
+    if response.body:
+        yield bytes(response.body)
 
 
 def _validate_token(token: str) -> str:
@@ -251,25 +225,33 @@ _ELSEWHERE = frozenset({"no_coordinator", "unreachable"})
 """Errors of a server that did nothing because it cannot reach a coordinator. Another server may succeed."""
 
 
-def _place(connection: _Connection) -> str:
-    return f"https://{_bracketed(connection.host)}:{connection.port}"
+class _Attempts:
+    """Chooses the next server for one request, and collects the reason why each server failed to respond."""
 
-
-class _Failures:
-    """Collects the reason why each server failed to respond, for the error message."""
-
-    def __init__(self, waiting: retry.Patience) -> None:
-        self.patience = waiting
+    def __init__(self, servers: list[connections.Server], patience: retry.Patience) -> None:
+        self.patience = patience
+        self.has_connected = False
+        self._untried = servers
+        self._restarting: list[connections.Server] = []
         self._reasons: dict[str, str] = {}
         self._unknown_host = self._proxied = False
 
-    def because(self, connection: _Connection, error: Exception) -> None:
-        """Record why the connection to a server failed. If the same server fails again, the newer reason replaces
-        the older one.
-        """
-        self._reasons[_place(connection)] = connection.explain(error)
+    def next_server(self) -> connections.Server | None:
+        if not self._untried and self._restarting and not self.has_connected and self.patience.again():
+            self._untried, self._restarting = self._restarting, []
+        return self._untried.pop(0) if self._untried else None
+
+    def failed(self, connection: connections.Connection, error: OSError) -> None:
+        """Record why a connection failed. If the same server fails again, the newer reason replaces the older one."""
+        self._reasons[connection.place] = connection.explain(error)
         self._proxied |= connection.proxy is not None
         self._unknown_host |= isinstance(error, socket.gaierror)
+        if connection.idle_since is not None and not isinstance(error, TimeoutError):
+            # The server closed a kept connection just now, so a new connection may well work.
+            self._untried.insert(0, connection.server)
+            self.has_connected = False
+        elif isinstance(error, retry.PASSING):
+            self._restarting.append(connection.server)
 
     def error(self) -> errors.UnreachableError:
         text = "; ".join(f"{place}: {reason}" for place, reason in self._reasons.items())
@@ -285,13 +267,14 @@ class _Failures:
         return errors.UnreachableError(f"no answer from {text}{self.patience.duration()}", hint=hint)
 
 
-def _connect(connection: _Connection) -> None:
+async def _open(
+    runtime: runtimes.Runtime, connection: connections.Connection, timeout_s: float, silent_s: int = 0
+) -> None:
     try:
-        connection.connect()
+        await connection.open(runtime, timeout_s, silent_s)
     except ssl.SSLCertVerificationError as error:
-        where = f"https://{_bracketed(connection.host)}:{connection.port}"
         raise errors.IdentityError(
-            f"the certificate of {where} could not be verified for this context: {connection.explain(error)}",
+            f"the certificate of {connection.place} could not be verified for this context: {connection.explain(error)}",
             hint=_hint(error),
         ) from error
 
@@ -340,16 +323,15 @@ def shows(servers: Sequence[str], ca: str) -> str:
     Raises `IdentityError` if the certificate cannot be verified, and `UnreachableError` if no server responds.
     """
     tls, failures = _pinned(ca), []
-    for host, port in map(address, servers):
-        connection = _Connection((host, port), CONNECT_S, tls, os.environ)
+    for server in map(address, servers):
+        connection = connections.Connection(server, tls, os.environ)
         try:
-            _connect(connection)
-        except (OSError, http.client.HTTPException) as error:
-            failures.append(f"{_place(connection)}: {connection.explain(error)}")
+            runtimes.run(_open(runtimes.BLOCKING, connection, CONNECT_S))
+        except OSError as error:
+            failures.append(f"{connection.place}: {connection.explain(error)}")
         else:
-            return _place(connection)
-        finally:
             connection.close()
+            return connection.place
     raise errors.UnreachableError(
         f"no answer from {'; '.join(failures)}",
         hint="try again when a server is reachable; the context was not changed",
@@ -368,27 +350,8 @@ def address(server: str) -> tuple[str, int]:
     return endpoint.host.lower(), endpoint.port
 
 
-def _bracketed(host: str) -> str:
-    return f"[{host}]" if ":" in host else host
-
-
-def _reason(error: Exception) -> str:
-    if isinstance(error, ssl.SSLCertVerificationError):
-        return error.verify_message
-    if isinstance(error, (ssl.SSLEOFError, ssl.SSLZeroReturnError)):
-        return "the server closed the connection"
-    if isinstance(error, ssl.SSLError):
-        cause = (getattr(error, "reason", None) or "").replace("_", " ").lower()
-        return f"the TLS connection failed ({cause})" if cause else "the TLS connection failed"
-    if isinstance(error, TimeoutError):
-        return "timed out"
-    if isinstance(error, http.client.HTTPException) and not isinstance(error, OSError):
-        return "the response is not HTTP"
-    return redaction.reason(error).lower()
-
-
 def _unknown_outcome(where: str, error: Exception) -> errors.UnknownOutcomeError:
     return errors.UnknownOutcomeError(
-        f"{where} received the request but did not respond ({_reason(error)}); the change may or may not have been made",
+        f"{where} received the request but did not respond ({connections.reason(error)}); the change may or may not have been made",
         hint="check `tiercast history` before you repeat the command",
     )

@@ -4,16 +4,27 @@ watching keys, and waiting for a lock.
 
 import base64
 import urllib.parse
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from typing import Any
 
 import msgspec
 
 from coordinator.apitypes import kv
 from coordinator.client import api_client, polling
+from coordinator.client.portable import runtimes
 
 KV = f"{api_client.ADMIN}/kv"
 POLL_S = 25.0
+
+Send = Callable[[api_client.Ask], Awaitable[api_client.Answer]]
+"""Sends a request through any runtime. Each coroutine that takes this function has a blocking form for the command line."""
+
+
+def _blocking(client: api_client.Client) -> Send:
+    async def send(ask: api_client.Ask) -> api_client.Answer:
+        return client.call(ask)
+
+    return send
 
 
 def get(path: str, parameters: Mapping[str, object], *, patient: bool = True) -> api_client.Ask:
@@ -32,21 +43,45 @@ def _long_poll(
     return msgspec.structs.replace(ask, timeout_s=wait_s + polling.SLACK_S)
 
 
+class _Cursor:
+    """Builds the requests for the pages of one read."""
+
+    def __init__(self, wanted: dict[str, Any], limit: int | None = None, revision: int = 0) -> None:
+        self._wanted, self._left, self._revision = wanted, limit, revision
+        self.has_ended = False
+
+    def request(self) -> api_client.Ask:
+        return get(
+            "keys", {"after": "", **self._wanted, "limit": self._left or 0, "revision": self._revision}
+        )
+
+    def accept(self, answer: api_client.Answer) -> kv.Ranged:
+        page = answer.as_(kv.Ranged)
+        self._left = None if self._left is None else self._left - len(page.items)
+        self.has_ended = not page.more or self._left == 0 or not page.items
+        if not self.has_ended:
+            self._wanted, self._revision = _next_page_query(self._wanted, page.items[-1]), page.revision
+        return page
+
+
 def pages(
     client: api_client.Client, wanted: dict[str, Any], limit: int | None = None, revision: int = 0
 ) -> Iterator[tuple[kv.Ranged, bytes]]:
     """Read the keys that the query `wanted` selects, and yield each page with its raw response body. All pages are
     read at the same revision, and together they contain at most `limit` keys.
     """
-    left = limit
-    while True:
-        answer = client.call(get("keys", {"after": "", **wanted, "limit": left or 0, "revision": revision}))
-        page = answer.as_(kv.Ranged)
-        yield page, answer.body
-        left = None if left is None else left - len(page.items)
-        if not page.more or left == 0 or not page.items:
-            return
-        wanted, revision = _next_page_query(wanted, page.items[-1]), page.revision
+    cursor = _Cursor(wanted, limit, revision)
+    while not cursor.has_ended:
+        answer = client.call(cursor.request())
+        yield cursor.accept(answer), answer.body
+
+
+async def read_all(send: Send, wanted: dict[str, Any]) -> kv.Ranged:
+    """Return all keys that the query `wanted` selects, as of one revision."""
+    cursor, read = _Cursor(wanted), []
+    while not cursor.has_ended:
+        read.append(cursor.accept(await send(cursor.request())))
+    return kv.Ranged(revision=read[0].revision, items=tuple(item for page in read for item in page.items))
 
 
 def _next_page_query(wanted: dict[str, Any], last: kv.Item) -> dict[str, Any]:
@@ -63,16 +98,20 @@ def _next_page_query(wanted: dict[str, Any], last: kv.Item) -> dict[str, Any]:
         return {**wanted, "key": coded(prefix), "after": coded(after), "encoding": "base64"}
 
 
-def poll(client: api_client.Client, key: str, revision: int, *, prefix: bool) -> kv.Watched:
+async def poll_changes(send: Send, key: str, revision: int, *, prefix: bool) -> kv.Watched:
     """Send one long poll for the changes of a key or prefix, starting at `revision`. If `revision` is 0, the
     response comes immediately and only reports the current revision.
     """
     wanted = {"key": key, "prefix": prefix, "revision": revision}
-    return client.call(_long_poll("watch", wanted, POLL_S if revision else 0)).as_(kv.Watched)
+    return (await send(_long_poll("watch", wanted, POLL_S if revision else 0))).as_(kv.Watched)
 
 
-def delivery(
-    client: api_client.Client, key: str, revision: int, timeout_s: float, now: Callable[[], float]
+def poll(client: api_client.Client, key: str, revision: int, *, prefix: bool) -> kv.Watched:
+    return runtimes.run(poll_changes(_blocking(client), key, revision, prefix=prefix))
+
+
+async def wait_for_delivery(
+    send: Send, key: str, revision: int, timeout_s: float, now: Callable[[], float]
 ) -> kv.Delivery:
     """Wait until every reachable server has received a change to a published key, but no longer than `timeout_s`
     seconds.
@@ -80,11 +119,16 @@ def delivery(
     deadline = now() + timeout_s
     while True:
         wait_s = min(POLL_S, max(0.0, deadline - now()))
-        state = client.call(
-            _long_poll("delivery", {"key": key, "revision": revision}, wait_s, patient=True)
-        ).as_(kv.Delivery)
+        ask = _long_poll("delivery", {"key": key, "revision": revision}, wait_s, patient=True)
+        state = (await send(ask)).as_(kv.Delivery)
         if not state.waiting or wait_s < POLL_S:
             return state
+
+
+def delivery(
+    client: api_client.Client, key: str, revision: int, timeout_s: float, now: Callable[[], float]
+) -> kv.Delivery:
+    return runtimes.run(wait_for_delivery(_blocking(client), key, revision, timeout_s, now))
 
 
 def queue_of(lock: str) -> str:
@@ -94,21 +138,29 @@ def queue_of(lock: str) -> str:
     return f"{lock.rstrip('/')}/"
 
 
-def ahead(client: api_client.Client, lock: str, revision: int) -> tuple[list[kv.Item], int]:
+async def read_queue(send: Send, lock: str, revision: int) -> tuple[list[kv.Item], int]:
     """Return the keys that are ahead of the caller in a lock's queue, and the store revision at which they were
     read. `revision` is the revision at which the caller joined the queue.
     """
-    read = [page for page, _ in pages(client, {"key": queue_of(lock), "prefix": True, "keys_only": True})]
-    return [item for page in read for item in page.items if item.create_revision < revision], read[0].revision
+    queue = await read_all(send, {"key": queue_of(lock), "prefix": True, "keys_only": True})
+    return [item for item in queue.items if item.create_revision < revision], queue.revision
 
 
-def await_turn(client: api_client.Client, queued: list[kv.Item], revision: int, wait_s: float) -> None:
+def ahead(client: api_client.Client, lock: str, revision: int) -> tuple[list[kv.Item], int]:
+    return runtimes.run(read_queue(_blocking(client), lock, revision))
+
+
+async def wait_for_turn(send: Send, queued: list[kv.Item], revision: int, wait_s: float) -> None:
     """Wait until the key directly ahead of the caller in a lock's queue changes, but no longer than `wait_s`
-    seconds. `queued` and `revision` are the results of `ahead`.
+    seconds. `queued` and `revision` are the results of `read_queue`.
     """
     last = max(queued, key=lambda item: item.create_revision)
     wanted = {"key": last.key, "encoding": last.encoding, "revision": revision + 1}
-    client.call(_long_poll("watch", wanted, wait_s))
+    await send(_long_poll("watch", wanted, wait_s))
+
+
+def await_turn(client: api_client.Client, queued: list[kv.Item], revision: int, wait_s: float) -> None:
+    runtimes.run(wait_for_turn(_blocking(client), queued, revision, wait_s))
 
 
 def text_of(data: bytes) -> str | None:

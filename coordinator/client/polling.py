@@ -12,7 +12,7 @@ PAUSE_MIN_S = 0.2
 PAUSE_MAX_S = 1.0  # a restart takes seconds, and a longer pause would add to them
 BRISK_S, PACE = 5.0, 0.1
 """A wait that has lasted longer than `BRISK_S` leaves this share of the excess between two polls, up to `PAUSE_MAX_S`.
-The state of a large system changes all the time, and every poll costs the web role a TLS handshake.
+The state of a large system changes all the time, and every poll costs the coordinator a new view.
 """
 SLACK_S = 10.0  # the response to a long poll may arrive this much later than requested
 

@@ -29,12 +29,18 @@ class Consumer:
 
     def next(self, lease: int, longest_s: float) -> kv.Taken:
         """Remove the entry `done`, and ask for another one. The request waits at most `longest_s` seconds."""
+        return self.accept(self._client.call(self.request(lease, longest_s)))
+
+    def request(self, lease: int, longest_s: float) -> api_client.Ask:
+        """Build the request of `next`, for a caller that sends it through another runtime."""
         wait_s = min(self._wait_s, longest_s, key_requests.POLL_S)
         request = kv.Take(prefix=self._prefix, lease=lease, done=self.done, wait_s=wait_s)
         ask = api_client.post(f"{key_requests.KV}/take", msgspec.json.encode(request), self._token())
-        taken = self._client.call(msgspec.structs.replace(ask, timeout_s=wait_s + polling.SLACK_S)).as_(
-            kv.Taken
-        )
+        return msgspec.structs.replace(ask, timeout_s=wait_s + polling.SLACK_S)
+
+    def accept(self, answer: api_client.Answer) -> kv.Taken:
+        """Take note of the response to `request`."""
+        taken = answer.as_(kv.Taken)
         is_empty = taken.item is None and not taken.more
         self.has_ended = is_empty and not self._follow and (self._is_empty or not (self.done or self._wait_s))
         self.done, self._is_empty, self.backlog, self.offline = "", is_empty, taken.backlog, taken.offline

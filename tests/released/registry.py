@@ -22,7 +22,7 @@ from coordinator.cli import plan_file
 from coordinator.cli.commands import domains, enroll
 from coordinator.cli.commands.configuration import plan, review
 from coordinator.cli.commands.keys import kv_copy
-from coordinator.client import api_client, local_socket
+from coordinator.client import api_client
 from coordinator.config import active_references, model, receivers, standby
 from coordinator.config.changes import change_summary, removal_guard
 from coordinator.config.compiler import source
@@ -297,7 +297,7 @@ _JSON: dict[str, Any] = {
     "view socket keys": kv.LocalKeys,
     "view socket write": kv.LocalWrite,
     "view socket key changes": kv.LocalChanges,
-    "view socket error, as read": local_socket._Refusal,
+    "view socket error, as read": view_socket.Refused,
     "view socket request": view_socket.Asked,
     "exits of a program": program_messages.History,
     "progress of a worker process": ready_marks.Progress,

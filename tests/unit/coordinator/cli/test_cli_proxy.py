@@ -6,7 +6,8 @@ import threading
 
 import pytest
 
-from coordinator.client import https, proxy
+from coordinator.client import connections, proxy
+from coordinator.client.portable import runtimes
 
 
 @pytest.mark.parametrize(
@@ -56,14 +57,12 @@ def test_a_proxy_that_denies_the_tunnel_is_named_and_a_direct_connection_is_trie
 
         thread = threading.Thread(target=deny, daemon=True)
         thread.start()
-        connection = https._Connection(
-            closed.getsockname(), 10.0, ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), {}
-        )
+        connection = connections.Connection(closed.getsockname(), ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), {})
         connection.proxy = proxy.Proxy("HTTPS_PROXY", f"ann:p%40ss@127.0.0.1:{listener.getsockname()[1]}")
         with pytest.raises(ConnectionRefusedError) as caught:
-            connection.connect()
+            runtimes.run(connection.open(runtimes.BLOCKING, 10.0))
         thread.join()
-    assert requests[0].startswith(f"CONNECT 127.0.0.1:{connection.port} HTTP/1.1\r\n".encode())
+    assert requests[0].startswith(f"CONNECT 127.0.0.1:{connection.server[1]} HTTP/1.1\r\n".encode())
     assert b"Proxy-Authorization: Basic YW5uOnBAc3M=\r\n" in requests[0]
     explanation = connection.explain(caught.value)
     assert all(part in explanation for part in ("HTTPS_PROXY", "407", "connection refused"))

@@ -1,0 +1,166 @@
+"""The local client for a machine's own Python; see docs/reference/python-client.md.
+
+The installer copies this package to `PREFIX/lib/tiercast`. It must therefore run on Python 3.9, import only the
+standard library, and import its own modules by relative names. The full client and the command line use the same
+modules to reach the server agent.
+"""
+
+from __future__ import annotations
+
+import base64
+import json
+import os
+import pathlib
+from collections.abc import Iterator
+from typing import Any, NamedTuple, NoReturn
+
+from . import agent, runtimes
+from .exceptions import (
+    NoSpaceError,
+    NotAllowedError,
+    TiercastError,
+    TooLargeError,
+    UnknownOutcomeError,
+    UnreachableError,
+    UsageError,
+)
+
+__all__ = [
+    "Local", "Item", "Event", "LocalWrite", "TiercastError", "NoSpaceError", "NotAllowedError", "TooLargeError",
+    "UnknownOutcomeError", "UnreachableError", "UsageError",
+]  # fmt: skip
+
+
+class Item(NamedTuple):
+    """A key with its value."""
+
+    key: str
+    data: bytes
+    create_revision: int
+    mod_revision: int
+    version: int
+    lease: int
+
+    @property
+    def text(self) -> str:
+        """Return the value as text. Raises `UnicodeDecodeError` if the value is not UTF-8."""
+        return self.data.decode()
+
+
+class Event(NamedTuple):
+    """A change to one key. Its `type` is `put` or `delete`."""
+
+    type: str
+    item: Item
+
+
+class LocalKeys(NamedTuple):
+    """Keys from the server's local copy, as of one revision."""
+
+    generation: int
+    revision: int
+    age_s: float
+    items: tuple[Item, ...]
+
+
+class LocalChanges(NamedTuple):
+    """The changes of the server's local copy. If `reset` is set, `events` lists every existing key instead."""
+
+    generation: int
+    revision: int
+    age_s: float
+    events: tuple[Event, ...]
+    reset: bool
+
+
+class LocalWrite(NamedTuple):
+    """Confirms that a reported key or an outbox entry is on the server's disk."""
+
+    key: str
+    id: str = ""
+    deleted: int = 0
+    committed: bool = False
+
+
+class Local:
+    """Reads published keys and the configuration from the server agent on this machine, and writes reported keys and
+    outbox entries. The methods are those of the full client's `Local`.
+    """
+
+    def __init__(self, directory: str | os.PathLike[str] | None = None) -> None:
+        self.path = _socket_path(directory)
+
+    def read(self, key: str, *, prefix: bool = False) -> LocalKeys:
+        """Return one key or all keys with a prefix, together with the revision and the age of the local copy."""
+        keys = json.loads(runtimes.run(agent.read(runtimes.BLOCKING, self.path, _key(key), prefix=prefix)))
+        items = tuple(map(_item, keys.get("items", ())))
+        return LocalKeys(keys["generation"], keys["revision"], keys["age_s"], items)
+
+    def get(self, key: str) -> Item | None:
+        """Return a key with its value, or None if it does not exist."""
+        return next(iter(self.read(key).items), None)
+
+    def watch(self, key: str, *, prefix: bool = False) -> Iterator[LocalChanges]:
+        """Yield all current keys, and then batches of changes. The watch survives a restart of the server agent."""
+        return map(_changes, agent.watch(self.path, _key(key), prefix=prefix))
+
+    def put(self, key: str, value: str | bytes, *, wait: float = 0.0) -> LocalWrite:
+        """Set a key that this server reports, and wait up to `wait` seconds for the coordinator to commit it."""
+        return self._write("put", key, value, wait)
+
+    def delete(self, key: str, *, wait: float = 0.0) -> LocalWrite:
+        """Delete a key that this server reports."""
+        return self._write("delete", key, b"", wait)
+
+    def send(self, prefix: str, value: str | bytes, *, wait: float = 0.0) -> LocalWrite:
+        """Append an entry to an outbox. Raises `NoSpaceError` if the outbox is full."""
+        return self._write("send", prefix, value, wait)
+
+    def _write(self, kind: str, key: str, value: str | bytes, wait_s: float) -> LocalWrite:
+        request = agent.write_request(kind, _key(key), value, wait_s)
+        written = json.loads(runtimes.run(agent.write(runtimes.BLOCKING, self.path, request, wait_s)))
+        return LocalWrite(**{name: written[name] for name in LocalWrite._fields if name in written})
+
+    def view(self, *, document: bool = False) -> dict[str, Any]:
+        """Return the configuration that this server has accepted, with the whole document if `document` is set."""
+        return dict(json.loads(runtimes.run(agent.view(runtimes.BLOCKING, self.path, document=document))))
+
+
+def _socket_path(directory: str | os.PathLike[str] | None) -> str:
+    """Return the socket that `host.settings.Layout` defines for the current user."""
+    if directory is None and (path := os.environ.get("TIERCAST_SOCKET", "").strip("\r\n")):
+        return path
+    default = os.environ.get("TIERCAST_DIR", "").strip("\r\n") or "/var/lib/tiercast"
+    root = pathlib.Path(default if directory is None else directory).absolute()
+    is_other_user = os.access(root / "keys.sock", os.F_OK) and not os.access(root / "run", os.X_OK)
+    return str(root / ("keys.sock" if is_other_user else "run/view.sock"))
+
+
+def _key(key: object) -> str:
+    if not isinstance(key, str):
+        raise UsageError(f"a key must be a str, not {type(key).__name__}")
+    try:
+        key.encode()
+    except UnicodeEncodeError as error:
+        raise UsageError(f"a key is not valid Unicode text at position {error.start}") from error
+    return key
+
+
+def _item(item: dict[str, Any]) -> Item:
+    decode = base64.b64decode if item.get("encoding") else str.encode
+    key = decode(item["key"]).decode("utf-8", "backslashreplace")
+    return Item(key, decode(item.get("value", "")), *(item.get(name, 0) for name in Item._fields[2:]))
+
+
+def _changes(line: bytes) -> LocalChanges:
+    batch = json.loads(line)
+    events = tuple(Event(event["type"], _item(event["item"])) for event in batch.get("events", ()))
+    return LocalChanges(
+        batch["generation"], batch["revision"], batch["age_s"], events, batch.get("reset", False)
+    )
+
+
+def __getattr__(name: str) -> NoReturn:
+    raise AttributeError(
+        f"the local client has no {name!r}; for the full client, run the program with `tiercast python`"
+    )

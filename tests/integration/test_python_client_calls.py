@@ -1,0 +1,304 @@
+"""The Python clients against a scripted HTTPS server: connections, handlers of `take`, and cancellation."""
+
+import asyncio
+import concurrent.futures
+import contextlib
+import functools
+import ssl
+import subprocess
+import sys
+import threading
+
+import anyio
+import pytest
+import trustme
+from aiohttp import web
+
+import tiercast
+from coordinator import names
+from coordinator.apitypes import base
+from tiercast import aio
+
+pytestmark = pytest.mark.anyio
+WITHIN_S = 60
+
+
+class Server:
+    """Has one outbox with three entries, and a lock that another client holds."""
+
+    def __init__(self):
+        self.entries, self.leases, self.writes, self.transports = ["1", "2", "3"], set(), [], []
+        self.waiting = self.dropped_responses = 0
+
+    async def respond(self, request):
+        if request.transport not in self.transports:
+            self.transports.append(request.transport)
+        body = await request.json() if request.can_read_body else {}
+        action = getattr(self, f"on_{request.path.rpartition('/')[2]}", self.hang)
+        return web.json_response(await action(request, body))
+
+    async def hang(self, _request, _body):
+        self.waiting += 1
+        try:
+            await asyncio.Future()
+        finally:
+            self.waiting -= 1
+
+    async def on_keys(self, _request, _body):
+        return {"revision": 5, "items": [{"key": "/kv/held/1", "value": "1", "create_revision": 1}]}
+
+    async def on_txn(self, request, _body):
+        self.writes.append(request.headers["Idempotency-Key"])
+        if self.dropped_responses:
+            self.dropped_responses -= 1
+            request.transport.abort()
+        return {"revision": 7}
+
+    async def on_leases(self, _request, body):
+        self.leases.add(1)
+        return {"lease": 1, "ttl_s": body["ttl_s"], "left_s": body["ttl_s"]}
+
+    async def on_keepalive(self, _request, _body):
+        return {}
+
+    async def on_revoke(self, _request, _body):
+        self.leases.clear()
+        return {}
+
+    async def on_take(self, request, body):
+        self.entries = [entry for entry in self.entries if entry != body.get("done")]
+        if self.entries:
+            return {"id": self.entries[0], "item": {"key": self.entries[0]}}
+        return await self.hang(request, body) if body.get("wait_s", 0) > 5 else {}
+
+
+@pytest.fixture
+async def server(tmp_path):
+    authority, scripted = trustme.CA(), Server()
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    authority.issue_cert("127.0.0.1").configure_cert(tls)
+    authority.cert_pem.write_to_path(tmp_path / "ca.pem")
+    app = web.Application()
+    app.router.add_route("*", "/{path:.*}", scripted.respond)
+    runner = web.AppRunner(app, handler_cancellation=True)
+    await runner.setup()
+    await web.TCPSite(runner, "127.0.0.1", 0, ssl_context=tls).start()
+    scripted.settings = {"servers": f"127.0.0.1:{runner.addresses[0][1]}", "ca": str(tmp_path / "ca.pem")}
+    scripted.client = aio.Client(tiercast.Client(**scripted.settings))
+    yield scripted
+    scripted.client.close()
+    for transport in scripted.transports:
+        transport.abort()
+    await runner.cleanup()
+
+
+async def until(condition):
+    with anyio.fail_after(WITHIN_S):
+        while not condition():
+            await anyio.sleep(0.005)
+
+
+async def cancel(task):
+    task.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await task
+
+
+def client_threads():
+    return [thread.name for thread in threading.enumerate() if thread.name.startswith("tiercast")]
+
+
+async def test_both_clients_and_any_event_loop_share_one_connection(server):
+    await server.client.put("a", "1")
+    await anyio.to_thread.run_sync(server.client.blocking.get, "a")
+    await anyio.to_thread.run_sync(asyncio.run, server.client.get("a"))
+    assert len(server.transports) == 1
+
+
+async def test_a_connection_that_the_server_has_closed_is_not_used_for_a_write(server):
+    client = aio.Client(tiercast.Client(**server.settings, retry=0))
+    await client.get("a")
+    server.transports[0].abort()
+    await anyio.wait_all_tasks_blocked()
+    assert await client.put("a", "1") == 7
+    assert len(server.writes) == 1
+
+
+async def test_a_write_whose_connection_breaks_is_repeated_only_with_its_idempotency_key(server):
+    await server.client.get("a")
+    server.dropped_responses = 1
+    assert await server.client.put("a", "1") == 7
+    assert (len(server.writes), len(set(server.writes))) == (2, 1)
+    server.dropped_responses = 1
+    with pytest.raises(tiercast.UnknownOutcomeError):
+        await aio.Client(tiercast.Client(**server.settings, retry=0)).put("a", "1")
+    assert len(server.writes) == 3
+
+
+async def test_a_forked_process_opens_its_own_connection(server):
+    script = (
+        f"import os, tiercast\nclient = tiercast.Client(**{server.settings})\nclient.get('a')\n"
+        "if child := os.fork(): assert os.waitpid(child, 0)[1] == 0\nclient.get('a')"
+    )
+    await anyio.run_process([sys.executable, "-c", script])
+    assert len(server.transports) == 2
+
+
+def handlers(server, booked, pool):
+    """Return handlers of every kind. Each notes whether its entry was still stored when it finished."""
+
+    def plain(entry):
+        booked.append((entry.id, entry.id in server.entries))
+
+    async def coroutine(entry):
+        await asyncio.sleep(0.01)
+        plain(entry)
+
+    async def forgets_await(entry):
+        return coroutine(entry)
+
+    def generator(entry):
+        yield plain(entry)
+
+    async def async_generator(entry):
+        yield plain(entry)
+
+    return {
+        "plain": plain,
+        "coroutine": coroutine,
+        "partial": functools.partial(coroutine),
+        "lambda": lambda entry: coroutine(entry),  # noqa: PLW0108 not recognisable as a coroutine function
+        "forgets await": forgets_await,
+        "future": lambda entry: pool.submit(asyncio.run, coroutine(entry)),
+        "generator": generator,
+        "async generator": async_generator,
+    }
+
+
+KINDS = list(handlers(None, None, None))
+
+
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("is_blocking", [False, True], ids=["asyncio", "blocking"])
+async def test_take_removes_an_entry_only_after_its_handler_has_finished(server, kind, is_blocking):
+    booked = []
+    with concurrent.futures.ThreadPoolExecutor() as pool:
+        handler = handlers(server, booked, pool)[kind]
+        call = (
+            anyio.to_thread.run_sync(server.client.blocking.take, "sales/", handler)
+            if is_blocking
+            else server.client.take("sales/", handler)
+        )
+        if "generator" in kind or (is_blocking and kind not in {"plain", "future"}):
+            with pytest.raises(tiercast.UsageError):
+                await call
+            assert (server.entries, booked) == (["1", "2", "3"], [])
+        else:
+            assert await call == 3
+            assert (server.entries, booked) == ([], [("1", True), ("2", True), ("3", True)])
+    assert not server.leases
+
+
+async def test_cancelling_take_interrupts_a_coroutine_and_keeps_its_entry(server):
+    task = asyncio.create_task(server.client.take("sales/", lambda entry: server.hang(entry, None)))
+    await until(lambda: server.waiting)
+    await cancel(task)
+    assert (server.entries, server.leases, server.waiting) == (["1", "2", "3"], set(), 0)
+
+
+async def test_cancelling_take_lets_a_plain_function_finish_its_entry_and_starts_no_other(server):
+    started, may_finish = [], threading.Event()
+
+    def book(entry):
+        started.append(entry.id)
+        assert may_finish.wait(WITHIN_S)
+
+    task = asyncio.create_task(server.client.take("sales/", book, follow=True))
+    await until(lambda: started)
+    task.cancel()
+    await anyio.wait_all_tasks_blocked()
+    assert server.leases
+    may_finish.set()
+    with pytest.raises(asyncio.CancelledError):
+        await task
+    assert (started, server.entries, server.leases) == (["1"], ["2", "3"], set())
+
+
+async def hold(context, server):
+    async with context:
+        await server.hang(None, None)
+
+
+APPLIED = base.Applied(names.Version(1, 8), "digest", "r", unchanged=False)
+CALLS = {
+    "poll": lambda server: server.client.poll("a", revision=3),
+    "watch": lambda server: anext(server.client.watch("a", revision=3)),
+    "wait_published": lambda server: server.client.wait_published("a", 3),
+    "status": lambda server: server.client.status(),
+    "apply": lambda server: server.client.apply(),
+    "wait": lambda server: server.client.wait(APPLIED),
+    "take": lambda server: server.client.take("sales/", lambda _: None, follow=True),
+    "lease": lambda server: hold(server.client.lease(600), server),
+    "lock": lambda server: hold(server.client.lock("held", ttl=600), server),
+    "campaign": lambda server: hold(server.client.campaign("held", "me", ttl=600), server),
+}
+
+
+@pytest.mark.parametrize("name", CALLS)
+@pytest.mark.parametrize("is_repeated", [False, True], ids=["asyncio", "anyio"])
+async def test_a_cancelled_call_leaves_no_request_lease_or_thread(server, name, is_repeated):
+    threads = client_threads()
+    if is_repeated:  # a cancel scope also cancels the clean-up
+        async with anyio.create_task_group() as tasks:
+
+            async def call():
+                await CALLS[name](server)
+
+            tasks.start_soon(call)
+            await until(lambda: server.waiting)
+            tasks.cancel_scope.cancel()
+    else:
+        task = asyncio.ensure_future(CALLS[name](server))
+        await until(lambda: server.waiting)
+        await cancel(task)
+        assert not server.leases
+    await until(lambda: not (server.waiting or server.leases) and set(client_threads()) <= set(threads))
+
+
+async def test_a_cancelled_local_call_closes_its_connection(tmp_path, monkeypatch):
+    events = []
+
+    async def never_respond(reader, writer):
+        with contextlib.closing(writer):
+            events.append(await reader.readline())
+            events.append(await reader.read())
+
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("TIERCAST_SOCKET", "agent.sock")
+    local = aio.Local()
+    async with await asyncio.start_unix_server(never_respond, "agent.sock"):
+        for call in (local.get("a"), local.view(), local.send("a/", "1", wait=600), anext(local.watch("a"))):
+            events.clear()
+            task = asyncio.ensure_future(call)
+            await until(lambda: events)
+            await cancel(task)
+            await until(lambda: events[1:] == [b""])
+
+
+@pytest.mark.parametrize("own_file", ["coordinator.py", "coordinator/errors.py"])
+@pytest.mark.parametrize("imports", ["tiercast, {}", "{}, tiercast"])
+async def test_the_client_works_beside_a_programs_own_coordinator_module(server, tmp_path, own_file, imports):
+    (tmp_path / own_file).parent.mkdir(exist_ok=True)
+    (tmp_path / own_file).write_text("OWN = True\n")
+    if "/" in own_file:
+        (tmp_path / "coordinator/__init__.py").touch()
+    own = own_file.removesuffix(".py").replace("/", ".")
+    (tmp_path / "app.py").write_text(
+        f"import asyncio, {imports.format(own)}\nfrom tiercast import aio, rollouts\n"
+        f"item = asyncio.run(aio.Client(tiercast.Client(**{server.settings})).get('a'))\n"
+        f"print({own}.OWN, isinstance(item, tiercast.Item), item.text)"
+    )
+    done = await anyio.run_process(
+        [sys.executable, tmp_path / "app.py"], stderr=subprocess.STDOUT, check=False
+    )
+    assert done.stdout.decode() == "True True 1\n"

@@ -1,0 +1,153 @@
+"""The calls of `tiercast.Client` and `tiercast.aio.Client`, written once for both. `Client` documents them."""
+
+import os
+import pathlib
+import time
+from collections.abc import Sequence
+
+import msgspec
+
+from coordinator import errors
+from coordinator.apitypes import base, kv
+from coordinator.client import api_client, key_requests
+from coordinator.support import decoding, wording
+from tiercast import items, transactions, transport
+
+_ALL_STEPS = -1
+
+
+class Changes(msgspec.Struct, frozen=True):
+    """A batch of key changes from a watch. The batch contains one or more complete transactions, up to and
+    including `revision`.
+    """
+
+    revision: int
+    events: tuple[kv.Event, ...]
+    reset: bool = False
+    """If true, `events` lists every existing key, and the watcher must discard the keys that it knew before."""
+
+
+async def _read(api: transport.Transport, key: str, *, prefix: bool) -> kv.Ranged:
+    transactions.check_key(key)
+    return items.in_listing(await key_requests.read_all(api.send, {"key": key, "prefix": prefix}))
+
+
+async def _commit(api: transport.Transport, request: kv.Txn) -> kv.Done:
+    return (await api.submit(f"{key_requests.KV}/txn", request)).as_(kv.Done)
+
+
+async def get(api: transport.Transport, key: str) -> kv.Item | None:
+    return next(iter((await _read(api, key, prefix=False)).items), None)
+
+
+async def get_prefix(api: transport.Transport, prefix: str) -> tuple[kv.Item, ...]:
+    return (await _read(api, prefix, prefix=True)).items
+
+
+async def put(api: transport.Transport, key: str, value: str | bytes, *, lease: int = 0) -> int:
+    transactions.check_value_size(value)
+    return (await _commit(api, transactions.request((), [transactions.Put(key, value, lease)], ()))).revision
+
+
+async def delete(api: transport.Transport, key: str, *, prefix: bool = False) -> int:
+    return (await _commit(api, transactions.request((), [transactions.Delete(key, prefix)], ()))).revision
+
+
+async def txn(
+    api: transport.Transport,
+    compare: Sequence[transactions.Compare] = (),
+    success: Sequence[transactions.Operation] = (),
+    failure: Sequence[transactions.Operation] = (),
+) -> kv.Done:
+    request = transactions.request(compare, success, failure)
+    done = await _commit(api, request)
+    responses = transactions.responses(request, done)
+    return msgspec.structs.replace(done, responses=tuple(map(items.in_listing, responses)))
+
+
+async def poll(
+    api: transport.Transport, key: str, *, prefix: bool = False, revision: int = 0
+) -> Changes | None:
+    transactions.check_key(key)
+    try:
+        if revision:
+            batch = await key_requests.poll_changes(api.once().send, key, revision, prefix=prefix)
+            if not batch.reset:
+                return Changes(batch.revision, items.in_batch(batch).events)
+        current = await _read(api, key, prefix=prefix)
+    except errors.TiercastError as error:
+        if not transport.is_temporary(error):
+            raise
+        await api.pause()
+        return None
+    return Changes(
+        current.revision, tuple(kv.Event(type="put", item=item) for item in current.items), reset=True
+    )
+
+
+async def wait_published(
+    api: transport.Transport, key: str, revision: int, *, timeout: float = 60.0
+) -> kv.Delivery:
+    return await key_requests.wait_for_delivery(api.send, key, revision, timeout, time.monotonic)
+
+
+async def leader(api: transport.Transport, election: str) -> kv.Item | None:
+    candidates = await get_prefix(api, key_requests.queue_of(election))
+    return min(candidates, key=lambda item: item.create_revision, default=None)
+
+
+async def status(api: transport.Transport) -> base.StatusView:
+    return (await api.send(api_client.Ask(path=f"{api_client.CFG}/status?details=true"))).as_(base.StatusView)
+
+
+async def apply(
+    api: transport.Transport,
+    *paths: str | os.PathLike[str],
+    message: str = "",
+    if_revision: int = 0,
+    stages: Sequence[str] | str = (),
+    steps: int | None = None,
+) -> base.Applied:
+    source, path = base.Source(files=tuple(map(_file, paths))), f"{api_client.CFG}/apply"
+    stages = tuple(stages.split(",") if isinstance(stages, str) and stages else stages)
+    request: dict[str, object] = {"source": source, "message": message, "if_revision": if_revision}
+    if stages:  # an older coordinator rejects fields that it does not know
+        request["stages"] = stages
+    if steps is not None:
+        return (await api.submit(path, request | {"steps": steps})).as_(base.Applied)
+    try:
+        return (await api.submit(path, request)).as_(base.Applied)
+    except errors.RefusedError:
+        planned = (await api.submit(f"{api_client.CFG}/plan", {"source": source})).as_(base.Planned)
+        if not planned.steps:
+            raise
+    _check_migration(planned)
+    request |= {"steps": _ALL_STEPS, "if_revision": if_revision or planned.base.revision}
+    return (await api.submit(path, request)).as_(base.Applied)
+
+
+def _check_migration(planned: base.Planned) -> None:
+    """Raise `RefusedError` if a planned migration would wait for an offline server or cannot be undone. `tiercast
+    apply --yes` applies the same rule.
+    """
+    offline = dict.fromkeys(server for step in planned.steps for server in step.waits_for)
+    final = next((step.final for step in planned.steps if step.final), "")
+    if offline or final:
+        risk = (
+            f"would wait for {wording.listing(offline)} (offline)"
+            if offline
+            else f"cannot be undone: {final}"
+        )
+        raise errors.RefusedError(
+            f"the change was not started, because its {len(planned.steps)}-step migration {risk}",
+            hint=f"to start the migration anyway, pass steps={len(planned.steps)}",
+        )
+
+
+def _file(path: str | os.PathLike[str]) -> base.File:
+    try:
+        return base.File(os.fspath(path), decoding.document(pathlib.Path(path).read_bytes()))
+    except OSError as error:
+        raise errors.UsageError(f"cannot read {os.fspath(path)}: {error.strerror}") from error
+    except decoding.NotTextError as error:
+        raise errors.UsageError(f"{os.fspath(path)} is not a text file") from error

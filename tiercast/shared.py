@@ -1,0 +1,23 @@
+"""The types and errors that the client shares with the rest of Tiercast."""
+
+from coordinator.apitypes.kv import Event, Item, LocalWrite
+from coordinator.errors import (
+    ConflictError,
+    NoCoordinatorError,
+    NoSpaceError,
+    NotAllowedError,
+    NotFoundError,
+    RefusedError,
+    TiercastError,
+    TimedOutError,
+    TooLargeError,
+    UnknownOutcomeError,
+    UnreachableError,
+    UsageError,
+)
+
+__all__ = [
+    "ConflictError", "Event", "Item", "LocalWrite", "NoCoordinatorError", "NoSpaceError", "NotAllowedError",
+    "NotFoundError", "RefusedError", "TiercastError", "TimedOutError", "TooLargeError", "UnknownOutcomeError",
+    "UnreachableError", "UsageError",
+]  # fmt: skip
