@@ -57,6 +57,7 @@ PROGRAMS_OF_MARKER = {
     "haproxy": ("haproxy",),
     "podman": ("podman", "runc", "busybox"),
     "prometheus": ("prometheus", "promtool"),
+    "alertmanager": ("prometheus-alertmanager",),
 }
 ON_LOOPBACK = ("test_api_server.py", "test_cli_process.py", "test_joining.py", "test_kv_system.py")
 """The files of the suite `integration` that `make test` runs."""
