@@ -150,6 +150,7 @@ COMMANDS: dict[str, Listed] = {
     "domains": Listed("people", f"{_COMMANDS}.domains:domains", "List, export and import domains"),
     "kv": Listed("keys", f"{_COMMANDS}.keys.kv:kv", "Read, write, watch and lock keys"),
     "watch": Listed("keys", "", "Watch the configuration of the local server"),
+    "python": Listed("keys", f"{_COMMANDS}.python:python", "Run a Python program that uses the client"),
     "demo": Listed("try", "", "Run a demonstration with two sites on this machine"),
     "bench": Listed("try", "", "Run benchmarks against other systems"),
     "version": Listed("try", f"{_COMMANDS}.about:version", "Print the version"),

@@ -8,6 +8,7 @@ import atexit
 import gc
 import os
 import signal
+import sys
 from typing import NoReturn
 
 INTERRUPTED = 130
@@ -20,6 +21,10 @@ def main() -> NoReturn:
     handles_sigint = signal.getsignal(signal.SIGINT) is signal.default_int_handler
     if handles_sigint:
         signal.signal(signal.SIGINT, _end)
+    if (
+        sys.flags.isolated
+    ):  # the user's role types stay importable, but cannot replace a module of the command
+        sys.path += filter(None, os.environ.get("PYTHONPATH", "").split(os.pathsep))
     gc.set_threshold(COLLECT_AFTER)
     atexit.register(gc.freeze)  # spares the collections of the interpreter's shutdown
     from coordinator.cli import main as command  # noqa: PLC0415 half of what there is to wait for

@@ -1,6 +1,7 @@
 """Installs a release next to the versions that are already installed, and sets up the server if there is one.
 
     PREFIX/bin/tiercast                the launcher
+    PREFIX/lib/tiercast/               the local client for the machine's own Python
     PREFIX/versions/VERSION/release/   the files of the release
     PREFIX/versions/VERSION/           a virtual environment that imports from those files
     PREFIX/versions/VERSION/python/    the interpreter, if the release carries one
@@ -47,6 +48,7 @@ START_S = 120.0
 _READ_BYTES = 1024 * 1024
 _SPARE_BYTES = 128 * 1024 * 1024  # for byte code, and for the server's own data
 _COMMAND = "import sys\nfrom coordinator.cli.start import main\n\nsys.exit(main())\n"
+_LOCAL_CLIENT = "release/lib/any/coordinator/client/portable"
 _SHEBANG_BYTES = 120  # Linux before 5.1 reads 127 bytes of the line
 _ROLE_TYPES = """
 import importlib.metadata, json
@@ -336,7 +338,7 @@ def _run(*command: object, data: bytes = b"") -> int:
 
 
 def install_launcher(folder: pathlib.Path) -> None:
-    """Make the launcher of the version in `folder` the `tiercast` command, unless it already is."""
+    """Make the launcher of the version in `folder` the `tiercast` command, and provide its local client."""
     path = folder.parent.parent / "bin" / "tiercast"
     python = _interpreter(folder, json.loads((folder / "release" / INDEX).read_bytes()))
     source, first = (folder / "release" / "launcher.py").read_bytes(), os.fsencode(f"#!{python} -IS\n")
@@ -344,9 +346,19 @@ def install_launcher(folder: pathlib.Path) -> None:
     if len(first) > _SHEBANG_BYTES or len(first.split()) > 2:
         # The kernel cannot run such a line, so the shell starts Python. Its lines become part of the docstring.
         data = os.fsencode(f'#!/bin/sh\n""":"\nexec {shlex.quote(str(python))} -IS "$0" "$@"\n') + source[3:]
-    path.parent.mkdir(exist_ok=True)
+    _update(folder, path, data, 0o755)
+    # The main module comes last, so that a program never imports it without the modules that it needs.
+    for module in sorted((folder / _LOCAL_CLIENT).glob("*.*"), key=lambda one: one.stem == "__init__"):
+        _update(folder, folder.parent.parent / "lib" / "tiercast" / module.name, module.read_bytes(), 0o644)
+
+
+def _update(folder: pathlib.Path, path: pathlib.Path, data: bytes, mode: int) -> None:
+    for parent in (path.parent.parent, path.parent):
+        if not parent.exists():
+            parent.mkdir()
+            parent.chmod(0o755)  # the agent's umask is private, and programs run as other users
     if not path.exists() or path.read_bytes() != data:
-        _launcher(folder)["replace"](path, data, 0o755)
+        _launcher(folder)["replace"](path, data, mode)
 
 
 def _launcher(folder: pathlib.Path) -> dict[str, Any]:

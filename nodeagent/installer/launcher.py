@@ -110,7 +110,9 @@ def lock(prefix: pathlib.Path) -> int | None:
 
 def _command(prefix: pathlib.Path, version: str, arguments: list[str]) -> list[str]:
     folder = prefix / "versions" / version / "bin"
-    return [str(folder / "python"), "-P", str(folder / "tiercast"), *arguments]
+    # Programs call the other commands with their own PYTHONHOME or PYTHONPATH, which is meant for another Python.
+    isolation = "-P" if arguments[:2] == ["server", "run"] else "-I"
+    return [str(folder / "python"), isolation, str(folder / "tiercast"), *arguments]
 
 
 class _Agent:

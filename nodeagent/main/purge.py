@@ -183,9 +183,9 @@ def _delete_installation(prefix: pathlib.Path, report: Callable[[str], None]) ->
     for link in filter(None, (install.LINK, shutil.which("tiercast"))):
         if (path := pathlib.Path(link)).is_symlink() and path.resolve() == command.resolve():
             path.unlink()
-    for path in (*_existing(prefix, INSTALLATION), command):
+    for path in (*_existing(prefix, (*INSTALLATION, "lib/tiercast")), command):
         leave_system.remove(path)
-    for path in (*prefix.glob("site-packages*"), command.parent, prefix):
+    for path in (*prefix.glob("site-packages*"), prefix / "lib", command.parent, prefix):
         _remove_if_empty(path)
     report(f"deleted  the installation in {prefix}")
     for path in prefix.glob("site-packages*"):

@@ -8,6 +8,7 @@ import os
 import pathlib
 import shutil
 import subprocess
+import sys
 import types
 
 import pytest
@@ -16,6 +17,7 @@ import yaml
 import tiercast
 from bench.demo import addresses, cluster
 from coordinator.cli import exits
+from coordinator.client import portable
 from coordinator.host import settings
 from coordinator.runtime.store import inspect
 from tests.integration import town
@@ -259,9 +261,50 @@ def test_the_examples_of_the_manual_run(system, monkeypatch):
     assert watching["settings"]["/kv/app/greeting"] == b"hello"
     assert "/kv/app/logo" not in watching["settings"]
     assert names["result"].succeeded
+    assert names["addresses"] == ["10.2.0.21:8000"]
+    assert not client.get_prefix("services/")
     assert [values[0] for values in printed[:2]] == ["hello", "n1"]
     assert "/kv/flags/x" in printed[2][2]
     assert printed[3][0] == "converged"
+
+
+def test_the_examples_of_the_manual_pass_mypy(tmp_path):
+    program = tmp_path / "examples.py"
+    program.write_text("\n".join(manual.python_examples("reference/python-client.md")))
+    done = subprocess.run(
+        [sys.executable, "-m", "mypy", program],
+        cwd=manual.DOCS.parent,
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert done.returncode == 0, done.stdout
+
+
+def test_the_local_client_without_dependencies_reads_what_the_full_client_reads(system, tmp_path):
+    shutil.copytree(pathlib.Path(portable.__file__).parent, tmp_path / "tiercast")
+    directory = system.world.directory("north-b")
+    system.client.wait_published("flags/logo", system.client.put("flags/logo", b"\x89PNG"))
+    program = f"""
+import tiercast
+local = tiercast.Local({str(directory)!r})
+watched = next(local.watch("flags/", prefix=True))
+print([(one.key, one.data, one.mod_revision) for one in local.read("flags/", prefix=True).items])
+print(watched.reset, local.get("flags/logo") in [event.item for event in watched.events], sorted(local.view()))
+try:
+    local.send("unknown/", "1")
+except tiercast.TiercastError as error:
+    print(type(error).__name__, error.code, error.message)
+"""
+    printed = subprocess.check_output([sys.executable, "-S", "-c", program], cwd=tmp_path, text=True)
+    full = tiercast.Local(directory)
+    with pytest.raises(tiercast.TiercastError) as caught:
+        full.send("unknown/", "1")
+    assert printed.splitlines() == [
+        str([(one.key, one.data, one.mod_revision) for one in full.read("flags/", prefix=True).items]),
+        f"True True {sorted(full.view())}",
+        f"{caught.typename} {caught.value.code} {caught.value.message}",
+    ]
 
 
 def test_a_watch_notices_that_the_machine_of_its_web_role_is_silent(system, monkeypatch):

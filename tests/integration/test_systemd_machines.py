@@ -62,6 +62,15 @@ def test_the_commands_of_the_readme_install_a_head_office_and_a_branch(machines,
     assert n1.run("readlink /proc/$(pgrep -f '^python3 -m http.server')/exe").strip() == str(MACHINE_PYTHON)
 
 
+def test_the_python_example_of_the_readme_and_the_local_client_work_after_the_installation(machines):
+    office, n1 = machines
+    readme = (release_builds.CHECKOUT / "README.md").read_text(encoding="utf-8")
+    (commands,) = re.findall(r"```sh\n(tiercast python .*?)```", readme, re.DOTALL)
+    assert office.run(commands).startswith("hello at revision")
+    view = "import tiercast; print(tiercast.Local().view())"
+    assert "shop" in n1.run(f"PYTHONPATH=/opt/tiercast/lib python3 -c '{view}'")
+
+
 def test_the_server_uses_its_own_libraries_and_the_ca_certificates_of_the_machine(machines):
     office, _ = machines
     mapped = office.run("cat /proc/$(pgrep -P $(systemctl show -P MainPID tiercast))/maps")

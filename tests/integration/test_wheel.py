@@ -152,6 +152,7 @@ def test_the_tour_works_outside_of_a_checkout(installed: pathlib.Path, short: pa
     assert running.returncode == 0, seen  # includes `status --exit-code`, so everything has converged
     assert re.findall(r"^(.*) from n1 at north\s*$", seen, re.MULTILINE) == ["Hello", "Good morning", "Hello"]
     assert "parked" in seen
+    assert "hello at revision" in seen
     assert "rollback to revision 2" in seen
     assert not (short / "tour").exists()
 

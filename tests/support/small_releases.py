@@ -26,6 +26,12 @@ def folder(directory, version, code=PRINTS_VERSION, platform=release_builds.PLAT
     start = top / "lib" / "any" / "coordinator" / "cli" / "start.py"
     start.parent.mkdir(parents=True)
     start.write_text(_MAIN.format(version=version, code=code))
+    client = pathlib.Path("coordinator/client/portable")
+    shutil.copytree(
+        release_builds.CHECKOUT / client,
+        top / "lib/any" / client,
+        ignore=shutil.ignore_patterns("__pycache__"),
+    )
     for script in archive.SCRIPTS:
         text = (archive._INSTALLER / script).read_text()
         (top / script).write_text(_WAITS_FOR_DISK.sub("pass", text))

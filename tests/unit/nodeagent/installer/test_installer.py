@@ -63,6 +63,26 @@ def test_the_scripts_of_a_release_have_the_syntax_of_the_oldest_python_that_inst
     oldest = tuple(map(int, archive.INSTALLING_PYTHONS[0].split(".")))
     for name in (*archive.SCRIPTS, "from_archive.py"):
         assert ast.parse((archive._INSTALLER / name).read_text(), feature_version=oldest).body
+    for module in (release_builds.CHECKOUT / "coordinator/client/portable").glob("*.py"):
+        assert ast.parse(module.read_text(), feature_version=oldest).body
+
+
+def test_the_local_client_is_installed_at_a_path_without_a_version(tmp_path):
+    install(small_releases.folder(tmp_path, "1.0") / "install.py", tmp_path / "opt")
+    program = "import tiercast; print(tiercast.Local('/srv').path)"
+    done = run(
+        "env", "-C", tmp_path, f"PYTHONPATH={tmp_path}/opt/lib", release_builds.PYTHON, "-S", "-c", program
+    )
+    assert done.stdout == "/srv/run/view.sock\n"
+
+
+def test_the_python_settings_of_a_calling_program_do_not_break_the_command(tmp_path):
+    install(small_releases.folder(tmp_path, "1.0") / "install.py", tmp_path / "opt")
+    (tmp_path / "coordinator.py").write_text("raise SystemExit(3)")
+    for variable in ("PYTHONPATH", "PYTHONHOME"):
+        assert (
+            run("env", f"{variable}={tmp_path}", tmp_path / "opt/bin/tiercast", "version").stdout == "1.0\n"
+        )
 
 
 def test_every_wheel_of_every_platform_is_pinned():
