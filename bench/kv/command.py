@@ -16,7 +16,7 @@ import click
 import msgspec
 
 from bench import machine, measures
-from bench.kv import fan_out, load, local, systems
+from bench.kv import fan_out, load, local, python_client, systems
 from bench.kv import published as published_keys
 from bench.propagation.report import results
 from coordinator import errors
@@ -152,6 +152,8 @@ async def _systems(wanted: Sequence[str], seconds: float, events: int) -> list[m
                 if name in wanted:
                     async with connected(running) as system:
                         result += await _measure_system(system, seconds, events)
+            if {"https", "etcd"} <= set(wanted) and python_client.is_available():
+                result += await python_client.measure(running, seconds)
     if "etcd" in wanted and shutil.which("etcd"):
         async with systems.etcd_member() as system:
             result += await _measure_system(system, seconds, events)

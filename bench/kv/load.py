@@ -36,9 +36,9 @@ class Used:
     def cpu_s(self) -> float:
         return cpu_s(self._pids) - self._stood
 
-    def foreign(self) -> float:
-        """Return the share of all cores that other programs have used."""
-        own = self.cpu_s() + time.process_time() - self._own
+    def foreign(self, child_cpu_s: float = 0.0) -> float:
+        """Return the share of all cores that other programs have used. A child of the benchmark is no such program."""
+        own = child_cpu_s + self.cpu_s() + time.process_time() - self._own
         span = (time.monotonic() - self._began) * (os.cpu_count() or 1)
         return round(max(0.0, cpu_load.busy_s() - self._busy - own) / span, 3)
 

@@ -5,6 +5,7 @@ coordinator, as long as the client does not use a new field. This only works bec
 changes.
 """
 
+import functools
 from typing import Any
 
 import msgspec
@@ -25,10 +26,16 @@ def _sparse(value: Any) -> Any:  # noqa: ANN401 whatever JSON can hold
     return value
 
 
+@functools.cache
+def _declared_fields(kind: type[msgspec.Struct]) -> tuple[msgspec.structs.FieldInfo, ...]:
+    """Return the fields of a request type. msgspec would evaluate their annotations again for every request."""
+    return msgspec.structs.fields(kind)
+
+
 def _fields(request: msgspec.Struct) -> dict[str, Any]:
     config = request.__struct_config__
     result = {} if config.tag_field is None else {config.tag_field: config.tag}
-    for field in msgspec.structs.fields(request):
+    for field in _declared_fields(type(request)):
         value = getattr(request, field.name)
         if not is_default(field, value):
             result[field.encode_name] = _sparse(value)
