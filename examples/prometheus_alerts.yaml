@@ -2,13 +2,34 @@
 groups:
   - name: tiercast
     rules:
-      # Failed programs and jobs, offline sites, standby groups, rollouts, disks, clocks, certificates, backups and the store.
+      # The open problems: failed programs and jobs, offline sites, standby groups, rollouts, disks, clocks, certificates,
+      # backups and the store. While no coordinator is measured, the last known problems stay open.
+      - record: tiercast:problem_level
+        expr: >-
+          max by (id, kind, site, server, role) (tiercast_problem_level)
+          or (tiercast:problem_level unless on () tiercast_system_up == 1)
+
+      # A critical alert keeps firing until its problem ends, even if the problem becomes a warning.
       - alert: TiercastProblem
-        expr: max by (id, kind, severity, site, server, role, summary, command) (tiercast_problem{severity!="info"})
+        expr: >-
+          tiercast:problem_level == 2
+          or (tiercast:problem_level == 1 and on (id) ALERTS{alertname="TiercastProblem", severity="critical", alertstate="firing"})
         for: 5m
-        annotations:
-          summary: "{{ with $labels.site }}{{ . }}: {{ end }}{{ $labels.summary }}"
-          command: "{{ $labels.command }}"
+        labels: {severity: critical}
+        annotations: &problem
+          summary: >-
+            {{ with $labels.site }}{{ . }}: {{ end }}{{ with printf "tiercast_problem{id=%q}" $labels.id | query }}{{ . | first | label "summary" }}{{ else }}{{ $labels.id }}{{ end }}
+          command: >-
+            {{ with printf "tiercast_problem{id=%q}" $labels.id | query }}{{ . | first | label "command" }}{{ else }}tiercast status{{ end }}
+
+      # A warning keeps firing until the critical alert replaces it.
+      - alert: TiercastProblem
+        expr: >-
+          tiercast:problem_level >= 1
+          unless on (id) ALERTS{alertname="TiercastProblem", severity="critical", alertstate="firing"}
+        for: 5m
+        labels: {severity: warning}
+        annotations: *problem
 
       - alert: TiercastNotMeasured
         expr: absent(tiercast_system_up)

@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Iterator
 
 from coordinator import limits, names, program
-from coordinator.apitypes import views
+from coordinator.apitypes import problems, views
 from coordinator.mic.backup import export
 from coordinator.mic.config import plan
 from coordinator.mic.jobs import listing
@@ -30,6 +30,7 @@ COUNTED = 200  # servers asked for one answer; the next answer goes on with the 
 COUNTED_WITHIN_S = 1.0  # Prometheus waits 10 s by default
 
 _value, _values, _labelled = measurements.value, measurements.values, measurements.labelled
+_LEVELS = {problems.CRITICAL: 2, problems.WARNING: 1}
 _ROLE_STATES = ("ready", "starting", "degraded", "failed", "unknown")
 ROLE_STATES_BY_WORD = {
     "ready": "ready",
@@ -60,7 +61,7 @@ async def metrics(
     return views.MetricsView(
         (
             *_of_mic(ctx),
-            _of_problems(ctx),
+            *_of_problems(ctx),
             *_of_servers(ctx),
             *_of_rollout(ctx),
             _of_roles(roles),
@@ -176,15 +177,26 @@ def _of_servers(ctx: context.RequestContext) -> Iterator[measurements.Family]:
     yield _values("site_contact_age_seconds", text, "site", contact)
 
 
-def _of_problems(ctx: context.RequestContext) -> measurements.Family:
+def _of_problems(ctx: context.RequestContext) -> Iterator[measurements.Family]:
     """Export the problems without their causes, because a cause changes often and may quote a program's output."""
     fields = ("id", "kind", "severity", "site", "server", "role", "summary", "command")
-    samples = [
-        ({field: getattr(problem, field) for field in fields}, 1)
-        for problem in tracking.current(ctx)
-        if not problem.silenced
-    ]
-    return _labelled("problem", "1 for each open problem that is not silenced by maintenance", samples)
+    stable, found = ("id", "kind", "site", "server", "role"), tracking.still_open(ctx)
+    yield _labelled(
+        "problem",
+        "1 for each open problem that is not silenced by maintenance",
+        [({field: getattr(one, field) for field in fields}, 1) for one in found if not one.silenced],
+    )
+    yield _labelled(
+        "problem_level",
+        "For each open problem, 2 if it is critical, 1 if it is a warning, and 0 if it is info or silenced",
+        [
+            (
+                {field: getattr(one, field) for field in stable},
+                0 if one.silenced else _LEVELS.get(one.severity, 0),
+            )
+            for one in found
+        ],
+    )
 
 
 def _of_low_disks(ctx: context.RequestContext) -> measurements.Family:

@@ -59,6 +59,14 @@ def current(ctx: context.RequestContext, sites: Container[str] | None = None) ->
     return [one for one in tracker.register.listed() if sites is None or one.site in sites]
 
 
+def still_open(ctx: context.RequestContext) -> list[problems.OpenProblem]:
+    """Observe the system, and return all open problems, including those whose subject cannot be observed now."""
+    listed, observed = current(ctx), ctx.master.convergence
+    excused = {observed.asked[server].name for server in observed.excused if server in observed.asked}
+    unlisted = (one.problem for one in ctx.component(Tracker).register.entries.values() if not one.is_listed)
+    return [*listed, *(msgspec.structs.replace(one, silenced=one.server in excused) for one in unlisted)]
+
+
 async def reconcile(ctx: context.RequestContext) -> float:
     """Observe the system, store the changes of the list, and return the seconds until the next pass."""
     tracker, now = ctx.component(Tracker), ctx.clock.monotonic()

@@ -31,22 +31,7 @@ def of(metric: str, value: str, quiet: str) -> tuple[dict[str, str], dict[str, s
     return {metric: value}, {metric: quiet}
 
 
-PROBLEM = {
-    "id": "role/b1-a/shop", "kind": "role", "severity": "critical", "site": "b1", "server": "b1-a", "role": "shop",
-    "summary": "shop on b1-a has failed", "command": "tiercast describe shop",
-}  # fmt: skip
-
-
-def problem(**changes: str) -> dict[str, str]:
-    labels = ",".join(f'{name}="{value}"' for name, value in (PROBLEM | changes).items())
-    return {f"tiercast_problem{{{labels}}}": "1x60"}
-
-
 CASES: dict[str, Case] = {
-    "TiercastProblem": Case(
-        problem(instance="a") | problem(instance="b"), problem(severity="info"), 6, PROBLEM,
-        "b1: shop on b1-a has failed", "tiercast describe shop",
-    ),
     "TiercastNotMeasured": Case(
         {"tiercast_server_ready": "1x60"}, {"tiercast_system_up": "0x60"}, 6, {"severity": "critical"},
         "Prometheus is not receiving metrics from Tiercast", "tiercast status",
@@ -74,9 +59,9 @@ CASES: dict[str, Case] = {
 
 @functools.cache
 def rules() -> dict[str, Any]:
-    """By the name of the alert."""
+    """By the name of the alert. The alerts about problems have a test of their own."""
     (group,) = yaml.safe_load(RULES.read_text(encoding="utf-8"))["groups"]
-    return {rule["alert"]: rule for rule in group["rules"]}
+    return {rule["alert"]: rule for rule in group["rules"] if "problem_level" not in rule["expr"]}
 
 
 def asked(alert: str, case: Case) -> list[dict[str, Any]]:
@@ -108,6 +93,48 @@ def test_every_alert_comes_when_it_should_and_only_then(tmp_path: pathlib.Path) 
     for arguments in (("check", "rules", RULES), ("test", "rules", *sorted(tmp_path.glob("*.yaml")))):
         ran = subprocess.run(["promtool", *arguments], capture_output=True, text=True, check=False)
         assert ran.returncode == 0, ran.stdout + ran.stderr
+
+
+@pytest.mark.prometheus
+def test_a_problem_has_exactly_one_firing_alert_from_its_fifth_minute_to_its_end(
+    tmp_path: pathlib.Path,
+) -> None:
+    """The problem is a warning, becomes critical in minute 8 and a warning again in minute 15, cannot be measured in
+    the minutes 18 to 27, and ends in minute 30.
+    """
+    subject = {"id": "role/b1-a/shop", "kind": "role", "site": "b1", "server": "b1-a", "role": "shop"}
+    stable = ",".join(f'{name}="{value}"' for name, value in subject.items())
+    described = f'{stable},summary="shop on b1-a has failed",command="tiercast describe shop"'
+    series = {
+        "tiercast_system_up": "1x17 0x9 1x9",
+        f'tiercast_problem_level{{{stable},instance="a"}}': "1x7 2x6 1x2 stale _x9 1 1 stale",
+        f'tiercast_problem_level{{{stable},instance="b"}}': "1x7 stale",
+        f"tiercast_problem{{{described}}}": "1x17 stale _x9 1 1 stale",
+        'tiercast_problem_level{id="backup",kind="backup"}': "0x40",
+    }
+    measured = {"summary": "b1: shop on b1-a has failed", "command": "tiercast describe shop"}
+    unmeasured = {"summary": "b1: role/b1-a/shop", "command": "tiercast status"}
+    severities = [""] * 5 + ["warning"] * 8 + ["critical"] * 17 + [""] * 2
+    expected = [
+        {
+            "eval_time": f"{minute}m",
+            "alertname": "TiercastProblem",
+            "exp_alerts": [
+                {
+                    "exp_labels": subject | {"severity": severity},
+                    "exp_annotations": unmeasured if 18 <= minute < 28 else measured,
+                }
+            ]
+            * bool(severity),
+        }
+        for minute, severity in enumerate(severities)
+    ]
+    inputs = [{"series": name, "values": values} for name, values in series.items()]
+    test = {"interval": "1m", "input_series": inputs, "alert_rule_test": expected}
+    file = tmp_path / "problem.yaml"
+    file.write_text(yaml.safe_dump({"rule_files": [str(RULES)], "tests": [test]}), encoding="utf-8")
+    ran = subprocess.run(["promtool", "test", "rules", file], capture_output=True, text=True, check=False)
+    assert ran.returncode == 0, ran.stdout + ran.stderr
 
 
 @pytest.mark.prometheus

@@ -78,8 +78,7 @@ async def test_the_system_is_measured_without_a_label_for_servers() -> None:
     away = await scraped(world, served)
     assert away['tiercast_site_contact_age_seconds{site="north"}'] == 100
     assert away['tiercast_site_contact_age_seconds{site="central"}'] == 0
-    changing = {name.partition("{")[0] for name in sick.keys() ^ away.keys()}
-    assert changing == {"tiercast_problem"}, "no other series comes and goes"
+    assert sick.keys() == away.keys(), "an outage ends no series, not even that of the failed role's problem"
 
 
 @pytest.mark.anyio

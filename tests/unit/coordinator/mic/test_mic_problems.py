@@ -82,6 +82,8 @@ async def test_an_offline_site_is_one_problem_and_its_earlier_problem_keeps_its_
     await tracking.reconcile(chain.ctx)
     (offline,) = (await status_of(chain)).problems
     assert (offline.id, offline.site) == ("site_offline/b", "b")
+    assert {labels[0] for labels in await metric(chain, "problem")} == {crash.id, offline.id}
+    assert (await metric(chain, "problem_level"))[crash.id, "role", "b", "b1", "shopb1"] == 2
 
     await last_seen.Watcher(chain.ctx).commit()
     await chain.fail_over()
@@ -172,6 +174,7 @@ async def test_maintenance_silences_an_offline_server():
     assert (await chain.ask(base.Verb.MAINTAIN, holds.Maintain(names=("a",), seconds=600)))[0] == ""
     assert [one.silenced for one in (await status_of(chain)).problems] == [True]
     assert await metric(chain, "problem") == {}
+    assert list((await metric(chain, "problem_level")).values()) == [0]
 
 
 async def test_disks_clocks_and_certificates_are_problems_until_the_next_measurement():
