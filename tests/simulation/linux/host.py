@@ -13,6 +13,7 @@ import time
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519
 
 from coordinator.artifacts import worker
+from coordinator.client.portable import runtimes
 from coordinator.hop import link
 from coordinator.hop.artifacts import depot
 from coordinator.host import event_loop, lock, logs, machine_addresses, machine_record, process_tree, procfs
@@ -26,7 +27,7 @@ from nodeagent.supervision import (
     memory_directory,
 )
 from nodeagent.supervision import launcher as real_launcher
-from tests.simulation.linux import launcher, loop, versions
+from tests.simulation.linux import launcher, loop, sockets, versions
 from tests.simulation.linux.kernel import KERNEL
 
 
@@ -34,6 +35,7 @@ def install():
     _install_processes()
     _install_keys()
     event_loop.factory, event_loop.tune = (lambda: loop.Loop), (lambda: None)
+    runtimes.Blocking.wait = sockets.wait
     disk_thread.Worker = _DiskWorker
     worker.run = _run_artifact_task
     depot.Depot.__init__.__defaults__ = (_run_artifact_task,)

@@ -6,6 +6,7 @@ import io
 import ipaddress
 import os
 import socket
+import ssl
 import stat
 import struct
 
@@ -141,6 +142,7 @@ class Socket:
         self.end = end or End(KERNEL.current)
         self.end.users += 1
         self._timeout_s = None
+        self.is_marked_as_tls = False
         self._owner = KERNEL.current
         self._descriptor = FIRST_DESCRIPTOR + KERNEL.number()
         OPEN[self._descriptor] = self
@@ -246,14 +248,29 @@ class Socket:
         if end.error:
             raise _error(end.error)
 
+    def connect_ex(self, name):
+        try:
+            self.connect(name)
+        except socket.gaierror:
+            raise
+        except OSError as error:
+            return error.errno
+        return 0
+
+    def do_handshake(self):
+        """Do nothing, because the command line's connections omit TLS."""
+
     def _wait(self, is_ready):
         if self._descriptor < 0:
             raise _error(errno.EBADF)
         if is_ready():
             return
         if self._timeout_s == 0.0:
-            raise _error(errno.EAGAIN)
-        end_at = None if self._timeout_s is None else KERNEL.now + self._timeout_s
+            raise ssl.SSLWantReadError if self.is_marked_as_tls else _error(errno.EAGAIN)
+        self.poll(is_ready, self._timeout_s)
+
+    def poll(self, is_ready, timeout_s):
+        end_at = None if timeout_s is None else KERNEL.now + timeout_s
         while not is_ready():
             if end_at is not None and KERNEL.now >= end_at - 1e-9:
                 raise TimeoutError("timed out")
@@ -323,9 +340,16 @@ class _Reader(io.RawIOBase):
 
 
 def mark_as_tls(_context, plain, **_options):
-    plain.end.omits_tls = True
-    plain.send(TLS_MARK)
-    return plain
+    """Take over the connection, as `wrap_socket` does."""
+    with plain:
+        marked = plain.dup()
+    marked.end.omits_tls = marked.is_marked_as_tls = True
+    marked.send(TLS_MARK)
+    return marked
+
+
+async def wait(_runtime, connection, timeout_s, *, write=False):
+    connection.poll(connection.end.is_writable if write else connection.end.is_readable, timeout_s)
 
 
 def _free_port():
