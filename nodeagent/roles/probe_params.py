@@ -1,5 +1,7 @@
 """The parameters of the readiness and health probes of a `process` role. This module is cheap to import."""
 
+import ipaddress
+import re
 from typing import Annotated, Literal
 
 import msgspec
@@ -16,7 +18,7 @@ KINDS = ("tcp", "exec", "after", "http", "notify", "done")
 
 
 class Http(role.Params, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """An HTTP probe. It succeeds if a GET request to the role's address returns an accepted status."""
+    """An HTTP probe. It succeeds if a GET request returns an accepted status."""
 
     port: Port
     path: Annotated[
@@ -25,7 +27,7 @@ class Http(role.Params, frozen=True, forbid_unknown_fields=True, kw_only=True):
     host: Annotated[
         str, msgspec.Meta(pattern=r"^[!-~]*$(?!\n)", max_length=255, examples=["shop.example.com"])
     ] = ""
-    """The `Host` header. The default is the role's address and the port."""
+    """The `Host` header. The default is the probe's address and port."""
     status: tuple[Annotated[int, msgspec.Meta(ge=100, le=599)], ...] = ()
     """The accepted status codes. The default is any code from 200 to 399."""
 
@@ -34,7 +36,7 @@ class Ready(role.Params, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """A check of whether a program is ready or healthy. Set exactly one of `tcp`, `exec`, `after`, `http`, `notify` and `done`."""
 
     tcp: Port | None = None
-    """The probe succeeds if the role's address accepts connections on this port."""
+    """The probe succeeds if the program accepts connections on this port."""
     exec: tuple[Text, ...] | None = None
     """The probe succeeds if this command exits with status 0."""
     after: Duration | None = None
@@ -46,6 +48,8 @@ class Ready(role.Params, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """The probe succeeds when the program has exited with status 0. Use this for a one-off program such as a
     schema migration.
     """
+    address: Annotated[str, msgspec.Meta(examples=["127.0.0.1"])] | None = None
+    """The IP address of this server to which a `tcp` or `http` probe connects. The default is the role's address."""
     interval: Duration = "2s"
     """The time between two probes once the program is ready."""
     timeout: Duration = "5s"
@@ -69,6 +73,12 @@ class Ready(role.Params, frozen=True, forbid_unknown_fields=True, kw_only=True):
                 raise ValueError(f"{name} is too short: {getattr(self, name)} (minimum {INTERVAL_MIN_S:g}s)")
         if self.restart_after is not None and not self.repeats:
             raise ValueError("restart_after requires a probe that can be repeated: tcp, exec or http")
+        if self.address is not None and self.port is None:
+            raise ValueError("address requires a tcp or http probe")
+        if self.address is not None and _ip_address(self.address) is None:
+            raise ValueError(
+                f"the address of a probe must be an IP address such as 127.0.0.1, but it is {self.address[:60]!r}"
+            )
 
     @property
     def repeats(self) -> bool:
@@ -77,5 +87,30 @@ class Ready(role.Params, frozen=True, forbid_unknown_fields=True, kw_only=True):
 
     @property
     def port(self) -> int | None:
-        """The port of the role's address that is probed, if any."""
+        """The port that is probed, if any."""
         return self.http.port if self.http is not None else self.tcp
+
+
+def _ip_address(text: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
+    try:
+        return ipaddress.ip_address(text)
+    except ValueError:
+        return None
+
+
+def doubts(name: str, probe: Ready | None) -> tuple[role.Doubt, ...]:
+    """Return a warning if the `Host` header of a probe was probably meant as the address to connect to."""
+    if probe is None or probe.http is None or probe.address is not None:
+        return ()
+    host = probe.http.host
+    bare = (host if _ip_address(host) else re.sub(r":[0-9]+$", "", host)).strip("[]")
+    address = "127.0.0.1" if bare.lower() == "localhost" else bare
+    if _ip_address(address) is None:
+        return ()
+    return (
+        role.Doubt(
+            (name, "http", "host"),
+            f"`host` only sets the Host header, so the probe connects to the role's address and not to {bare}",
+            f"to connect there, write `address: {address}` next to `http`",
+        ),
+    )

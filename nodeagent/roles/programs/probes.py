@@ -24,7 +24,7 @@ async def run(
 ) -> str | None:
     """Return the reason why the probe failed, or None if it succeeded. `runner` replaces `captured.run`."""
     timeout_s = durations.seconds(probe.timeout)
-    address = (
+    address = probe.address or (
         expansion.LOOPBACK if target.context.address == expansion.ANY_ADDRESS else target.context.address
     )
     try:
@@ -70,9 +70,7 @@ def _connection_failure(address: str, port: int) -> str:
     """Describe a failed connection, with its usual cause: many programs listen on 127.0.0.1 by default."""
     message, other = f"cannot connect to {address}:{port}", ports.elsewhere(address, port)
     if other:
-        return (
-            f"{message}; a program is listening on {other}:{port} instead, so make it listen on {{address}}"
-        )
+        return f"{message}; a program is listening on {other}:{port} instead, so make it listen on {{address}}, or give the probe `address: {other}`"
     return message
 
 

@@ -169,10 +169,15 @@ class Program:
         `RoleRefusedError` with the code `address_missing` or `port_taken` if the check fails.
         """
         deadline = anyio.current_time() + PORT_FREE_S
-        for port in frozenset(process_params.ports(self.params)) - taken:
+        places = {
+            (probe.address or self.context.address, probe.port)
+            for probe in (self.params.ready, self.params.health)
+            if probe is not None and probe.port is not None and probe.port not in taken
+        }
+        for address, port in sorted(places):
             while True:
                 try:
-                    _check_port(self.context.address, port)
+                    _check_port(address, port)
                     break
                 except role.RoleRefusedError as refused:
                     if refused.code != "port_taken" or anyio.current_time() >= deadline:
