@@ -86,6 +86,8 @@ IN_DOCUMENTS: Final = (
     *parameters(2, "process", "ready.failures", "ready.http", "ready.interval", "ready.notify"),
     *parameters(2, "process", "ready.restart_after", "ready.timeout"),
     *parameters(4, "process", "ready.done"),
+    *parameters(7, "process", "stop.scope", "ready.address", "health.address"),
+    *parameters(7, "job", "stop.scope"),
     *parameters(4, "job", "command", readers=_SERVED),
     *parameters(5, "job", "schedule", readers=_SERVED, matching=_RANGE_TO_SUNDAY),
     *parameters(5, "job", "parameters", "follows", readers=_SERVED),
@@ -146,6 +148,7 @@ UPGRADE: Final = behaviour(5, "an upgrade through the tree", Reader.COORDINATOR)
 NOTIFICATIONS: Final = behaviour(6, "a receiver of notifications", Reader.COORDINATOR)
 UPLINK: Final = behaviour(6, "a limit for the uplink of the master site", Reader.COORDINATOR)
 PENDING_RESTARTS: Final = behaviour(5, "a restart with its own conditions for each server")
+LONG_STOP: Final = behaviour(7, "a stop timeout above 40 s")
 HANDOVER: Final = behaviour(6, "a handover before the active instance is removed")
 
 

@@ -96,7 +96,9 @@ CRASH_WINDOW_S = 60.0
 RESTART_BACKOFF_MIN_S = 0.2
 RESTART_BACKOFF_MAX_S = 30.0
 STOP_TIMEOUT_S = 10.0
-NODE_STOP_TIMEOUT_S = 45.0  # longer than a drain plus a role's stop
+SHORT_STOP_S = 40.0  # a program with a longer stop timeout drains; see `config.long_stops`
+LONG_STOP_S = 3600.0  # longer work belongs in a job
+NODE_STOP_TIMEOUT_S = SHORT_STOP_S + 5.0  # also for `post_stop` and the clean-up
 SERVER_STOP_TIMEOUT_S = 2 * NODE_STOP_TIMEOUT_S  # once for stopping in `start_after` order, once for the rest
 LOG_ROTATE_BYTES = 10 * 1024 * 1024  # the current log and the previous one take 20 MiB per role
 

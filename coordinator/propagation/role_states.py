@@ -7,6 +7,7 @@ cannot disagree about a role.
 import enum
 
 from coordinator import limits, names, role
+from coordinator.config import long_stops
 from coordinator.propagation.protocol import messages
 from coordinator.support import conditions
 
@@ -60,6 +61,11 @@ def health(ack: messages.RoleAck) -> str:
 def has_arrived(ack: messages.RoleAck) -> bool:
     """Return whether a role runs with its configured parameters and has finished starting, successfully or not."""
     return bool(ack.health) and of(ack) is not State.PROGRESSING
+
+
+def is_draining(ack: messages.AckState | None) -> bool:
+    """Return whether a program of a server or worker process is in a planned long stop. That wait has its own limit."""
+    return ack is not None and any(listed.code == long_stops.DRAINING for listed in ack.roles)
 
 
 def lists_all_problems(ack: messages.AckState) -> bool:

@@ -10,7 +10,7 @@ from collections.abc import Callable
 import msgspec
 
 from coordinator import limits, names, role
-from coordinator.config import artifact_references, expansion
+from coordinator.config import artifact_references, expansion, long_stops
 from nodeagent.basedrole import acks
 from nodeagent.supervision import stop_order
 
@@ -46,6 +46,11 @@ class WantedRole(msgspec.Struct, frozen=True):
     def start_after(self) -> tuple[str, ...]:
         """The roles that start before this role and stop after it."""
         return stop_order.start_after(self.type, self.params)
+
+    @property
+    def long_stop_s(self) -> float:
+        """How long the role may drain, or 0 if it stops within the usual time."""
+        return long_stops.timeout_s(self.type, self.params)
 
     @property
     def artifacts(self) -> tuple[artifact_references.Reference, ...]:

@@ -104,6 +104,11 @@ class Host:
             slot.name for slot in slots if slot.name in start_after and slot.phase is not role_state.Phase.UP
         )
 
+    @property
+    def draining(self) -> tuple[str, ...]:
+        """The roles that are in a long stop."""
+        return tuple(slot.name for slot in self._machine.slots.values() if slot.draining_s)
+
     async def stop(self, *, is_pause: bool = False) -> None:
         """Stop every role, and return when all roles have stopped. `run` then returns too."""
         self._put(events.StopAll(is_pause))

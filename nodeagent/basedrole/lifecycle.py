@@ -18,6 +18,7 @@ from collections.abc import Iterable
 import msgspec
 
 from coordinator import names, role
+from coordinator.config import long_stops
 from coordinator.propagation.protocol import messages
 from nodeagent.basedrole import acks, events, outage, role_state
 from nodeagent.supervision import stop_order
@@ -49,7 +50,7 @@ class Machine:
         self.slots = {name: slot for name, slot in self.slots.items() if not slot.gone}
         if self._ending:
             self._outages = {}
-            return outputs if self.slots else (*outputs, events.AllStopped())
+            return (*self._report_draining(), *outputs) if self.slots else (*outputs, events.AllStopped())
         return (*self._report(now), *outputs)
 
     def _take(self, event: events.Input, now: float) -> Iterable[events.Output]:
@@ -123,7 +124,21 @@ class Machine:
             return ()
         wanted = [slot for slot in self.slots.values() if slot.wanted is not None]
         self._outages = {slot.name: self._outages.get(slot.name) or outage.Outage() for slot in wanted}
-        ack = acks.roll_up(self._view.version, self._view.digest, (self._ack(slot, now) for slot in wanted))
+        removed = [slot.ack() for slot in self.slots.values() if slot.wanted is None and slot.draining_s]
+        return self._report_roles([*(self._ack(slot, now) for slot in wanted), *removed])
+
+    def _report_draining(self) -> tuple[events.Acked, ...]:
+        """Report a long stop of a worker process that is ending, and the end of that stop. The server agent waits only
+        for a process that reports one.
+        """
+        reported = () if self._reported is None else self._reported.roles
+        roles = [slot.ack() for slot in self.slots.values()]
+        is_news = any(ack.code == long_stops.DRAINING for ack in (*roles, *reported))
+        return self._report_roles(roles) if is_news else ()
+
+    def _report_roles(self, roles: Iterable[messages.RoleAck]) -> tuple[events.Acked, ...]:
+        assert self._view is not None
+        ack = acks.roll_up(self._view.version, self._view.digest, roles)
         if ack == self._reported:
             return ()
         self._reported = ack

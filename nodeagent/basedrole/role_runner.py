@@ -50,13 +50,20 @@ class Surroundings(msgspec.Struct, frozen=True):
 class Life:
     """One instance of a role and its background tasks."""
 
-    def __init__(self, instance: role.Role) -> None:
+    def __init__(self, instance: role.Role, long_stop_s: float = 0.0) -> None:
         self.instance = instance
+        self.long_stop_s = long_stop_s
+        """The longest stop timeout among the parameters that the instance has had."""
         self.over = False
         self.stopping = ""
         self.scopes: set[anyio.CancelScope] = set()
         self.idle = anyio.Event()
         """An event that is set when all background tasks of the role have ended."""
+
+    @property
+    def stop_limit_s(self) -> float:
+        """How long the instance may take to stop, including its clean-up."""
+        return limits.NODE_STOP_TIMEOUT_S + max(0.0, self.long_stop_s - limits.SHORT_STOP_S)
 
 
 class Lane:
@@ -170,8 +177,18 @@ class Lane:
         """
         role_type = self._around.catalogue.get(wanted.type)
         with self._operation if role_type is not None and role_type.cancellable else anyio.CancelScope():
-            return await self._run_with_timeout(operation, self._operation_timeout_s(wanted))
+            answer = await self._run_with_timeout(operation, self._operation_timeout_s(wanted))
+            if isinstance(answer, events.RoleRestartNeeded):
+                await self._wait_for_dependents()
+            return answer
         return events.RoleCancelled(self.name)
+
+    async def _wait_for_dependents(self) -> None:
+        """Let a program delay its restart for the programs that depend on it. They may drain for longer than an
+        operation may take, so the wait has its own limit.
+        """
+        if self._life is not None and (wait := getattr(self._life.instance, "wait_for_dependents", None)):
+            await wait()
 
     async def _run_with_timeout(
         self, operation: Awaitable[events.RoleInput], within_s: float
@@ -195,7 +212,7 @@ class Lane:
     async def _start(self, wanted: events.WantedRole) -> events.RoleInput:
         params = self._params(wanted)
         instance = self._around.catalogue[wanted.type].load()()
-        life = Life(instance)
+        life = Life(instance, wanted.long_stop_s)
         hooks = Hooks(
             view=self._around.view,
             changed=lambda: self._around.changed(self.name),
@@ -210,7 +227,7 @@ class Lane:
         except BaseException:
             cancelled = self._operation.cancel_called
             life.stopping = "change" if cancelled else ""
-            with anyio.move_on_after(limits.NODE_STOP_TIMEOUT_S if cancelled else CLEAN_UP_S, shield=True):
+            with anyio.move_on_after(life.stop_limit_s if cancelled else CLEAN_UP_S, shield=True):
                 await self._end(life)
             raise
         self._life = life
@@ -222,6 +239,7 @@ class Lane:
         params = self._params(new)
         match await self._life.instance.apply(self._params(old), params):
             case role.AppliedHot():
+                self._life.long_stop_s = max(self._life.long_stop_s, new.long_stop_s)
                 return events.RoleAppliedHot(self.name, self._patience_s(new))
             case role.RestartNeeded():
                 return events.RoleRestartNeeded(self.name)
@@ -232,10 +250,10 @@ class Lane:
         life, self._life, self._last_report = self._life, None, None
         if life is not None:
             life.stopping = reason
-            with anyio.move_on_after(limits.NODE_STOP_TIMEOUT_S) as scope:
+            with anyio.move_on_after(life.stop_limit_s) as scope:
                 await self._end(life)
             if scope.cancelled_caught:
-                detail = f"the role did not stop within {limits.NODE_STOP_TIMEOUT_S:g} s"
+                detail = f"the role did not stop within {life.stop_limit_s:g} s"
                 return events.RoleFailed(self.name, "stop_timeout", detail)
         return events.RoleStopped(self.name)
 

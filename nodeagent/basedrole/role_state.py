@@ -28,7 +28,8 @@ from collections.abc import Mapping
 import msgspec
 
 from coordinator import limits, names, role
-from coordinator.config import secret_references
+from coordinator.config import long_stops, secret_references
+from coordinator.host import durations
 from coordinator.propagation.protocol import ack_bounds, messages
 from coordinator.support import backoff
 from nodeagent.basedrole import events, fallback
@@ -148,6 +149,14 @@ class Slot:
     def gone(self) -> bool:
         """Whether the role is neither wanted nor running."""
         return self.phase is Phase.DOWN and self.wanted is None
+
+    @property
+    def draining_s(self) -> float:
+        """The stop timeout of a role that is in a long stop, and otherwise 0."""
+        if self.phase is Phase.DOWN or (self.phase is not Phase.STOPPING and self.wanted is not None):
+            return 0.0
+        in_use = (self._earlier, self.running or self._trying)
+        return max((one.long_stop_s for one in in_use if one is not None), default=0.0)
 
     def note_confirmation(
         self, wanted: events.WantedRole | None, *, is_unconfirmed: bool
@@ -269,6 +278,9 @@ class Slot:
             verdict = self._verdict
             detail = f"{verdict.detail}; {self._describe_running()}"
             return self._make_ack(messages.Level.ACCEPTED, verdict.outcome, verdict.code, detail)
+        if draining_s := self.draining_s:
+            detail = f"waiting up to {durations.written(draining_s)} for the program to stop (stop.timeout)"
+            return self._make_ack(messages.Level.ACCEPTED, messages.Outcome.OK, long_stops.DRAINING, detail)
         if self._awaits and self.running != self.wanted:
             pending = self._awaits, AWAITED[self._awaits]
             return self._make_ack(messages.Level.ACCEPTED, messages.Outcome.OK, *pending)

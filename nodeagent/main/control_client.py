@@ -6,6 +6,7 @@ rest of the system.
 
 import socket
 import threading
+from collections.abc import Callable
 
 from coordinator import errors, limits, names
 from coordinator.host import clock, disk, lock, settings, unix_socket
@@ -13,6 +14,7 @@ from coordinator.propagation.protocol import messages, objects, wire
 from coordinator.support import redaction
 from coordinator.trust import authority
 from nodeagent.servershell import shell
+from nodeagent.supervision import stop_deadline
 
 TIMEOUT_S = 35.0  # longer than a relayed request may take
 
@@ -54,14 +56,16 @@ def request(layout: settings.Layout, verb: str, data: bytes = b"") -> bytes:
     return answer
 
 
-def wait_for_end(layout: settings.Layout, within_s: float) -> None:
+def wait_for_end(
+    layout: settings.Layout, within_s: float, on_draining: Callable[[str], None] = lambda _role: None
+) -> None:
     """Wait until no server agent uses the directory. Raises `TimedOutError` if the agent is still running after
-    `within_s` seconds.
+    `within_s` seconds, not counting the time in which a program drains.
     """
-    timer, pause = clock.SystemClock(), threading.Event()
-    deadline = timer.monotonic() + within_s
+    pause = threading.Event()
+    deadline = stop_deadline.Deadline(layout.nodes, within_s, clock.SystemClock().monotonic, on_draining)
     while _is_locked(layout):
-        if timer.monotonic() >= deadline:
+        if deadline.has_passed():
             hint = f"check what is still running with `tiercast server status --dir {layout.word}`, or read the server's logs"
             raise errors.TimedOutError(f"the server did not stop within {within_s:.0f} s", hint=hint)
         pause.wait(LOOK_S)

@@ -26,7 +26,7 @@ from coordinator.propagation.protocol import join_messages
 from coordinator.support import redaction, wording
 from coordinator.trust import authority, join_lines
 from nodeagent.main import control_client
-from nodeagent.supervision import memory_directory
+from nodeagent.supervision import memory_directory, stop_deadline
 
 LEFT_FILE = "identity/left"
 """The file that records the coordinator's response to `server leave`. Once the file exists, the coordinator need
@@ -247,13 +247,13 @@ def _status(layout: settings.Layout) -> _Status:
 
 
 def _wait_for_workers_to_stop(layout: settings.Layout) -> None:
-    timer, pause = clock.SystemClock(), threading.Event()
-    deadline = timer.monotonic() + STOPS_S
+    pause = threading.Event()
+    deadline = stop_deadline.Deadline(layout.nodes, STOPS_S, clock.SystemClock().monotonic)
     while True:
         running = [node.node for node in _status(layout).nodes if node.state != "stopped"]
         if not running:
             return
-        if timer.monotonic() >= deadline:
+        if deadline.has_passed():
             raise errors.TimedOutError(
                 f"these worker processes did not stop: {wording.listing(running)}",
                 hint=f"check their logs, or restart them with `tiercast server retry --dir {layout.word}`",

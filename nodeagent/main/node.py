@@ -200,7 +200,7 @@ class Node:
         _LOG.info("node acks", **facts)
         self._marks.show(
             (role_ack.role for role_ack in ack.roles if role_ack.level is messages.Level.READY),
-            ready_marks.Progress(ack.version, *self._host.dependents()),
+            ready_marks.Progress(ack.version, *self._host.dependents(), self._host.draining),
         )
         self._driver.act(self._follower.report(ack, self._clock.monotonic()))
 

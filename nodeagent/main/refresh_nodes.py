@@ -9,6 +9,7 @@ from typing import Any
 import msgspec
 
 from coordinator import errors, limits
+from coordinator.config import long_stops
 from coordinator.host import clock
 
 LOOK_S = 0.5
@@ -37,6 +38,10 @@ def refresh(ask: Callable[[str], bytes], *, everything: bool) -> Iterator[str]:
     while old:
         pause.wait(LOOK_S)
         now = _nodes(ask("status"))
+        if any(
+            role.get("code") == long_stops.DRAINING for item in now.values() for role in item.get("roles", ())
+        ):
+            deadline = timer.monotonic() + NODE_S
         for name in sorted(old):
             item = now.get(name)
             if item is None or (item["program"] and not item["outdated"]):

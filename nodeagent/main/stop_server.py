@@ -16,7 +16,7 @@ from coordinator.propagation import site_reader
 from coordinator.support import wording
 from nodeagent.main import control_client
 from nodeagent.servershell import shell
-from nodeagent.supervision import launcher, orphans, spec, stop_order
+from nodeagent.supervision import launcher, orphans, spec, stop_deadline, stop_order
 
 LOOK_S = 0.05
 
@@ -34,7 +34,11 @@ def stop(layout: settings.Layout, report: Callable[[str], None], *, wait: bool =
     report(
         f"stopping: waiting up to {control_client.STOP_S:.0f} s for the worker processes, then stopping the server agent"
     )
-    control_client.wait_for_end(layout, control_client.STOP_S)
+    control_client.wait_for_end(
+        layout,
+        control_client.STOP_S,
+        lambda role: report(f"waiting for {role} as long as its stop.timeout allows"),
+    )
     return True
 
 
@@ -88,9 +92,7 @@ async def _stop_in_order(folders: Mapping[str, pathlib.Path], needs: dict[str, s
     """Stop each worker process after those that depend on it, with the time limits of the server agent."""
 
     async def stop_one(name: str) -> None:
-        with anyio.move_on_after(limits.NODE_STOP_TIMEOUT_S):
-            while name not in stop_order.first(needs):  # noqa: ASYNC110 the tasks are few
-                await anyio.sleep(LOOK_S)
+        await _wait_until(lambda: name in stop_order.first(needs), folders[name])
         await _stop_worker(folders[name])
         del needs[name]
 
@@ -99,14 +101,19 @@ async def _stop_in_order(folders: Mapping[str, pathlib.Path], needs: dict[str, s
             tasks.start_soon(stop_one, name)
 
 
+async def _wait_until(condition: Callable[[], bool], folder: pathlib.Path) -> None:
+    """Wait for a condition, for as long as the server agent would wait for the worker process in `folder`."""
+    deadline = stop_deadline.Deadline(folder.parent, limits.NODE_STOP_TIMEOUT_S, anyio.current_time)
+    while not (condition() or deadline.has_passed()):  # noqa: ASYNC110 the worker processes are not children
+        await anyio.sleep(LOOK_S)
+
+
 async def _stop_worker(folder: pathlib.Path) -> None:
     """Let a worker process stop its programs with their own settings, and then end whatever is left."""
     process, processes = shell.read_process(folder), launcher.LinuxLauncher()
     if process is not None and processes.alive(process):
         process_tree.send(process, signal.SIGTERM)
-        with anyio.move_on_after(limits.NODE_STOP_TIMEOUT_S):
-            while processes.alive(process):  # noqa: ASYNC110 the process is not a child
-                await anyio.sleep(LOOK_S)
+        await _wait_until(lambda: not processes.alive(process), folder)
     if process is None or not processes.alive(process):
         await orphans.ask(folder, None, signal.SIGTERM, limits.STOP_TIMEOUT_S)
     with contextlib.suppress(OSError):  # the records cannot be deleted from a read-only disk

@@ -25,6 +25,8 @@ _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9:_.-]{0,199}")
 SUBGROUP_SINCE = 254
 """The first version of systemd with DelegateSubgroup=."""
 STOP_S = limits.SERVER_STOP_TIMEOUT_S + 45.0
+PROGRAMS_STOP_S = STOP_S + limits.LONG_STOP_S
+"""For the companion unit, which stops last, and therefore waits for a program that is still draining."""
 
 
 class Unit(msgspec.Struct, frozen=True):
@@ -136,7 +138,7 @@ RequiresMountsFor={_word(unit.directory)}
 {service}ExecStop=-{program} server stop --on-shutdown --dir {directory}
 KillMode=process
 User={unit.user}
-TimeoutStopSec={STOP_S:.0f}
+TimeoutStopSec={PROGRAMS_STOP_S:.0f}
 """
 
 

@@ -128,8 +128,6 @@ class ProcessRole:
                 or not process_params.hot(old, new)
                 or self._standby_command_changed(old, new)
             ):
-                if self._is_running():
-                    await server_order.wait_for_dependents(current.context)
                 return role.RestartNeeded(", ".join(process_params.changed(old, new)))
             if old.files != new.files or wanted.files.changed(wanted.texts()):
                 with anyio.CancelScope(shield=True):  # a reload must be completed or reverted
@@ -150,6 +148,11 @@ class ProcessRole:
             self._activity = None
         self._watch.handle(readiness.Reconfigured(new))
         return role.AppliedHot()
+
+    async def wait_for_dependents(self) -> None:
+        """Delay a restart until the programs that depend on this one, and that also restart, have stopped."""
+        if self._is_running():
+            await server_order.wait_for_dependents(self._program.context)
 
     async def configured(self, view: role.View) -> None:
         """Ignore a new configuration. A program that needs the document watches the socket `TIERCAST_SOCKET`

@@ -9,20 +9,18 @@ from typing import Annotated, Any, Literal
 
 import msgspec
 
-from coordinator import limits, role
-from coordinator.config import artifact_references
+from coordinator import features, limits, role
+from coordinator.config import artifact_references, long_stops
 from coordinator.support import units
 from nodeagent.roles import command_doubts, durations, placeholders, probe_params, secret_params
 
 FILE_NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._-]{0,99}")
 _DATA_DIRECTORY = re.compile(r"(\{state\}(?=/|$)|/)([^{}\0]|\{(role|server|site)\})*")
-STOP_TIMEOUT_MAX_S = 40.0  # below limits.NODE_STOP_TIMEOUT_S, so that a node has time to end its programs
 LEASE_ABOVE_STOP_S = 10.0  # for a few lost renewals before an active program must begin to end
 WITH_ACTIVE = ("standby", "synced", "promote", "position")
 """The commands of a program in which the placeholder `{active}` is replaced."""
 START_TIMEOUT_MAX_S = 24 * 3600.0  # a day; a longer start is an error
 GIVE_UP_MAX_S = 7 * 86400.0  # a program that is busy for a week is never idle
-assert limits.NODE_STOP_TIMEOUT_S > STOP_TIMEOUT_MAX_S
 
 Ready = probe_params.Ready
 Text = Annotated[str, msgspec.Meta(min_length=1)]
@@ -62,12 +60,24 @@ class Stop(role.Params, frozen=True, forbid_unknown_fields=True, kw_only=True):
 
     signal: str = "SIGTERM"
     timeout: Duration = f"{limits.STOP_TIMEOUT_S:g}s"
+    scope: Literal["all", "main"] = "all"
+    """With `all`, child processes get the signal one second after the main process. With `main`, they get it only
+    after the main process has exited.
+    """
 
     def __post_init__(self) -> None:
         """Raise `ValueError` if the parameters are invalid."""
         signal_number(self.signal)
-        if durations.seconds(self.timeout) > STOP_TIMEOUT_MAX_S:
-            raise ValueError(f"stop.timeout is too long: {self.timeout} (limit {STOP_TIMEOUT_MAX_S:g}s)")
+        if durations.seconds(self.timeout) > limits.LONG_STOP_S:
+            raise ValueError(f"stop.timeout is too long: {self.timeout} (limit 1h)")
+
+    def check_short(self, parameter: str) -> None:
+        """Raise `ValueError` if the timeout is too long for a program that must stop before another takes over."""
+        if durations.seconds(self.timeout) > limits.SHORT_STOP_S:
+            raise ValueError(
+                f"stop.timeout is too long: {self.timeout} (limit {limits.SHORT_STOP_S:g}s with {parameter}, "
+                "because a failover waits for the program to stop)"
+            )
 
 
 class RestartWhen(role.Params, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -381,6 +391,8 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
                     f"the parameter {name} requires standby, which is not set; "
                     "set standby to the command that an instance runs while it is not active"
                 )
+        if self.standby is not None:
+            self.stop.check_short("standby")
         least_s = durations.seconds(self.stop.timeout) + LEASE_ABOVE_STOP_S
         if self.lease is not None and 0 < durations.seconds(self.lease) < least_s:
             raise ValueError(
@@ -466,6 +478,8 @@ def doubts(params: role.Params) -> tuple[role.Doubt, ...]:
     return (
         *command_doubts.found(params.command, params.environment, directory),
         *_misspelled_placeholders(params),
+        *probe_params.doubts("ready", params.ready),
+        *probe_params.doubts("health", params.health),
         *((_UNCHECKED,) if params.standby is not None and params.synced is None else ()),
     )
 
@@ -523,5 +537,7 @@ def _templates(params: ProcessParams) -> Iterator[tuple[tuple[str | int, ...], s
 
 
 def newer(params: Mapping[str, Any], protocol: int) -> tuple[str, ...]:
-    """Return the durations and sizes whose notation a server with this protocol version cannot read."""
-    return units.newer_spellings(params, _WITH_UNITS, protocol)
+    """Return the durations and sizes that a server with this protocol version does not accept."""
+    is_too_long = protocol < features.LONG_STOP.since and long_stops.timeout_s("process", params)
+    too_long = (f"stop.timeout={params['stop']['timeout']}",) if is_too_long else ()
+    return tuple(dict.fromkeys((*units.newer_spellings(params, _WITH_UNITS, protocol), *too_long)))

@@ -182,6 +182,19 @@ def begin(path: str) -> None:
             log.lock.release()
 
 
+def note(path: str, text: str) -> None:
+    """Add a line from Tiercast to the log at `path`, after the output so far."""
+    catch_up(path)
+    log = _READER.of(path)
+    if log.held():
+        try:
+            log.writer.write(f"[{text}]\n".encode(), _now_ms())
+            if not log.pipes:
+                log.writer.close()
+        finally:
+            log.lock.release()
+
+
 def catch_up(path: str) -> None:
     """Write the output that is still in a program's pipes to the log at `path`, and return when it has been
     written.

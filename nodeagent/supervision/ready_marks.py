@@ -7,7 +7,7 @@ next to the marker files. These files are valid only while the process that wrot
 import contextlib
 import pathlib
 import shutil
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 
 import msgspec
 
@@ -29,6 +29,8 @@ class Progress(msgspec.Struct, frozen=True):
     """The `start_after` of each role that has one."""
     changing: tuple[str, ...] = ()
     """The roles that are still being started or changed."""
+    draining: tuple[str, ...] = ()
+    """The roles that are in a long stop."""
 
 
 class Marks:
@@ -84,6 +86,16 @@ def is_ready(nodes: pathlib.Path, role: str, version: names.Version) -> bool:
             if _is_running(msgspec.json.decode(path.read_bytes(), type=effects.ProcessId)):
                 return True
     return False
+
+
+def draining(nodes: pathlib.Path, needed: str = "") -> Iterator[str]:
+    """Yield the programs that are in a long stop. If `needed` names a role, yield only those that depend on it."""
+    for path in nodes.glob(f"*/{FOLDER}/{PROGRESS}"):
+        progress = _read_progress(path)
+        for role in progress.draining if progress else ():
+            is_relevant = not needed or (progress and needed in progress.start_after.get(role, ()))
+            if is_relevant and any(map(_is_running, orphans.recorded(path.parents[1], role))):
+                yield role
 
 
 def has_changing_dependent(nodes: pathlib.Path, role: str, version: names.Version) -> bool:

@@ -454,3 +454,46 @@ async def test_each_end_of_a_program_is_noted_with_its_reason_and_its_last_words
         ("stop", None, "SIGTERM", ("run",)),
     ]
     assert found.restarts == {"crash": 1, "change": 1, "request": 1}
+
+
+FORKS = """
+import os, signal, time
+signal.signal(signal.SIGTERM, lambda *_: print("asked to stop", flush=True))
+if os.fork() == 0:
+    signal.signal(signal.SIGTERM, signal.SIG_DFL)
+    print("job begins", flush=True)
+    while not os.path.exists("gate"):
+        time.sleep(0.01)
+    os._exit(0)
+print("job ends with", os.waitstatus_to_exitcode(os.wait()[1]), flush=True)
+"""
+
+
+@pytest.mark.parametrize(("scope", "status"), [("all", -signal.SIGTERM), ("main", 0)])
+@asynchronous
+async def test_the_scope_of_a_stop_decides_whether_a_child_finishes_its_job(
+    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch, scope: str, status: int
+) -> None:
+    monkeypatch.setattr("nodeagent.roles.programs.process_tree.CHILDREN_DELAY_S", 0.0)
+    async with nodes.Node(tmp_path).life() as node:
+        node.take(plain(FORKS, stop={"scope": scope, "timeout": "30m"}))
+        await processes.eventually(lambda: "job begins" in node.output("web1"))
+        await node.reaches("ready")
+        node.take()
+        await processes.eventually(
+            lambda: any(one.code == "draining" for ack in node.acks for one in ack.roles)
+        )
+        if scope == "main":
+            await processes.eventually(lambda: "asked to stop" in node.output("web1"))
+            (node.state_of("web1") / "gate").touch()
+        await processes.eventually(lambda: f"job ends with {status}" in node.output("web1"))
+        assert ("stop: {scope: main}" in node.output("web1")) == (scope == "all")
+
+
+@asynchronous
+async def test_a_probe_connects_to_its_own_address(tmp_path: pathlib.Path) -> None:
+    port = ports.free()
+    script = f"import socket, time; s = socket.create_server(('127.0.0.2', {port})); time.sleep(1000)"
+    async with nodes.Node(tmp_path).life() as node:
+        node.take(plain(script, ready={"tcp": port, "address": "127.0.0.2"}))
+        await node.reaches("ready")

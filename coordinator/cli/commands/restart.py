@@ -13,7 +13,7 @@ from coordinator.apitypes import programs
 from coordinator.cli import completion, exits, fleet, options, session
 from coordinator.cli.output import printing
 from coordinator.client import api_client
-from coordinator.config import references, selection
+from coordinator.config import long_stops, references, selection
 from coordinator.host import durations, yes_option
 from coordinator.support import states, wording
 
@@ -33,7 +33,7 @@ FAILED_S = 5.0  # a program that fails on its first attempt may start on the nex
               help="Restart this many roles at a time.")  # fmt: skip
 @click.option("--dry-run", is_flag=True, help="Show the order of the restarts without restarting anything.")
 @click.option("--timeout", type=options.Duration(), default="10m", show_default=True,
-              help="Wait this long for each role to become ready.")  # fmt: skip
+              help="Wait this long for each role to become ready. A long stop does not count.")  # fmt: skip
 @options.system
 @fleet.selectors
 @yes_option.accepted
@@ -126,6 +126,7 @@ class Rolling:
         self._offline = offline
         self._interrupted = False
         self._failed_since: dict[str, float] = {}
+        self._draining_s: dict[str, float] = {}
         self._last_state: dict[str, str] = {}
 
     def run(self, targets: Sequence[fleet.Target], at_once: int) -> exits.Exit:
@@ -225,7 +226,9 @@ class Rolling:
             self._console.message(f"error: {subject} failed after the restart: {_detail(view) or state}")
             self._console.message(f"  hint: {_describe_hint(target)}")
             return exits.Exit.FAILED
-        if elapsed_s >= self._timeout_s:
+        if view is not None and view.state is not None and view.state.code == long_stops.DRAINING:
+            self._draining_s[target.role], state = elapsed_s, view.state.detail
+        if elapsed_s - self._draining_s.get(target.role, 0.0) >= self._timeout_s:
             self._console.message(
                 f"error: {subject} is not ready after {elapsed}: {(view and _detail(view)) or state}"
             )

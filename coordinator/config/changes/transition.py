@@ -21,7 +21,14 @@ from coordinator.config import (
     public_addresses,
     topology,
 )
-from coordinator.config.changes import data_sets, diff, exec_warnings, key_warnings, removal_guard
+from coordinator.config.changes import (
+    data_sets,
+    diff,
+    exec_warnings,
+    key_warnings,
+    removal_guard,
+    stop_warnings,
+)
 from coordinator.config.rules import change_rules, versions
 from coordinator.support import endpoints, wording
 
@@ -159,6 +166,7 @@ def plan(  # noqa: PLR0913 the state of the world, each part by name
     warnings += tuple(Warned("exec", text) for text in exec_warnings.warnings(before, expanded))
     warnings += tuple(Warned("standby", text) for text in data_sets.warnings(before, expanded))
     warnings += tuple(Warned("data", text) for text in data_sets.unguarded(before, expanded))
+    warnings += tuple(Warned("stop", text) for text in stop_warnings.warnings(before, difference))
     removals = removal_guard.removals(before.document, target, difference)
     return Plan(
         "refused" if refusals else "direct", difference, refusals, warnings, offline_outcomes, removals

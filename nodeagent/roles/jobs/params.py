@@ -79,6 +79,8 @@ class JobParams(process_params.ProcessParams, frozen=True, forbid_unknown_fields
                     f"the parameter {name} does not apply to a job; remove it, or use the role type process"
                 )
         super().__post_init__()
+        if self.follows is not None:
+            self.stop.check_short("follows")
         if self.schedule is not None:
             schedules.check(self.schedule)
         elif self.catch_up or units.seconds(self.spread):

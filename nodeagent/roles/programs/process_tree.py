@@ -1,6 +1,7 @@
 """Stops every process that a program has started: first with the stop signal, then with SIGKILL.
 
-Each process receives the stop signal once per run, and all of them share one `stop.timeout`.
+Each process receives the stop signal once per run, and all of them share one `stop.timeout`. With
+`stop.scope: main`, the other processes receive no signal before the main process has exited.
 """
 
 import math
@@ -9,12 +10,16 @@ import pathlib
 import anyio
 import anyio.to_thread
 
-from coordinator import effects, role
+from coordinator import effects, limits, role
 from nodeagent.roles import durations, process_params
 from nodeagent.roles.programs import probe_starter
-from nodeagent.supervision import orphans, reaping
+from nodeagent.supervision import orphans, output, reaping
 
 CHILDREN_DELAY_S = 1.0  # lets the main process stop its children in its own way first
+CHILDREN_NOTE = (
+    "the main process is still shutting down, and its child processes now get the stop signal too; "
+    "to let them finish their work, set `stop: {scope: main}`"
+)
 
 
 class ProcessTree:
@@ -28,6 +33,7 @@ class ProcessTree:
         self._directory = pathlib.Path(context.node_directory)
         self._signal = process_params.signal_number(stop.signal)
         self._timeout_s = durations.seconds(stop.timeout)
+        self._signals_children = stop.scope == "all"
         self._signalled: set[effects.ProcessId] = set()
         self._stop_began_at: float | None = None
         self._signalling = anyio.CancelScope()
@@ -38,11 +44,10 @@ class ProcessTree:
         return self._stop_began_at is not None
 
     def begin_stop(self, main: effects.ProcessId) -> None:
-        """Begin to stop the program. The caller signals the `main` process, and this method signals the program's
-        other processes shortly afterwards.
+        """Begin to stop the program. The caller signals the `main` process.
 
-        The other processes need their own signal, because a shell that waits for its child does not forward
-        signals.
+        By default, this method signals the program's other processes shortly afterwards, because a shell that waits
+        for its child does not forward signals.
         """
         self._stop_began_at = self._context.clock.monotonic()
         self._signalled.add(main)
@@ -52,9 +57,15 @@ class ProcessTree:
         async def signal_children() -> None:
             with scope:
                 await anyio.sleep(CHILDREN_DELAY_S)
+                with anyio.CancelScope(shield=True):
+                    await self.probes.close()  # a starter is no child of the program
+                present = await anyio.to_thread.run_sync(orphans.find, self._directory, self._context.role)
+                if main in present and not self._signalled.issuperset(present):
+                    output.note(self._context.log_path, CHILDREN_NOTE)
                 await self._signal_all(self._timeout_s)
 
-        self._context.background(signal_children)
+        if self._signals_children:
+            self._context.background(signal_children)
 
     def set_timeout(self, timeout_s: float) -> None:
         """Change how long the processes have to exit after the stop signal."""
@@ -81,7 +92,9 @@ class ProcessTree:
         await self.probes.close()
         began_at = self._stop_began_at
         elapsed_s = 0.0 if began_at is None else self._context.clock.monotonic() - began_at
-        await self._signal_all(max(0.0, self._timeout_s - elapsed_s))
+        remaining_s = max(0.0, self._timeout_s - elapsed_s)
+        may_drain = began_at is not None and self._signals_children  # otherwise, they are mere leftovers
+        await self._signal_all(remaining_s if may_drain else min(remaining_s, limits.SHORT_STOP_S))
         await anyio.to_thread.run_sync(orphans.end, self._directory, self._context.role)
         reaping.reap_adopted()
         daemonized = began_at is None and bool(self._signalled)

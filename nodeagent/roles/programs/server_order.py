@@ -39,10 +39,14 @@ async def wait_for_dependencies(target: program.Program, timeout_s: float) -> No
 
 async def wait_for_dependents(context: role.Context) -> None:
     """Delay a role's restart until its dependent programs have stopped. A dependent program lists the role in
-    `start_after`. The wait covers only the programs that are also being restarted, and has a timeout.
+    `start_after`. The wait covers only the programs that are also being restarted, and has a timeout that
+    does not run while one of them is draining.
     """
-    with anyio.move_on_after(limits.NODE_STOP_TIMEOUT_S):
-        while ready_marks.has_changing_dependent(_nodes(context), context.role, context.view().version):  # noqa: ASYNC110 a file sends no event
+    nodes = _nodes(context)
+    with anyio.move_on_after(limits.NODE_STOP_TIMEOUT_S) as timer:
+        while ready_marks.has_changing_dependent(nodes, context.role, context.view().version):
+            if any(ready_marks.draining(nodes, context.role)):
+                timer.deadline = anyio.current_time() + limits.NODE_STOP_TIMEOUT_S
             await anyio.sleep(PAUSE_S)
 
 

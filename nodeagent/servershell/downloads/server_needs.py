@@ -23,9 +23,10 @@ class Tracker:
 
     @property
     def roles(self) -> frozenset[str]:
-        """The names of the roles that should run on this server."""
+        """The names of the roles that should run on this server, or that are still draining."""
         nodes = (node.planned for node in self._shell.nodes.values() if node.planned is not None)
-        return frozenset(placed.name for node in nodes for placed in node.roles)
+        draining = (ack.role for node in self._shell.nodes.values() for ack in node.draining)
+        return frozenset((*(placed.name for node in nodes for placed in node.roles), *draining))
 
     async def current(self, *, with_fallbacks: bool) -> needs.Needs | None:
         """Return what this server must hold, or None while it does not know its configuration.

@@ -66,6 +66,11 @@ def of_node(item: node.Node) -> server_status.NodeStatus:
                 "" if role.identity == role.name else role.identity,
             )
         )
+    roles += [
+        server_status.RoleStatus(ack.role, "", "progressing", ack.level.word, revision, ack.code, ack.detail)
+        for ack in item.draining
+        if ack.role not in item.roles
+    ]
     pid = 0 if item.process.process is None else item.process.process.pid
     return server_status.NodeStatus(
         names.NodeName(item.name),

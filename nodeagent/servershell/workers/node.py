@@ -6,7 +6,7 @@ sent it exits.
 """
 
 from coordinator import features, limits, names
-from coordinator.config import references, topology
+from coordinator.config import long_stops, references, topology
 from coordinator.propagation.protocol import effective, messages
 from nodeagent.servershell.workers import dormancy
 from nodeagent.supervision import machine
@@ -56,6 +56,8 @@ class Node:
         the document, so it keeps its earlier revision until it is restarted.
         """
         self._unheard_since: float | None = None
+        self._has_drained = False
+        """Whether a role has been draining since the stop timeout of the process was last extended."""
 
     @property
     def ack(self) -> messages.AckState | None:
@@ -66,6 +68,13 @@ class Node:
     def ack(self, ack: messages.AckState | None) -> None:
         self._ack = ack
         self.dormancy.reported(ack)
+        self._has_drained |= bool(self.draining)
+
+    @property
+    def draining(self) -> tuple[messages.RoleAck, ...]:
+        """The acknowledgements of the roles that are in a long stop."""
+        roles = () if self._ack is None else self._ack.roles
+        return tuple(role for role in roles if role.code == long_stops.DRAINING)
 
     @property
     def runs_only_jobs(self) -> bool:
@@ -92,6 +101,7 @@ class Node:
         `stood_still_s` is how long the server agent itself was suspended. That time does not count against the
         worker process.
         """
+        self._extend_stop(now)
         if self.process.state is not machine.State.RUNNING or self.link is not None:
             self._unheard_since = None
         elif self._unheard_since is None:
@@ -103,6 +113,16 @@ class Node:
                 self.silent = f"sent no heartbeat for {limits.READY_TIMEOUT_S:g} s and was killed"
                 return (machine.Frozen(), machine.Tick())
         return (machine.Tick(),)
+
+    def _extend_stop(self, now: float) -> None:
+        """Do not kill a process that waits for a draining role. The process enforces that role's timeout itself, and
+        a process that hangs loses its connection and with it its acknowledgement.
+        """
+        process = self.process
+        if process.state is not machine.State.STOPPING:
+            self._has_drained = bool(self.draining)
+        elif self._has_drained and process.deadline is not None and now >= process.deadline:
+            process.deadline, self._has_drained = now + limits.NODE_STOP_TIMEOUT_S, bool(self.draining)
 
     def greeted(self, speaks: int, unreadable: tuple[str, ...]) -> None:
         """Record the protocol version of the running process, and the keys that it does not know in the document that
@@ -161,6 +181,17 @@ class Node:
     @property
     def roles(self) -> tuple[names.RoleName, ...]:
         return () if self.planned is None else tuple(role.name for role in self.planned.roles)
+
+    @property
+    def claims(self) -> set[str]:
+        """What no other worker process may use at the same time: the names, the data and the ports of its roles."""
+        planned = () if self.last_planned is None else self.last_planned.roles
+        ports = ((role.address, references.port(role.type, role.params)) for role in planned)
+        return {
+            *(ack.role for ack in self.draining),
+            *(name for role in planned for name in (role.name, role.identity)),
+            *(f"{address}:{port}" for address, port in ports if port),
+        }
 
     def heard(self, outputs: tuple[machine.Output, ...]) -> tuple[machine.Output, ...]:
         """Handle the outputs of the state machine that supervises the worker process. Status reports are recorded

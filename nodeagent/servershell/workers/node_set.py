@@ -2,7 +2,8 @@
 pure.
 
 `core` passes in the wanted processes and the process events. A worker process is stopped only if it is known to be
-unwanted or if the server is stopping. No process starts while an unwanted process is still running.
+unwanted or if the server is stopping. No process starts while an unwanted process is still running, unless
+that process only waits for a draining role and the new process needs neither its data nor its ports.
 """
 
 from collections.abc import Iterable
@@ -53,6 +54,7 @@ class Crew:
         self._resting = False
         self._looked = 0.0
         self._stops_began: float | None = None
+        self._was_draining = False
         self._stop_order_deadline: float | None = None
         """The time at which all delayed stops proceed regardless of `start_after`, or None if no stop is being
         delayed.
@@ -205,6 +207,8 @@ class Crew:
         for name in self._in_stop_order(actions.stop, now):
             stop = machine.Want(machine.Wanted.STOPPED)
             outputs += self._supervise(name, self.nodes[name].process.handle(stop, now))
+        if actions.stop and not idle:
+            actions = self._beside_draining(actions, wanted)
         for name in self.nodes.keys() - wanted:
             self.nodes[name].dormancy.end()
         for name in (name for name in actions.start if not self.nodes[name].dormancy.is_dormant):
@@ -220,6 +224,22 @@ class Crew:
             return Steered(tuple(outputs), settled=False)
         return self._finish_step(outputs, wanted)
 
+    def _beside_draining(
+        self, actions: reconcile.Actions, wanted: frozenset[names.NodeName]
+    ) -> reconcile.Actions:
+        """Return the actions for the wanted processes, which do not wait for a long stop. The unwanted processes that
+        have not been asked to stop yet are those that a draining role depends on.
+        """
+        leaving = [self.nodes[name] for name in actions.stop]
+        if not all(item.draining or item.process.state is machine.State.RUNNING for item in leaving):
+            return actions
+        held = {claim for item in leaving for claim in item.claims}
+        states = {name: self.nodes[name].process.state for name in wanted}
+        blocked = {name for name in wanted if not held.isdisjoint(self.nodes[name].claims)}
+        if any(states[name] is not machine.State.STOPPED for name in blocked):
+            return actions  # a running process would start the role as soon as it gets the configuration
+        return reconcile.reconcile(wanted - blocked, {name: states[name] for name in wanted - blocked})
+
     def _in_stop_order(self, unwanted: tuple[names.NodeName, ...], now: float) -> list[names.NodeName]:
         """Return the unwanted worker processes that may stop now. A process may stop if no other unwanted process
         depends on it through `start_after`.
@@ -227,8 +247,10 @@ class Crew:
         if not unwanted:
             self._stops_began = None
             return []
-        if self._stops_began is None:
+        is_draining = any(self.nodes[name].draining for name in unwanted)
+        if self._stops_began is None or is_draining or self._was_draining:
             self._stops_began = now
+        self._was_draining = is_draining
         deadline = self._stops_began + limits.NODE_STOP_TIMEOUT_S
         roles = {name: plan.roles if (plan := self.nodes[name].last_planned) else () for name in unwanted}
         hosts: dict[str, str] = {role.name: name for name, hosted in roles.items() for role in hosted}
@@ -267,7 +289,8 @@ class Crew:
             self._stopping = False
             self.began = False
             return Steered((*outputs, events.AllStopped()), settled=False)
-        unwanted = [name for name in self.nodes if name not in wanted and not self._resting]
+        stopped = (name for name, item in self.nodes.items() if item.process.state is machine.State.STOPPED)
+        unwanted = [name for name in stopped if name not in wanted and not self._resting]
         for name in unwanted:
             del self.nodes[name]
         return Steered((*outputs, *(events.NodeGone(name) for name in unwanted)), settled=True)

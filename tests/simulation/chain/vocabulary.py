@@ -79,9 +79,10 @@ KEYS = {
     },
     "Ready": {
         **_all(STEP, "tcp interval"),
+        "address": UNUSED,
         **_all(NOT_SIMULATED, "exec after http notify done timeout failures restart_after"),
     },
-    "Stop": {"timeout": STEP, "signal": UNUSED},
+    "Stop": {**_all(STEP, "timeout scope"), "signal": UNUSED},
     "RestartWhen": _all(STEP, "exec give_up"),
     "Secret": {**_all(STEP, "from generate environment"), "pin": UNUSED},
     "Voters": {"exclude": STEP, "only": UNUSED},

@@ -49,7 +49,10 @@ def params(**given: Any) -> process_params.ProcessParams:
         ({"ready": {"exec": []}}, "the exec command of a probe must not be empty"),
         ({"ready": {"after": "soon"}}, "`$.ready.after`"),
         ({"stop": {"signal": "TERM"}}, "unknown signal"),
-        ({"stop": {"timeout": "5m"}}, "stop.timeout is too long: 5m (limit 40s)"),
+        ({"stop": {"timeout": "61m"}}, "stop.timeout is too long: 61m (limit 1h)"),
+        ({"stop": {"timeout": "41s"}, "standby": ["run"]}, "41s (limit 40s with standby"),
+        ({"ready": {"tcp": 80, "address": "localhost"}}, "must be an IP address"),
+        ({"ready": {"after": "1s", "address": "127.0.0.1"}}, "address requires a tcp or http probe"),
     ],
 )
 def test_parameters_that_do_not_fit_are_refused_with_the_reason(given: dict[str, Any], said: str) -> None:
@@ -213,3 +216,21 @@ def test_a_crash_loop_quotes_the_program_before_it_suggests_a_cause(daemonized):
     ]
     assert f"status 0){quote}; " in texts[0]
     assert texts[1].endswith(f"status 1){quote}")
+
+
+@pytest.mark.parametrize(
+    ("host", "address", "warns"),
+    [("127.0.0.1", None, True), ("localhost:80", None, True), ("[::1]:80", None, True), ("::1", None, True),
+     ("shop.example.com", None, False), ("localhost", "127.0.0.1", False)],
+)  # fmt: skip
+def test_a_host_header_that_looks_like_an_address_gets_a_warning(host, address, warns):
+    probe = {"http": {"port": 80, "host": host}, "address": address}
+    doubts = process_params.doubts(process_type.TYPE.read({"command": ["run"], "health": probe}))
+    assert [doubt.path for doubt in doubts] == [("health", "http", "host")] * warns
+
+
+@pytest.mark.parametrize(
+    ("timeout", "protocol", "newer"), [("40s", 6, ()), ("6m", 6, ("stop.timeout=6m",)), ("6m", 7, ())]
+)
+def test_an_older_server_does_not_get_a_long_stop(timeout, protocol, newer):
+    assert process_params.newer({"command": ["run"], "stop": {"timeout": timeout}}, protocol) == newer

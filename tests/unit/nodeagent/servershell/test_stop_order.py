@@ -1,11 +1,13 @@
 """Worker processes stop in the reverse of the order that `start_after` gives them."""
 
+import msgspec
 import pytest
 
 from coordinator import effects, limits, names
-from coordinator.config import expansion, topology
+from coordinator.config import expansion, long_stops, topology
 from coordinator.host import procfs
-from nodeagent.servershell import events
+from coordinator.propagation.protocol import messages
+from nodeagent.servershell import acks, events
 from nodeagent.servershell.workers import node_set
 from nodeagent.supervision import orphans, ready_marks, stop_order
 from tests.support import builders
@@ -50,6 +52,45 @@ def test_the_order_delays_a_stop_only_for_a_limited_time():
     signalled(crew, 30.0)
     assert min(crew.deadlines) == 2.0 + limits.NODE_STOP_TIMEOUT_S
     assert [name.split("@")[0] for name in signalled(crew, min(crew.deadlines))] == ["db"]
+
+
+def draining(crew, role):
+    """Let the worker process of a role report a long stop, and return that process."""
+    item = next(item for name, item in crew.nodes.items() if name.startswith(role))
+    roles = (messages.RoleAck(role, messages.Level.ACCEPTED, messages.Outcome.OK, long_stops.DRAINING),)
+    state = (names.NO_VERSION, "", messages.Level.ACCEPTED, messages.Outcome.OK, names.Epoch(1, 1))
+    item.linked(1, messages.AckState(*state, roles=roles, speaks=messages.PROTOCOL))
+    return item
+
+
+def test_a_draining_process_is_not_killed_and_keeps_what_it_depends_on_until_it_hangs():
+    crew = running_chain()
+    crew.stop()
+    signalled(crew, 2.0)
+    proxy = draining(crew, "proxy")
+    for item in crew.nodes.values():
+        item.link = 1
+    while (now := min(crew.deadlines)) < 1000:
+        assert (crew.look(now), signalled(crew, now)) == ([], [])
+    proxy.unlinked()
+    assert crew.look(now) == []
+    assert [output.name for output in crew.look(now + limits.NODE_STOP_TIMEOUT_S)] == [proxy.name]
+
+
+def test_other_processes_start_and_get_changes_while_a_removed_role_drains():
+    crew = running_chain()
+    db, proxy, shop = (crew.nodes[name].planned for name in sorted(crew.nodes))
+    added = msgspec.structs.replace(db, name="new", roles=(msgspec.structs.replace(db.roles[0], name="new"),))
+    crew.plan((db, shop, added, msgspec.structs.replace(proxy, name="moved")))
+    assert not crew.steer(2.0).settled
+    leaving = draining(crew, "proxy")
+    step = crew.steer(2.0)
+    assert (step.settled, [output.name for output in step.outputs]) == (True, ["new"])
+    verdict = acks.roll_up(names.NO_VERSION, "", crew.nodes, placed=True)
+    assert (verdict.level, verdict.code) == (messages.Level.ACCEPTED, long_stops.DRAINING)
+    assert sorted(role.role for role in verdict.roles) == ["db", "new", "proxy", "shop"]
+    crew.heard(events.NodeExited(leaving.name, effects.Exit(PROCESS, 0)), 900.0)
+    assert [output.name for output in crew.steer(900.0).outputs] == ["moved", leaving.name]
 
 
 def test_a_cycle_does_not_block_the_stop():
