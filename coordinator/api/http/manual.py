@@ -14,6 +14,11 @@ POLICY = (
 )
 
 
+async def redirect(_request: web.Request) -> web.StreamResponse:
+    """Add the slash that the manual's relative links need."""
+    return web.Response(status=web.HTTPPermanentRedirect.status_code, headers={hdrs.LOCATION: PREFIX})
+
+
 class Manual:
     """The files of the manual, listed once at start-up."""
 

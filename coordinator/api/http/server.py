@@ -97,6 +97,7 @@ def application(  # noqa: PLR0913 what the process gives the HTTP side, each by 
     web_ui = pages.Pages()
     app.router.add_get("/", functools.partial(_serve_index, web_ui, index_page.text()))
     app.router.add_get("/pages/{name}", functools.partial(_page, web_ui))
+    app.router.add_get("/docs", manual.redirect)
     app.router.add_get("/docs/{page:.*}", manual.Manual(manual.FOLDER).respond)
     if admin:
         sessions = session.Sessions(forwarder, random)

@@ -94,6 +94,7 @@ function frame() {
     h("span", { class: "system", title: `Cluster ${who.cluster}` }, who.master_domain || who.cluster),
     finder,
     h("span", { id: "link", role: "status" }),
+    h("a", { class: "manual", href: "/docs/", target: "_blank" }, "Manual"),
     h("span", { class: "who" }, who.name, h("small", {}, ` ${who.role}`)),
     h("button", { class: "plain", onclick: logout }, "Log out"));
   const listed = Object.entries(SECTIONS).map(([section, pages]) => [section, pages.filter(([, , , isListed]) => isListed(who))]).filter(([, pages]) => pages.length);
