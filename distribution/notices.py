@@ -1,12 +1,15 @@
 """Collects the licences of everything in a release into one file."""
 
 import email
+import importlib.metadata
 import pathlib
 import re
 from collections.abc import Iterable
 
 FILE = "NOTICES.txt"
 _LICENCE = re.compile(r"licen[sc]e|copying|notice", re.IGNORECASE)
+_EMBEDDED = pathlib.Path(__file__).with_name("licences")
+"""The licences of libraries that a wheel or the manual contains without their licence."""
 _RULE = "=" * 79
 
 
@@ -17,6 +20,9 @@ def _text(path: pathlib.Path) -> str:
 def write(folder: pathlib.Path, others: Iterable[pathlib.Path]) -> None:
     """Write the notice of the release in `folder`. `others` are the licence files of what is not a wheel."""
     sections = {path.name: _text(path) for path in others}
+    sections |= {f"{path.stem} (embedded)": _text(path) for path in _EMBEDDED.iterdir()}
+    mkdocs = importlib.metadata.distribution("mkdocs")  # its search script is part of the manual
+    sections[f"mkdocs {mkdocs.version}"] = (mkdocs.read_text("licenses/LICENSE") or "").strip()
     for package in sorted(folder.glob("lib/*/*.dist-info")):
         about = email.message_from_string(_text(package / "METADATA"))
         files = [path for path in sorted(package.rglob("*")) if path.is_file()]
