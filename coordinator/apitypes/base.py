@@ -579,6 +579,8 @@ class Described(msgspec.Struct, frozen=True):
     """If the server is unreachable, its roles and their states as the server last reported them."""
     outbox: backlog.Backlog | msgspec.UnsetType = msgspec.UNSET
     """The last known backlog, if the server uses an outbox."""
+    untaken: backlog.Backlog | msgspec.UnsetType = msgspec.UNSET
+    """The server's entries that wait in the store for a consumer, if there are any."""
 
 
 class History(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -10,6 +10,7 @@ from typing import Annotated, Literal
 
 import msgspec
 
+from coordinator import limits
 from coordinator.support import decoding
 
 Encoding = Literal["", "base64"]
@@ -226,6 +227,10 @@ class Usage(msgspec.Struct, frozen=True, kw_only=True):
     size_bytes: int
     quota_keys: int
     quota_bytes: int
+    server_prefixes: tuple[str, ...] = ()
+    """The prefixes of `keys.report` and `keys.outbox`, under which only servers write."""
+    former_outboxes: tuple[str, ...] = ()
+    """The outbox prefixes of earlier documents, under which only servers write entries."""
 
 
 class AwaitDelivery(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -282,11 +287,14 @@ class LocalWrite(msgspec.Struct, frozen=True, kw_only=True):
     deleted: int = 0
     committed: bool = False
     """Whether the coordinator is known to have committed the write."""
+    repeated: bool = False
+    """Whether an earlier `send` with the same ID of the sender has appended the entry."""
 
 
-class Take(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Removes the outbox entry `done`, and claims the next entry under `prefix` for as long as `lease` lasts. A lease
-    holds one entry at a time. If no entry is free, the response is sent after at most `wait_s` seconds.
+class Take(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):
+    """Removes the outbox entries that a consumer has processed, and claims the next ones under `prefix` for as long as
+    `lease` lasts. A lease holds entries of one outbox at a time. If no entry is free, the response is sent after at most
+    `wait_s` seconds.
     """
 
     prefix: str
@@ -294,6 +302,16 @@ class Take(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True
     done: str = ""
     """The key of the entry that the consumer has processed."""
     wait_s: float = 0.0
+    limit: Annotated[int, msgspec.Meta(ge=0, le=limits.KV_PAGE_KEYS)] = 1
+    """The most entries to claim. With 0, the request only reports."""
+    processed: Annotated[tuple[str, ...], msgspec.Meta(max_length=limits.KV_PAGE_KEYS)] = ()
+    """The keys of further entries that the consumer has processed."""
+    failed: str = ""
+    """The key of an entry that the consumer could not process. The entry stays, and becomes a problem."""
+    cause: Annotated[str, msgspec.Meta(max_length=limits.DETAIL_CHARACTERS)] = ""
+    """Why that entry has failed."""
+    skip: tuple[str, ...] = ()
+    """The keys of failed entries. While such an entry exists, the consumer gets nothing from its outbox."""
 
 
 class Taken(msgspec.Struct, frozen=True, kw_only=True):
@@ -301,9 +319,11 @@ class Taken(msgspec.Struct, frozen=True, kw_only=True):
 
     item: Item | None = None
     id: str = ""
+    following: tuple[Item, ...] = ()
+    """If the request has a `limit` above 1, the next entries of the same outbox, which the consumer holds too."""
     more: bool = False
     """Without an item, whether other consumers hold entries or connected servers are still delivering some."""
     backlog: int = 0
     """Without an item, the number of entries that are known to wait on the servers."""
     offline: tuple[str, ...] = ()
-    """Without an item, the offline servers that have used an outbox and may hold further entries."""
+    """Without an item, the offline servers that may hold further entries."""

@@ -9,8 +9,10 @@ from typing import NamedTuple
 
 from coordinator import names
 from coordinator.config import model, published_keys
+from coordinator.support import wording
 
 _PLACEHOLDERS = frozenset({"{site}", "{server}"})
+_ENTRY_ID = "[0-9a-f]{16}-[0-9]{10}"
 
 
 class Templates(NamedTuple):
@@ -22,6 +24,13 @@ class Templates(NamedTuple):
     @property
     def both(self) -> tuple[str, ...]:
         return self.report + self.outbox
+
+
+class Owner(NamedTuple):
+    """The template and the server from which a prefix was made."""
+
+    template: str
+    server: names.ServerName
 
 
 def of(document: model.Document) -> Templates:
@@ -41,7 +50,7 @@ def prefix(template: str, site: names.SiteName, server: names.ServerName) -> byt
 def shown(key: bytes | str) -> str:
     """Format a key, a prefix or a template as the user writes it."""
     text = key if isinstance(key, str) else key.decode(errors="backslashreplace")
-    return text.removeprefix(published_keys.ROOT.decode())[:200]
+    return wording.one_line(text.removeprefix(published_keys.ROOT.decode())[:200])
 
 
 def overlap(first: str, second: str) -> bool:
@@ -62,14 +71,36 @@ def covers(beginning: bytes, template: str) -> bool:
 class Matcher:
     """Finds the server's prefix under which a key lies, whether or not the document lists that server."""
 
-    def __init__(self, templates: tuple[str, ...]) -> None:
-        patterns = (
-            "/".join("[^/]+" if part in _PLACEHOLDERS else re.escape(part) for part in template.split("/"))
-            for template in templates
-        )
-        self._match = re.compile(("|".join(patterns) or "(?!)").encode()).match
+    def __init__(self, templates: tuple[str, ...], former: tuple[str, ...] = ()) -> None:
+        """Under the `former` outboxes of earlier documents, only the keys that end in an entry's ID match."""
+        entries = (rf"{_pattern(template)}(?={_ENTRY_ID}\Z)" for template in former)
+        self._match = re.compile(("|".join((*entries, *map(_pattern, templates))) or "(?!)").encode()).match
+        self._patterns = {one: re.compile(_pattern(one).encode()) for one in (*templates, *former)}
+        self._owners: dict[bytes, Owner | None] = {}
+
+    def owner(self, prefix: bytes) -> Owner | None:
+        """Return the owner of a prefix that `of` has returned, or None for any other prefix."""
+        if prefix not in self._owners:
+            self._owners[prefix] = next(
+                (
+                    Owner(
+                        one,
+                        names.ServerName(
+                            prefix.decode(errors="replace").split("/")[one.split("/").index("{server}")]
+                        ),
+                    )
+                    for one, pattern in self._patterns.items()
+                    if pattern.fullmatch(prefix)
+                ),
+                None,
+            )
+        return self._owners[prefix]
 
     def of(self, key: bytes) -> bytes:
         """Return the prefix, or empty bytes if no template covers the key."""
         found = self._match(key)
         return b"" if found is None else found.group()
+
+
+def _pattern(template: str) -> str:
+    return "/".join("[^/]+" if part in _PLACEHOLDERS else re.escape(part) for part in template.split("/"))

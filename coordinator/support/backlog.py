@@ -15,7 +15,7 @@ _Count = Annotated[int, msgspec.Meta(ge=0)]
 
 
 class Backlog(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The entries that wait in a server's outboxes."""
+    """The entries that wait in a server's outboxes, or in the store."""
 
     entries: _Count = 0
     size_bytes: _Count = 0
@@ -29,6 +29,8 @@ class Backlog(msgspec.Struct, frozen=True, omit_defaults=True):
     """Why the entries wait, if the server knows."""
     by_template: Annotated[Mapping[str, _Count], msgspec.Meta(max_length=OUTBOXES)] = {}
     """The number of entries in each outbox that has any, by its prefix in the document."""
+    is_unknown: bool = False
+    """Whether the server is offline. The other fields are then from the last contact, and it may hold more."""
 
     @property
     def summary(self) -> str:
@@ -51,19 +53,18 @@ def total(parts: Sequence[Backlog]) -> Backlog:
 
 
 def families(
-    backlogs: Sequence[tuple[Mapping[str, str], Backlog]], prefix: str = ""
+    backlogs: Sequence[tuple[Mapping[str, str], Backlog]],
+    prefix: str = "",
+    kind: str = "backlog",
+    state: str = "have not reached the store",
 ) -> Iterator[measurements.Family]:
     """Yield the metrics of backlogs. Each backlog is given with the labels that identify it."""
-    for name, field, text in (
-        ("outbox_backlog_entries", "entries", "Number of outbox entries that have not reached the store"),
-        ("outbox_backlog_bytes", "size_bytes", "Size of the outbox entries that have not reached the store"),
-        (
-            "outbox_backlog_age_seconds",
-            "age_s",
-            "Age of the oldest outbox entry that has not reached the store",
-        ),
+    for unit, field, text in (
+        ("entries", "entries", f"Number of outbox entries that {state}"),
+        ("bytes", "size_bytes", f"Size of the outbox entries that {state}"),
+        ("age_seconds", "age_s", f"Age of the oldest of the outbox entries that {state}"),
     ):
         if backlogs:
             yield measurements.labelled(
-                prefix + name, text, [(key, getattr(one, field)) for key, one in backlogs]
+                f"{prefix}outbox_{kind}_{unit}", text, [(key, getattr(one, field)) for key, one in backlogs]
             )

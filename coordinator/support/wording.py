@@ -5,6 +5,10 @@ from collections.abc import Iterable
 NAMES_LISTED = 5
 """The maximum number of names that a message lists. Further names are only counted."""
 
+_LINE_BREAKS = {
+    ord(one): one.encode("unicode_escape").decode() for one in "\n\r\v\f\x1c\x1d\x1e\x85\u2028\u2029"
+}
+
 
 def count(number: int, singular: str, plural: str = "") -> str:
     """Return a number with its noun, such as `1 server` or `1,200 servers`."""
@@ -31,6 +35,11 @@ def listing(
     if not rest or not listed:
         return separator.join(listed) or rest
     return separator.join(listed) + (" " if separator == ", " else separator) + rest
+
+
+def one_line(text: str) -> str:
+    """Write each line break in a user's text as an escape sequence, so that the text cannot pass for several lines."""
+    return text.translate(_LINE_BREAKS)
 
 
 def servers_ready(ready: int, reachable: int, total: int, not_installed: int = 0) -> str:

@@ -30,6 +30,8 @@ from coordinator.domains import accounts, login_limits, sso
 from coordinator.hop import courier, ledger
 from coordinator.host import backup_archive, contexts, machine_record, settings
 from coordinator.mic.artifacts import catalogue
+from coordinator.mic.outbox import failures as outbox_failures
+from coordinator.mic.outbox import former_prefixes
 from coordinator.mic.outbox import senders as outbox_senders
 from coordinator.mic.problems import outbox
 from coordinator.mic.problems import register as problem_register
@@ -153,6 +155,8 @@ _MSGPACK: dict[str, Any] = {
     "outbox batch": outbox_messages.Batch,
     "outbox receipt": outbox_messages.Receipt,
     "outbox sender": outbox_senders.Record,
+    "outbox failure": outbox_failures.Failure,
+    "outbox templates": former_prefixes.Record,
     "signed object": signing.Envelope,
     "trust": signing.TrustBody,
     "target": objects.Target,

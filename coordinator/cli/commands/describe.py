@@ -80,6 +80,8 @@ def _server_lines(console: session.Session, view: base.Described) -> Iterator[st
     yield from (f"  {name + ':':<10}{session.clean(value)}" for name, value in facts.items() if value)
     if view.outbox:
         yield f"  {'outbox:':<10}{session.clean(machine_text.outbox(view.outbox, is_current=not view.reason))}"
+    if view.untaken:
+        yield f"  {'untaken:':<10}{session.clean(machine_text.untaken(view.untaken))}"
     if server.machine:
         yield ""
         yield from machine_text.described(server.machine)

@@ -63,13 +63,19 @@ def outbox(known: backlog.Backlog, *, is_current: bool) -> str:
     waiting = f"{known.summary} undelivered, the oldest for {durations.written(known.age_s)}"
     damaged = f"{wording.count(known.damaged_files, 'file')} damaged" if known.damaged_files else ""
     parts = (
-        waiting if known.entries else "no undelivered entries" if is_current else "last seen empty",
+        waiting if known.entries else "no undelivered entries" if is_current else "unknown",
         "" if is_current else "entries that were written since the last contact are not counted",
         "full" if known.is_full else "",
         damaged,
         known.cause,
     )
     return "; ".join(filter(None, parts))
+
+
+def untaken(known: backlog.Backlog) -> str:
+    """Describe a server's entries that wait in the store."""
+    waiting = f"{known.summary} in the store, the oldest for {durations.written(known.age_s)}"
+    return "; ".join(filter(None, (waiting, known.cause)))
 
 
 def _clock(machine: machine_facts.Reading) -> str:

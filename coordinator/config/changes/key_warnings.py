@@ -24,7 +24,7 @@ def warnings(
     if removed := sorted(set(upward_keys.of(old.document).outbox) - set(upward_keys.of(new.document).outbox)):
         yield (
             f"`keys.outbox` no longer lists {wording.listing([upward_keys.shown(one) for one in removed])}; "
-            "servers accept entries until they run this revision, and undelivered entries stay there until the prefix is listed again"
+            "servers accept entries until they run this revision, and deliver them under the old prefix, so keep taking entries from it"
         )
     if relays := list(_relays_without_scopes(new, older)):
         yield (
@@ -34,24 +34,16 @@ def warnings(
 
 
 def _unpublished(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[str]:
-    """Yield each prefix of a role's `keys` under which nothing is published, or less than before."""
+    """Yield each prefix of a role's `keys` under which less is published than before."""
     before, after = (
         functools.cache(functools.partial(published_keys.of_site, one.document)) for one in (old, new)
     )
-    templates = upward_keys.of(new.document).both
     programs = (placed for kind in references.PROGRAMS for placed in new.by_type.get(kind, ()))
     for placed in (*programs, *new.seconds):
         for prefix in placed.params.get("keys") or ():
             wanted = (published_keys.absolute(prefix),)
             had, has = (published_keys.common(wanted, sites(placed.site)) for sites in (before, after))
-            written = tuple(
-                upward_keys.prefix(one, placed.site, placed.server)
-                for one in templates
-                if placed.site and placed.server
-            )
-            if not (has or published_keys.common(wanted, written)) or not all(
-                part.startswith(has) for part in had
-            ):
+            if not all(part.startswith(has) for part in had):
                 yield f"{placed.name} ({prefix})"
 
 

@@ -46,10 +46,16 @@ class Usage:
         """
         return site_quota.SiteQuota(sites, self._sizes)
 
-    def count_server_keys(self, templates: upward_keys.Templates) -> None:
-        """Count the keys that servers write from now on under these templates."""
-        if templates != self.of_servers.templates:
-            self.of_servers = server_keys.ServerKeys(templates, self._sizes)
+    def has(self, key: bytes) -> bool:
+        return key in self._sizes
+
+    def count_server_keys(self, templates: upward_keys.Templates, known: tuple[str, ...] = ()) -> None:
+        """Count the keys that servers write from now on under these templates, and under the `known` outboxes."""
+        if (templates, server_keys.former(templates, known)) != (
+            self.of_servers.templates,
+            self.of_servers.former,
+        ):
+            self.of_servers = server_keys.ServerKeys(templates, self._sizes, known)
 
     async def includes(self, revision: int) -> None:
         """Wait until the count includes a write of users' keys. Raises `TimeoutError` if that takes too long."""

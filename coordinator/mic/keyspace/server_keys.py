@@ -13,26 +13,44 @@ from coordinator.propagation.outbox import messages, receiving
 from coordinator.store import commands
 
 
+def former(templates: upward_keys.Templates, known: tuple[str, ...]) -> tuple[str, ...]:
+    """Return the known outboxes that the document no longer lists. A report would overwrite the entries under its prefix,
+    so an outbox that overlaps one does not count.
+    """
+    unlisted = (one for one in known if one not in templates.outbox)
+    return tuple(
+        one for one in unlisted if not any(upward_keys.overlap(one, other) for other in templates.report)
+    )
+
+
 class ServerKeys:
     """The servers' keys under the templates of one document."""
 
-    def __init__(self, templates: upward_keys.Templates, sizes: Mapping[bytes, int]) -> None:
-        """Count the existing keys. `sizes` gives the size of every key, including the key's name."""
-        self.templates = templates
+    def __init__(
+        self, templates: upward_keys.Templates, sizes: Mapping[bytes, int], known: tuple[str, ...] = ()
+    ) -> None:
+        """Count the existing keys. `sizes` gives the size of every key, including the key's name. `known` are the
+        outboxes that this document and earlier ones have listed.
+        """
+        self.templates, self.former = templates, former(templates, known)
+        self.delivered = templates.outbox + self.former
+        """The outboxes whose entries the store accepts."""
+        self.stored: dict[bytes, tuple[int, int]] = {}
+        """The number and the size of the keys under each prefix that has any."""
         self.used: dict[bytes, int] = {}
         """The cost of the keys under each prefix that has any."""
         self.reporters: dict[bytes, names.ServerName] = {}
         """The report prefixes of the document's servers."""
-        self.outboxes = upward_keys.Matcher(templates.outbox)
-        self._matcher = upward_keys.Matcher(templates.both)
+        self.outboxes = upward_keys.Matcher(templates.outbox, self.former)
+        self._matcher = upward_keys.Matcher(templates.both, self.former)
         self._sorted_reports: list[bytes] = []
         self._total_bytes = self._prefixes = 0
         self._waiting: dict[bytes, anyio.Event] = {}
         self.recount(sizes)
 
     def recount(self, sizes: Mapping[bytes, int]) -> None:
-        self.used, self._total_bytes = {}, 0
-        for key, size_bytes in sizes.items() if self.templates.both else ():
+        self.used, self.stored, self._total_bytes = {}, {}, 0
+        for key, size_bytes in sizes.items() if self.templates.both or self.former else ():
             self.count(key, 0, size_bytes)
 
     def place(self, places: Mapping[names.ServerName, names.SiteName]) -> None:
@@ -52,8 +70,18 @@ class ServerKeys:
             self._total_bytes += growth
             if used_bytes := self.used.pop(prefix, 0) + growth:
                 self.used[prefix] = used_bytes
+            keys, size_bytes = self.stored.pop(prefix, (0, 0))
+            if keys := keys + bool(new_bytes) - bool(old_bytes):
+                self.stored[prefix] = keys, size_bytes + new_bytes - old_bytes
             if growth < 0 and prefix in self._waiting:
                 self._waiting.pop(prefix).set()
+
+    def is_same_outbox(self, one: upward_keys.Owner, other: upward_keys.Owner) -> bool:
+        """Return whether the entries under two prefixes have one order. Any outbox of a server may be the successor of
+        one that the document no longer lists.
+        """
+        is_former = one.template in self.former or other.template in self.former
+        return one.server == other.server and (one.template == other.template or is_former)
 
     def room(self, prefix: bytes) -> messages.Room:
         return receiving.room(self.used.get(prefix, 0), self._total_bytes, self._prefixes)

@@ -76,6 +76,7 @@ class Keyspace:
         """`document` returns the active document, which says which keys belong to servers."""
         self._document = document
         self._followed: model.Document | None = None
+        self._known_outboxes: tuple[str, ...] = ()
         self.store = store
         self.replica = store if isinstance(store, port.Replicated) else None
         """The same object as `store` if a member of the store runs in this process, and None otherwise."""
@@ -113,9 +114,14 @@ class Keyspace:
         """The keys that servers write according to the active document."""
         if self._document is not None and (document := self._document()) is not self._followed:
             self._followed, templates = document, upward_keys.of(document)
-            self.usage.count_server_keys(templates)
+            self.usage.count_server_keys(templates, self._known_outboxes)
             self.usage.of_servers.place(topology.places(document) if templates.both else {})
         return self.usage.of_servers
+
+    def remember_outboxes(self, templates: tuple[str, ...]) -> None:
+        """Set the outboxes that the active document and earlier ones have listed."""
+        if templates != self._known_outboxes:
+            self._known_outboxes, self._followed = templates, None
 
     async def commit(
         self, arguments: Branches, request: str = "", *, by_server: bool = False
@@ -157,7 +163,7 @@ class Keyspace:
     async def _commit_with_quota(
         self, arguments: Branches, request: str = "", *, by_server: bool = False
     ) -> port.TxnResult:
-        if not by_server and self.server_keys.templates.both:
+        if not by_server and (self.server_keys.templates.both or self.server_keys.former):
             self.server_keys.check((*arguments.success, *arguments.failure))
         if self._turn.locked():
             with anyio.move_on_after(YIELD_S):

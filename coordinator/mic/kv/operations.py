@@ -182,7 +182,8 @@ def _watch_response(
 async def usage(
     ctx: context.RequestContext, caller: context.Caller, _request: asked_of.Nothing
 ) -> asked_of.Usage:
-    counted = Access(ctx, caller).space.usage
+    space = Access(ctx, caller).space
+    counted = space.usage
     await counted.counted()
     return asked_of.Usage(
         revision=counted.revision,
@@ -190,6 +191,8 @@ async def usage(
         size_bytes=counted.size_bytes,
         quota_keys=limits.KV_KEYS,
         quota_bytes=limits.KV_QUOTA_BYTES,
+        server_prefixes=space.server_keys.templates.both,
+        former_outboxes=space.server_keys.former,
     )
 
 

@@ -20,6 +20,7 @@ from coordinator.propagation import operations
 from coordinator.support import backlog, measurements, wording
 
 RULE = "outbox"
+PROBLEM_S = 900.0  # a branch that returns after a day delivers its receipts in less
 ASK_S = 3.0  # for a server that takes longer, the last known backlog counts
 RECEIPT_S = 30.0  # facts from this long after a commit may still count entries whose receipt was on its way
 
@@ -44,28 +45,42 @@ def is_online(ctx: context.RequestContext, server: names.ServerId) -> bool:
     return bool(facts and facts.links) or (facts is None and ctx.master.sightings.way(server) is not None)
 
 
+def present(ctx: context.RequestContext, server: names.ServerId) -> backlog.Backlog | None:
+    """Like `of_server`, but mark the backlog as unknown if the server is offline."""
+    return of_server(ctx, server) if is_online(ctx, server) else unconfirmed(ctx, server)
+
+
+def unconfirmed(ctx: context.RequestContext, server: names.ServerId) -> backlog.Backlog | None:
+    """Return the backlog of a server that cannot be asked, or None if it can have none. A server may have sent its very
+    first entries since the last contact.
+    """
+    known = of_server(ctx, server)
+    has_outboxes = ctx.kv is not None and bool(ctx.kv.server_keys.delivered)
+    if known is None and not (has_outboxes and membership.enrolled(server)):
+        return None
+    return msgspec.structs.replace(known or backlog.Backlog(), is_unknown=True)
+
+
 def warning(ctx: context.RequestContext, server: names.ServerId, name: names.ServerName) -> str:
     """Describe a server's backlog, or return an empty string if it is known to have none."""
-    known = of_server(ctx, server)
-    if known is None:
-        return ""
-    if not known.entries and not is_online(ctx, server):
-        return f"{name} {backlog.UNKNOWN}"
-    return _described(name, known)
+    return _described(name, present(ctx, server))
 
 
 async def fresh_warning(ctx: context.RequestContext, server: names.ServerId, name: names.ServerName) -> str:
     """Like `warning`, but ask the server. A server that the document does not list tells its backlog only if asked."""
     facts = (await ctx.servers.call_each(operations.MACHINE, {server: (server, None)}, ASK_S))[server]
     if isinstance(facts, server_requests.Failure):
-        return warning(ctx, server, name)
-    return _described(name, facts.outbox or backlog.Backlog())
+        return _described(name, unconfirmed(ctx, server))
+    return _described(name, facts.outbox)
 
 
-def _described(name: names.ServerName, known: backlog.Backlog) -> str:
-    if not known.entries:
-        return ""
-    return f"{name} has not delivered {known.summary} from its outbox, the oldest for {durations.written(known.age_s)}"
+def _described(name: names.ServerName, known: backlog.Backlog | None) -> str:
+    if known is None or not known.entries:
+        return f"{name} {backlog.UNKNOWN}" if known is not None and known.is_unknown else ""
+    amount = f"at least {known.summary}" if known.is_unknown else known.summary
+    return (
+        f"{name} has not delivered {amount} from its outbox, the oldest for {durations.written(known.age_s)}"
+    )
 
 
 def of_removal(ctx: context.RequestContext, document: model.Document) -> list[transition.Warned]:

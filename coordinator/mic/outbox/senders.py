@@ -15,8 +15,9 @@ from coordinator import errors, limits, names
 from coordinator.config import upward_keys
 from coordinator.host import logs
 from coordinator.mic.keyspace import transactions
+from coordinator.mic.outbox import former_prefixes
 from coordinator.mic.request import context
-from coordinator.propagation.outbox import messages, receiving
+from coordinator.propagation.outbox import arrivals, messages, receiving
 from coordinator.propagation.protocol import objects
 from coordinator.store import commands
 from coordinator.support import backlog
@@ -39,6 +40,14 @@ class Record(msgspec.Struct, frozen=True):
     """When `remaining` arrived, as Unix time."""
     reported: float = 0.0
     """When the last change of a reported key arrived, as Unix time."""
+    arrived: Mapping[bytes, arrivals.Arrivals] = {}
+    """When the entries under each prefix entered the store."""
+
+
+async def read(ctx: context.RequestContext, member: objects.Admission) -> Record:
+    """Read a server's record from the store."""
+    item = await ctx.store.get(PREFIX + member.server_id.encode())
+    return Record(member.name) if item is None else msgspec.msgpack.decode(item.value, type=Record)
 
 
 class Senders:
@@ -57,6 +66,7 @@ class Senders:
 
     async def load(self, ctx: context.RequestContext) -> None:
         """Read the records, unless they are known. The caller holds `turn`."""
+        await former_prefixes.follow(ctx)
         if self._revisions is None:
             items = {
                 names.ServerId(item.key.removeprefix(PREFIX).decode()): item
@@ -71,9 +81,22 @@ class Senders:
         """
         if member.server_id in self.records:
             return msgspec.structs.replace(self.records[member.server_id], name=member.name)
-        earlier = (one for one in self.records.values() if one.name == member.name)
-        predecessor = max(earlier, key=lambda one: one.received, default=Record(member.name))
-        return Record(member.name, predecessor.cursors)
+        predecessor = self.newest_by_name().get(member.name, Record(member.name))
+        return Record(member.name, predecessor.cursors, arrived=predecessor.arrived)
+
+    def newest_by_name(self) -> dict[names.ServerName, Record]:
+        return {one.name: one for one in sorted(self.records.values(), key=lambda one: one.received)}
+
+    def _rescued(self, ctx: context.RequestContext, part: messages.Slice) -> messages.Cursors:
+        """Return how far an expelled server has delivered the run of a slice. Another server has that run if the
+        operator has copied the outbox of a dead machine to it.
+        """
+        numbers = (
+            record.cursors.get(part.template, {}).get(part.run, 0)
+            for server, record in self.records.items()
+            if server in ctx.state.content.trust.content.revoked
+        )
+        return {part.run: number} if (number := max(numbers, default=0)) else {}
 
     def outboxes(self, ctx: context.RequestContext, member: objects.Admission) -> dict[str, messages.Outbox]:
         keys, cursors = _space(ctx).server_keys, self.record(member).cursors
@@ -81,7 +104,7 @@ class Senders:
             template: messages.Outbox(
                 cursors.get(template, {}), keys.room(prefix), len(prefix) + messages.ID_BYTES
             )
-            for template in keys.templates.outbox
+            for template in keys.delivered
             for prefix in [upward_keys.prefix(template, member.site, member.name)]
         }
 
@@ -111,8 +134,13 @@ class Senders:
     async def _write_entries(
         self, ctx: context.RequestContext, member: objects.Admission, batch: messages.Batch
     ) -> None:
-        record, part, puts = self.record(member), batch.entries, []
+        before = record = self.record(member)
+        part, puts = batch.entries, []
         if part is not None and (outbox := self.outboxes(ctx, member).get(part.template)) is not None:
+            if part.run not in outbox.cursors:
+                outbox = msgspec.structs.replace(
+                    outbox, cursors={**outbox.cursors, **self._rescued(ctx, part)}
+                )
             accepted, cursors = receiving.accept(outbox, part)
             prefix = upward_keys.prefix(part.template, member.site, member.name)
             puts = [commands.put(prefix + position.id.encode(), value) for position, value in accepted]
@@ -120,8 +148,11 @@ class Senders:
                 _LOG.warning(
                     "a server no longer has some entries", server=member.name, before=accepted[0][0].id
                 )
-            record = msgspec.structs.replace(record, cursors={**record.cursors, part.template: cursors})
-        if puts or record.remaining != batch.remaining:
+            if accepted or part.run in cursors:
+                record = msgspec.structs.replace(record, cursors={**record.cursors, part.template: cursors})
+            if accepted:
+                record = msgspec.structs.replace(record, arrived=_arrived(ctx, record, prefix, len(accepted)))
+        if record != before or record.remaining != batch.remaining:
             record = msgspec.structs.replace(record, remaining=batch.remaining, received=ctx.clock.wall())
             await self._write(ctx, member.server_id, record, puts)
 
@@ -186,6 +217,19 @@ def _space(ctx: context.RequestContext) -> transactions.Keyspace:
     ctx.may_change()
     assert ctx.kv is not None, "the leader always has a keyspace"
     return ctx.kv
+
+
+def _arrived(
+    ctx: context.RequestContext, record: Record, prefix: bytes, entries: int
+) -> dict[bytes, arrivals.Arrivals]:
+    """Return a record's arrivals with further entries, and without those that were taken."""
+    stored, wall = _space(ctx).server_keys.stored, ctx.clock.wall()
+    left: dict[bytes, arrivals.Arrivals] = {
+        one: arrivals.remaining(record.arrived.get(one, ()), stored[one][0], record.received or wall)
+        for one in (*record.arrived, prefix)
+        if one in stored
+    }
+    return left | {prefix: arrivals.added(left.get(prefix, ()), entries, wall)}
 
 
 def _cost(values: Mapping[bytes, bytes]) -> int:

@@ -6,7 +6,6 @@ Invariants:
 - A receipt confirms only what the store has committed.
 """
 
-import contextlib
 import functools
 import socket
 
@@ -18,7 +17,7 @@ from coordinator.config import bandwidth, topology, upward_keys
 from coordinator.hop import link, streams
 from coordinator.hop.outbox import pipe
 from coordinator.host import logs
-from coordinator.mic.outbox import senders
+from coordinator.mic.outbox import failures, senders
 from coordinator.mic.request import context
 from coordinator.propagation import mirror
 from coordinator.propagation.outbox import messages, receiving
@@ -28,6 +27,7 @@ from coordinator.support import redaction
 from coordinator.trust import signing, statements
 
 ROOM_S = 20.0  # how soon a waiting server learns of room that other servers or a new document have made
+RETRY_S = 2.0
 SETTLE_S = 0.1  # between two receipts that only announce room
 
 _LOG = logs.Log("outbox")
@@ -42,13 +42,19 @@ class Service:
         self._line_free_at: dict[names.SiteName, float] = {}
 
     async def run(self) -> None:
-        """Load the servers' records, wait until the task is cancelled, and then end all sessions."""
-        table = self._ctx.component(senders.Senders)
+        """Load the records and follow the document until the task is cancelled, and then end all sessions."""
+        ctx, table = self._ctx, self._ctx.component(senders.Senders)
         try:
-            with contextlib.suppress(errors.TiercastError):  # the first session tries again
-                async with table.turn:
-                    await table.load(self._ctx)
-            await anyio.sleep_forever()
+            while True:
+                changed = ctx.notifier.next_change()
+                try:
+                    await ctx.component(failures.Failures).load(ctx)
+                    async with table.turn:
+                        await table.load(ctx)
+                except errors.TiercastError:
+                    await anyio.sleep(RETRY_S)
+                else:
+                    await changed.wait()
         finally:
             for scope in tuple(self._scopes):
                 scope.cancel()

@@ -12,7 +12,7 @@ import msgspec
 from coordinator import names
 from coordinator.apitypes import problems
 from coordinator.config import references
-from coordinator.mic.outbox import backlogs
+from coordinator.mic.outbox import backlogs, untaken
 from coordinator.mic.problems import of_roles
 from coordinator.mic.request import context, health
 from coordinator.mic.state import failover, job_table, machine_table, membership
@@ -22,7 +22,7 @@ from coordinator.propagation.protocol import messages, restarts
 from coordinator.support import backlog, conditions, group_states, machine_facts, wording
 
 STUCK_S = 900.0  # a change that takes longer is worth a look, even if it only waits for a download
-BACKLOG_S = 900.0  # a branch that returns after a day delivers its receipts in less
+BACKLOG_S = backlogs.PROBLEM_S
 CLOCK_S = 60.0  # maintenance windows and schedules are given in minutes
 REPORTED_CLOCK_S = 150.0  # from this difference on, a server reports its clock in its ack
 CERTIFICATE_S = 60 * 86400.0  # a server renews its certificate when six months remain
@@ -51,7 +51,7 @@ class Survey:
         for server, item in self._observed.asked.items():
             sites.setdefault(item.site, []).append(server)
         self.found = [problem for site, servers in sites.items() for problem in self._of_site(site, servers)]
-        self.found += (*self._of_jobs(), *self._of_groups())
+        self.found += (*self._of_jobs(), *self._of_groups(), *untaken.found_problems(ctx))
 
     def is_unknown(self, problem: _Problem) -> bool:
         """Return whether this observation cannot tell if an earlier problem has ended. A role that is starting again

@@ -18,7 +18,7 @@ from coordinator.mic.artifacts import usage
 from coordinator.mic.backup import export, losses
 from coordinator.mic.config import revision_traces
 from coordinator.mic.holds import verbs
-from coordinator.mic.outbox import backlogs
+from coordinator.mic.outbox import backlogs, untaken
 from coordinator.mic.problems import tracking
 from coordinator.mic.request import context, health, long_poll, other_names, server_requests
 from coordinator.mic.request import rollout as request_rollout
@@ -497,11 +497,20 @@ async def describe(
     if not isinstance(status, server_requests.Failure) and speaks >= operations.MACHINE.since:
         await machines.refresh(ctx, (server,), MACHINE_S)
     summary = msgspec.structs.replace(summary, machine=machines.last_known(ctx, server) or msgspec.UNSET)
-    outbox = backlogs.of_server(ctx, server) or msgspec.UNSET
+    in_store = untaken.of_server(ctx, name) or msgspec.UNSET
     if isinstance(status, server_requests.Failure):
         reason = f"the status request to the server failed: {status.code}"
+        outbox = backlogs.unconfirmed(ctx, server) or msgspec.UNSET
         return base.Described(
-            summary, address, boot=0, accepted="", parent="", nodes=(), reason=reason, outbox=outbox
+            summary,
+            address,
+            boot=0,
+            accepted="",
+            parent="",
+            nodes=(),
+            reason=reason,
+            outbox=outbox,
+            untaken=in_store,
         )
     nodes = msgspec.convert(msgspec.to_builtins(status.nodes), tuple[base.NodeView, ...])
     return base.Described(
@@ -512,7 +521,8 @@ async def describe(
         parent=status.parent,
         nodes=nodes and await _with_programs(ctx, server, nodes),
         reason="",
-        outbox=outbox,
+        outbox=backlogs.of_server(ctx, server) or msgspec.UNSET,
+        untaken=in_store,
     )
 
 

@@ -8,7 +8,7 @@ import pytest
 
 from coordinator import errors, limits
 from coordinator.config import model, upward_keys
-from coordinator.propagation.outbox import messages, receiving, records, sending, window
+from coordinator.propagation.outbox import arrivals, messages, receiving, records, sending, window
 from coordinator.support import backlog
 
 RUN = "0" * 16
@@ -118,3 +118,13 @@ def test_a_receipt_of_another_session_or_for_an_unsent_batch_is_rejected(change)
     first = messages.Receipt("n", "c", 0, (1, 1), {}, {})
     with pytest.raises(errors.ProtocolError):
         sending.Session("n", first).confirm(msgspec.structs.replace(first, **change), 0.0)
+
+
+def test_a_bounded_number_of_groups_tells_the_age_of_the_oldest_entry():
+    groups = []
+    for minute in range(600):
+        groups = arrivals.added(groups, 1, minute)
+    assert len(groups) == arrivals.GROUPS
+    for left in (600, 300, 1):
+        assert 0 <= 600 - left - arrivals.remaining(groups, left, 600)[0][0] <= 2 * 600 / arrivals.GROUPS
+    assert arrivals.remaining([], 2, 17.0) == [(17.0, 2)]

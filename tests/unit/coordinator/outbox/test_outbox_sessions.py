@@ -9,12 +9,14 @@ import msgspec
 import pytest
 
 from coordinator import errors, limits
-from coordinator.apitypes import base, kv
+from coordinator.apitypes import base, kv, servers
 from coordinator.config import model
 from coordinator.hop.outbox import pipe
-from coordinator.mic.outbox import backlogs, service
+from coordinator.mic.keyspace import transactions
+from coordinator.mic.outbox import backlogs, former_prefixes, service, untaken
 from coordinator.mic.problems import of_sites
 from coordinator.propagation.outbox import messages
+from coordinator.store import commands
 from coordinator.support import backlog, measurements
 from coordinator.trust import signing, statements
 from tests.support import mic_world, secret_world, shops
@@ -39,10 +41,10 @@ class Server:
         )
         return self.receipt
 
-    def signed(self, numbers=(), report=None, remaining=None, signer=""):
-        after = messages.Position(RUN, numbers[0] - 1 if numbers else 0)
+    def signed(self, numbers=(), report=None, remaining=None, signer="", template=SALES, run=RUN):
+        after = messages.Position(run, numbers[0] - 1 if numbers else 0)
         entries = (
-            messages.Slice(SALES, after, RUN, [(number, bytes(1000)) for number in numbers])
+            messages.Slice(template, after, run, [(number, bytes(1000)) for number in numbers])
             if numbers
             else None
         )
@@ -74,14 +76,19 @@ async def session(system, name):
             yield server
 
 
+async def list_outbox(system, template):
+    keys = model.Keys(report=(STATUS,), outbox=(template,))
+    document = msgspec.structs.replace(shops.document(80), schema=model.SOURCE_SCHEMA, keys=keys)
+    code, answer = await system.world.apply(system.at, document)
+    assert code == "", answer
+    system.obey()
+    await former_prefixes.follow(system.at.ctx)
+
+
 @contextlib.asynccontextmanager
 async def running():
     async with secret_world.running() as system:
-        keys = model.Keys(report=(STATUS,), outbox=(SALES,))
-        document = msgspec.structs.replace(shops.document(80), schema=model.SOURCE_SCHEMA, keys=keys)
-        code, answer = await system.world.apply(system.at, document)
-        assert code == "", answer
-        system.obey()
+        await list_outbox(system, SALES)
         yield system
 
 
@@ -159,3 +166,107 @@ async def test_consumers_never_hold_entries_of_one_server_together_and_a_lost_le
             "usage",
         ]
         assert not await stored(system, b"/kv/")
+
+
+async def consumer(system):
+    """Return a function that takes entries with a new lease, and returns their keys."""
+    lease = (await system.ask(base.Verb.KV_GRANT, kv.Grant(ttl_s=3600)))[1]["lease"]
+
+    async def take(**fields):
+        code, answer = await system.ask(base.Verb.KV_TAKE, kv.Take(prefix="sales/", lease=lease, **fields))
+        assert code == "", answer
+        taken = msgspec.convert(answer, kv.Taken)
+        await anyio.wait_all_tasks_blocked()
+        return [item.key for item in (taken.item, *taken.following) if item]
+
+    return take
+
+
+async def test_entries_from_before_a_change_of_the_prefix_are_delivered_and_taken_first():
+    by_site, later = "/kv/sales/{site}/{server}/", "1" * 16
+    async with running() as system:
+        await list_outbox(system, by_site)
+        async with session(system, "n2") as server:
+            take, other = await consumer(system), await consumer(system)
+            waiting = backlog.Backlog(3, by_template={SALES: 3})
+            await server.deliver(server.signed([1], remaining=waiting, template=by_site, run=later))
+            assert await take() == []
+            assert await server.deliver(server.signed([1, 2, 3])) == 3
+            await server.deliver(server.signed([1], template="/kv/never/{server}/"))
+        assert not await stored(system, b"/kv/never/")
+        old = await take(limit=2)
+        assert await other() == []
+        old += await take(processed=old, limit=2)
+        assert old == [f"/kv/sales/n2/{messages.Position(RUN, number).id}" for number in (1, 2, 3)]
+        assert await take(done=old[-1]) == [f"/kv/sales/north/n2/{messages.Position(later, 1).id}"]
+        assert (await system.ask(base.Verb.KV_PUT, kv.Put(key=old[0])))[0] == "not_allowed"
+        assert (await system.ask(base.Verb.KV_PUT, kv.Put(key="sales/n2")))[0] == ""
+
+
+async def test_the_entries_of_a_site_that_was_renamed_back_and_forth_are_merged_by_their_ids():
+    async with running() as system:
+        await list_outbox(system, "/kv/sales/{site}/{server}/")
+        sites = ("north", "north", "harbour", "north")
+        keys = [f"/kv/sales/{site}/n2/{messages.Position(RUN, n).id}" for n, site in enumerate(sites, 1)]
+        puts = tuple(commands.put(key.encode(), b"") for key in keys)
+        await system.at.ctx.kv.commit(transactions.Branches(success=puts), by_server=True)
+        take, batches = await consumer(system), [[]]
+        for _ in range(4):
+            batches.append(await take(processed=batches[-1], limit=10))
+        assert batches[1:] == [keys[:2], keys[2:3], keys[3:], []]
+
+
+async def test_a_failed_entry_holds_only_its_outbox_and_is_a_problem_until_it_is_deleted():
+    async with running() as system, session(system, "n2") as bad, session(system, "n3") as good:
+        for server in (bad, good):
+            await server.deliver(server.signed([1, 2]))
+        take = await consumer(system)
+        (failed,) = await take()
+        (first,) = await take(failed=failed, cause="code 3")
+        (second,) = await take(done=first)
+        assert [key.split("/")[3] for key in (failed, first, second)] == ["n2", "n3", "n3"]
+        assert await take(done=second) == [failed]
+        assert await take(failed=failed, cause="code 3", skip=[failed]) == []
+        (problem,) = untaken.found_problems(system.at.ctx)
+        assert problem.command == f"tiercast kv get {failed.removeprefix('/kv/')}"
+        assert problem.cause.startswith("code 3 (2 attempts)")
+        await system.ask(base.Verb.KV_DELETE, kv.Delete(key=failed))
+        await anyio.wait_all_tasks_blocked()
+        assert not list(untaken.found_problems(system.at.ctx))
+        assert (await take(skip=[failed]))[0] > failed
+        assert not await stored(system, b"/private/outbox/failures")
+
+
+async def test_an_entry_counts_from_its_arrival_until_it_is_taken(monkeypatch):
+    async with running() as system, session(system, "n2") as server:
+        ctx, take = system.at.ctx, await consumer(system)
+        await server.deliver(server.signed([1, 2]))
+        later = ctx.clock.wall() + backlogs.PROBLEM_S + 1
+        monkeypatch.setattr(ctx.clock, "wall", lambda: later)
+        await server.deliver(server.signed([3]))
+        waiting = untaken.of_server(ctx, "n2")
+        assert (waiting.entries, waiting.size_bytes, waiting.age_s > backlogs.PROBLEM_S) == (3, 3000, True)
+        assert [one.id for one in untaken.found_problems(ctx)] == ["outbox/untaken/sales/{server}/"]
+        entries, *_others = untaken.metrics(ctx)
+        assert entries == measurements.labelled(
+            "site_outbox_untaken_entries", entries.help, [({"site": "north"}, 3)]
+        )
+        await take(processed=await take(limit=2), limit=0)
+        assert untaken.of_server(ctx, "n2") == backlog.Backlog(1, 1000, 0.0)
+        assert not list(untaken.found_problems(ctx))
+
+
+async def test_a_server_that_has_never_sent_has_an_unknown_backlog_if_it_cannot_be_asked():
+    async with running() as system:
+        assert backlogs.unconfirmed(system.at.ctx, system.ids["n2"]) == backlog.Backlog(is_unknown=True)
+
+
+async def test_another_server_that_got_a_dead_machines_outbox_delivers_only_what_is_missing():
+    async with running() as system:
+        async with session(system, "n2") as dead:
+            await dead.deliver(dead.signed([1, 2]))
+        assert (await system.ask(base.Verb.EXPEL, servers.Expel(server="n2")))[0] == ""
+        async with session(system, "n3") as rescuer:
+            assert await rescuer.deliver(rescuer.signed([1])) == 2
+            assert await rescuer.deliver(rescuer.signed([3])) == 3
+        assert list(await stored(system, b"/kv/sales/n3/")) == [messages.Position(RUN, 3).id.encode()]
