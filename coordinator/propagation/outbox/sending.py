@@ -3,11 +3,11 @@
 Invariant: whatever a receipt does not confirm is sent again, from the position in that receipt.
 """
 
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from typing import NamedTuple
 
 from coordinator import errors
-from coordinator.propagation.outbox import messages, records
+from coordinator.propagation.outbox import messages, receiving, records
 from coordinator.support import backlog
 
 BATCHES_IN_FLIGHT = 3
@@ -33,6 +33,23 @@ class _Flight(NamedTuple):
     report: tuple[str, Reported] | None = None
 
 
+def delivered(known: messages.Cursors, stored: messages.Cursors, on_disk: Container[str]) -> dict[str, int]:
+    """Return how far each run has been delivered, given what the server has `known` and what the store now has.
+
+    Both list the runs in the order of their delivery, and the store lists only the newest `receiving.RUNS_KEPT`. A run
+    that the store lacks counts as delivered only if the server has seen it delivered before the runs that the store
+    lists. Any other run was lost in a restore, or has never been sent, like one that was copied from another disk.
+    """
+    forgotten: dict[str, int] = {}
+    if len(stored) >= receiving.RUNS_KEPT:
+        for run, number in known.items():
+            if run in stored:
+                return forgotten | dict(stored)
+            if run in on_disk:
+                forgotten[run] = number
+    return dict(stored)
+
+
 class Session:
     """The server's side of a session. `receipt` is the newest receipt."""
 
@@ -55,8 +72,8 @@ class Session:
     def may_send(self) -> bool:
         return len(self._flights) < BATCHES_IN_FLIGHT
 
-    def position(self, template: str, delivered: messages.Position) -> messages.Position:
-        """Return the last entry of an outbox that is delivered or in flight."""
+    def position(self, template: str, delivered: messages.Position = messages.START) -> messages.Position:
+        """Return the last entry of an outbox that is in flight, or `delivered` if that is later."""
         return max([delivered, *(one.last for one in self._flights.values() if one.template == template)])
 
     def slice(

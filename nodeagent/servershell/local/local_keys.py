@@ -68,7 +68,7 @@ class Reader:
                 hint="the keys come from the site relay or the coordinator; run `tiercast status` to check this server's connection",
             )
         keys, allowed = self._copy.keys(self._copy.span(*selection.bounds)), selection.allowed()
-        items = await _build(len(keys), lambda: tuple(map(_item, _entries(current, keys, allowed))))
+        items = await _build(len(keys), lambda: tuple(map(to_item, _entries(current, keys, allowed))))
         return kv.LocalKeys(
             generation=current.generation, revision=current.revision, age_s=self._age_s(current), items=items
         )
@@ -219,7 +219,7 @@ def _events(
     return tuple(
         kv.Event(
             type="delete" if entry is None else "put",
-            item=_item(entry or hash_tree.Entry(key, b"", 0, revision, 0)),
+            item=to_item(entry or hash_tree.Entry(key, b"", 0, revision, 0)),
         )
         for key, entry in changes
         if key.startswith(allowed)
@@ -237,7 +237,7 @@ def _name(key: bytes) -> str:
     return key[:200].decode(errors="backslashreplace")
 
 
-def _item(entry: hash_tree.Entry) -> kv.Item:
+def to_item(entry: hash_tree.Entry) -> kv.Item:
     try:
         key, value, encoding = entry.key.decode(), entry.value.decode(), ""
     except UnicodeDecodeError:

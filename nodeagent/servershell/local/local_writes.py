@@ -1,21 +1,28 @@
 """Accepts the reported keys and outbox entries of local programs, and has them delivered to the coordinator."""
 
 import base64
+import contextlib
+import functools
 from collections.abc import Callable, Mapping
 from typing import Literal
 
 import anyio
+import msgspec
 
 from coordinator import errors, limits
 from coordinator.apitypes import kv
 from coordinator.config import published_keys, topology, upward_keys
 from coordinator.hop import credentials, driver
 from coordinator.host import settings
+from coordinator.propagation.keys import hash_tree
 from coordinator.support import units, wording
 from nodeagent.servershell import core
-from nodeagent.servershell.outbox import spool, uplink
+from nodeagent.servershell.local import local_keys
+from nodeagent.servershell.outbox import log, spool, uplink
 
 Kind = Literal["put", "delete", "send"]
+ID_CHARACTERS = 200
+_NO_ORIGIN = log.Origin()
 
 
 class LocalWrites:
@@ -27,6 +34,7 @@ class LocalWrites:
         self._uplink = uplink.Uplink(self._spool, ground)
         self._reports: Mapping[bytes, str] = {}
         self._outboxes: Mapping[bytes, str] = {}
+        self._prefix: Callable[[str], bytes] = str.encode
         self.backlog = self._uplink.waiting
 
     async def run(self) -> None:
@@ -44,10 +52,9 @@ class LocalWrites:
             self._uplink.follow(None)
             return
         templates = upward_keys.of(expanded.document)
-        self._reports, self._outboxes = (
-            {upward_keys.prefix(template, place.site, admission.content.name): template for template in part}
-            for part in templates
-        )
+        self._prefix = functools.partial(upward_keys.prefix, site=place.site, server=admission.content.name)
+        self._reports, self._outboxes = ({self._prefix(one): one for one in part} for part in templates)
+        self._spool.listed = templates.outbox
         generation = max(shell.content.version.generation, shell.content.numbers.trust.generation)
         leader = max(shell.subscriber.freshness.order[:2], (generation, 0))
         self._uplink.follow(
@@ -63,7 +70,7 @@ class LocalWrites:
         )
 
     async def write(
-        self, kind: Kind, name: str, value: bytes, allowed: tuple[bytes, ...]
+        self, kind: Kind, name: str, value: bytes, allowed: tuple[bytes, ...], origin: log.Origin = _NO_ORIGIN
     ) -> tuple[kv.LocalWrite, Callable[[], bool]]:
         """Write to the server's disk. Return the result, and a function that says whether the coordinator has committed
         the write. `allowed` are the prefixes that the program may write.
@@ -76,13 +83,22 @@ class LocalWrites:
                 f"the value is too large: {len(value)} bytes (limit {units.written_size(limits.OUTBOX_ENTRY_BYTES)})"
             )
         key, stored = published_keys.absolute(name), self._spool
+        if origin.id and kind != "send":
+            raise errors.UsageError("only an outbox entry can have an ID")
+        if len(origin.id) > ID_CHARACTERS:
+            raise errors.UsageError(
+                f"the ID is too long: {len(origin.id)} characters (limit {ID_CHARACTERS})"
+            )
         if kind == "send":
             prefix = self._outbox_for(key)
-            template = self._outboxes[prefix]
+            listed = self._outboxes[prefix]
             _check_permission(prefix, allowed)
-            position = await stored.append(template, value)
-            result = kv.LocalWrite(key=prefix.decode() + position.id, id=position.id)
-            return result, lambda: stored.logs[template].delivered >= position
+            template, position, is_repeated = await stored.send(listed, value, origin)
+            prefix = prefix if template == listed else self._prefix(template)
+            result = kv.LocalWrite(
+                key=prefix.decode() + position.id, id=position.id, repeated=is_repeated and bool(origin.id)
+            )
+            return result, lambda: stored.logs[template].is_delivered(position)
         prefix = self._report_for(key)
         template = self._reports[prefix]
         _check_permission(key, allowed)
@@ -91,6 +107,37 @@ class LocalWrites:
         )
         result = kv.LocalWrite(key=key.decode(), deleted=int(existed and kind == "delete"))
         return result, lambda: template in stored.confirmed and stored.confirmed[template].version >= version
+
+    async def find(self, name: str, allowed: tuple[bytes, ...]) -> tuple[kv.LocalWrite, Callable[[], bool]]:
+        """Like `write`, for the key of an entry that is already stored. Raises `UsageError` if there is no such entry."""
+        _check_permission(key := published_keys.absolute(name), allowed)
+        await self._spool.load()
+        position = log.position_of(name.rpartition("/")[2])
+        for one in self._spool.logs.values():
+            if one.has_reached(position):
+                return kv.LocalWrite(key=name, id=position.id), functools.partial(one.is_delivered, position)
+        raise errors.UsageError(f"{upward_keys.shown(key)} is not an entry of this server")
+
+    async def read(self, selection: local_keys.Selection, published: local_keys.Reader) -> kv.LocalKeys:
+        """Return the selected keys among those that this server reports and those that are published to it. Raises the
+        errors of `Reader.read` and of `Spool`.
+        """
+        own = {prefix: template for prefix, template in self._reports.items() if selection.overlaps([prefix])}
+        if not own or not selection.overlaps(allowed := selection.allowed()):
+            return await published.read(selection)
+        found = kv.LocalKeys(generation=0, revision=0, age_s=0.0)
+        if not selection.key.startswith(tuple(own)):
+            with contextlib.suppress(errors.UsageError):  # none of the other keys is published
+                found = await published.read(selection)
+        await self._spool.load()
+        items = {key: item for item in found.items if not (key := _key(item)).startswith(tuple(own))}
+        first, end = selection.bounds
+        for prefix, template in own.items():
+            reported = self._spool.reports.get(template)
+            for name, value in reported.values.items() if reported else ():
+                if first <= (key := prefix + name) < end and key.startswith(allowed):
+                    items[key] = local_keys.to_item(hash_tree.Entry(key, value, 0, 0, 0))
+        return msgspec.structs.replace(found, items=tuple(items[key] for key in sorted(items)))
 
     async def wait(self, is_committed: Callable[[], bool], wait_s: float) -> bool:
         """Wait until the coordinator has committed a write, and return whether it has."""
@@ -137,6 +184,10 @@ def decoded(value: str, encoding: kv.Encoding) -> bytes:
         return base64.b64decode(value, validate=True) if encoding else value.encode()
     except ValueError:
         raise errors.UsageError(f"the value is not valid {encoding or 'UTF-8'}") from None
+
+
+def _key(item: kv.Item) -> bytes:
+    return base64.b64decode(item.key) if item.encoding else item.key.encode()
 
 
 def _check_permission(key: bytes, allowed: tuple[bytes, ...]) -> None:

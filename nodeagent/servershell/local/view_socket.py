@@ -30,6 +30,7 @@ from coordinator.config import published_keys
 from coordinator.host import logs, unix_socket
 from coordinator.support import redaction
 from nodeagent.servershell.local import local_keys, local_view, local_writes
+from nodeagent.servershell.outbox import log
 
 _LOG = logs.Log("window")
 SOCKET = "view"
@@ -64,6 +65,12 @@ class Asked(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The encoding of `value`."""
     wait_s: Annotated[float, msgspec.Meta(ge=0)] = 0.0
     """If set, a second response follows when the coordinator has committed the write, or after this time."""
+    id: str = ""
+    """The sender's own ID for an outbox entry. A `send` that repeats the ID appends nothing."""
+    request: str = ""
+    """Like `id`, but it is remembered only for a short time and not through a power cut, which makes it cheaper."""
+    stored: bool = False
+    """Whether `key` is that of an entry which is already stored, so that the request only waits for its commit."""
 
 
 class Refused(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -187,10 +194,12 @@ class Window:
                 async for changes in watch:
                     await _send(stream, changes)
 
-        if request.watch is None:
+        if request.watch is not None:
+            await _while_connected(stream, follow)
+        elif self._writes is None:
             await _send(stream, await keys.reader.read(selection))
         else:
-            await _while_connected(stream, follow)
+            await _send(stream, await self._writes.read(selection, keys.reader))
 
     async def _answer_write(self, stream: anyio.abc.SocketStream, request: Asked, uid: int | None) -> None:
         writes = self._writes
@@ -198,7 +207,11 @@ class Window:
             raise errors.UsageError("this socket cannot write the requested keys")
         value = local_writes.decoded(request.value, request.encoding)
         allowed = (b"",) if uid is None else self._keys.granted(uid)
-        written, is_committed = await writes.write(request.write, request.key, value, allowed)
+        if request.stored:
+            written, is_committed = await writes.find(request.key, allowed)
+        else:
+            origin = log.Origin(request.id, request.request)
+            written, is_committed = await writes.write(request.write, request.key, value, allowed, origin)
         await _send(stream, written)
 
         async def confirm() -> None:

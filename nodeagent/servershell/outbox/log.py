@@ -6,7 +6,8 @@ run. An ID is therefore not used twice, even if the disk was restored from an im
 Invariants:
 
 - `append` returns only after the entries are on disk.
-- A file is deleted only if a receipt has just confirmed all of its entries.
+- A file is deleted only if receipts have confirmed all of its entries.
+- Delivery is tracked for each run, so files that were copied from another disk are delivered too.
 - The entries of at most one file are in memory.
 """
 
@@ -16,21 +17,35 @@ import hashlib
 import os
 import pathlib
 import re
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
 
 import msgspec
 
 from coordinator import effects, limits
 from coordinator.host import disk, logs
-from coordinator.propagation.outbox import messages, records
+from coordinator.propagation.outbox import messages, records, sending
 from coordinator.support import backlog
+from nodeagent.servershell.outbox import sent_ids
 
 FILE_BYTES, FILE_ENTRIES = 1024 * 1024, 2000
 TEMPLATE, DELIVERED, DAMAGED = "prefix", "delivered", ".damaged"
+IDS, REQUESTS = "ids", "requests"
+IDS_KEPT = 50_000  # about 13 MiB of memory, and only if senders give IDs
+REQUESTS_KEPT = 5000  # a client repeats its request within a second after the server agent is back
 
 _LOG = logs.Log("outbox")
 _NAME = re.compile(rf"({messages.RUN_PATTERN})-(\d{{10}})")
 _LATEST_RUN_S = 0xF0000000  # a clock beyond the year 2097 must not make the names longer
+
+
+class Origin(NamedTuple):
+    """Identifies a `send`, so that a repetition is recognised. Either field may be empty."""
+
+    id: str = ""
+    """The sender's own ID for the entry."""
+    request: str = ""
+    """A client's random name for one call, which it repeats if the connection breaks."""
 
 
 class _File(msgspec.Struct):
@@ -60,9 +75,43 @@ class Log:
         self._run = ""
         self._cached: tuple[messages.Position, int, list[records.Entry]] = (messages.START, 0, [])
         self._load()
-        self.delivered = self._saved = _position((self._disk.read(DELIVERED) or b"").decode(errors="replace"))
-        """The last entry that is known to be in the store."""
-        self.pending = self.after(self.delivered)
+        self._saved = self._read_delivered()
+        self._delivered = self._saved
+        """For each run, the number of the last entry that is known to have entered the store."""
+        self.pending = self.after(messages.START)
+        self._ids = sent_ids.SentIds(self._disk, IDS, self.has_reached, kept=IDS_KEPT, is_durable=True)
+        self._requests = sent_ids.SentIds(
+            self._disk, REQUESTS, self.has_reached, kept=REQUESTS_KEPT, is_durable=False
+        )
+
+    def _read_delivered(self) -> dict[str, int]:
+        text = (self._disk.read(DELIVERED) or b"").decode(errors="replace")
+        if (
+            last := position_of(text)
+        ) != messages.START:  # release 0.5.0 stored one position, without a line break
+            return dict([*(file.last for file in self._files if file.last < last), last])
+        return dict(position for line in text.split() if (position := position_of(line)) != messages.START)
+
+    def has_reached(self, position: messages.Position) -> bool:
+        """Return whether the outbox has a file that ends with this entry or a later one of its run."""
+        return any(file.last.run == position.run and file.last >= position for file in tuple(self._files))
+
+    def is_delivered(self, position: messages.Position) -> bool:
+        """Return whether an entry is known to have entered the store. Unlike the other methods, this one never blocks."""
+        number = self._delivered.get(position.run)
+        if number is None:
+            return all(file.first.run != position.run for file in tuple(self._files))
+        return number >= position.number
+
+    @property
+    def newest_run(self) -> str:
+        return self._files[-1].first.run if self._files else ""
+
+    def find(self, origin: Origin, value: bytes) -> sent_ids.Earlier | None:
+        """Return the entry that an earlier `send` with the same origin has appended, if there is one."""
+        if origin.id:
+            return self._ids.find(origin.id, value)
+        return self._requests.find(origin.request, value) if origin.request else None
 
     @property
     def _used_bytes(self) -> int:
@@ -74,7 +123,7 @@ class Log:
         return self._used_bytes + limits.OUTBOX_ENTRY_BYTES + records.OVERHEAD_BYTES > limits.OUTBOX_BYTES
 
     def _load(self) -> None:
-        firsts = [first for name in self._disk.names() if (first := _position(name)) != messages.START]
+        firsts = [first for name in self._disk.names() if (first := position_of(name)) != messages.START]
         for first, following in zip(firsts, [*firsts[1:], messages.START], strict=False):
             status = (self._disk.root / first.id).stat()
             file = _File(first, first._replace(number=following.number - 1), status.st_size, status.st_mtime)
@@ -98,33 +147,44 @@ class Log:
             self._cached = file.first, file.size_bytes, entries
         return self._cached[2]
 
-    def append(self, values: Sequence[bytes]) -> list[messages.Position]:
-        """Append the leading values for which the outbox has room, and return their positions. Raises `OSError` on
-        failure.
+    def append(
+        self, values: Sequence[bytes], origins: Sequence[Origin] = (), after_run: str = ""
+    ) -> list[messages.Position]:
+        """Append the leading values for which the outbox has room, and return their positions, which are all later
+        than the run `after_run`. Raises `OSError` on failure.
         """
         wall, newest = self._clock.wall(), self._files[-1] if self._files else None
-        if newest is None or newest.first.run != self._run:
-            after_s = 0 if newest is None else int(newest.first.run[:8], 16)
+        if newest is None or newest.first.run != self._run or self._run < after_run:
+            after_s = int(max(self.newest_run, after_run)[:8] or "0", 16)
             self._run = f"{max(min(int(wall), _LATEST_RUN_S), after_s + 1):08x}{self._random.token(4)}"
             newest = None
         first = messages.Position(self._run, 1 if newest is None else newest.last.number + 1)
-        parts, used_bytes = [], self._used_bytes
+        entries, used_bytes = [], self._used_bytes
         for number, value in enumerate(values, first.number):
             used_bytes += len(value) + records.OVERHEAD_BYTES
             if used_bytes > limits.OUTBOX_BYTES:
                 break
-            parts.append(records.encode(self._run, records.Entry(number, wall, value)))
-        if not parts:
+            entries.append(records.Entry(number, wall, value))
+        if not entries:
             return []
         if newest is None or newest.size_bytes >= FILE_BYTES or newest.entries >= FILE_ENTRIES:
             newest = _File(first, first._replace(number=first.number - 1), 0, wall)
-        self._extend(newest, parts)
-        added = backlog.Backlog(len(parts), sum(map(len, values[: len(parts)])))
+        positions = [first._replace(number=entry.number) for entry in entries]
+        sent = list(zip(origins, values, positions, strict=False))
+        ids = self._ids.write([(origin.id, value, position) for origin, value, position in sent])
+        requests = self._requests.write(
+            [(origin.request, value, position) for origin, value, position in sent if not origin.id]
+        )
+        self._extend(newest, entries)
+        self._ids.keep(ids)
+        self._requests.keep(requests)
+        added = backlog.Backlog(len(entries), sum(map(len, values[: len(entries)])))
         self.pending = backlog.total([self.pending, added])
-        return [first._replace(number=first.number + index) for index in range(len(parts))]
+        return positions
 
-    def _extend(self, file: _File, parts: list[bytes]) -> None:
-        data, path = b"".join(parts), self._disk.root / file.first.id
+    def _extend(self, file: _File, entries: list[records.Entry]) -> None:
+        data = b"".join(records.encode(file.first.run, entry) for entry in entries)
+        path = self._disk.root / file.first.id
         try:
             if file.size_bytes:
                 self._write(file, data)
@@ -136,8 +196,10 @@ class Log:
             with contextlib.suppress(OSError):  # a rejected entry should not appear after a restart
                 os.truncate(path, file.size_bytes)
             raise
+        if self._cached[:2] == (file.first, file.size_bytes):
+            self._cached = file.first, file.size_bytes + len(data), self._cached[2] + entries
         file.size_bytes += len(data)
-        file.last = file.last._replace(number=file.last.number + len(parts))
+        file.last = file.last._replace(number=file.last.number + len(entries))
 
     def _write(self, file: _File, data: bytes) -> None:
         with (self._disk.root / file.first.id).open("r+b") as opened:
@@ -146,30 +208,36 @@ class Log:
             opened.flush()
             os.fdatasync(opened.fileno())
 
-    def _files_after(self, position: messages.Position) -> list[_File]:
-        return self._files[bisect.bisect_right(self._files, position, key=lambda file: file.last) :]
+    def _undelivered(self, position: messages.Position) -> Iterator[tuple[_File, int]]:
+        """Yield each file that has undelivered entries after `position`, with the number that precedes the first one."""
+        for file in self._files[bisect.bisect_right(self._files, position, key=lambda file: file.last) :]:
+            run = file.first.run
+            if (number := self._delivered.get(run, 0)) < file.last.number:
+                yield file, max(number, position.number if position.run == run else 0, file.first.number - 1)
 
     def read(self, position: messages.Position) -> tuple[str, list[records.Entry]]:
-        """Return the next entries after `position` that are in one file, with their run. Raises `OSError` on failure."""
-        for file in self._files_after(position):
-            entries, run = self._entries(file), file.first.run
-            skipped = position.number if position.run == run else 0
+        """Return the next undelivered entries after `position` that are in one file, with their run. Raises `OSError`
+        on failure.
+        """
+        for file, skipped in self._undelivered(position):
+            entries = self._entries(file)
             if following := entries[bisect.bisect_right(entries, skipped, key=lambda one: one.number) :]:
-                return run, following
+                return file.first.run, following
         return "", []
 
     def after(self, position: messages.Position) -> backlog.Backlog:
-        """Describe the entries after `position`. Raises `OSError` on failure."""
+        """Describe the undelivered entries after `position`. Raises `OSError` on failure."""
         run, entries = self.read(position)
         if not entries:
             return backlog.Backlog()
-        later = self._files_after(messages.Position(run, entries[-1].number))
-        return backlog.Backlog(
-            len(entries) + sum(file.entries for file in later),
-            sum(len(entry.value) for entry in entries)
-            + sum(max(0, file.size_bytes - file.entries * records.OVERHEAD_BYTES) for file in later),
-            round(max(0.0, self._clock.wall() - entries[0].written), 1),
-        )
+        count, size_bytes = len(entries), sum(len(entry.value) for entry in entries)
+        for file, skipped in self._undelivered(messages.Position(run, entries[-1].number)):
+            left = file.last.number - skipped
+            count += left
+            size_bytes += (
+                left * max(0, file.size_bytes - file.entries * records.OVERHEAD_BYTES) // max(1, file.entries)
+            )
+        return backlog.Backlog(count, size_bytes, round(max(0.0, self._clock.wall() - entries[0].written), 1))
 
     def damaged_files(self) -> int:
         return sum(1 for _ in self._disk.root.glob(f"*{DAMAGED}"))
@@ -178,35 +246,57 @@ class Log:
         """Record what the store holds, which after a restore is less than before, and delete the files whose time is
         up. Raises `OSError` on failure.
         """
-        runs, wall = {file.first.run for file in self._files} & cursors.keys(), self._clock.wall()
-        delivered = messages.Position(max(runs), cursors[max(runs)]) if runs else messages.START
-        if delivered != self.delivered:
-            for file in self._files_after(self.delivered):
-                if file.first <= delivered:
-                    file.touched = wall
-                    with contextlib.suppress(OSError):
-                        os.utime(self._disk.root / file.first.id, (wall, wall))
-            self.delivered = delivered
-        self.pending = self.after(delivered)
-        done = self._files[: len(self._files) - max(1, len(self._files_after(delivered)))]
-        kept_bytes = sum(file.size_bytes for file in done)
-        for file in done:
+        before, wall = self._delivered, self._clock.wall()
+        self._delivered = sending.delivered(before, cursors, {file.first.run for file in self._files})
+        for file in self._files:
+            run = file.first.run
+            if before.get(run, 0) < file.last.number and self._delivered.get(run, 0) >= file.first.number:
+                file.touched = wall
+                with contextlib.suppress(OSError):
+                    os.utime(self._disk.root / file.first.id, (wall, wall))
+        if before.keys() != self._delivered.keys():
+            self.save()  # the store forgets old runs, and then only this file says that they were delivered
+        self.pending = self.after(messages.START)
+        copies = self._copies()
+        kept_bytes = sum(file.size_bytes for file in copies)
+        for file in copies:
             if wall - file.touched < limits.OUTBOX_KEPT_S and kept_bytes <= limits.OUTBOX_KEPT_BYTES:
                 break
-            self._disk.remove(file.first.id)
-            kept_bytes -= self._files.pop(0).size_bytes
+            kept_bytes -= self._delete(file)
+
+    def _copies(self) -> list[_File]:
+        """Return the files whose entries were all delivered. The newest file always stays, so that IDs keep growing."""
+        return [
+            file for file in self._files[:-1] if self._delivered.get(file.first.run, 0) >= file.last.number
+        ]
+
+    def _delete(self, file: _File) -> int:
+        self._disk.remove(file.first.id)
+        self._files.remove(file)
+        return file.size_bytes
+
+    @property
+    def oldest_copy(self) -> float | None:
+        """When the oldest file that `delete_oldest_copy` can delete was delivered, as Unix time."""
+        return next((file.touched for file in self._copies()), None)
+
+    def delete_oldest_copy(self) -> None:
+        """Delete a file of delivered entries before its time is up. Raises `OSError` on failure."""
+        self._delete(self._copies()[0])
 
     def save(self) -> None:
-        """Store the last delivered position, so that the backlog is known after a restart. Delivery does not depend
-        on the stored position, so a failure is ignored.
+        """Store how far each run was delivered, so that the backlog is known after a restart. No entry is lost without
+        this file, so a failure is ignored.
         """
-        if self._saved != self.delivered:
+        if self._saved != self._delivered:
+            lines = (f"{messages.Position(*item).id}\n" for item in self._delivered.items())
             with contextlib.suppress(OSError):
-                self._disk.write(DELIVERED, self.delivered.id.encode())
-                self._saved = self.delivered
+                self._disk.write(DELIVERED, "".join(lines).encode())
+                self._saved = self._delivered
 
 
-def _position(text: str) -> messages.Position:
+def position_of(text: str) -> messages.Position:
+    """Parse an entry's ID. Any other text gives `START`."""
     found = _NAME.fullmatch(text)
     return messages.START if found is None else messages.Position(found[1], int(found[2]))
 

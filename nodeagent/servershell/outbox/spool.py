@@ -1,10 +1,12 @@
 """Holds a server's outboxes and reported keys, and runs their disk operations in a thread, one at a time."""
 
 import contextlib
+import errno
+import os
 import pathlib
 import zlib
 from collections.abc import Callable
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 import anyio
 import anyio.to_thread
@@ -18,17 +20,29 @@ from coordinator.support import redaction, units
 from nodeagent.servershell.outbox import log
 
 REPORTS = "reports"
+FREE_BYTES = (
+    4 * log.FILE_BYTES
+)  # below this, delivered entries give way; a failed write would begin a new run
 
 _LOG = logs.Log("outbox")
 _T = TypeVar("_T")
 
 
+class Appended(NamedTuple):
+    """Where an entry is. If `is_repeated`, an earlier `send` with the same origin has appended it."""
+
+    template: str
+    position: messages.Position
+    is_repeated: bool = False
+
+
+_Outcome = Appended | errors.TiercastError
+
+
 class _Write(msgspec.Struct):
     value: bytes
-    outcome: messages.Position | errors.TiercastError | None = None
-
-
-_Waiting = list[_Write]
+    origin: log.Origin
+    outcome: _Outcome | None = None
 
 
 class Spool:
@@ -37,6 +51,8 @@ class Spool:
     def __init__(self, root: pathlib.Path, clock: effects.Clock, random: effects.Random) -> None:
         self._root, self._clock, self._random = root, clock, random
         self.logs: dict[str, log.Log] = {}
+        self.listed: tuple[str, ...] = ()
+        """The outboxes of the document that the server runs. Any other log belongs to an earlier document."""
         self.reports: dict[str, sending.Reported] = {}
         self.confirmed: dict[str, sending.Reported] = {}
         """The state of the reported keys that the store is known to hold."""
@@ -44,7 +60,7 @@ class Spool:
         """Is set and replaced after each write and each receipt."""
         self._lock = anyio.Lock()
         self._is_loaded = False
-        self._waiting: dict[str, _Waiting] = {}
+        self._waiting: dict[str, list[_Write]] = {}
 
     def notify(self) -> None:
         self.changed.set()
@@ -91,42 +107,100 @@ class Spool:
             _LOG.error("the reported keys are damaged and must be written again")
         self._is_loaded = True
 
+    def _with_space(self, write: Callable[[], _T]) -> _T:
+        """Call a function that writes. While the disk is full, delete copies of delivered entries and try again."""
+        while self.logs and _free_bytes(self._root) < FREE_BYTES and self._delete_oldest_copy():
+            pass
+        while True:
+            try:
+                return write()
+            except OSError as error:
+                if error.errno not in {errno.ENOSPC, errno.EDQUOT} or not self._delete_oldest_copy():
+                    raise
+
+    def _delete_oldest_copy(self) -> bool:
+        times = {key: at for key, one in self.logs.items() if (at := one.oldest_copy) is not None}
+        if not times:
+            return False
+        template = min(times, key=times.__getitem__)
+        self.logs[template].delete_oldest_copy()
+        _LOG.warning(
+            "the disk is nearly full; deleted delivered entries that were kept for a restore",
+            outbox=upward_keys.shown(template),
+        )
+        return True
+
     async def append(self, template: str, value: bytes) -> messages.Position:
-        """Append an entry durably. Concurrent calls share one write. Raises `NoSpaceError` if the outbox is full, and
-        the errors of `use`.
+        """Like `send`, for an entry without an origin."""
+        return (await self.send(template, value, log.Origin())).position
+
+    async def send(self, template: str, value: bytes, origin: log.Origin) -> Appended:
+        """Append an entry durably, unless an earlier call with the same origin has. Concurrent calls share one write.
+
+        Raises `NoSpaceError` if the outbox is full, `ConflictError` if the earlier entry has another value, and the
+        errors of `use`.
         """
-        write = _Write(value)
+        write = _Write(value, origin)
         self._waiting.setdefault(template, []).append(write)
         with anyio.CancelScope(shield=True):  # other callers depend on this write
             async with self._lock:
                 while write.outcome is None:
                     await self._flush(template, self._waiting[template])
-        if isinstance(outcome := write.outcome, errors.TiercastError):
-            raise outcome
-        return outcome
+        if isinstance(write.outcome, errors.TiercastError):
+            raise write.outcome
+        assert write.outcome is not None
+        return write.outcome
 
-    async def _flush(self, template: str, waiting: _Waiting) -> None:
-        group, size_bytes = _Waiting(), 0
+    async def _flush(self, template: str, waiting: list[_Write]) -> None:
+        group, origins, size_bytes = list[_Write](), set[str](), 0
         while waiting and size_bytes < log.FILE_BYTES and len(group) < log.FILE_ENTRIES:
+            origin = waiting[0].origin.id or waiting[0].origin.request
+            if origin and origin in origins:  # a repetition must wait for the outcome of the first attempt
+                break
+            origins.add(origin)
             group.append(waiting.pop(0))
             size_bytes += len(group[-1].value)
+        failure: errors.TiercastError | None = None
+        try:
+            await self._in_thread(lambda: self._append(template, group))
+        except errors.TiercastError as error:
+            failure = error
+        for write in group:
+            write.outcome = write.outcome or failure or _full(template)
+        self.notify()
 
-        def write() -> list[messages.Position]:
+    def _append(self, template: str, group: list[_Write]) -> None:
+        """Set the outcome of each write for which the outbox has room. After a change of the prefix, the new entries
+        get later IDs than the old ones, and a repeated `send` is still recognised.
+        """
+        former = [one for key, one in self.logs.items() if key != template and key not in self.listed]
+        for write in group:
+            write.outcome = self._earlier(template, former, write)
+        new = [write for write in group if write.outcome is None]
+
+        def append() -> list[messages.Position]:
             if template not in self.logs:
                 self.logs = self.logs | {template: log.Log(self._root, template, self._clock, self._random)}
-            return self.logs[template].append([one.value for one in group])
+            after_run = max((one.newest_run for one in former), default="")
+            return self.logs[template].append(
+                [one.value for one in new], [one.origin for one in new], after_run
+            )
 
-        failure: errors.TiercastError = errors.NoSpaceError(
-            f"the outbox {upward_keys.shown(template)} is full (limit {units.written_size(limits.OUTBOX_BYTES)} of undelivered entries)",
-            hint="the entry was not stored; check that the server is online, and that `tiercast kv take` runs at the head office",
-        )
-        try:
-            positions = await self._in_thread(write)
-        except errors.TiercastError as error:
-            positions, failure = [], error
-        for index, one in enumerate(group):
-            one.outcome = positions[index] if index < len(positions) else failure
-        self.notify()
+        for write, position in zip(new, self._with_space(append) if new else (), strict=False):
+            write.outcome = Appended(template, position)
+
+    def _earlier(self, template: str, former: list[log.Log], write: _Write) -> _Outcome | None:
+        for one in (self.logs.get(template), *former):
+            if one is None or (earlier := one.find(write.origin, write.value)) is None:
+                continue
+            if earlier.has_same_value:
+                return Appended(one.template, earlier.position, is_repeated=True)
+            if one.template == template:
+                return errors.ConflictError(
+                    f"the ID {write.origin.id or write.origin.request!r} was already used for the entry {earlier.position.id}, which has another value",
+                    hint="the entry was not stored; give each entry its own ID, and repeat it with the same value",
+                )
+        return None
 
     async def report(self, template: str, name: bytes, value: bytes | None) -> tuple[int, bool]:
         """Set a reported key durably, or delete it if `value` is None. Return the version of the new state, and whether
@@ -151,9 +225,21 @@ class Spool:
             return self.reports[template].version, name in old.values
 
         with anyio.CancelScope(shield=True):
-            result = await self.use(write)
+            result = await self.use(lambda: self._with_space(write))
         self.notify()
         return result
+
+
+def _full(template: str) -> errors.NoSpaceError:
+    return errors.NoSpaceError(
+        f"the outbox {upward_keys.shown(template)} is full (limit {units.written_size(limits.OUTBOX_BYTES)} of undelivered entries)",
+        hint="the entry was not stored; check that the server is online, and that `tiercast kv take` runs at the head office",
+    )
+
+
+def _free_bytes(path: pathlib.Path) -> int:
+    status = os.statvfs(path)
+    return status.f_frsize * (status.f_bavail if os.geteuid() else status.f_bfree)
 
 
 def _checksum(values: messages.Values) -> int:

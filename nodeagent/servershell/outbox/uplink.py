@@ -185,7 +185,7 @@ class Uplink:
         if not session.may_send:
             return None
         stored, now, entries, report = self._spool, self._ground.clock.monotonic(), None, None
-        positions = {key: session.position(key, one.delivered) for key, one in stored.logs.items()}
+        positions = {key: session.position(key) for key in stored.logs}
         self._turn += 1
         for template in _rotated(list(positions), self._turn):
             after = positions[template]
@@ -209,7 +209,7 @@ class Uplink:
     def _backlog(self, positions: dict[str, messages.Position]) -> backlog.Backlog:
         parts = []
         for template, one in self._spool.logs.items():
-            part = one.after(positions.get(template, one.delivered))
+            part = one.after(positions.get(template, messages.START))
             cause = self._cause(template, part)[: limits.DETAIL_CHARACTERS] if part.entries else ""
             parts.append(
                 msgspec.structs.replace(
@@ -227,7 +227,7 @@ class Uplink:
             return self._problem
         outbox, name = self._receipt.outboxes.get(template), upward_keys.shown(template)
         if outbox is None:
-            return f"`keys.outbox` no longer lists {name}"
+            return f"`keys.outbox` does not list {name}"
         if not outbox.room.fits(
             min(limits.OUTBOX_ENTRY_BYTES, waiting.size_bytes + messages.LEAST_COST_BYTES)
         ):

@@ -5,8 +5,9 @@ import types
 import pytest
 
 from coordinator import errors
+from coordinator.apitypes import kv
 from coordinator.host import settings
-from nodeagent.servershell.local import local_writes
+from nodeagent.servershell.local import local_keys, local_writes
 from tests.support import mic_world
 
 pytestmark = pytest.mark.anyio
@@ -42,6 +43,28 @@ async def test_a_role_with_its_own_user_writes_only_under_its_prefixes(tmp_path,
     assert not settings.Layout(tmp_path).outbox.exists()
     written, _is_committed = await writes.write(kind, key, b"1", (granted,))
     assert written.key.startswith(granted.decode())
+
+
+async def test_a_program_reads_what_its_server_reports_instead_of_an_older_published_copy(tmp_path):
+    writes = server(tmp_path)
+    for name in ("door", "till"):
+        await writes.write("put", f"status/a1/{name}", b"open", EVERYTHING)
+
+    async def published(_selection):
+        items = tuple(
+            kv.Item(key=f"/kv/status/{name}", value="old") for name in ("a1/gone", "a1/till", "a2/till")
+        )
+        return kv.LocalKeys(generation=1, revision=7, age_s=0, items=items)
+
+    async def read(key, allowed=EVERYTHING, *, prefix=True):
+        found = await writes.read(
+            local_keys.Selection(key, prefix, lambda: allowed), types.SimpleNamespace(read=published)
+        )
+        return {item.key.removeprefix("/kv/status/"): item.value for item in found.items}
+
+    assert await read(b"/kv/status/") == {"a1/door": "open", "a1/till": "open", "a2/till": "old"}
+    assert await read(b"/kv/status/a1/till", prefix=False) == {"a1/till": "open"}
+    assert await read(b"/kv/status/a1/", (b"/kv/status/a1/d",)) == {"a1/door": "open"}
 
 
 @pytest.mark.parametrize("kind", ["send", "put"])

@@ -8,11 +8,12 @@ import anyio
 import pytest
 
 from coordinator import errors, limits
-from coordinator.propagation.outbox import messages, records
+from coordinator.host import disk
+from coordinator.propagation.outbox import messages, receiving, records
 from nodeagent.servershell.outbox import log, spool
 from tests.support import mic_world
 
-SALES = "/kv/sales/{server}/"
+SALES, LOGS = "/kv/sales/{server}/", "/kv/logs/{server}/"
 
 
 class Machine:
@@ -32,11 +33,11 @@ def machine(tmp_path):
 
 
 def undelivered(outbox):
-    position, values = outbox.delivered, []
+    position, values = messages.START, []
     while (found := outbox.read(position))[1]:
         values += (entry.value for entry in found[1])
         position = messages.Position(found[0], found[1][-1].number)
-    assert outbox.after(outbox.delivered).entries == len(values)
+    assert outbox.after(messages.START).entries == len(values)
     return values
 
 
@@ -151,6 +152,135 @@ def test_an_outbox_counts_as_full_until_it_has_room_for_any_entry(machine, monke
     assert (outbox.is_full, machine.open().is_full) == (True, True)
     outbox.confirm(dict([first]))
     assert not outbox.is_full
+
+
+def deliver(outbox, cursors):
+    """Deliver everything to a store that has these cursors. Return the new entries and the new cursors."""
+    values = []
+    outbox.confirm(cursors)
+    while (found := outbox.read(messages.START))[1]:
+        part = messages.Slice(SALES, messages.START, found[0], [(one.number, one.value) for one in found[1]])
+        accepted, cursors = receiving.accept(messages.Outbox(cursors, messages.Room(10**9), 40), part)
+        values += (value for _position, value in accepted)
+        outbox.confirm(cursors)
+    return values, cursors
+
+
+@pytest.mark.parametrize("restarts", [1, receiving.RUNS_KEPT + 3])
+def test_entries_copied_from_a_dead_machine_are_delivered_once_after_its_replacement_has_sent(
+    machine, tmp_path, monkeypatch, restarts
+):
+    monkeypatch.setattr(limits, "OUTBOX_KEPT_S", 0)
+    cursors = {}
+    for _ in range(restarts):
+        (outbox := machine.open()).append([b"delivered"])
+        _values, cursors = deliver(outbox, cursors)
+    outbox.append([b"same run"])
+    machine.open().append([b"later run"])
+    old, machine.root = machine.root, tmp_path / "replacement"
+    machine.clock.wall = lambda: 4e9
+    (outbox := machine.open()).append([b"new"])
+    _values, cursors = deliver(outbox, cursors)
+    outbox.append([b"not yet delivered"])
+    shutil.copytree(old, machine.root, dirs_exist_ok=True)
+    values, cursors = deliver(machine.open(), cursors)
+    assert values == [b"same run", b"later run", b"not yet delivered"]
+    assert deliver(machine.open(), cursors)[0] == []
+
+
+def test_runs_that_the_store_has_forgotten_are_not_sent_again_but_those_that_a_restore_has_lost_are(machine):
+    cursors, backups = {}, []
+    for number in range(receiving.RUNS_KEPT + 5):
+        (outbox := machine.open()).append([b"%d" % number])
+        values, cursors = deliver(outbox, cursors)
+        assert values == [b"%d" % number]
+        backups.append(cursors)
+    assert deliver(machine.open(), backups[-3])[0] == [b"%d" % (number - 1), b"%d" % number]
+
+
+def test_the_single_position_of_an_earlier_release_covers_all_earlier_runs(machine):
+    machine.open().append([b"first run"])
+    position, _later = machine.open().append([b"delivered", b"waiting"])
+    (machine.files()[0].parent / log.DELIVERED).write_text(position.id)
+    assert undelivered(machine.open()) == [b"waiting"]
+
+
+@pytest.mark.anyio
+async def test_copies_of_delivered_entries_give_way_on_a_full_disk_and_undelivered_entries_do_not(
+    machine, monkeypatch
+):
+    monkeypatch.setattr(log, "FILE_ENTRIES", 1)
+    write = disk.DirectoryDisk.write
+
+    def write_to_small_disk(self, name, data):
+        if len(machine.files()) >= 4:
+            raise OSError(errno.ENOSPC, "full")
+        write(self, name, data)
+
+    monkeypatch.setattr(disk.DirectoryDisk, "write", write_to_small_disk)
+    stored = spool.Spool(machine.root, machine.clock, machine.random)
+    positions = [await stored.append(SALES, b"%d" % number) for number in range(4)]
+    stored.logs[SALES].confirm(dict([positions[1]]))
+    await stored.append(LOGS, b"another outbox")
+    await stored.append(SALES, b"4")
+    with pytest.raises(errors.NoSpaceError):
+        await stored.append(SALES, b"5")
+    assert undelivered(stored.logs[SALES]) == [b"2", b"3", b"4"]
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize("origin", [log.Origin(id="sale-1"), log.Origin(request="abc")])
+async def test_a_repeated_send_appends_nothing_even_after_a_restart_and_a_change_of_the_prefix(
+    machine, origin
+):
+    stored, results = spool.Spool(machine.root, machine.clock, machine.random), []
+
+    async def send():
+        results.append(await stored.send(SALES, b"sale", origin))
+
+    async with anyio.create_task_group() as tasks:
+        for _ in range(3):
+            tasks.start_soon(send)
+    stored = spool.Spool(machine.root, machine.clock, machine.random)
+    await send()
+    results.append(await stored.send(LOGS, b"sale", origin))
+    assert sorted(results) == [results[0]._replace(is_repeated=index > 0) for index in range(5)]
+    with pytest.raises(errors.ConflictError):
+        await stored.send(SALES, b"another sale", origin)
+    assert undelivered(stored.logs[SALES]) == [b"sale"]
+    stored.listed = (SALES, LOGS)
+    assert not (await stored.send(LOGS, b"sale", origin)).is_repeated
+
+
+def test_an_id_whose_entry_a_crash_has_lost_can_be_used_again(machine):
+    outbox = machine.open()
+    (kept,) = outbox.append([b"kept"], [log.Origin("1")])
+    (file,) = machine.files()
+    before = file.read_bytes()
+    outbox.append([b"lost", b"lost too"], [log.Origin("2"), log.Origin("3")])
+    file.write_bytes(before)
+    machine.open().append([b"later"], [log.Origin("4")])
+    outbox = machine.open()
+    assert [bool(outbox.find(log.Origin(one), b"")) for one in "1234"] == [True, False, False, True]
+    assert outbox.find(log.Origin("1"), b"kept") == (kept, True)
+
+
+def test_only_the_newest_ids_are_kept(machine, monkeypatch):
+    monkeypatch.setattr(log, "IDS_KEPT", 3)
+    outbox = machine.open()
+    for number in range(8):
+        outbox.append([b""], [log.Origin(str(number))])
+    for one in (outbox, machine.open()):
+        assert [number for number in range(8) if one.find(log.Origin(str(number)), b"")] == [5, 6, 7]
+
+
+@pytest.mark.anyio
+async def test_ids_grow_across_changes_of_the_prefix(machine):
+    stored, positions = spool.Spool(machine.root, machine.clock, machine.random), []
+    for template in (SALES, LOGS, SALES, LOGS):
+        stored.listed = (template,)
+        positions += [await stored.append(template, b"") for _ in range(2)]
+    assert positions == sorted(set(positions))
 
 
 @pytest.mark.anyio

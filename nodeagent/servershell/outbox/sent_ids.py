@@ -1,0 +1,108 @@
+"""Remembers which entry each recent ID of a sender has produced, so that a repeated `send` appends nothing.
+
+A record is written before its entry, so no entry exists without its record. A crash or a failed write can leave
+records without entries, but only at the end of the file, where they are ignored and later overwritten.
+"""
+
+import collections
+import hashlib
+import os
+import struct
+import zlib
+from collections.abc import Callable, Sequence
+from typing import NamedTuple
+
+from coordinator.host import disk
+from coordinator.propagation.outbox import messages
+
+_ID_BYTES, _CHECKSUM_BYTES = 16, 4
+_FIELDS = struct.Struct(
+    f">{_ID_BYTES}s8s8sQ"
+)  # the digests of the ID and the value, and the entry's position
+_RECORD_BYTES = _FIELDS.size + _CHECKSUM_BYTES
+
+
+class Earlier(NamedTuple):
+    """The entry that an ID has produced."""
+
+    position: messages.Position
+    has_same_value: bool
+
+
+class SentIds:
+    """One file of IDs. The methods block, and raise `OSError` on failure."""
+
+    def __init__(
+        self,
+        folder: disk.DirectoryDisk,
+        name: str,
+        exists: Callable[[messages.Position], bool],
+        *,
+        kept: int,
+        is_durable: bool,
+    ) -> None:
+        """Read the newest `kept` IDs. `exists` says whether the outbox has got as far as a position. Unless
+        `is_durable`, the IDs outlast the process, but not a power cut.
+        """
+        self._folder, self._name, self._kept, self._is_durable = folder, name, kept, is_durable
+        self._records: collections.OrderedDict[bytes, bytes] = collections.OrderedDict()
+        data = folder.read(name) or b""
+        end = len(data) - len(data) % _RECORD_BYTES
+        while end and not (_is_intact(last := data[end - _RECORD_BYTES : end]) and exists(_position(last))):
+            end -= _RECORD_BYTES
+        self._size_bytes = max(0, end - kept * _RECORD_BYTES)
+        self.keep([data[at : at + _RECORD_BYTES] for at in range(self._size_bytes, end, _RECORD_BYTES)])
+
+    def find(self, sender_id: str, value: bytes) -> Earlier | None:
+        record = self._records.get(_digest(sender_id.encode()))
+        return (
+            None
+            if record is None
+            else Earlier(_position(record), _FIELDS.unpack_from(record)[1] == _digest(value)[:8])
+        )
+
+    def write(self, entries: Sequence[tuple[str, bytes, messages.Position]]) -> list[bytes]:
+        """Write the IDs of entries that are about to be appended. Pass the result to `keep` once they have been."""
+        records = [_record(*entry) for entry in entries if entry[0]]
+        if not records:
+            return []
+        if not self._size_bytes or self._size_bytes >= 2 * self._kept * _RECORD_BYTES:
+            self._folder.write(self._name, b"".join(self._records.values()))
+            self._size_bytes = len(self._records) * _RECORD_BYTES
+        with (self._folder.root / self._name).open("r+b") as file:
+            file.seek(self._size_bytes)
+            file.write(b"".join(records))
+            file.flush()
+            if self._is_durable:
+                os.fdatasync(file.fileno())
+        return records
+
+    def keep(self, records: Sequence[bytes]) -> None:
+        self._size_bytes += len(records) * _RECORD_BYTES
+        self._records.update((record[:_ID_BYTES], record) for record in records if _is_intact(record))
+        while len(self._records) > self._kept:
+            self._records.popitem(last=False)
+
+
+def _digest(data: bytes) -> bytes:
+    return hashlib.sha256(data).digest()[:_ID_BYTES]
+
+
+def _checksum(fields: bytes) -> bytes:
+    return zlib.crc32(fields).to_bytes(_CHECKSUM_BYTES, "big")
+
+
+def _record(sender_id: str, value: bytes, position: messages.Position) -> bytes:
+    fields = _FIELDS.pack(
+        _digest(sender_id.encode()), _digest(value), bytes.fromhex(position.run), position.number
+    )
+    return fields + _checksum(fields)
+
+
+def _is_intact(record: bytes) -> bool:
+    return _checksum(record[: _FIELDS.size]) == record[_FIELDS.size :]
+
+
+def _position(record: bytes) -> messages.Position:
+    _id, _value, run, number = _FIELDS.unpack_from(record)
+    return messages.Position(run.hex(), number)
