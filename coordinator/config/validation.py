@@ -67,6 +67,7 @@ _RULES: tuple[_Rule, ...] = (
     site_bandwidth.valid,
     site_heartbeats.valid,
     key_prefixes.distinct,
+    key_prefixes.matched,
 )
 _LOCAL: frozenset[_Rule] = frozenset(
     (

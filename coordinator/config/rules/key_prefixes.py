@@ -1,6 +1,6 @@
-"""Validates the prefixes of the keys that servers write."""
+"""Validates the prefixes of the keys that servers write, and of those that roles use."""
 
-from coordinator.config import findings, model, upward_keys
+from coordinator.config import findings, model, published_keys, references, upward_keys
 from coordinator.config.rules import rule_input
 
 
@@ -19,3 +19,24 @@ def distinct(scope: rule_input.Scope, collector: findings.Findings) -> None:
                     "begin each prefix with a name of its own, such as `status/` or `sales/`",
                 )
             earlier.append(template)
+
+
+def matched(scope: rule_input.Scope, collector: findings.Findings) -> None:
+    """Warn about a prefix in a role's `keys` under which its server neither gets nor writes any key (rule S18)."""
+    templates = upward_keys.of(scope.document).both
+    for placed in (one for kind in references.PROGRAMS for one in scope.expanded.by_type.get(kind, ())):
+        listed = placed.params.get("keys")
+        if not (isinstance(listed, list | tuple) and placed.site and placed.server):
+            continue
+        usable = published_keys.of_site(scope.document, placed.site)
+        usable += tuple(upward_keys.prefix(one, placed.site, placed.server) for one in templates)
+        for index, prefix in enumerate(listed):
+            if isinstance(prefix, str) and not published_keys.common(
+                (published_keys.absolute(prefix),), usable
+            ):
+                collector.warn(
+                    "S18",
+                    rule_input.written_at(scope, placed, "params", ("keys", index)),
+                    f"{prefix[:80]!r} matches no prefix of `keys.publish`, `keys.report` or `keys.outbox`",
+                    "correct the spelling, or add the prefix there; until then, the program cannot use these keys",
+                )

@@ -273,6 +273,17 @@ def test_a_type_unknown_here_is_a_warning_for_a_server_may_know_it() -> None:
     assert found.hint == "did you mean 'process'?"
 
 
+def test_a_prefix_in_the_keys_of_a_role_that_matches_nothing_is_a_warning() -> None:
+    keys = put("keys", {"publish": ["flags/{site}/"], "outbox": ["sales/{server}/"]})
+    till = role(
+        "till", "north.n1", type="job", params={"keys": ["flags/", "sale/", "sales/n1/", "flags/south/"]}
+    )
+    found = judge(many(put("schema", model.SOURCE_SCHEMA), keys, till))
+    assert [(one.rule, one.severity, findings.dotted(one.path)) for one in found if "keys" in one.path] == [
+        ("S18", "warning", f"roles.till.params.keys[{index}]") for index in (1, 3)
+    ]
+
+
 def test_a_site_of_mic_alone_needs_no_ic() -> None:
     def change(plain: Any) -> None:
         del (
