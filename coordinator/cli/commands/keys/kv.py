@@ -14,13 +14,20 @@ import msgspec
 from coordinator import errors, limits
 from coordinator.apitypes import kv as apitypes_kv
 from coordinator.cli import exits, options, session
-from coordinator.cli.commands.keys import kv_copy, kv_lock, kv_outbox, kv_programs, kv_published, kv_requests
+from coordinator.cli.commands.keys import (
+    kv_copy,
+    kv_listing,
+    kv_lock,
+    kv_outbox,
+    kv_programs,
+    kv_published,
+    kv_requests,
+)
 from coordinator.cli.output import printing
 from coordinator.client import api_client, key_requests
 from coordinator.host import command_group, yes_option
-from coordinator.support import decoding, redaction
+from coordinator.support import decoding, redaction, wording
 
-SHOWN_CHARACTERS = 60  # longest value shown in a table
 _PREFIX = click.option(
     "--prefix", is_flag=True, help="Treat KEY as a prefix, and act on all keys that start with it."
 )
@@ -69,8 +76,8 @@ def get(  # noqa: PLR0913 one for each option
     values. To read all keys, give --prefix without KEY. To save a value byte for byte, use `-o value > FILE`. If
     you read a single key that does not exist, the exit code is 1.
 
-    With --local, the command reads a published key from the local server's copy, and needs neither a token nor a
-    network connection.
+    With --local, the command reads a published key from the local server's copy, or a key that the server reports.
+    It needs neither a token nor a network connection.
     """
     console = session.current()
     if not key and not prefix:
@@ -83,39 +90,28 @@ def get(  # noqa: PLR0913 one for each option
     else:
         kv_published.reject_revision(rev)
         pages = iter([kv_published.page(socket, key, limit, prefix=prefix, keys_only=keys_only)])
-    result: list[apitypes_kv.Item] = []
-    bodies: list[bytes] = []
     reporters: dict[str, apitypes_kv.Reporter] = {}
-    for page, body in pages:
-        result += page.items
-        bodies.append(body)
-        reporters |= {one.server: one for one in page.reporters or ()}
-    kv_outbox.note_ages(console, list(reporters.values()))
+    sizes: list[int] = []
+
+    def noted() -> kv_listing.Pages:
+        for page, body in pages:
+            reporters.update((one.server, one) for one in page.reporters or ())
+            sizes.append(len(page.items))
+            yield page, body
+
     if form in _STRUCTURED:
-        whole = msgspec.json.decode(bodies[0])
-        whole["items"] = [entry for body in bodies for entry in msgspec.json.decode(body)["items"]]
-        whole["more"] = msgspec.json.decode(bodies[-1])["more"]
-        whole |= {"reporters": list(reporters.values())} if reporters else {}
-        console.say(printing.structured(form, msgspec.json.encode(whole)) or "")
+        kv_listing.structured(console, noted(), form)
     elif form == "name" or keys_only:
-        console.say("\n".join(entry.name for entry in result)) if result else None
+        kv_listing.names(console, noted())
     elif form == "value" or (form == "plain" and not prefix):
-        for item in result:
-            console.data(item.data, alone=form == "value" and not prefix and not console.compatible)
+        kv_listing.values(console, noted(), alone=form == "value" and not prefix and not console.compatible)
     else:
-        console.say_coloured(
-            printing.table(("KEY", "VALUE", "REVISION", "VERSION", "LEASE"), [*map(_row, result)])
-        )
-    if not result and not prefix:
-        console.message(f"no such key: {key}")
+        kv_listing.table(console, noted())
+    kv_outbox.note_ages(console, list(reporters.values()))
+    if not any(sizes) and not prefix:
+        console.message(f"no such key: {wording.one_line(key)}")
         return exits.Exit.UNEXPECTED
     return exits.Exit.OK
-
-
-def _row(item: apitypes_kv.Item) -> tuple[str, ...]:
-    value = item.data.decode("utf-8", "backslashreplace")
-    cut = value if len(value) <= SHOWN_CHARACTERS else f"{value[:SHOWN_CHARACTERS]}… ({len(item.data)} bytes)"
-    return item.name, cut, str(item.mod_revision), str(item.version), str(item.lease or "")
 
 
 @kv.command()
@@ -301,7 +297,8 @@ def _branch(done: apitypes_kv.Done) -> Iterator[str]:
         else:
             yield f"get: {printing.count(len(response.items), 'key')}"
             yield from (
-                f"  {item.name} = {item.data.decode('utf-8', 'backslashreplace')}" for item in response.items
+                f"  {wording.one_line(item.name)} = {item.data.decode('utf-8', 'backslashreplace')}"
+                for item in response.items
             )
 
 
@@ -384,7 +381,7 @@ def _current(
 
 
 def _change(event: apitypes_kv.Event) -> str:
-    head = f"{event.item.mod_revision}  {event.type:<6}  {event.item.name}"
+    head = f"{event.item.mod_revision}  {event.type:<6}  {wording.one_line(event.item.name)}"
     return (
         head if event.type == "delete" else f"{head}  {event.item.data.decode('utf-8', 'backslashreplace')}"
     )

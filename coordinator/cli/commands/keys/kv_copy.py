@@ -19,10 +19,12 @@ from coordinator.apitypes import kv as apitypes_kv
 from coordinator.cli import exits, options, session
 from coordinator.cli.commands.keys import kv_requests
 from coordinator.cli.output import printing
-from coordinator.client import key_requests
+from coordinator.client import api_client, key_requests
 from coordinator.support import decoding, redaction, wording
 
-FILE_BYTES: Final = 2 * limits.KV_QUOTA_BYTES  # allows for base64 and the JSON around it
+FILE_BYTES: Final = (
+    6 * limits.KV_QUOTA_BYTES + 64 * limits.KV_KEYS
+)  # JSON writes a control character as six bytes
 AT_ONCE: Final = limits.KV_TXN_OPERATIONS // 2  # each key needs a condition and a put
 NAMED: Final = 10  # keys that are listed before an overwrite
 NAMED_BYTES: Final = 80  # longest part of a key that an error quotes
@@ -68,6 +70,8 @@ def export(prefix: str) -> int:
             console.raw(msgspec.json.encode(_line(key_requests.key_bytes(item), item.data)).decode() + "\n")
     skipped_note = f"; skipped {printing.count(leased, 'key')} attached to a lease" if leased else ""
     console.message(f"exported {printing.count(count, 'key')}{skipped_note}")
+    if count and prefix.startswith("/") and not prefix.encode().startswith(AREA):
+        console.message("these are system keys, which cannot be imported")
     return exits.Exit.OK
 
 
@@ -80,7 +84,7 @@ def import_(source: str, *, dry_run: bool, yes: bool) -> int:
     """Write the keys from a file that `tiercast kv export` created.
 
     The import asks for confirmation before it overwrites existing keys. Keys that are not in the file are not
-    changed.
+    changed. Outbox entries and reported keys are skipped, because only their servers write them.
     """
     console = session.current()
     if source == "-":
@@ -91,6 +95,7 @@ def import_(source: str, *, dry_run: bool, yes: bool) -> int:
                 pairs = _read(file)
         except OSError as error:
             raise errors.UsageError(f"cannot read {source}: {redaction.reason(error)}") from error
+    pairs = _without_server_keys(console, pairs)
     fresh, changed = _compare_with_store(console, pairs)
     same = len(pairs) - len(fresh) - len(changed)
     console.message(f"{len(fresh)} new, {len(changed)} to be overwritten, {same} unchanged")
@@ -125,11 +130,13 @@ def _read(source: BinaryIO) -> list[Pair]:
     """Parse a file that `tiercast kv export` wrote. If the file is invalid, raises `UsageError` with the number of
     the first invalid line.
     """
-    data = source.read(FILE_BYTES + 1)
-    if len(data) > FILE_BYTES:
-        raise errors.UsageError(f"the file to import is too large (limit {FILE_BYTES} bytes)")
+    data = bytearray()
+    while part := source.read(limits.KV_PAGE_BYTES):
+        data += part
+        if len(data) > FILE_BYTES:
+            raise errors.UsageError(f"the file to import is too large (limit {FILE_BYTES} bytes)")
     try:
-        text = decoding.document(data)
+        text = decoding.document(bytes(data))
     except decoding.NotTextError as error:
         raise errors.UsageError(f"the file to import is {error.message}", hint=error.hint) from None
     pairs_by_key: dict[bytes, Pair] = {}
@@ -189,7 +196,7 @@ def _absolute_key(name: bytes, number: int) -> bytes:
 
 
 def _name(key: bytes) -> str:
-    return key.decode("utf-8", "backslashreplace")
+    return wording.one_line(key.decode("utf-8", "backslashreplace"))
 
 
 # --- the system -------------------------------------------------------------------------------------------------------
@@ -208,6 +215,21 @@ def _batches(pairs: Iterable[Pair]) -> Iterator[tuple[Pair, ...]]:
         size += pair_bytes
     if batch:
         yield tuple(batch)
+
+
+def _without_server_keys(console: session.Session, pairs: Sequence[Pair]) -> list[Pair]:
+    """Leave out the keys that only servers write, and say so. An imported entry would be processed a second time."""
+    from coordinator.config import upward_keys  # noqa: PLC0415 the other commands do not need the document's model
+
+    usage = console.client().call(api_client.Ask(path=f"{key_requests.KV}/usage")).as_(apitypes_kv.Usage)
+    matcher = upward_keys.Matcher(usage.server_prefixes, usage.former_outboxes)
+    prefixes = [matcher.of(pair.key if pair.key.startswith(b"/") else AREA + pair.key) for pair in pairs]
+    if skipped := [prefix for prefix in prefixes if prefix]:
+        listed = wording.listing([upward_keys.shown(prefix) for prefix in sorted(set(skipped))])
+        console.message(
+            f"skipped {printing.count(len(skipped), 'key')} that only servers write, under {listed}"
+        )
+    return [pair for pair, prefix in zip(pairs, prefixes, strict=True) if not prefix]
 
 
 def _compare_with_store(console: session.Session, pairs: Sequence[Pair]) -> tuple[list[Pair], list[Pair]]:

@@ -1,0 +1,75 @@
+"""Prints the result of `tiercast kv get` page by page, so that the command's memory does not grow with the values."""
+
+from collections.abc import Iterable
+from typing import Any
+
+import msgspec
+
+from coordinator.apitypes import kv
+from coordinator.cli import session
+from coordinator.cli.output import printing
+from coordinator.support import wording
+
+SHOWN_CHARACTERS = 60  # longest value shown in a table
+
+Pages = Iterable[tuple[kv.Ranged, bytes]]
+"""The pages of a read, each with its raw response body."""
+
+
+def names(console: session.Session, pages: Pages) -> None:
+    for page, _body in pages:
+        if page.items:
+            console.say("\n".join(wording.one_line(item.name) for item in page.items))
+
+
+def values(console: session.Session, pages: Pages, *, alone: bool) -> None:
+    for page, _body in pages:
+        for item in page.items:
+            console.data(item.data, alone=alone)
+
+
+def table(console: session.Session, pages: Pages) -> None:
+    rows = [_row(item) for page, _body in pages for item in page.items]
+    console.say_coloured(printing.table(("KEY", "VALUE", "REVISION", "VERSION", "LEASE"), rows))
+
+
+def _row(item: kv.Item) -> tuple[str, ...]:
+    data = item.data
+    value = data.decode("utf-8", "backslashreplace")
+    cut = value if len(value) <= SHOWN_CHARACTERS else f"{value[:SHOWN_CHARACTERS]}… ({len(data)} bytes)"
+    return wording.one_line(item.name), cut, str(item.mod_revision), str(item.version), str(item.lease or "")
+
+
+def structured(console: session.Session, pages: Pages, form: str) -> None:
+    """Print all pages as one JSON or YAML object. The last item is held back, because its ending depends on what follows."""
+    head: dict[str, Any] = {}
+    tail: dict[str, Any] = {}
+    reporters: dict[str, kv.Reporter] = {}
+    held: list[object] = []
+    is_open = False
+    for page, body in pages:
+        fields = msgspec.json.decode(body, type=dict[str, Any])
+        position = list(fields).index("items")
+        head = head or dict(list(fields.items())[:position])
+        reporters |= {one.server: one for one in page.reporters or ()}
+        tail |= dict(list(fields.items())[position + 1 :]) | (
+            {"reporters": list(reporters.values())} if reporters else {}
+        )
+        *ready, last = [*held, *fields["items"]] or [None]
+        held = [] if last is None else [last]
+        if ready:
+            console.say(_part(form, {} if is_open else head, ready, None, is_open=is_open))
+            is_open = True
+    console.say(_part(form, {} if is_open else head, held, tail, is_open=is_open))
+
+
+def _part(
+    form: str, head: dict[str, Any], items: list[object], tail: dict[str, Any] | None, *, is_open: bool
+) -> str:
+    """Format some items. If `is_open`, the list has already begun. Without a `tail`, it continues."""
+    text = printing.structured(form, msgspec.json.encode({**head, "items": items, **(tail or {})})) or ""
+    if is_open:
+        text = text.partition("[\n" if form == "json" else "\n")[2]
+    if tail is None and form == "json":
+        text = text.removesuffix("\n  ]\n}") + ","
+    return text
