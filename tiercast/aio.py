@@ -18,7 +18,7 @@ from typing import Any, Concatenate, ParamSpec, TypeVar
 import msgspec
 
 from coordinator.apitypes import base, kv
-from coordinator.client import api_client, local_socket
+from coordinator.client import api_client, local_socket, taking
 from coordinator.client.portable import agent
 from coordinator.host import contexts
 from tiercast import client, entries, items, leases, local, operations, outcome, transactions, transport
@@ -180,6 +180,8 @@ class Client:
         *,
         follow: bool = False,
         ttl: float = 30.0,
+        batch: int = 1,
+        keep_going: bool = False,
     ) -> int:
         """The asyncio form of `tiercast.Client.take`. An entry is removed after `process` has been awaited.
 
@@ -188,7 +190,9 @@ class Client:
         thread = concurrent.futures.ThreadPoolExecutor(1, "tiercast handler")
         try:
             handle = functools.partial(_handle, process, thread)
-            return await entries.consume(self._api, prefix, handle, ttl, follow=follow)
+            return await entries.consume(
+                self._api, prefix, handle, ttl, taking.Manner(follow, batch, keep_going)
+            )
         finally:
             thread.shutdown(wait=False)
 
@@ -270,8 +274,16 @@ class Local:
     async def delete(self, key: str, *, wait: float = 0.0) -> kv.LocalWrite:
         return await local.write(_ASYNCIO, self.blocking.path, "delete", key, b"", wait)
 
-    async def send(self, prefix: str, value: str | bytes, *, wait: float = 0.0) -> kv.LocalWrite:
-        return await local.write(_ASYNCIO, self.blocking.path, "send", prefix, value, wait)
+    async def send(
+        self,
+        prefix: str,
+        value: str | bytes,
+        *,
+        wait: float = 0.0,
+        id: str | None = None,  # noqa: A002 as in the result
+        retry: float = agent.RESTART_S,
+    ) -> kv.LocalWrite:
+        return await local.send(agent.Sending(_ASYNCIO, self.blocking.path, wait, retry), prefix, value, id)
 
     async def watch(self, key: str, *, prefix: bool = False) -> AsyncIterator[kv.LocalChanges]:
         """Yield the current published keys and then their changes. This is the asyncio form of

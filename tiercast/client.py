@@ -107,14 +107,22 @@ class Client:
         *,
         follow: bool = False,
         ttl: float = 30.0,
+        batch: int = 1,
+        keep_going: bool = False,
     ) -> int:
         """Call `process` for each outbox entry under `prefix`, and remove the entry after the call has returned. If
         `process` raises an exception, the entry stays. Return the number of entries when none is left, or continue for
         ever with `follow`.
 
+        With `keep_going`, an exception is logged and holds up only that server's outbox. With `follow`, the entry is
+        tried again later; otherwise the first exception is raised at the end. With `batch`, up to that many entries are
+        claimed and removed together, which is much faster, but a crash can repeat all of them.
+
         Raises `UsageError` if `process` is a coroutine function or a generator, whose work this client cannot wait for.
         """
-        return entries.take(self._api, prefix, process, ttl, follow=follow)
+        return entries.take(
+            self._api, prefix, process, ttl, follow=follow, batch=batch, keep_going=keep_going
+        )
 
     # --- leases, locks and elections ----------------------------------------------------------------------------------
 

@@ -7,8 +7,10 @@ import concurrent.futures
 import contextlib
 import functools
 import inspect
+import logging
 import secrets
-from collections.abc import Awaitable, Callable
+import time
+from collections.abc import Awaitable, Callable, Sequence
 
 import msgspec
 
@@ -21,6 +23,11 @@ from tiercast import leases, transactions, transport
 LAST_REMOVAL_S = 5.0  # how long an interrupted consumer tries to remove the entry that it has finished
 _CANNOT_AWAIT = "the blocking client cannot wait for an asynchronous handler; no entry was removed for it"
 _USE_AIO = "use `await tiercast.aio.Client().take(...)`, or pass a plain function"
+_LOG = logging.getLogger("tiercast")
+
+
+class _UnfinishedError(errors.UsageError):
+    """The handler is of a kind that cannot finish an entry, so trying further entries is pointless."""
 
 
 class Entry(msgspec.Struct, frozen=True):
@@ -40,18 +47,25 @@ Handle = Callable[[Entry, Callable[[], None]], Awaitable[None]]
 def check_finished(result: object) -> None:
     """Raise `UsageError` if the result of a handler stands for work that has not been done."""
     if inspect.isgenerator(result) or inspect.isasyncgen(result):
-        raise errors.UsageError(
+        raise _UnfinishedError(
             "the handler of `take` is a generator, so calling it processes nothing; the entry was kept",
             hint="remove `yield` from the handler",
         )
     if inspect.isawaitable(result):
         if inspect.iscoroutine(result):
             result.close()
-        raise errors.UsageError(_CANNOT_AWAIT, hint=_USE_AIO)
+        raise _UnfinishedError(_CANNOT_AWAIT, hint=_USE_AIO)
 
 
-def take(
-    api: transport.Transport, prefix: str, process: Callable[[Entry], object], ttl_s: float, *, follow: bool
+def take(  # noqa: PLR0913 the options of `Client.take`
+    api: transport.Transport,
+    prefix: str,
+    process: Callable[[Entry], object],
+    ttl_s: float,
+    *,
+    follow: bool,
+    batch: int = 1,
+    keep_going: bool = False,
 ) -> int:
     """Implement `Client.take`."""
     if inspect.iscoroutinefunction(process):
@@ -64,15 +78,17 @@ def take(
         check_finished(result)
         finish()
 
-    return runtimes.run(consume(api, prefix, handle, ttl_s, follow=follow))
+    return runtimes.run(consume(api, prefix, handle, ttl_s, taking.Manner(follow, batch, keep_going)))
 
 
 async def consume(
-    api: transport.Transport, prefix: str, handle: Handle, ttl_s: float, *, follow: bool
+    api: transport.Transport, prefix: str, handle: Handle, ttl_s: float, manner: taking.Manner
 ) -> int:
     """Take entries through the runtime of `api`, and return their number."""
     transactions.check_key(prefix)
-    consumer, count = taking.Consumer(api, prefix, lambda: secrets.token_hex(16), follow=follow), 0
+    token, follow = functools.partial(secrets.token_hex, 16), manner.follow
+    consumer = taking.Consumer(api, prefix, token, follow=follow, batch=manner.batch, now=time.monotonic)
+    count, first_failure = 0, None
     lease: leases.Lease | None = None
     try:
         while not consumer.has_ended:
@@ -89,21 +105,51 @@ async def consume(
                     raise
                 await api.pause()
                 taken = kv.Taken()
-            if taken.item is not None and lease is not None and lease.alive:
-                entry = Entry(taken.id, taken.item.name, taken.item.data, lease)
-                await handle(entry, functools.partial(setattr, consumer, "done", entry.key))
-                count += 1
+            if taken.item is not None and lease is not None:
+                finished, failure = await _process(
+                    consumer, (taken.item, *taken.following), lease, handle, manner
+                )
+                count, first_failure = count + finished, first_failure or failure
     finally:
         if lease is not None:
             await _stop(api, consumer, lease)
+    if first_failure is not None:
+        raise first_failure
     return count
 
 
+async def _process(
+    consumer: taking.Consumer,
+    items: Sequence[kv.Item],
+    lease: leases.Lease,
+    handle: Handle,
+    manner: taking.Manner,
+) -> tuple[int, Exception | None]:
+    """Process entries until one fails or the claim is lost. Return the number of finished entries, and the failure."""
+    for count, item in enumerate(items):
+        if not lease.alive:
+            return count, None
+        key = item.name
+        try:
+            await handle(
+                Entry(key.rpartition("/")[2], key, item.data, lease), functools.partial(consumer.finish, key)
+            )
+        except Exception as error:
+            consumer.fail(
+                key, f"the handler raised {type(error).__name__}"
+            )  # its message may quote the entry
+            if not manner.keep_going or isinstance(error, _UnfinishedError):
+                raise
+            _LOG.exception("the handler has failed, so the entry %s holds up its outbox", key)
+            return count, error
+    return len(items), None
+
+
 async def _stop(api: transport.Transport, consumer: taking.Consumer, lease: leases.Lease) -> None:
-    """Remove an entry that was finished just before an interruption, and release the consumer's claim."""
+    """Report what the consumer has done just before it stops, and release its claim."""
     try:
-        if consumer.done:
+        if (request := consumer.last_request(lease.id)) is not None:
             with contextlib.suppress(errors.TiercastError):
-                await api.once(LAST_REMOVAL_S).send(consumer.request(lease.id, 0.0))
+                await api.once(LAST_REMOVAL_S).send(request)
     finally:
         await lease.end(api.runtime)

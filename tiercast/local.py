@@ -50,11 +50,22 @@ class Local:
         """Delete a key that this server reports. It returns like `put`."""
         return self._write("delete", key, b"", wait)
 
-    def send(self, prefix: str, value: str | bytes, *, wait: float = 0.0) -> kv.LocalWrite:
+    def send(
+        self,
+        prefix: str,
+        value: str | bytes,
+        *,
+        wait: float = 0.0,
+        id: str | None = None,  # noqa: A002 as in the result
+        retry: float = agent.RESTART_S,
+    ) -> kv.LocalWrite:
         """Append an entry to the outbox whose prefix begins with `prefix`. It returns like `put`, and the result has
         the entry's `id`. Raises `NoSpaceError` if the outbox is full.
+
+        A call that repeats the `id` of an earlier one appends nothing, and raises `ConflictError` if its value differs.
+        If the server agent is not running, the call waits up to `retry` seconds for it.
         """
-        return self._write("send", prefix, value, wait)
+        return runtimes.run(send(agent.Sending(runtimes.BLOCKING, self.path, wait, retry), prefix, value, id))
 
     def _write(self, kind: str, key: str, value: str | bytes, wait_s: float) -> kv.LocalWrite:
         return runtimes.run(write(runtimes.BLOCKING, self.path, kind, key, value, wait_s))
@@ -80,6 +91,14 @@ async def write(
     with local_socket.converting_errors():
         line = await agent.write(runtime, path, agent.write_request(kind, key, value, wait_s), wait_s)
     return msgspec.json.decode(line, type=kv.LocalWrite)
+
+
+async def send(
+    sending: agent.Sending, prefix: str, value: str | bytes, sender_id: str | None
+) -> kv.LocalWrite:
+    transactions.check_key(prefix)
+    with local_socket.converting_errors():
+        return msgspec.json.decode(await sending.send(prefix, value, sender_id), type=kv.LocalWrite)
 
 
 async def view(runtime: runtimes.Runtime, path: str, *, document: bool) -> dict[str, Any]:

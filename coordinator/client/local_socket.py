@@ -79,6 +79,15 @@ def write(place: str, kind: str, key: str, value: bytes, wait_s: float) -> kv.Lo
     return msgspec.json.decode(line, type=kv.LocalWrite)
 
 
+def send(place: str, prefix: str, value: bytes, wait_s: float, sender_id: str | None) -> kv.LocalWrite:
+    """Like `write`, for an outbox entry. The call waits through a restart of the server agent."""
+    with converting_errors():
+        line = runtimes.run(
+            agent.Sending(runtimes.BLOCKING, place, wait_s, agent.RESTART_S).send(prefix, value, sender_id)
+        )
+    return msgspec.json.decode(line, type=kv.LocalWrite)
+
+
 def watch(
     place: str, key: str, *, prefix: bool, on_outage: Callable[[str], None] = lambda _reason: None
 ) -> Iterator[kv.LocalChanges]:

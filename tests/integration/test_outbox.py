@@ -1,5 +1,6 @@
 """Reported keys and the outbox on real processes: a head office, and a branch with a relay and a second server."""
 
+import concurrent.futures
 import json
 import os
 import pathlib
@@ -136,6 +137,7 @@ def test_a_reported_key_reaches_the_store_and_only_its_server_writes_it(world, c
             write()
     with pytest.raises(tiercast.UsageError):
         local(world, "a1").put("status/north/a2/till", "closed")
+    assert at(world, "a2", "kv", "get", "status/north/a2/till").last == "open"
     assert local(world, "a2").put("status/north/a2/door", b"\xff", wait=120).committed
     assert local(world, "a2").delete("status/north/a2/none", wait=120).committed
     deleted = at(world, "a2", "kv", "del", "status/north/a2/till", "--wait", "-o", "json")
@@ -182,21 +184,64 @@ def test_entries_from_an_outage_and_a_power_cut_are_each_taken_once_and_in_order
     assert not client.get_prefix("sales/")
 
 
-def test_the_command_of_a_killed_consumer_does_not_keep_its_entry(world, client):
+def test_a_killed_consumer_leaves_no_process_and_does_not_keep_its_entry(world, client):
     sent, file = local(world, "a2").send("logs/", "held", wait=120), world.root / "consumer"
     consumer = world.begin(
-        "kv", "take", "logs/", "--ttl", "5s", "--", "sh", "-c", f"echo $$ > {file}; exec sleep 600 >&- 2>&-"
+        "kv",
+        "take",
+        "logs/",
+        "--ttl",
+        "5s",
+        "--",
+        "sh",
+        "-c",
+        f"exec >&- 2>&-; (env -i setsid sleep 600 & echo $$ $! > {file}); sleep 600",
     )
     town.until(lambda: file.exists() and file.read_text(), "the command", 120)
-    pid = int(file.read_text())
+    pids = list(map(int, file.read_text().split()))
     consumer.kill()
     world.ended(consumer, (), 0)
     taken = []
-    assert client.take("logs/", lambda entry: taken.append((entry.id, is_running(pid)))) == 1
+    assert client.take("logs/", lambda entry: taken.append((entry.id, any(map(is_running, pids))))) == 1
     assert taken == [(sent.id, False)]
 
 
-def test_a_backlog_is_shown_and_is_delivered_when_its_prefix_returns(world, client):
+def test_a_send_waits_through_a_restart_of_the_agent_and_its_own_id_prevents_a_second_entry(world, client):
+    first = at(world, "a2", "kv", "send", "logs/", "sale", "--id", "till-1").last
+    world.cut_power(["a2"])
+    with pytest.raises(tiercast.UnreachableError):
+        local(world, "a2").send("logs/", "never", retry=0)
+    with concurrent.futures.ThreadPoolExecutor() as pool:
+        repeated = pool.submit(local(world, "a2").send, "logs/", "sale", id="till-1", retry=120, wait=120)
+        world.start("a2")
+        assert (repeated.result().id, repeated.result().repeated, repeated.result().committed) == (
+            first,
+            True,
+            True,
+        )
+    at(world, "a2", "kv", "send", "logs/", "other", "--id", "till-1", code=exits.Exit.CONFLICT)
+    assert client.take("logs/", lambda _entry: None) == 1
+
+
+def test_a_bad_entry_holds_only_its_server(world, client):
+    for name, values in (("a1", ["bad", "held"]), ("a2", ["1", "2", "3"])):
+        assert [local(world, name).send("sales/", value, wait=120) for value in values][-1].committed
+    bad = client.get_prefix("sales/north/a1/")[0].key
+    book = ("--", "sh", "-c", 'entry=$(cat); [ "$entry" != bad ] || exit 7; echo "$entry"')
+    assert run(world, "kv", "take", "sales/", "--keep-going", *book, code=7).out.split() == ["1", "2", "3"]
+    run(world, "kv", "take", "sales/", "--follow", *book, code=7)
+    assert bad.removeprefix("/kv/") in run(world, "describe", "a1").out
+    for value in ("4", "5", "6"):
+        assert local(world, "a2").send("sales/", value, wait=120).committed
+    booked = []
+    with pytest.raises(ValueError, match="bad"):
+        client.take("sales/", lambda entry: booked.append(int(entry.data)), batch=2, keep_going=True)
+    assert booked == [4, 5, 6]
+    client.delete(bad)
+    assert run(world, "kv", "take", "sales/", *book).out.split() == ["held"]
+
+
+def test_an_offline_backlog_is_unknown_and_is_delivered_although_its_prefix_was_removed(world, client):
     world.cut_power(["hq"])
     sent = local(world, "a2").send("logs/", "late")
     world.cut_power(["a2"])
@@ -222,14 +267,10 @@ def test_a_backlog_is_shown_and_is_delivered_when_its_prefix_returns(world, clie
     assert "a2 is offline, and may hold" in str(world.run("plan", write_document(world, servers=["a1"])))
     assert "a2 is offline, and may hold" in world.run("server", "expel", "a2").talk
     world.start("a2")
-    town.until(lambda: (backlog(world, "a2") or {}).get("entries") == 1, "the backlog", 120)
-    assert "1 entry (4 B) undelivered" in run(world, "describe", "a2").out
-    assert "outbox_backlog_entries 1" in at(world, "a2", "server", "metrics").out
-    assert "a2 has not delivered 1 entry" in str(world.run("plan", write_document(world, servers=["a1"])))
-    assert "a2 has not delivered 1 entry" in world.run("server", "expel", "a2").talk
-    run(world, "apply", write_document(world), "--yes", "--wait", "none")
     town.until(lambda: client.get(sent.key), "the delivery", 120)
     town.until(lambda: not backlog(world, "a2").get("entries"), "the end of the backlog", 120)
+    assert "1 entry (4 B) in the store" in run(world, "describe", "a2").out
+    assert client.take("logs/", lambda _entry: None) == 1
 
 
 def test_entries_are_no_faster_than_the_sites_bandwidth(world):
@@ -255,4 +296,5 @@ def test_a_server_that_was_removed_while_offline_tells_its_backlog_before_it_lea
     )
     leaving = at(world, "a2", "server", "leave", code=exits.Exit.USAGE)
     assert "a2 has not delivered 1 entry" in str(leaving)
+    assert "outbox_backlog_entries 1" in at(world, "a2", "server", "metrics").out
     assert "a2 has not delivered 1 entry" in world.run("server", "expel", "a2").talk

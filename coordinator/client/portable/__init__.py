@@ -16,6 +16,7 @@ from typing import Any, NamedTuple, NoReturn
 
 from . import agent, runtimes
 from .exceptions import (
+    ConflictError,
     NoSpaceError,
     NotAllowedError,
     TiercastError,
@@ -27,7 +28,7 @@ from .exceptions import (
 
 __all__ = [
     "Local", "Item", "Event", "LocalWrite", "TiercastError", "NoSpaceError", "NotAllowedError", "TooLargeError",
-    "UnknownOutcomeError", "UnreachableError", "UsageError",
+    "ConflictError", "UnknownOutcomeError", "UnreachableError", "UsageError",
 ]  # fmt: skip
 
 
@@ -80,6 +81,7 @@ class LocalWrite(NamedTuple):
     id: str = ""
     deleted: int = 0
     committed: bool = False
+    repeated: bool = False
 
 
 class Local:
@@ -112,14 +114,24 @@ class Local:
         """Delete a key that this server reports."""
         return self._write("delete", key, b"", wait)
 
-    def send(self, prefix: str, value: str | bytes, *, wait: float = 0.0) -> LocalWrite:
-        """Append an entry to an outbox. Raises `NoSpaceError` if the outbox is full."""
-        return self._write("send", prefix, value, wait)
+    def send(
+        self,
+        prefix: str,
+        value: str | bytes,
+        *,
+        wait: float = 0.0,
+        id: str | None = None,  # noqa: A002 as in the result
+        retry: float = agent.RESTART_S,
+    ) -> LocalWrite:
+        """Append an entry to an outbox, unless an earlier call with the same `id` has. If the server agent is not running,
+        wait up to `retry` seconds for it. Raises `NoSpaceError` if the outbox is full.
+        """
+        sending = agent.Sending(runtimes.BLOCKING, self.path, wait, retry)
+        return _written(runtimes.run(sending.send(_key(prefix), value, id)))
 
     def _write(self, kind: str, key: str, value: str | bytes, wait_s: float) -> LocalWrite:
         request = agent.write_request(kind, _key(key), value, wait_s)
-        written = json.loads(runtimes.run(agent.write(runtimes.BLOCKING, self.path, request, wait_s)))
-        return LocalWrite(**{name: written[name] for name in LocalWrite._fields if name in written})
+        return _written(runtimes.run(agent.write(runtimes.BLOCKING, self.path, request, wait_s)))
 
     def view(self, *, document: bool = False) -> dict[str, Any]:
         """Return the configuration that this server has accepted, with the whole document if `document` is set."""
@@ -150,6 +162,11 @@ def _item(item: dict[str, Any]) -> Item:
     decode = base64.b64decode if item.get("encoding") else str.encode
     key = decode(item["key"]).decode("utf-8", "backslashreplace")
     return Item(key, decode(item.get("value", "")), *(item.get(name, 0) for name in Item._fields[2:]))
+
+
+def _written(line: bytes) -> LocalWrite:
+    written = json.loads(line)
+    return LocalWrite(**{name: written[name] for name in LocalWrite._fields if name in written})
 
 
 def _changes(line: bytes) -> LocalChanges:

@@ -7,14 +7,17 @@ from __future__ import annotations
 import base64
 import contextlib
 import json
+import os
 import socket
+import time
 from collections.abc import Callable, Iterator, Mapping
 
 from . import exceptions, runtimes
 
 RESPONSE_S = 30.0
 RETRY_S = 0.5
-_QUEUE_FULL_S = 0.01
+RESTART_S = 30.0  # how long `send` waits for a server agent that is not running
+_QUEUE_FULL_S, _RESEND_S = 0.01, 0.1
 _ERRORS = {kind.code: kind for kind in exceptions.TiercastError.__subclasses__()}
 
 
@@ -139,11 +142,70 @@ async def write(runtime: runtimes.Runtime, place: str, request: Mapping[str, obj
                 raise
             raise exceptions.UnknownOutcomeError(
                 f"the server agent has not confirmed the write: {error.message}",
-                hint="the write may have been stored; if you repeat it, an outbox entry may exist twice",
+                hint="the write may have been stored; if you repeat it, an outbox entry without its own ID may exist twice",
             ) from error
         with contextlib.suppress(exceptions.UnreachableError):  # the write is on disk in any case
             line = await exchange.line() if wait_s else line
     return line
+
+
+def _is_printable(text: object) -> bool:
+    return isinstance(text, str) and bool(text) and text.isprintable()
+
+
+class Sending:
+    """Appends one outbox entry, exactly once even if the server agent restarts during the call."""
+
+    def __init__(self, runtime: runtimes.Runtime, place: str, wait_s: float, retry_s: float) -> None:
+        self._runtime, self._place, self._wait_s, self._retry_s = runtime, place, wait_s, retry_s
+        self._wait_until = 0.0
+
+    async def send(self, prefix: str, value: str | bytes, sender_id: str | None = None) -> bytes:
+        """Return the last confirmation. Raises the errors of `write`, and `ConflictError` if `sender_id` was used for
+        another value.
+        """
+        if sender_id is not None and not (
+            isinstance(sender_id, str) and sender_id and sender_id.isprintable()
+        ):
+            raise exceptions.UsageError("the ID of an entry must be printable text, and must not be empty")
+        request = write_request("send", prefix, value, self._wait_s)
+        line = await self._append(
+            request, {"id": sender_id} if sender_id else {"request": os.urandom(16).hex()}
+        )
+        return await self._await_commit(line) if self._wait_s else line
+
+    async def _append(self, request: dict[str, object], origin: dict[str, object]) -> bytes:
+        """Repeat the request until the agent responds. The agent recognises a repetition by its `origin`."""
+        deadline, doubt = time.monotonic() + self._retry_s, None
+        while True:
+            self._wait_until = time.monotonic() + self._wait_s
+            try:
+                return await write(self._runtime, self._place, {**request, **origin}, self._wait_s)
+            except (exceptions.UnreachableError, exceptions.UnknownOutcomeError) as error:
+                doubt = error if isinstance(error, exceptions.UnknownOutcomeError) else doubt
+                has_server = os.access(os.path.dirname(self._place), os.F_OK)  # noqa: PTH120 the path is text
+                if time.monotonic() >= deadline or not has_server or (doubt and not origin):
+                    raise (doubt or error) from error.__cause__
+            except exceptions.TiercastError as error:
+                if doubt is not None:
+                    raise doubt from error
+                if "request" not in origin or not isinstance(error, exceptions.UsageError):
+                    raise
+                origin = {}  # an agent of release 0.5.0 rejects the field
+                continue
+            await self._runtime.sleep(_RESEND_S)
+
+    async def _await_commit(self, line: bytes) -> bytes:
+        """If the agent has stopped during the wait for the coordinator, continue that wait with the next agent."""
+        written = json.loads(line)
+        while not written["committed"] and (left_s := self._wait_until - time.monotonic()) > _RESEND_S:
+            await self._runtime.sleep(_RESEND_S)
+            request = {"write": "send", "key": written["key"], "stored": True, "wait_s": left_s}
+            with contextlib.suppress(exceptions.TiercastError):  # the entry is on disk in any case
+                written["committed"] = json.loads(await write(self._runtime, self._place, request, left_s))[
+                    "committed"
+                ]
+        return json.dumps(written).encode()
 
 
 class Watch:

@@ -20,6 +20,10 @@ class NotAllowedError(TiercastError):
     code = "not_allowed"
 
 
+class ConflictError(TiercastError):
+    code = "conflict"
+
+
 class UnreachableError(TiercastError):
     code = "unreachable"
 

@@ -225,7 +225,7 @@ def _ordinary_keys(key: str, queued: list[apitypes_kv.Item]) -> str:
     """Return an explanation if the lock is blocked by keys that have no lease and therefore never expire.
     Otherwise return an empty string.
     """
-    ordinary = [item.key for item in queued if not item.lease]
+    ordinary = [wording.one_line(item.name) for item in queued if not item.lease]
     if not ordinary:
         return ""
     return (
@@ -260,7 +260,7 @@ class Ran(NamedTuple):
     signals: list[int]
 
 
-def run(
+def run(  # noqa: PLR0913 those of `user_command.started`
     console: session.Session,
     lease: Lease,
     held: str,
@@ -268,13 +268,14 @@ def run(
     stdin: int | None = None,
     *,
     is_tied: bool = False,
+    mark: int = 0,
 ) -> Ran:
     """Run the user's command while the lease lasts. Raises `ConflictError` if the command had to be stopped. `held`
-    names what the lease protects. If `is_tied`, the command is killed when this process is.
+    names what the lease protects. For `is_tied` and `mark`, see `user_command.started`.
     """
     with (
         user_command.started(
-            kv_programs.program(), {**console.environment, **variables}, stdin, is_tied=is_tied
+            kv_programs.program(), {**console.environment, **variables}, stdin, is_tied=is_tied, mark=mark
         ) as command,
         kv_programs.passing_signals(command, terminal=console.terminal) as signals,
     ):

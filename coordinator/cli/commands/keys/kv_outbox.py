@@ -1,5 +1,6 @@
 """Defines the commands for the keys that servers write: `kv send`, `kv take`, and `--local` for `kv put` and `kv del`."""
 
+import contextlib
 import os
 import tempfile
 from collections.abc import Sequence
@@ -10,7 +11,7 @@ import msgspec
 from coordinator import errors, limits
 from coordinator.apitypes import kv
 from coordinator.cli import exits, options, session
-from coordinator.cli.commands.keys import kv_lock, kv_programs, kv_published, kv_requests
+from coordinator.cli.commands.keys import kv_lock, kv_programs, kv_published, kv_requests, watchdog
 from coordinator.cli.output import printing
 from coordinator.client import api_client, key_requests, local_socket, taking
 from coordinator.host import durations, yes_option
@@ -29,8 +30,13 @@ def read_value(console: session.Session, value: str | None, max_bytes: int) -> b
 
 def write(socket: str, kind: str, key: str, value: bytes, wait_s: float | None, form: str) -> int:
     """Write to the local server, print the result, and return the exit code."""
+    return _confirm(local_socket.write(socket, kind, key, value, wait_s or 0.0), kind, wait_s, form)
+
+
+def _confirm(written: kv.LocalWrite, kind: str, wait_s: float | None, form: str) -> int:
     console = session.current()
-    written = local_socket.write(socket, kind, key, value, wait_s or 0.0)
+    if written.repeated:
+        console.message("an entry with this ID was already stored, so nothing was appended")
     plain = {"send": written.id, "delete": str(written.deleted)}.get(kind)
     state = "committed by the coordinator" if written.committed else "stored on this server"
     console.say(printing.structured(form, msgspec.json.encode(written)) or plain or state)
@@ -57,66 +63,112 @@ def note_ages(console: session.Session, reporters: Sequence[kv.Reporter]) -> Non
 @click.command(epilog=options.examples("tiercast kv send --local sales/ < receipt.json"))
 @click.argument("prefix")
 @click.argument("value", required=False)
+@click.option(
+    "--id",
+    "sender_id",
+    metavar="ID",
+    help="Give the entry your own ID, such as a receipt number. Repeating the command with that ID appends nothing.",
+)
 @kv_published.local_write
 @kv_published.wait
 @printing.output("plain", "json", "yaml")
 @yes_option.accepted
-def send(prefix: str, value: str | None, form: str, *, socket: str | None, wait_s: float | None) -> int:
+def send(
+    prefix: str,
+    value: str | None,
+    form: str,
+    *,
+    socket: str | None,
+    wait_s: float | None,
+    sender_id: str | None = None,
+) -> int:
     """Append an entry to an outbox of the local server, and print the entry's ID.
 
     PREFIX is the beginning of a prefix from `keys.outbox`. If VALUE is `-` or is omitted, the value is read from
     standard input. The command returns when the entry is on the server's disk, even if the server is offline. If the
     coordinator has not committed the entry when --wait times out, the exit code is 6, and the server still delivers
-    the entry.
+    the entry. If the server agent is restarting, the command waits up to 30 seconds for it.
     """
     if socket is None:
         raise errors.UsageError(
             "only a server can send entries", hint="run the command on the server, with --local"
         )
     data = read_value(session.current(), value, limits.OUTBOX_ENTRY_BYTES)
-    return write(socket, "send", prefix, data, wait_s, form)
+    return _confirm(local_socket.send(socket, prefix, data, wait_s or 0.0, sender_id), "send", wait_s, form)
 
 
 @click.command(cls=kv_programs.Runner, epilog=options.examples("tiercast kv take sales/ -- ./book.sh"))
 @click.argument("prefix")
 @click.option("--follow", "-f", is_flag=True, help="Keep waiting for new entries until you press Ctrl-C.")
 @click.option(
+    "--keep-going",
+    "-k",
+    is_flag=True,
+    help="If COMMAND fails, hold only that server's outbox, and continue with the others. With --follow, the entry is tried again later.",
+)
+@click.option(
     "--ttl",
     type=options.Duration(),
     default="30s",
     show_default=True,
-    help="If this process is killed, COMMAND is killed too, and its entry stays claimed for this long. The minimum is 5s.",
+    help="If this process is killed, COMMAND and its descendants are killed too, and its entry stays claimed for this long. The minimum is 5s.",
 )
 @options.system
-def take(prefix: str, ttl: float, *, follow: bool) -> int:
+def take(prefix: str, ttl: float, *, follow: bool, keep_going: bool = False) -> int:
     """Run COMMAND for each outbox entry under PREFIX, and remove the entry.
 
     COMMAND receives the entry on standard input, and its environment contains TIERCAST_ENTRY_ID and TIERCAST_KEY. The
-    entry is removed after COMMAND has exited with code 0. Otherwise the entry stays, and `tiercast kv take` exits with
-    the exit code of COMMAND. After a crash or a restore, an entry may be delivered again with the same ID.
+    entry is removed after COMMAND has exited with code 0. Otherwise the entry stays and becomes a problem, and `tiercast kv
+    take` exits with the exit code of COMMAND: immediately or, with --keep-going, at the end. After a crash or a restore, an entry may be delivered again with the same ID.
 
     Several consumers can run at the same time. Each server's entries are processed one at a time and in order. If the
     claim on an entry cannot be renewed, COMMAND is stopped before another consumer gets the entry, and the exit code
     is 4.
     """
-    console, count = session.current(), 0
+    console, count, first_code = session.current(), 0, 0
     kv_lock.check_ttl(ttl)
-    consumer = taking.Consumer(console.client(), prefix, lambda: console.random.token(16), follow=follow)
+    consumer = taking.Consumer(
+        console.client(), prefix, lambda: console.random.token(16), follow=follow, now=console.clock.monotonic
+    )
     lease = kv_lock.Lease(console, ttl)
     try:
-        with kv_programs.ending_by_signals():
+        with kv_programs.ending_by_signals(), watchdog.guarding() as mark:
             while not consumer.has_ended:
                 taken, lease = _next(console, consumer, lease, follow=follow)
                 if taken.item is None:
                     continue
-                code, signals = _process(console, taken.item, taken.id, lease)
-                if code or signals:  # a command that was told to stop may exit with 0 without having finished
-                    cause = "was interrupted" if signals else f"exited with code {code}"
-                    console.message(f"the command {cause}, so {taken.item.name} was not removed")
-                    return kv_programs.SIGNALLED + signals[0] if signals else code
-                consumer.done, count = taken.item.name, count + 1
+                code, signals = _process(console, taken.item, taken.id, lease, mark)
+                name = wording.one_line(taken.item.name)
+                if signals:  # a command that was told to stop may exit with 0 without having finished
+                    console.message(f"the command was interrupted, so {name} was not removed")
+                    return kv_programs.SIGNALLED + signals[0]
+                if not code:
+                    consumer.finish(taken.item.name)
+                    count += 1
+                    continue
+                consumer.fail(taken.item.name, f"the command exited with code {code}")
+                console.message(f"the command exited with code {code}, so {name} was not removed")
+                if not keep_going:
+                    console.message(
+                        "to hold only this server's outbox and continue with the others, give --keep-going"
+                    )
+                    return code
+                first_code = first_code or code
     finally:
-        lease.end()
+        _stop(console, consumer, lease)
+    _summarise(console, consumer, count)
+    return first_code
+
+
+def _stop(console: session.Session, consumer: taking.Consumer, lease: kv_lock.Lease) -> None:
+    """Report what the consumer has done just before it stops, and release its claim."""
+    if (request := consumer.last_request(lease.number)) is not None:
+        with contextlib.suppress(errors.TiercastError):
+            console.client().call(msgspec.structs.replace(request, patient=False))
+    lease.end()
+
+
+def _summarise(console: session.Session, consumer: taking.Consumer, count: int) -> None:
     waiting = (
         f"; {consumer.backlog:,} more wait on servers that cannot deliver them now"
         if consumer.backlog
@@ -125,7 +177,6 @@ def take(prefix: str, ttl: float, *, follow: bool) -> int:
     console.message(f"took {wording.count(count, 'entry', 'entries')}{waiting}")
     if consumer.offline:
         console.message(f"these servers are offline, and may hold more: {wording.listing(consumer.offline)}")
-    return exits.Exit.OK
 
 
 def _next(
@@ -149,11 +200,19 @@ def _next(
     return kv.Taken(), kv_lock.Lease(console, lease.ttl_s)
 
 
-def _process(console: session.Session, item: kv.Item, entry_id: str, lease: kv_lock.Lease) -> kv_lock.Ran:
+def _process(
+    console: session.Session, item: kv.Item, entry_id: str, lease: kv_lock.Lease, mark: int
+) -> kv_lock.Ran:
     variables = {"TIERCAST_ENTRY_ID": entry_id, "TIERCAST_KEY": os.fsdecode(key_requests.key_bytes(item))}
     with tempfile.TemporaryFile() as value:  # writing to a pipe could block the renewal of the lease
         value.write(item.data)
         value.seek(0)
         return kv_lock.run(
-            console, lease, f"the claim on {item.name}", variables, value.fileno(), is_tied=True
+            console,
+            lease,
+            f"the claim on {wording.one_line(item.name)}",
+            variables,
+            value.fileno(),
+            is_tied=True,
+            mark=mark,
         )

@@ -13,6 +13,7 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 
 from coordinator import effects, errors, limits
+from coordinator.cli.commands.keys import watchdog
 from coordinator.host import process_tree, procfs
 from coordinator.support import redaction, syscalls
 
@@ -99,15 +100,21 @@ class UserCommand:
 
 @contextlib.contextmanager
 def started(
-    words: Sequence[str], environment: Mapping[str, str], stdin: int | None = None, *, is_tied: bool = False
+    words: Sequence[str],
+    environment: Mapping[str, str],
+    stdin: int | None = None,
+    *,
+    is_tied: bool = False,
+    mark: int = 0,
 ) -> Iterator[UserCommand]:
-    """Start a command. If `is_tied`, the command is killed when this process is. Raises `UsageError` if the command
+    """Start a command. If `is_tied`, the command is killed when this process is. `mark` comes from `watchdog.guarding`,
+    and extends that to its descendants. Raises `UsageError` if the command
     cannot be started.
     """
     other_children = _children()
     process_tree.adopt_orphans()
     try:
-        command = UserCommand(spawn(words, environment, stdin, is_tied=is_tied), other_children)
+        command = UserCommand(spawn(words, environment, stdin, is_tied=is_tied, mark=mark), other_children)
         yield command
         command.reap()
         _left_running.update(_children() - other_children)
@@ -124,11 +131,18 @@ def _children() -> frozenset[int]:
 
 
 def spawn(
-    words: Sequence[str], environment: Mapping[str, str], stdin: int | None = None, *, is_tied: bool = False
+    words: Sequence[str],
+    environment: Mapping[str, str],
+    stdin: int | None = None,
+    *,
+    is_tied: bool = False,
+    mark: int = 0,
 ) -> "subprocess.Popen[bytes]":
     parent = os.getpid()
 
     def tie() -> None:
+        if mark:
+            watchdog.mark(mark)
         syscalls.signal_on_parent_exit(signal.SIGKILL)
         if os.getppid() != parent:
             os._exit(1)

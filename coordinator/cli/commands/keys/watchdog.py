@@ -1,0 +1,57 @@
+"""Kills everything that the commands of `tiercast kv take` have started, if `kv take` itself is killed.
+
+The kernel can kill a child with its parent, but not the child's descendants. The commands therefore carry a mark that
+every descendant inherits, whatever it does to its session and its environment: a random value of a resource limit that
+Linux no longer enforces. This file also runs as the watchdog process, so it imports only the standard library.
+"""
+
+import contextlib
+import os
+import resource
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator
+
+_RLIMIT_LOCKS = 10  # see getrlimit(2); the module `resource` has no name for it
+
+
+@contextlib.contextmanager
+def guarding() -> Iterator[int]:
+    """Yield a value for `mark`. If this process dies within the block, all processes with that mark are killed."""
+    value = 2**62 + int.from_bytes(os.urandom(7))
+    with subprocess.Popen(  # noqa: S603 this file
+        (sys.executable, "-I", "-S", __file__, str(value)),
+        stdin=subprocess.PIPE,
+        stdout=subprocess.DEVNULL,
+        stderr=subprocess.DEVNULL,
+        start_new_session=True,
+    ) as process:
+        try:
+            yield value
+        finally:
+            process.kill()
+
+
+def mark(value: int) -> None:
+    """Mark this process and its future descendants, unless an administrator has lowered the hard limit."""
+    with contextlib.suppress(ValueError, OSError):
+        resource.setrlimit(_RLIMIT_LOCKS, (value, resource.getrlimit(_RLIMIT_LOCKS)[1]))
+
+
+def _kill_marked(value: int) -> None:
+    killed: set[int] = set()
+    while True:  # a process may fork before it dies
+        before = len(killed)
+        for pid in {int(name) for name in os.listdir("/proc") if name.isdecimal()} - killed:  # noqa: PTH208 for a quick start
+            with contextlib.suppress(OSError):
+                if resource.prlimit(pid, _RLIMIT_LOCKS)[0] == value:
+                    os.kill(pid, signal.SIGKILL)
+                    killed.add(pid)
+        if len(killed) == before:
+            return
+
+
+if __name__ == "__main__":
+    sys.stdin.buffer.read()  # the input ends when `kv take` has died
+    _kill_marked(int(sys.argv[1]))
