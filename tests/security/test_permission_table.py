@@ -11,6 +11,7 @@ Permission = routes.Permission
 
 API_MATRIX: dict[tuple[str, str], routes.Permission] = {
     ("GET", "/pages/{name}"): Permission.ANYONE,
+    ("GET", "/docs"): Permission.ANYONE,
     ("GET", "/docs/{page}"): Permission.ANYONE,
     ("GET", "/metrics/servers"): Permission.VIEWER,
     ("GET", "/session"): Permission.VIEWER,
