@@ -16,7 +16,7 @@ import pathlib
 
 import anyio
 
-from coordinator import effects, limits, role
+from coordinator import effects, role
 from coordinator.host import logs, ticks
 from coordinator.support import redaction
 from nodeagent.roles import durations, process_params
@@ -399,6 +399,8 @@ class ProcessRole:
         self._watch.handle(readiness.Exited(ended.process))
         unrequested = run_record.unasked(self._program.params, ended.status)
         self._record.end(self._stop_reason if self._tree.stop_requested else unrequested, ended.status)
+        if not self._tree.stop_requested:
+            self._watch.handle(readiness.Crashed(machine.describe(ended.status), is_clean=ended.status == 0))
         if self._activity is not None and self._activity.exited(
             ended.status, requested=self._tree.stop_requested, is_hung=self._stop_reason == exits.PROBE
         ):
@@ -475,7 +477,7 @@ def describe_crash_loop(crashes: int, detail: str, quote: str = "", *, daemonize
     """Return the status message for a program that crashes repeatedly, with the `quote` from its log. A cause is
     suggested only after the quote, and only if the program exited with status 0.
     """
-    text = f"crashed {crashes} times within {limits.CRASH_WINDOW_S:g} s (last time: {detail}){quote}"
+    text = f"crashed {crashes} times in a row (last time: {detail}){quote}"
     if detail != machine.describe(0):
         return text
     return text + (

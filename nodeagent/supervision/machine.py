@@ -6,7 +6,7 @@ for each `Spawn`, and one `Exited` when a process has exited.
 - At most one process runs at a time. The caller decides when that process is ready.
 - A process that does not stop in time is killed with its whole process group. The group never outlives its leader.
 - Any exit that was not requested is a crash.
-- The third crash within a minute is reported as a crash loop. Each crash loop is reported only once.
+- The third crash in a row is reported as a crash loop, and only once. A run of a minute ends the row.
 """
 
 import enum
@@ -230,10 +230,8 @@ class Machine:
         self.state = State.STOPPED
         self.process: effects.ProcessId | None = None
         self.deadline: float | None = None
-        self._crashes: tuple[float, ...] = ()
-        self._consecutive = 0
+        self._crashes = 0
         self._since = 0.0
-        self._announced = False
 
     def handle(self, event: Input, now: float) -> tuple[Output, ...]:
         """Handle one input; the caller must perform the outputs in order."""
@@ -313,17 +311,21 @@ class Machine:
             self._enter_stopped()
             self._enter(State.DONE, None)
             return (*kill_outputs, Finished(event.exit.status, detail))
-        if self.state is State.RUNNING and now - self._since >= self.policy.window_s:
+        if isinstance(event, Exited) and self._was_steady(event.exit.status, now):
             self._forget_crashes()
-        self._crashes = (*(now_s for now_s in self._crashes if now - now_s < self.policy.window_s), now)
         delay = self._delay()
-        self._consecutive += 1
+        self._crashes += 1
         self._enter(State.BACKOFF, now + delay)
         down = ReportDown(wanted=False, detail=detail, retry_in_s=delay)
-        if len(self._crashes) < self.policy.crashes or self._announced:
+        if self._crashes != self.policy.crashes:
             return (*kill_outputs, down)
-        self._announced = True
-        return (*kill_outputs, down, CrashLooping(len(self._crashes), detail))
+        return (*kill_outputs, down, CrashLooping(self._crashes, detail))
+
+    def _was_steady(self, status: int | None, now: float) -> bool:
+        """Return whether the run that has just ended makes up for earlier crashes. A program may exit with status 0 on
+        purpose after each batch of work, so half the time is then enough.
+        """
+        return now - self._since >= self.policy.window_s / (2 if status == 0 else 1)
 
     def _is_done(self, status: int | None) -> bool:
         restart = self.policy.restart
@@ -346,10 +348,10 @@ class Machine:
         return () if dead is None else (Signal(dead, SIGKILL, group=True),)
 
     def _delay(self) -> float:
-        return backoff.delay_s(self._consecutive, self.policy.backoff_min_s, self.policy.backoff_max_s)
+        return backoff.delay_s(self._crashes, self.policy.backoff_min_s, self.policy.backoff_max_s)
 
     def _forget_crashes(self) -> None:
-        self._crashes, self._consecutive, self._announced = (), 0, False
+        self._crashes = 0
 
     def _enter(self, state: State, deadline: float | None) -> None:
         self.state, self.deadline = state, deadline

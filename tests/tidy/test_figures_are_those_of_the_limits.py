@@ -28,7 +28,7 @@ FIGURES = [
     ("reference/servers.md", f"rotated at {limits.LOG_ROTATE_BYTES // MIB} MiB"),
     ("reference/states.md", f"heartbeat that is at most {limits.SILENT_S:.0f} seconds old"),
     ("reference/rollouts.md", f"up to {limits.ROLLOUT_STAGES} stages"),
-    ("how-to/troubleshooting.md", f"A worker process that crashes three times in {limits.CRASH_WINDOW_S:.0f} s"),
+    ("how-to/troubleshooting.md", f"A worker process that crashes three times in a row, each within {limits.CRASH_WINDOW_S:.0f} s"),
     ("reference/servers.md", f"one request of at most {limits.FRAME_BYTES_UNAUTHENTICATED // 1024} KiB"),
     ("reference/servers.md", f"| {limits.PORT_SHELL} | Server agent"),
     ("reference/servers.md", f"| {limits.PORT_MIC} | Coordinator"),

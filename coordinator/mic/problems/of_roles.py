@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping
 
 from coordinator import names, role
 from coordinator.apitypes import problems
-from coordinator.config import core_params, expansion, references, replica_sets
+from coordinator.config import core_params, expansion, long_stops, references, replica_sets
 from coordinator.mic.request import context
 from coordinator.mic.state import failover
 from coordinator.propagation import role_states
@@ -18,6 +18,9 @@ from coordinator.propagation.protocol import messages
 
 _OWN_TYPES = frozenset({core_params.MIC, *core_params.SHARED_NODE})
 """These roles wait for each other, for example during an election, and fail after a minute without progress."""
+
+_HANDOVER = frozenset({"stopping", long_stops.DRAINING, "waits_for_mic"})
+"""The codes of an instance of a standby group that gives up or awaits its lease."""
 
 
 class Site:
@@ -66,8 +69,14 @@ class Site:
     def _assess_outage(
         self, server: names.ServerName, ack: messages.RoleAck, placed: expansion.PlacedRole | None
     ) -> tuple[str, str] | None:
-        if placed is not None and (placed.type in _OWN_TYPES or self._is_standby(server, placed)):
-            return None  # a missing standby is a problem of its group
+        if placed is not None and placed.type in _OWN_TYPES:
+            return None
+        if (
+            placed is not None
+            and placed.contest
+            and (ack.code in _HANDOVER or self._is_standby(server, placed))
+        ):
+            return None  # the group has a problem if it needs one
         if ack.outage == messages.UNPLANNED:
             return problems.CRITICAL, "is down"
         if placed is None or _readiness(placed).get("done") or not self._is_last(server, placed):

@@ -21,6 +21,7 @@ STARTING = role.Report(role.Health.PROGRESSING, "starting")
 HEALTHY = role.Report(role.Health.HEALTHY)
 NOT_NOTIFIED = "the program has not sent READY=1 yet"
 DONE = role.Report(role.Health.HEALTHY, "done", "exited with status 0")
+STABLE_S = 600.0  # a program that has been ready for this long has made up for its earlier crashes
 
 
 class Phase(enum.Enum):
@@ -87,6 +88,14 @@ class Idle(msgspec.Struct, frozen=True):
     report: role.Report
 
 
+class Crashed(msgspec.Struct, frozen=True):
+    """The process has exited although nobody asked it to. `detail` describes the exit."""
+
+    detail: str
+    is_clean: bool = False
+    """Whether the status was 0. After a run of a minute, such an exit is taken to be intended."""
+
+
 class CrashLooping(msgspec.Struct, frozen=True):
     """An input that reports that the program crashes repeatedly. The program counts as failed until it has stayed
     ready for `limits.CRASH_WINDOW_S` seconds.
@@ -107,7 +116,7 @@ class Tick(msgspec.Struct, frozen=True):
 
 Input = (
     Spawned | Exited | Stopping | Reloading | ReloadReverted | Reconfigured
-    | Probed | Notified | Idle | CrashLooping | Finished | Tick
+    | Probed | Notified | Idle | Crashed | CrashLooping | Finished | Tick
 )  # fmt: skip
 
 
@@ -142,6 +151,10 @@ class Machine:
         self._entered_at = 0.0
         self._failures = 0
         self._crash_loop = ""
+        self._crashes = 0
+        """How often the program has crashed, or was restarted by its probe, since its last long healthy run."""
+        self._last_crash = ""
+        self._spawned_at = 0.0
         self._standby = False
         self._last_exited: effects.ProcessId | None = None
         self._ready_before_reload: role.Report | None = None
@@ -151,6 +164,9 @@ class Machine:
         """The current health of the program."""
         if self._crash_loop:
             return role.Report(role.Health.FAILED, "crash_loop", self._crash_loop)
+        if self._report == HEALTHY and self._crashes >= limits.CRASHES_UNTIL_LAST_GOOD:
+            detail = f"crashed or hung {self._crashes} times in a row (last time: {self._last_crash})"
+            return role.Report(role.Health.HEALTHY, role.UNSTABLE, detail)
         return self._report
 
     @property
@@ -159,6 +175,8 @@ class Machine:
         params = self.params
         if self.phase is Phase.READY and self._crash_loop:
             return self._entered_at + limits.CRASH_WINDOW_S
+        if self.phase is Phase.READY and self._crashes:
+            return self._entered_at + STABLE_S
         if self.phase is not Phase.WAITING:
             return None
         if params.ready.after is not None:
@@ -172,6 +190,8 @@ class Machine:
         match event:
             case Spawned() | Exited() | Stopping() | Idle() | CrashLooping() | Finished():
                 return self._follow_run(event, now)
+            case Crashed(detail, is_clean) if not is_clean or now - self._spawned_at < limits.CRASH_WINDOW_S:
+                self._crashes, self._last_crash = self._crashes + 1, detail
             case Reloading() | ReloadReverted() | Reconfigured():
                 return self._follow_change(event, now)
             case Probed(epoch, problem) if epoch == self.epoch:
@@ -192,7 +212,7 @@ class Machine:
     ) -> tuple[Output, ...]:
         match event:
             case Spawned(process, standby) if process != self._last_exited:  # the exit may be seen first
-                self.process, self._standby = process, standby
+                self.process, self._standby, self._spawned_at = process, standby, now
                 return self._enter(Phase.WAITING, self._first_report(), now)
             case Exited(process):
                 self._last_exited = process
@@ -206,7 +226,7 @@ class Machine:
             case CrashLooping(detail):
                 self._crash_loop = detail
             case Finished(problem):
-                self._crash_loop = ""
+                self._crash_loop, self._crashes = "", 0
                 report = DONE if problem is None else role.Report(role.Health.FAILED, "ended", problem)
                 self._enter(Phase.DOWN, report, now)
             case _:
@@ -252,12 +272,12 @@ class Machine:
             if probe.restart_after is not None and self._failures >= probe.restart_after:
                 return self._restart(problem, now)
             if self._failures >= probe.failures:
-                self._report = role.Report(role.Health.DEGRADED, "probe_failed", problem)
+                self._report = role.Report(role.Health.DEGRADED, role.PROBE_FAILED, problem)
         return ()
 
     def _handle_deadline(self, now: float) -> tuple[Output, ...]:
         if self.phase is Phase.READY:
-            self._crash_loop = ""
+            self._crash_loop, self._crashes = "", 0
             return ()
         if self.params.ready.after is not None:
             return self._enter(Phase.READY, HEALTHY, now)
@@ -265,6 +285,7 @@ class Machine:
 
     def _restart(self, problem: str, now: float) -> tuple[Output, ...]:
         detail = f"the program is being restarted: {problem}"
+        self._crashes, self._last_crash = self._crashes + 1, problem
         self._enter(Phase.DOWN, role.Report(role.Health.PROGRESSING, "restarting", detail), now)
         return (Restart(),)
 

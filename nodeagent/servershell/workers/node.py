@@ -43,6 +43,8 @@ class Node:
         self.silent = ""
         """Why the process was killed as unresponsive. Cleared when it responds again."""
         self.restarts = 0
+        self.is_recovering = False
+        """Whether the process has crashed, and its roles have not all been ready since."""
         self.adopted = False
         """Whether the worker process was started before the server agent restarted. Such a process may run an older
         release.
@@ -154,6 +156,8 @@ class Node:
         )
         self.outdated = self.adopted and (is_unsupported or self._cannot_resolve_references(ack))
         self.ack = None if self.outdated else ack
+        if ack is not None and ack.level is messages.Level.READY:
+            self.is_recovering = False
 
     def plan(self, planned: topology.Node | None) -> None:
         """Record how the accepted document describes this worker process."""
@@ -207,12 +211,11 @@ class Node:
                     self.greeted(messages.PROTOCOL, ())
                     self.trouble = "" if wanted else detail
                     self.restarts += not wanted
+                    self.is_recovering = not wanted
                     if not wanted:
                         self.dormancy.end()
                 case machine.CrashLooping(crashes, detail):
-                    self.given_up = (
-                        f"crashed {crashes} times within {limits.CRASH_WINDOW_S:.0f} s (last time: {detail})"
-                    )
+                    self.given_up = f"crashed {crashes} times in a row (last time: {detail})"
                 case _:
                     pass
         return tuple(o for o in outputs if isinstance(o, machine.Spawn | machine.Signal))
@@ -221,7 +224,7 @@ class Node:
         """Record that a new configuration has arrived. Earlier crashes do not count against the new
         configuration.
         """
-        self.given_up = ""
+        self.given_up, self.is_recovering = "", False
         self.renewed = True
         self.dormancy.end()
 
