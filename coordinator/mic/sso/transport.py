@@ -1,24 +1,13 @@
-"""Sends HTTP requests to the identity provider, through the configured proxy if there is one.
+"""Sends HTTP requests to the identity provider, and translates their failures into the errors of single sign-on."""
 
-Each request runs in a thread, so neither a slow name server nor a slow provider blocks the coordinator. Redirects
-are not followed, because a redirect could send credentials to another host.
-"""
-
-import functools
-import http.client
-import socket
-import ssl
-import urllib.error
 import urllib.parse
-import urllib.request
 from collections.abc import Mapping
 
-import anyio.to_thread
 import msgspec
 
-from coordinator import errors, limits
+from coordinator import errors
 from coordinator.domains import sso
-from coordinator.support import redaction
+from coordinator.mic.external import connections, https
 
 RESPONSE_BYTES = 1024 * 1024  # the largest response, an ID token with many groups, has some tens of KiB
 
@@ -42,48 +31,37 @@ async def request(
     too large, and `UsageError` if the configured CA is invalid.
     """
     body = None if form is None else urllib.parse.urlencode(form).encode()
-    headers = {"Accept": "application/json", "User-Agent": "tiercast", **(headers or {})}
-    outgoing = urllib.request.Request(url, body, headers)  # noqa: S310 `_send` handles only HTTP and HTTPS
-    response = await anyio.to_thread.run_sync(_send, outgoing, settings, abandon_on_cancel=True)
+    headers = {"Accept": "application/json", **(headers or {})}
+    if body is not None:
+        headers["Content-Type"] = "application/x-www-form-urlencoded"
+    is_local = urllib.parse.urlsplit(url).scheme == "http"  # see `urls.is_secure`
+    route = https.Route(settings.ca_pem, "" if is_local else settings.proxy)
+    origin = f"{url} (through the proxy {route.proxy})" if route.proxy else url
+    try:
+        response = await https.request(url, route, headers, body, RESPONSE_BYTES + 1)
+    except connections.FailedError as failure:
+        raise _error(origin, failure) from None
     if response.status >= 500 or response.status == 429:
         raise unavailable(url, f"the provider responded with HTTP status {response.status}")
     if len(response.body) > RESPONSE_BYTES:
         raise errors.ProtocolError(f"the identity provider's response from {url} is too large (limit 1 MiB)")
-    return response
+    return Response(origin, response.status, response.body)
 
 
-def _send(outgoing: urllib.request.Request, settings: sso.Settings) -> Response:
-    url, opener = outgoing.full_url, urllib.request.OpenerDirector()
-    opener.add_handler(urllib.request.HTTPSHandler(context=_tls(settings.ca_pem)))
-    opener.add_handler(urllib.request.HTTPHandler())
-    if settings.proxy and outgoing.type == "https":  # TLS runs inside the tunnel, so the proxy sees no secret
-        outgoing.add_header("Host", outgoing.host)  # urllib would otherwise send the proxy's name
-        outgoing.set_proxy(urllib.parse.urlsplit(settings.proxy).netloc, "https")
-        url += f" (through the proxy {settings.proxy})"
-    try:
-        with opener.open(outgoing, timeout=limits.SSO_PROVIDER_S) as response:
-            return Response(url, response.status, response.read(RESPONSE_BYTES + 1))
-    except urllib.error.URLError as fault:
-        raise _failure(url, fault.reason) from None
-    except (OSError, http.client.HTTPException, ValueError) as fault:
-        raise _failure(url, fault) from None
-
-
-def _failure(url: str, cause: object) -> errors.TiercastError:
-    match cause:
-        case ssl.SSLCertVerificationError():
+def _error(url: str, failure: connections.FailedError) -> errors.TiercastError:
+    match failure:
+        case connections.InvalidCaError():
+            return errors.UsageError(
+                "the identity provider's CA is not a valid certificate",
+                hint="use a PEM file, which begins with -----BEGIN CERTIFICATE-----",
+            )
+        case connections.UntrustedError():
             return errors.ProtocolError(
-                f"the certificate of the identity provider at {url} is not trusted: {cause.verify_message.rstrip('.')}",
+                f"the certificate of the identity provider at {url} is not trusted: {failure.cause}",
                 hint="if the provider uses a private CA, give it to `tiercast sso configure` with --ca FILE",
             )
-        case ssl.SSLError():
-            return unavailable(url, "the TLS connection failed")
-        case socket.gaierror():
-            return unavailable(url, "the host name cannot be resolved")
-        case OSError():
-            return unavailable(url, redaction.reason(cause))
         case _:
-            return unavailable(url, "the connection ended without a valid response")
+            return unavailable(url, failure.cause)
 
 
 def unavailable(url: str, cause: str) -> errors.UnreachableError:
@@ -92,20 +70,3 @@ def unavailable(url: str, cause: str) -> errors.UnreachableError:
         f"the coordinator cannot reach the identity provider at {url}: {cause}",
         hint="try again later; local accounts can still log in with a password",
     )
-
-
-@functools.lru_cache(maxsize=2)
-def _tls(ca_pem: str) -> ssl.SSLContext:
-    """Return a TLS context that trusts only the CA certificates in `ca_pem`, or the operating system's CAs if
-    `ca_pem` is empty.
-    """
-    try:
-        context = ssl.create_default_context(cadata=ca_pem or None)
-    except (ssl.SSLError, ValueError, TypeError):
-        raise errors.UsageError(
-            "the identity provider's CA is not a valid certificate",
-            hint="use a PEM file, which begins with -----BEGIN CERTIFICATE-----",
-        ) from None
-    # Python 3.13 changed both defaults. The same CA must work on every coordinator.
-    context.verify_flags = context.verify_flags & ~ssl.VERIFY_X509_STRICT | ssl.VERIFY_X509_PARTIAL_CHAIN
-    return context
