@@ -32,6 +32,10 @@ _OF_SERVERS = frozenset({messages.REFUSES, messages.STALE, messages.ARTIFACT_DAM
 _Problem = problems.OpenProblem
 
 
+class _Draining(dict[names.ServerId, float]):
+    """When each server was last seen waiting for a long planned stop, which has a time limit of its own."""
+
+
 class Survey:
     """One observation of all sites."""
 
@@ -209,7 +213,10 @@ class Survey:
                 f"{name} cannot restart while a server of its site is offline",
                 ack.detail,
             )
-        is_slow = self._ctx.clock.monotonic() - max(facts.since, observed.activated) > STUCK_S
+        now, draining = self._ctx.clock.monotonic(), self._ctx.component(_Draining)
+        if role_states.is_draining(ack):
+            draining[server] = now
+        is_slow = now - max(facts.since, observed.activated, draining.get(server, 0.0)) > STUCK_S
         if is_slow and restarts.wait_reason(ack) is restarts.Reason.DATA:
             return problems.WARNING, f"{name} keeps an earlier revision to protect data", ack.detail
         if (
