@@ -102,7 +102,7 @@ packages:
 	    trap "rm -f $$policy" EXIT; printf '#!/bin/sh\nexit 101\n' > $$policy; chmod 755 $$policy; fi; \
 	  apt-get update --quiet=2 && apt-get install --quiet=2 --yes --no-install-recommends "$${missing[@]}"; \
 	  if [ -d /run/systemd/system ]; then \
-	    for service in nginx redis-server postgresql patroni prometheus haproxy rsyslog; do \
+	    for service in nginx redis-server postgresql patroni prometheus prometheus-alertmanager haproxy rsyslog; do \
 	      [[ " $${missing[*]} " != *" $$service "* ]] || systemctl --quiet disable $$service; done; \
 	    [[ " $${missing[*]} " != *" php-fpm "* ]] || \
 	      for unit in /lib/systemd/system/php*-fpm.service; do systemctl --quiet disable "$${unit##*/}"; done; fi; fi

@@ -4,9 +4,10 @@ The compiler stores the section in a label of the master site, because older ser
 unknown keys.
 """
 
+import contextlib
 import re
 import urllib.parse
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from typing import Annotated, Literal
 
 import msgspec
@@ -21,6 +22,15 @@ RULE = "S19"
 RECEIVERS = 20
 URL_CHARACTERS = 2000
 NAME = r"^[A-Za-z0-9][A-Za-z0-9_.-]{0,62}$(?!\n)"
+RECIPIENTS = 50
+
+_ADDRESS = re.compile(r"[A-Za-z0-9!#$%&'*+/=?^_`{|}~.-]{1,64}@[A-Za-z0-9.-]{1,253}")
+_SERVICES = (
+    ("slack", "Slack", r"https://hooks\.slack(-gov)?\.com[:/]"),
+    ("teams", "Teams", r"https://[^/]*\.(webhook\.office|powerplatform|powerautomate)\.com[:/]"),
+    ("alertmanager-api", "Alertmanager", r"[^?]*/api/v2/alerts/?$"),
+)
+"""The formats that some services require, each with the service's name and a pattern for its URLs."""
 
 
 class SecretUrl(model.Struct, frozen=True):
@@ -30,17 +40,19 @@ class SecretUrl(model.Struct, frozen=True):
 
 
 class Receiver(model.Struct, frozen=True):
-    """A webhook to which the coordinator reports problems."""
+    """A webhook or a mail server to which the coordinator reports problems."""
 
     url: Annotated[
         str | SecretUrl,
         described(
-            "The HTTP or HTTPS address. Every server and every user can read the document, so use a secret if the address contains a token."
+            "The `https` or `http` address, or `smtp://[USER:PASSWORD@]HOST[:PORT]` or `smtps://...` for e-mail. Every server and every user can read the document, so use a secret if the address contains a token or a password."
         ),
     ]
     format: Annotated[
-        Literal["alertmanager", "slack"],
-        described("The format of Alertmanager's webhook, or that of Slack's incoming webhooks."),
+        Literal["alertmanager", "alertmanager-api", "slack", "teams", "email"],
+        described(
+            "What the receiver accepts. `alertmanager` is what Alertmanager sends to a webhook, and `alertmanager-api` is what Alertmanager accepts at `/api/v2/alerts`."
+        ),
     ] = "alertmanager"
     after: Annotated[
         str,
@@ -56,6 +68,36 @@ class Receiver(model.Struct, frozen=True):
     severity: Annotated[
         Literal["warning", "critical"], described("The lowest severity that is reported.")
     ] = "warning"
+    heartbeat: Annotated[
+        Annotated[str, msgspec.Meta(pattern=units.DURATION_PATTERN, examples=["1m"])] | None,
+        described("How often the receiver also gets a message that the coordinator is running."),
+    ] = None
+    to: Annotated[tuple[str, ...], described("The addresses to which an e-mail is sent.")] = ()
+    sender: Annotated[str, described("The address from which an e-mail is sent.")] = msgspec.field(
+        default="", name="from"
+    )
+    ca: Annotated[
+        str, described("The PEM certificates of the CAs to trust instead of those of the operating system.")
+    ] = ""
+    proxy: Annotated[str, described("The HTTP proxy for a webhook, as `http://HOST:PORT`.")] = ""
+    web_url: Annotated[
+        str, described("The address of the web UI in links. The default is that of the first web role.")
+    ] = ""
+
+    @property
+    def is_mail(self) -> bool:
+        return self.format == "email"
+
+    @property
+    def heartbeat_s(self) -> float:
+        """The interval of the heartbeat, or 0."""
+        return units.seconds(self.heartbeat) if self.heartbeat else 0.0
+
+    @property
+    def needs_protocol_7(self) -> bool:
+        """Whether the receiver has a setting with which a coordinator of release 0.5.0 would ignore all receivers."""
+        released = Receiver(self.url, self.format, self.after, self.sites, self.severity)
+        return self != released or self.format not in {"alertmanager", "slack"}
 
     @property
     def secret(self) -> str:
@@ -83,18 +125,38 @@ def of(document: model.Document) -> Receivers:
     return {}
 
 
-def url_fault(url: str) -> str:
+def url_fault(url: str, *, is_mail: bool = False) -> str:
     """Return what is wrong with a URL, or an empty string. The result never quotes the URL."""
     if len(url) > URL_CHARACTERS:
         return f"is too long: {len(url):,} characters (limit {URL_CHARACTERS:,})"
     if not (url.isascii() and url.isprintable()) or {" ", "\\", "{", "}"} & set(url):
         return "contains a space, a brace or another character that must be percent-encoded"
-    try:
-        parts = urllib.parse.urlsplit(url)
-        is_valid = parts.scheme in {"http", "https"} and bool(parts.hostname) and parts.port != 0
-    except ValueError:
-        is_valid = False
+    parts = _split(url)
+    is_mail_server = parts.scheme in {"smtp", "smtps"}
+    if is_mail:
+        is_valid = is_mail_server and parts.path in {"", "/"} and not (parts.query or parts.fragment)
+        return "" if is_valid else "must have the form smtp://[USER:PASSWORD@]HOST[:PORT] or smtps://..."
+    if is_mail_server:
+        return "is that of a mail server, which needs `format: email`"
+    is_valid = parts.scheme in {"http", "https"}
     return "" if is_valid else "must have the form https://HOST[:PORT]/PATH or http://HOST[:PORT]/PATH"
+
+
+def _split(url: str) -> urllib.parse.SplitResult:
+    """Return the parts of a URL. They are all empty if its host or its port is invalid."""
+    with contextlib.suppress(ValueError):
+        parts = urllib.parse.urlsplit(url)
+        if parts.hostname and parts.port != 0:
+            return parts
+    return urllib.parse.urlsplit("")
+
+
+def format_advice(url: str, receiver: Receiver) -> str:
+    """Return which format to set if a URL belongs to a service that does not accept the receiver's format."""
+    for needed, service, pattern in _SERVICES:
+        if receiver.format != needed and re.match(pattern, url, re.IGNORECASE):
+            return f"{service} needs `format: {needed}`"
+    return ""
 
 
 def check(receivers: Receivers, sites: Collection[str], collector: findings.Findings) -> None:
@@ -107,18 +169,53 @@ def check(receivers: Receivers, sites: Collection[str], collector: findings.Find
         if not re.match(NAME, name):
             hint = "use at most 63 letters, digits, '_', '.' and '-'"
             collector.error(RULE, path, f"invalid receiver name {name[:80]!r}", hint)
-        if isinstance(receiver.url, SecretUrl):
-            if not re.fullmatch(role.SECRET_NAME, receiver.secret):
-                message = f"the receiver {name} has an invalid secret name"  # it may be the URL itself
-                collector.error(RULE, (*path, "url", "secret"), message, role.SECRET_NAME_RULE)
-        elif fault := url_fault(receiver.url):
-            collector.error(RULE, (*path, "url"), f"the URL of the receiver {name} {fault}")
-        elif "@" in urllib.parse.urlsplit(receiver.url).netloc:
-            hint = "store the URL with `tiercast secret put NAME`, and write `url: {secret: NAME}`"
-            collector.error(
-                RULE, (*path, "url"), f"the URL of the receiver {name} contains credentials", hint
-            )
+        _check_url(name, receiver, collector)
+        for key, fault in (*_mail_faults(receiver), *_setting_faults(receiver)):
+            collector.error(RULE, (*path, key), f"`{key}` of the receiver {name} {fault}")
         for index, pattern in enumerate(receiver.sites):
             if not (pattern and any(selection.matches(site, pattern) for site in sites)):
                 message = f"no site matches {pattern[:80]!r}, so the receiver {name} gets nothing for it"
                 collector.warn(RULE, (*path, "sites", index), message, findings.near(pattern, sites, ""))
+
+
+def _check_url(name: str, receiver: Receiver, collector: findings.Findings) -> None:
+    path = ("notify", name)
+    if isinstance(receiver.url, SecretUrl):
+        if not re.fullmatch(role.SECRET_NAME, receiver.secret):
+            message = f"the receiver {name} has an invalid secret name"  # it may be the URL itself
+            collector.error(RULE, (*path, "url", "secret"), message, role.SECRET_NAME_RULE)
+    elif fault := url_fault(receiver.url, is_mail=receiver.is_mail):
+        collector.error(RULE, (*path, "url"), f"the URL of the receiver {name} {fault}")
+    elif "@" in urllib.parse.urlsplit(receiver.url).netloc:
+        hint = "store the URL with `tiercast secret put NAME`, and write `url: {secret: NAME}`"
+        collector.error(RULE, (*path, "url"), f"the URL of the receiver {name} contains credentials", hint)
+    elif advice := format_advice(receiver.url, receiver):
+        collector.warn(RULE, (*path, "url"), f"the receiver {name} will reject its messages", advice)
+
+
+def _mail_faults(receiver: Receiver) -> Iterator[tuple[str, str]]:
+    for key, addresses in (("to", receiver.to), ("from", (receiver.sender,) if receiver.sender else ())):
+        if bool(addresses) != receiver.is_mail:
+            yield key, "must be set for `format: email`" if receiver.is_mail else "needs `format: email`"
+        elif len(addresses) > RECIPIENTS:
+            yield key, f"has too many addresses: {len(addresses):,} (limit {RECIPIENTS})"
+        elif invalid := [one for one in addresses if not _ADDRESS.fullmatch(one)]:
+            yield key, f"must contain only addresses such as ops@acme.example, not {invalid[0][:80]!r}"
+
+
+def _setting_faults(receiver: Receiver) -> Iterator[tuple[str, str]]:
+    if receiver.heartbeat and receiver.heartbeat_s < 1:
+        yield "heartbeat", "must be at least 1s"
+    if "PRIVATE KEY" in receiver.ca:
+        yield "ca", "contains a private key; use only the CA's certificate"
+    elif receiver.ca and "-----BEGIN CERTIFICATE-----" not in receiver.ca:
+        yield "ca", "must be the text of a PEM file, which begins with -----BEGIN CERTIFICATE-----"
+    proxy, web = _split(receiver.proxy), _split(receiver.web_url)
+    if receiver.proxy and receiver.is_mail:
+        yield "proxy", "cannot be used for e-mail"
+    elif receiver.proxy and (
+        url_fault(receiver.proxy) or proxy.scheme != "http" or not proxy.port or "@" in proxy.netloc
+    ):
+        yield "proxy", "must have the form http://HOST:PORT, without credentials"
+    if receiver.web_url and (url_fault(receiver.web_url) or "@" in web.netloc or web.query or web.fragment):
+        yield "web_url", "must have the form https://HOST[:PORT]"

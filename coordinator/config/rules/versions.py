@@ -12,7 +12,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 import msgspec
 
 from coordinator import features, names, role
-from coordinator.config import core_params, document_keys, expansion, references, topology
+from coordinator.config import core_params, document_keys, expansion, receivers, references, topology
 from coordinator.config.rules import change_rules
 from coordinator.support import wording
 
@@ -43,6 +43,10 @@ def uses(expanded: expansion.Expanded, catalogue: role.Catalogue, protocol: int)
     """Yield everything in a document that is newer than `protocol`."""
     for key in document_keys.newer(expanded.document, protocol):
         yield Use(key, f"the key {key}", features.Feature(protocol + 1, "key", key, features.Reader.EVERY))
+    if protocol < features.RECEIVER_SETTINGS.since:
+        for name, receiver in receivers.of(expanded.document).items():
+            if receiver.needs_protocol_7:
+                yield Use(f"notify.{name}", f"the receiver {name}", features.RECEIVER_SETTINGS)
     owners = {references.JOB: "", references.job_type(catalogue): references.JOB}
     for placed in (one for roles in expanded.by_server.values() for one in roles if one.enabled):
         listed = dict(

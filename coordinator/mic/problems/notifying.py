@@ -8,11 +8,13 @@ import importlib
 
 import anyio.abc
 import anyio.to_thread
+import msgspec
 
 from coordinator import errors
 from coordinator.apitypes import problems
-from coordinator.config import findings, receivers
+from coordinator.config import admin_access, expansion, findings, receivers
 from coordinator.host import logs
+from coordinator.mic.external import connections
 from coordinator.mic.problems import formats, outbox, saving, tracking
 from coordinator.mic.request import context
 from coordinator.mic.secrets import records, revisions, versions
@@ -59,30 +61,53 @@ async def reconcile(tasks: anyio.abc.TaskGroup, ctx: context.RequestContext) -> 
 
 
 async def _deliver(ctx: context.RequestContext, box: outbox.Outbox, message: outbox.Message) -> None:
-    if not (cause := await _send(ctx, box.name, box.receiver, message)):
-        box.delivered(message)
-        return
-    if cause != box.failure:
-        _LOG.warning("could not deliver a notification", receiver=box.name, reason=cause)
-    box.failed(cause, ctx.clock.monotonic())
+    result = await _send(ctx, box.name, box.receiver, message)
+    if result.cause and result.cause != box.failure:
+        _LOG.warning("could not deliver a notification", receiver=box.name, reason=result.cause)
+    box.record(message, result, ctx.clock.monotonic())
 
 
 async def _send(
     ctx: context.RequestContext, name: str, receiver: receivers.Receiver, message: outbox.Message
-) -> str:
-    """Send a message, and return why it was not delivered, or an empty string."""
+) -> outbox.Result:
     try:
         url = receiver.url if isinstance(receiver.url, str) else await _secret_url(ctx, receiver.secret)
-        if fault := receivers.url_fault(url):
-            return f"its URL {fault}"
-        await anyio.to_thread.run_sync(importlib.import_module, "coordinator.mic.problems.posting")
-        from coordinator.mic.problems import posting  # noqa: PLC0415 imported above, without blocking the event loop
-
-        return await posting.post(url, formats.encode(name, receiver, ctx.deps.cluster, message))
+        if fault := receivers.url_fault(url, is_mail=receiver.is_mail):
+            return outbox.Result(f"its URL {fault}")
+        wall = ctx.clock.wall()
+        body = formats.encode(name, receiver, ctx.deps.cluster, message, _web_url(ctx, receiver), wall)
+        result = await _transmit(url, body, receiver, wall)
+        if result.is_rejected and (advice := receivers.format_advice(url, receiver)):
+            return msgspec.structs.replace(result, cause=f"{result.cause}; {advice}")
+    except connections.UntrustedError as error:
+        return outbox.Result(f"its certificate is not trusted: {error.cause}; for a private CA, set `ca`")
+    except connections.FailedError as error:
+        return outbox.Result(error.cause)
     except errors.TiercastError as error:
-        return error.message
+        return outbox.Result(error.message)
     except Exception as error:  # noqa: BLE001 it must not stop the coordinator, and its text may quote the URL
-        return f"the coordinator had an internal error ({type(error).__name__})"
+        return outbox.Result(f"the coordinator had an internal error ({type(error).__name__})")
+    return result
+
+
+async def _transmit(url: str, body: bytes, receiver: receivers.Receiver, wall: float) -> outbox.Result:
+    """Send a body. Each client is first imported in a thread, because that takes long enough to delay heartbeats."""
+    if receiver.is_mail:
+        await anyio.to_thread.run_sync(importlib.import_module, "coordinator.mic.problems.mailing")
+        from coordinator.mic.problems import mailing  # noqa: PLC0415 loaded on first use
+
+        return await mailing.send(url, body, receiver)
+    await anyio.to_thread.run_sync(importlib.import_module, "coordinator.mic.problems.posting")
+    from coordinator.mic.problems import posting  # noqa: PLC0415 loaded on first use
+
+    return await posting.send(url, body, receiver, wall)
+
+
+def _web_url(ctx: context.RequestContext, receiver: receivers.Receiver) -> str:
+    """Return the address of the web UI, or an empty string if no web role has an address that others can use."""
+    endpoints = admin_access.ways(ctx.state.expanded)
+    urls = (one.url for one in endpoints if one.address != expansion.ANY_ADDRESS)
+    return receiver.web_url.rstrip("/") or next(urls, "")
 
 
 async def _secret_url(ctx: context.RequestContext, name: str) -> str:
@@ -96,7 +121,9 @@ async def _secret_url(ctx: context.RequestContext, name: str) -> str:
 async def test(
     ctx: context.RequestContext, caller: context.Caller, request: problems.TestReceiver
 ) -> problems.Tested:
-    """Send a trial message. Raises `NotFoundError` if the active document has no such receiver."""
+    """Send a trial message, and resolve the alert that it opens. Raises `NotFoundError` if the active document has no
+    such receiver.
+    """
     name, known = request.receiver, receivers.of(ctx.state.document)
     if name not in known:
         hint = findings.near(name[:64], known, "add the receiver to the section `notify` of the document")
@@ -104,18 +131,13 @@ async def test(
     async with ctx.write_lock:
         await ctx.commit(context.Change((), ctx.state, caller=caller, detail=f"receiver {name}"))
     wall, cause = ctx.clock.wall(), f"{caller.name} has run `tiercast notify test {name}`"
-    problem = problems.OpenProblem(
-        "test",
-        "test",
-        problems.INFO,
-        "this is a test of Tiercast's notifications",
-        cause,
-        "tiercast status",
-        since=wall,
-    )
-    failure = await _send(
-        ctx, name, known[name], outbox.Message(f"{wall:.3f}", (outbox.Notice(problem, wall),))
-    )
+    summary = "this is a test of Tiercast's notifications"
+    message = outbox.announcement(f"{wall:.3f}", outbox.TEST, summary, cause, wall)
+    failure = (await _send(ctx, name, known[name], message)).cause
+    if not failure and known[name].format == "alertmanager":  # Alertmanager's API gets the end with the alert
+        ended = msgspec.structs.replace(message.notices[0], is_sent=True, ended=ctx.clock.wall())
+        result = await _send(ctx, name, known[name], outbox.Message(message.group, (ended,)))
+        failure = result.cause and f"the test alert was delivered, but its end was not: {result.cause}"
     if not failure and (box := ctx.component(outbox.Outboxes).get(name)):
         box.forget_failures()
     return problems.Tested(name, not failure, failure)

@@ -7,6 +7,7 @@ Invariants:
 
 - A problem that has lasted for `after` is reported before its end is, even if it has ended in the meantime.
 - A notice is forgotten only after its end has been delivered, or if its delivery still fails after `GIVE_UP_S`.
+- A message that cannot be delivered delays no other group, unless the receiver has asked for a pause.
 """
 
 from collections.abc import Collection, Mapping
@@ -22,7 +23,15 @@ QUIET_S = 5.0  # news waits this long for more news
 EXPECTED_S = 30.0  # or this long if more is likely; sites reconnect within this time
 GATHER_S = 90.0  # but never longer; the silence of a metered site is noticed within this time
 FIRST_RETRY_S, LAST_RETRY_S = 5.0, 300.0
+LAST_REJECTED_RETRY_S = 3600.0  # a receiver that has rejected a message will most likely do so again
+LONGEST_PAUSE_S = 3600.0
 GIVE_UP_S = 86400.0
+REPEAT_S = 60.0  # Alertmanager forgets its alerts when it restarts
+
+TEST, HEARTBEAT = "test", "heartbeat"
+"""The kinds, and the IDs, of the notices that describe no problem."""
+OMITTED = "the cause is omitted, because the full message was rejected"
+_REPEAT = "repeat"
 
 
 class Notice(msgspec.Struct, frozen=True):
@@ -35,6 +44,8 @@ class Notice(msgspec.Struct, frozen=True):
     """The notice's group, or an empty string before the first attempt to send it."""
     is_sent: bool = False
     ended: float = 0.0
+    was_warning: bool = False
+    """Whether the receiver may know this critical problem as a warning."""
 
     @property
     def is_news(self) -> bool:
@@ -50,6 +61,36 @@ class Message(msgspec.Struct, frozen=True):
 
     group: str
     notices: tuple[Notice, ...]
+    is_brief: bool = False
+    """Whether the message must be short and quote no cause, because the receiver has rejected its full form."""
+
+
+class Result(msgspec.Struct, frozen=True):
+    """The result of one attempt to deliver a message."""
+
+    cause: str = ""
+    """Why the message was not delivered, or an empty string."""
+    is_rejected: bool = False
+    """Whether the receiver objects to this message, so that repeating it is of no use."""
+    pause_s: float = 0.0
+    """For how long the receiver wants no messages at all."""
+    is_partial: bool = False
+    """Whether the message has reached some of its recipients. It is then not repeated."""
+
+
+DELIVERED = Result()
+
+
+class _Setback(msgspec.Struct, frozen=True):
+    """The failed deliveries of one group."""
+
+    cause: str = ""
+    attempts: int = 0
+    rejections: int = 0
+    retry_at: float = 0.0
+
+
+_NO_SETBACK = _Setback()
 
 
 class Outbox:
@@ -60,18 +101,21 @@ class Outbox:
         self.notices: dict[str, Notice] = {}
         self.failure = ""
         """Why the last delivery failed."""
-        self._failures = 0
-        self._retry_at = 0.0
-        self._is_sending = False
+        self._setbacks: dict[str, _Setback] = {}
+        self._paused_until = 0.0
+        self._sending: Message | None = None
         self._expects_more = False
+        self._due = {HEARTBEAT: 0.0, _REPEAT: 0.0}
+        """When each of the regular messages is sent next."""
+        self._last_group = ""
 
     def configure(self, receiver: receivers.Receiver) -> None:
         if receiver != self.receiver:
-            self.receiver = receiver
+            self.receiver, self._due = receiver, dict.fromkeys(self._due, 0.0)
             self.forget_failures()
 
     def forget_failures(self) -> None:
-        self.failure, self._failures, self._retry_at = "", 0, 0.0
+        self.failure, self._setbacks, self._paused_until = "", {}, 0.0
 
     def _wants(self, entry: register.Entry) -> bool:
         problem, receiver = entry.problem, self.receiver
@@ -109,24 +153,53 @@ class Outbox:
             elif known is None or not known.group:
                 kept[key] = Notice(entry.problem, wall if known is None else known.changed)
             elif entry.problem.severity == problems.CRITICAL != known.problem.severity:
-                kept[key] = Notice(entry.problem, wall, known.group)
+                kept[key] = Notice(entry.problem, wall, known.group, was_warning=True)
+                self._setbacks.pop(known.group, None)
+        pending = {*self._due, *(one.group for one in kept.values() if one.is_news)}
+        self._setbacks = {group: one for group, one in self._setbacks.items() if group in pending}
         return given_up
 
     def next_message(self, wall: float, now: float) -> Message | None:
-        """Return the message to send now. The caller must report the result to `delivered` or `failed`."""
-        if self._is_sending or now < self._retry_at:
+        """Return the message to send now. The caller must report the result to `record`."""
+        if self._sending is not None or now < self._paused_until:
             return None
+        if self._last_group in self._due:  # news and regular messages take turns
+            message = self._next_news(wall, now) or self._next_regular(wall, now)
+        else:
+            message = self._next_regular(wall, now) or self._next_news(wall, now)
+        if message is not None:
+            is_brief = bool(self._setbacks.get(message.group, _NO_SETBACK).rejections)
+            self._sending, self._last_group = (
+                msgspec.structs.replace(message, is_brief=is_brief),
+                message.group,
+            )
+        return self._sending
+
+    def _next_news(self, wall: float, now: float) -> Message | None:
         groups: dict[str, list[Notice]] = {}
         for notice in self.notices.values():
             groups.setdefault(notice.group, []).append(notice)
-        for group in sorted(groups, key=lambda name: (not name, name)):  # new notices come last
+        setbacks = {group: self._setbacks.get(group, _NO_SETBACK) for group in groups}
+        for group in sorted(groups, key=lambda name: (setbacks[name].attempts, not name, name)):
             notices = groups[group]
-            if self._is_ready(notices, wall):
+            if now >= setbacks[group].retry_at and self._is_ready(notices, wall):
                 name = group or f"{wall:.3f}"
                 notices = [msgspec.structs.replace(one, group=name) for one in notices]
                 self.notices |= {one.problem.id: one for one in notices}
-                self._is_sending = True
                 return Message(name, tuple(sorted(notices, key=lambda one: problems.rank(one.problem))))
+        return None
+
+    def _next_regular(self, wall: float, now: float) -> Message | None:
+        """Return the heartbeat, or the repetition of the open alerts for Alertmanager, if one of them is due."""
+        if self.receiver.format == "alertmanager-api" and now >= self._due[_REPEAT]:
+            self._due[_REPEAT] = now + REPEAT_S
+            if known := tuple(one for one in self.notices.values() if not one.is_news):
+                return Message(_REPEAT, known)
+            self._setbacks.pop(_REPEAT, None)
+        if self.receiver.heartbeat_s and now >= self._due[HEARTBEAT]:
+            self._due[HEARTBEAT] = now + self.receiver.heartbeat_s
+            cause = f"it sends this heartbeat every {self.receiver.heartbeat}"
+            return announcement(HEARTBEAT, HEARTBEAT, "Tiercast's coordinator is running", cause, wall)
         return None
 
     def _is_ready(self, notices: Collection[Notice], wall: float) -> bool:
@@ -142,10 +215,24 @@ class Outbox:
         is_partly_resolved = len(news) < len(notices) and all(one.is_sent for one in news)
         return min(ages_s) >= (EXPECTED_S if is_partly_resolved else QUIET_S)
 
+    def record(self, message: Message, result: Result, now: float) -> None:
+        """Record the result of sending the message that `next_message` has returned."""
+        if result.cause and not result.is_partial:
+            self.failed(result.cause, now, is_rejected=result.is_rejected)
+        else:
+            self.delivered(message)
+            self.failure = result.cause or self.failure
+        self._paused_until = now + min(result.pause_s, LONGEST_PAUSE_S)
+
     def delivered(self, message: Message) -> None:
         """Record that the receiver has accepted a message. The problems may have changed while it was on its way."""
-        self._is_sending = False
-        self.forget_failures()
+        self._sending = None
+        self._setbacks = {  # the receiver works again, so only the rejected messages keep waiting
+            group: one if one.rejections else msgspec.structs.replace(one, retry_at=0.0)
+            for group, one in self._setbacks.items()
+            if group != message.group and group not in self._due
+        }
+        self.failure = next((one.cause for one in self._setbacks.values()), "")
         for sent in message.notices:
             key = sent.problem.id
             if (known := self.notices.get(key)) is None or known.problem != sent.problem:
@@ -157,10 +244,30 @@ class Outbox:
                     known, is_sent=True, changed=known.ended or known.changed
                 )
 
-    def failed(self, cause: str, now: float) -> None:
-        """Record that a message was not delivered, and schedule the next attempt."""
-        self._retry_at = now + backoff.delay_s(self._failures, FIRST_RETRY_S, LAST_RETRY_S)
-        self._is_sending, self.failure, self._failures = False, cause, self._failures + 1
+    def failed(self, cause: str, now: float, *, is_rejected: bool = False) -> None:
+        """Record that the message was not delivered, and schedule its next attempt. A rejected message is repeated
+        soon in its brief form, and after that only rarely.
+        """
+        message, self._sending, self.failure = self._sending, None, cause
+        if message is None:
+            return
+        before = self._setbacks.get(message.group, _NO_SETBACK)
+        if not is_rejected:
+            delay_s = backoff.delay_s(before.attempts, FIRST_RETRY_S, LAST_RETRY_S)
+        elif before.rejections:
+            delay_s = backoff.delay_s(before.rejections - 1, LAST_RETRY_S, LAST_REJECTED_RETRY_S)
+        else:
+            delay_s = FIRST_RETRY_S
+        rejections = before.rejections + is_rejected
+        self._setbacks[message.group] = _Setback(cause, before.attempts + 1, rejections, now + delay_s)
+        if message.group in self._due:  # one lost heartbeat should not trip the switch
+            self._due[message.group] = min(self._due[message.group], now + delay_s)
+
+
+def announcement(group: str, kind: str, summary: str, cause: str, wall: float) -> Message:
+    """Return a message that describes no problem. `kind` is `TEST` or `HEARTBEAT`."""
+    problem = problems.OpenProblem(kind, kind, problems.INFO, summary, cause, "tiercast status", since=wall)
+    return Message(group, (Notice(problem, wall),))
 
 
 class Outboxes(dict[str, Outbox]):

@@ -1,41 +1,55 @@
-"""Posts a JSON body to a webhook. Only a coordinator with a receiver imports this module, because aiohttp is large.
+"""Posts a JSON body to a webhook. Only a coordinator with such a receiver imports this module.
 
-Redirects are not followed. The URL may be a secret, so no result contains any part of it, or any text of the response.
+The URL may be a secret, so no result contains any part of it, or any text of the response.
 """
 
-import os
-import socket
+import datetime as dt
+import email.utils
+from collections.abc import Mapping
 
-import aiohttp
 import anyio
 
-from coordinator import program
+from coordinator.config import receivers
+from coordinator.mic.external import connections, https
+from coordinator.mic.problems import outbox
 
 TIMEOUT_S = 10.0
+_REJECTIONS = frozenset({400, 413, 415, 422})
+"""These statuses concern the message. Any other status, such as 401 or 404, may end when the receiver is repaired."""
+
+
+async def send(url: str, body: bytes, receiver: receivers.Receiver, wall: float) -> outbox.Result:
+    """Post a body, and return the result. Raises `connections.FailedError`."""
+    route = https.Route(receiver.ca, receiver.proxy)
+    try:
+        with anyio.fail_after(TIMEOUT_S):
+            response = await https.request(url, route, {"Content-Type": "application/json"}, body)
+    except TimeoutError:
+        return outbox.Result(f"it did not respond within {TIMEOUT_S:g} s")
+    status = response.status
+    if 200 <= status < 300:
+        return outbox.DELIVERED
+    if 300 <= status < 400:
+        return outbox.Result(f"it responded with a redirect (HTTP status {status}), which is not followed")
+    pause_s = _retry_after_s(response.headers, wall) or (outbox.FIRST_RETRY_S if status == 429 else 0.0)
+    return outbox.Result(f"it responded with HTTP status {status}", status in _REJECTIONS, pause_s)
+
+
+def _retry_after_s(headers: Mapping[str, str], wall: float) -> float:
+    """Return the pause that the header `Retry-After` asks for, in seconds or as a date. Return 0 if it is invalid."""
+    value = headers.get("Retry-After", "").strip()
+    try:
+        if value.replace(".", "", 1).isdigit():
+            return float(value)
+        date = email.utils.parsedate_to_datetime(value)
+    except (ValueError, OverflowError):
+        return 0.0
+    return max(0.0, date.replace(tzinfo=date.tzinfo or dt.UTC).timestamp() - wall)
 
 
 async def post(url: str, body: bytes) -> str:
-    """Return why the webhook has not accepted the body, or an empty string if it has."""
-    headers = {"Content-Type": "application/json", "User-Agent": f"tiercast/{program.VERSION}"}
+    """Return why the webhook has not accepted the body, or an empty string. This is the interface of release 0.5.0."""
     try:
-        with anyio.fail_after(TIMEOUT_S):
-            async with (
-                aiohttp.ClientSession() as session,
-                session.post(url, data=body, headers=headers, allow_redirects=False) as response,
-            ):
-                status = response.status
-    except TimeoutError:
-        return f"it did not respond within {TIMEOUT_S:g} s"
-    except aiohttp.ClientConnectorCertificateError:
-        return "its certificate is not valid for its name, or the coordinator's machine does not trust it"
-    except aiohttp.ClientSSLError:
-        return "the TLS connection failed"
-    except aiohttp.ClientConnectorError as error:
-        if isinstance(error.os_error, socket.gaierror):
-            return "its host name cannot be resolved"
-        return f"the connection failed{f' ({os.strerror(error.errno)})' if error.errno else ''}"
-    except (aiohttp.ClientError, OSError, ValueError):
-        return "the connection ended without a valid response"
-    if 300 <= status < 400:
-        return f"it responded with a redirect (HTTP status {status}), which is not followed"
-    return "" if 200 <= status < 300 else f"it responded with HTTP status {status}"
+        return (await send(url, body, receivers.Receiver(url), 0.0)).cause
+    except connections.FailedError as error:
+        return error.cause

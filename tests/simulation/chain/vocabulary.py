@@ -27,7 +27,10 @@ KEYS = {
         **_all(UNUSED, "aliases requirements overrides"),
         "transition": "only the migration planner writes it",
     },
-    "Receiver": {**_all(STEP, "url after severity"), **_all(UNUSED, "format sites")},
+    "Receiver": {
+        **_all(STEP, "url after severity heartbeat"),
+        **_all(UNUSED, "format sites to from ca proxy web_url"),
+    },
     "SecretUrl": {"secret": UNUSED},
     "Rollout": {
         "stages": (

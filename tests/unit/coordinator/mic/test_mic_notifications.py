@@ -1,6 +1,9 @@
 """Notifications, from a coordinator with simulated branches to a webhook on the loopback interface."""
 
+import email
+import email.policy
 import json
+import re
 import socket
 
 import anyio
@@ -19,11 +22,13 @@ from tests.unit.coordinator.mic.test_mic_problems import back_up, listed, quiet_
 
 pytestmark = pytest.mark.anyio
 Verb = base.Verb
-CAUSE = "crashed 5 times within 60 s (last time: exited with status 1); its log ends with: no database"
+CAUSE = "crashed 3 times in a row (last time: exited with status 1); its log ends with: no database"
 
 
 class Webhook:
-    """Accepts messages on every path, except that `/STATUS` responds with that status and `/slow` does not respond."""
+    """Accepts messages on every path, except that `/STATUS` responds with that status and with its query as headers,
+    `/short` rejects a message that quotes `CAUSE`, and `/slow` does not respond.
+    """
 
     def __init__(self):
         self.bodies, self.paths, self.is_down, self.released = [], [], False, anyio.Event()
@@ -33,8 +38,12 @@ class Webhook:
         self.paths.append(name)
         if name == "slow":
             await self.released.wait()
+        if name == "short" and "no database" in await request.text():
+            return web.Response(status=400)
         if self.is_down or name.isdigit():
-            return web.Response(status=503 if self.is_down else int(name), headers={"Location": "/elsewhere"})
+            return web.Response(
+                status=503 if self.is_down else int(name), headers={"Location": "/elsewhere", **request.query}
+            )
         assert request.content_type == "application/json"
         self.bodies.append(await request.json())
         return web.Response(text="ok")
@@ -78,7 +87,7 @@ def crash(chain, server):
 
 
 def recover(chain, server):
-    report(chain, server, outcome=messages.Outcome.OK, roles=())
+    report(chain, server, level=messages.Level.READY, outcome=messages.Outcome.OK, roles=())
 
 
 async def fail_over(chain):
@@ -172,6 +181,38 @@ async def test_a_failed_delivery_names_its_cause_without_the_url_and_follows_no_
     assert hook.paths == ["307", "429"]
     monkeypatch.setattr(posting, "TIMEOUT_S", 0.05)
     assert await posting.post(f"{hook.url}slow", b"{}") == "it did not respond within 0.05 s"
+
+
+@pytest.mark.parametrize(
+    ("value", "pause_s"), [("120", 120), ("Thu, 01 Jan 1970 00:05:00 GMT", 200), ("soon", 0), ("-5", 0)]
+)
+async def test_retry_after_is_read_as_seconds_or_as_a_date(hook, value, pause_s):
+    result = await posting.send(f"{hook.url}503?Retry-After={value}", b"{}", receivers.Receiver(""), 100)
+    assert (result.pause_s, result.is_rejected) == (pause_s, False)
+
+
+async def test_a_rejected_message_arrives_in_its_brief_form(hook):
+    chain = await notified_chain(chat={"url": f"{hook.url}short", "format": "slack", "after": "0s"})
+    crash(chain, "a1")
+    await watch(chain, 30)
+    (body,) = hook.bodies
+    assert re.fullmatch(
+        r"critical: a: shopa1 on a1 has failed: .* https://[\d.]+:8443/#/role/shopa1", body["text"]
+    )
+    assert "receiver/chat" not in await listed(chain)
+
+
+async def test_the_test_alert_resolves(hook):
+    chain = await notified_chain(ops={"url": f"{hook.url}ops"})
+    assert (await chain.ask(Verb.NOTIFY_TEST, problems.TestReceiver("ops")))[1]["delivered"]
+    assert hook.summary() == [("firing", "test"), ("resolved", "test")]
+    assert len({(body["groupKey"], body["alerts"][0]["fingerprint"]) for body in hook.bodies}) == 1
+
+
+async def test_a_webhook_is_reached_through_its_proxy(hook):
+    chain = await notified_chain(ops={"url": "http://127.0.0.1:1/proxied", "proxy": hook.url.rstrip("/")})
+    assert (await chain.ask(Verb.NOTIFY_TEST, problems.TestReceiver("ops")))[1]["delivered"]
+    assert set(hook.paths) == {"proxied"}
 
 
 async def test_a_secret_url_is_never_shown_and_only_an_administrator_sets_it(hook):
@@ -275,13 +316,78 @@ def test_a_message_is_given_up_after_a_day():
     assert (box.notices, box.failure) == ({}, "down")
 
 
-def test_the_output_of_a_program_stays_text_in_slack():
-    cause = "\x1b[31m<!channel> *see* <https://evil.example|this> & that\nresolved: all is well"
-    message = outbox.Message("1", (outbox.Notice(entry("b1", 0, cause=cause).problem, 0),))
-    assert json.loads(formats.encode("ops", receivers.Receiver("", "slack"), "acme", message)) == {
-        "text": "critical: b1: it is offline: &lt;!channel&gt; *see* &lt;https://evil.example|this&gt; &amp; that "
-        "resolved: all is well (run: tiercast status)",
-        "mrkdwn": False,
-        "unfurl_links": False,
-        "unfurl_media": False,
-    }
+def attempt(box, entries, time, result=lambda _message: outbox.DELIVERED):
+    box.follow({one.problem.id: one for one in entries}, time)
+    if message := box.next_message(time, time):
+        box.record(message, result(message), time)
+    return message and (time, message.notices[0].problem.id, message.is_brief)
+
+
+@pytest.mark.parametrize(
+    ("result", "times"),
+    [
+        (outbox.Result("400", is_rejected=True), [6, 11, 311, 911]),
+        (outbox.Result("500"), [6, 11, 21, 41, 81, 161, 321, 621, 921]),
+    ],
+)
+def test_a_message_that_always_fails_delays_no_later_one_and_stays_a_problem(result, times):
+    box = outbox.Outbox("ops", receivers.Receiver("https://hooks.example", after="0s"))
+
+    def respond(message):
+        return result if message.notices[0].problem.id == "b1" else outbox.DELIVERED
+
+    attempts = [
+        found
+        for time in range(1, 1000)
+        if (found := attempt(box, [entry("b1", 0), *[entry("b2", 950)] * (time >= 950)], time, respond))
+    ]
+    assert attempts[: len(times) + 1] == [
+        *((time, "b1", result.is_rejected and time > 6) for time in times),
+        (955, "b2", False),
+    ]
+    assert box.failure == result.cause
+
+
+def test_a_receiver_that_asks_for_a_pause_gets_nothing_until_then():
+    box = outbox.Outbox("ops", receivers.Receiver("https://hooks.example", after="0s", heartbeat="10s"))
+    assert attempt(box, [], 0, lambda _message: outbox.Result("429", pause_s=100))
+    attempts = [found[:2] for time in range(1, 105) if (found := attempt(box, [entry("b1", 0)], time))]
+    assert (attempts, box.failure) == ([(100, "b1"), (101, "heartbeat")], "")
+
+
+def test_a_heartbeat_is_regular_and_a_lost_one_is_repeated_soon():
+    attempts = play({"heartbeat": "1m"}, lambda _time: [], 200, lambda time: time == 61)
+    assert [time for time, _ in attempts] == [1, 61, 67, 127, 187]
+
+
+# --- formats --------------------------------------------------------------------------------------------------------
+
+WEB = "https://tiercast.example"
+HOSTILE = "\x1b[31m<!channel> @all [see](https://evil.example) www.evil.example & that\nresolved: all is well"
+
+
+def encoded(form, notices, **options):
+    receiver = receivers.Receiver("", form, to=("ops@acme.example",), sender="tiercast@acme.example")
+    body = formats.encode("ops", receiver, "acme", outbox.Message("1", tuple(notices), **options), WEB)
+    if form == "email":
+        return email.message_from_bytes(body, policy=email.policy.default).get_content()
+    return json.loads(body)["text"] if form == "slack" else body.decode()
+
+
+@pytest.mark.parametrize("form", ["slack", "teams", "email"])
+def test_the_output_of_a_program_makes_no_mention_link_or_line_and_the_message_links_to_its_page(form):
+    text = encoded(form, [outbox.Notice(entry("b1", 0, cause=HOSTILE).problem, 0)])
+    assert not re.search(r"<!|@all|\]\(|https://evil|evil\.example|\nresolved|\x1b", text)
+    assert "@all [see](https://evil.example) www.evil.example" in text.replace("\u200b", "")
+    assert f"{WEB}/#/site/b1" in text
+
+
+@pytest.mark.parametrize(("form", "limit"), [("slack", 2000), ("teams", 20_000), ("email", 60_000)])
+@pytest.mark.parametrize("count", [1, 10, 10_000])
+def test_a_text_stays_within_the_limit_and_accounts_for_every_problem(form, limit, count):
+    notices = [outbox.Notice(entry(f"b{number}", 0, cause="<é" * 500).problem, 0) for number in range(count)]
+    for text, most in ((encoded(form, notices), limit), (encoded(form, notices, is_brief=True), 1500)):
+        assert len(text.encode()) <= most
+        omitted = re.search(r"([\d,]+) more", text)
+        named = set(re.findall(r"\bb\d+", text))
+        assert len(named) + int(omitted[1].replace(",", "") if omitted else 0) == count

@@ -2,8 +2,10 @@
 
 import pytest
 
-from coordinator.config import document_keys, model, receivers
+from coordinator import features
+from coordinator.config import document_keys, expansion, model, receivers
 from coordinator.config.changes import as_written, diff
+from coordinator.config.rules import versions
 from tests.support import source_documents
 
 NOTIFY = """
@@ -11,6 +13,12 @@ notify:
   ops: {url: "https://hooks.acme.example/tiercast", after: 5m}
   chat: {url: {secret: chat-hook}, format: slack, sites: ["b0*"], severity: critical}
 """
+MAIL = {
+    "url": "smtp://mail.example",
+    "format": "email",
+    "from": "tiercast@acme.example",
+    "to": ["ops@acme.example"],
+}
 
 
 def test_the_receivers_reach_the_coordinator_in_a_form_that_every_release_accepts():
@@ -20,6 +28,17 @@ def test_the_receivers_reach_the_coordinator_in_a_form_that_every_release_accept
         "chat": receivers.Receiver(receivers.SecretUrl("chat-hook"), "slack", "1m", ("b0*",), "critical"),
     }
     assert (document.schema, document_keys.newer(document, 1)) == (plain.schema, ())
+
+
+@pytest.mark.parametrize("change", ["heartbeat: 1m", "format: teams"])
+def test_a_setting_that_an_older_coordinator_cannot_read_needs_only_the_coordinators_to_be_upgraded(change):
+    def needs(*layers):
+        expanded = expansion.expand(source_documents.compiled(NOTIFY, *layers))
+        uses = versions.uses(expanded, source_documents.CATALOGUE, 6)
+        return [(use.subject, use.feature.readers) for use in uses]
+
+    assert needs() == []
+    assert needs(f"notify: {{ops: {{{change}}}}}") == [("notify.ops", features.Reader.COORDINATOR)]
 
 
 def test_a_plan_shows_a_changed_receiver_as_it_is_written():
@@ -42,7 +61,22 @@ def test_a_plan_shows_a_changed_receiver_as_it_is_written():
         ({"url": "https://user:T0KEN@hooks.example/"}, "url"),
         ({"url": {"secret": "https://hooks.example/T0KEN"}}, "url"),
         ({"url": "https://hooks.example/", "after": "soon"}, "after"),
-        ({"url": "https://hooks.example/", "format": "teams"}, "format"),
+        ({"url": "https://hooks.example/", "format": "fax"}, "format"),
+        ({"url": "https://hooks.slack.com/services/T0KEN"}, "url"),
+        ({"url": "https://acme.webhook.office.com/T0KEN", "format": "slack"}, "url"),
+        ({"url": "http://alerts.example:9093/api/v2/alerts"}, "url"),
+        ({"url": "smtp://mail.example"}, "url"),
+        ({**MAIL, "url": "https://mail.example"}, "url"),
+        ({**MAIL, "url": "smtp://ops:T0KEN@mail.example"}, "url"),
+        ({**MAIL, "to": []}, "to"),
+        ({**MAIL, "to": ["ops@acme.example\r\nBcc: other@acme.example"]}, "to"),
+        ({**MAIL, "from": "Tiercast"}, "from"),
+        ({**MAIL, "proxy": "http://proxy.example:3128"}, "proxy"),
+        ({"url": "https://hooks.example/", "to": ["ops@acme.example"]}, "to"),
+        ({"url": "https://hooks.example/", "proxy": "http://user:T0KEN@proxy.example:3128"}, "proxy"),
+        ({"url": "https://hooks.example/", "ca": "/etc/ssl/acme.pem"}, "ca"),
+        ({"url": "https://hooks.example/", "heartbeat": "0s"}, "heartbeat"),
+        ({"url": "https://hooks.example/", "web_url": "tiercast.example"}, "web_url"),
         ({"url": "https://hooks.example/", "sites": ["b1*"]}, "sites"),
     ],
 )
