@@ -1,4 +1,7 @@
-"""The program that the drill releases. It records each of its starts, and tells every caller what it runs."""
+"""The program that the drill releases. It records each of its starts, and tells every caller what it runs.
+
+While the file `JOURNAL.hang` exists, the program crashes at its next request, and then hangs before it opens its port.
+"""
 
 import os
 import pathlib
@@ -18,9 +21,13 @@ def main():
     if release.endswith("-broken"):
         return 1
     time.sleep(START_S)
+    while pathlib.Path(f"{os.environ['JOURNAL']}.hang").exists():
+        time.sleep(0.5)
     with socket.create_server(("", PORT)) as listener:
         while True:
             with listener.accept()[0] as connection:
+                if pathlib.Path(f"{os.environ['JOURNAL']}.hang").exists():
+                    return 1
                 try:
                     connection.sendall(content.encode())
                 except OSError:

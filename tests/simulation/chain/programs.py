@@ -13,6 +13,8 @@ from tests.simulation.linux.network import NETWORK
 RELEASE_BYTES = 60_000
 SHOP_START_S = (1.0, 4.0)
 REPORT_S = 70.0
+START_DELAYS = "start delays"
+"""The key of `world.notes` that holds, by server, the least time that its shop needs to start."""
 
 
 def install(world):
@@ -92,9 +94,14 @@ def _shop(world, process, _command):
     if run.settings["version"] in world.records.broken_versions:
         KERNEL.after(0.5, KERNEL.end, process, 1, process=process)
     else:
-        KERNEL.after(
-            KERNEL.random.uniform(*SHOP_START_S), listen, process, document.SHOP_PORT, process=process
-        )
+        KERNEL.after(KERNEL.random.uniform(*SHOP_START_S), _open_shop, world, process, process=process)
+
+
+def _open_shop(world, process):
+    if KERNEL.now < process.run.started_at + world.notes.get(START_DELAYS, {}).get(process.run.server, 0.0):
+        KERNEL.after(1.0, _open_shop, world, process, process=process)
+    else:
+        listen(process, document.SHOP_PORT)
 
 
 def _report(world, process, _command):

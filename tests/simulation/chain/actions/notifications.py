@@ -19,9 +19,18 @@ DESK, PORT = "10.0.0.99", 9093
 def expect_no_problems_at_the_end(world):
     def left_over():
         result = world.tiercast("status", "-o", "json")
-        return ["the coordinator does not respond"] if result.status else problems.left_over(result.json())
+        if result.status:
+            return ["the coordinator does not respond"]
+        return problems.left_over(world.records, result.json(), KERNEL.now)
 
     world.final_checks.append(left_over)
+
+
+def _keep(world, message):
+    if message["groupLabels"]["alertname"] == "TiercastHeartbeat":
+        world.notes["heartbeats"].append(KERNEL.now)
+    else:
+        world.notes["messages"].append(message)
 
 
 async def _serve(world):
@@ -29,10 +38,10 @@ async def _serve(world):
         with contextlib.suppress(asyncio.IncompleteReadError, ConnectionError), contextlib.closing(writer):
             head = await reader.readuntil(b"\r\n\r\n")
             body = await reader.readexactly(int(re.search(rb"(?i)content-length: (\d+)", head)[1]))
-            status = 503 if world.notes.get("webhook down") else 200
+            status = world.notes.get("webhook down", 200)
             if status == 200:
                 world.tell(f"the webhook receives {body.decode()}")
-                world.notes["messages"].append(json.loads(naming.translate(body.decode(), world.first_names)))
+                _keep(world, json.loads(naming.translate(body.decode(), world.first_names)))
             writer.write(b"HTTP/1.1 %d \r\nContent-Length: 0\r\n\r\n" % status)
 
     listener = socket.socket()
@@ -42,19 +51,23 @@ async def _serve(world):
     await asyncio.Event().wait()
 
 
-@registry.action(weight=1, after=("0s", "10s"))
-def notify(world, after):
+@registry.action(weight=1, after=("0s", "10s", "1m"), severity=("critical", "warning"), heartbeat=("", "20s"))
+def notify(world, after, severity, heartbeat):
     if "messages" not in world.notes:
         world.notes["messages"] = []
         KERNEL.start(kernel.Process(world.desk, "webhook"), lambda: asyncio.run(_serve(world)))
-        world.final_checks.append(lambda: _unresolved(world))
-    receiver = {"url": f"http://{DESK}:{PORT}/", "after": after, "severity": "critical"}
+        world.notes["heartbeats"] = []
+        world.final_checks += (lambda: _unresolved(world), lambda: _needless(world))
+    receiver = {"url": f"http://{DESK}:{PORT}/", "after": after, "severity": severity}
+    receiver |= {"heartbeat": heartbeat} if heartbeat else {}
     world.apply(lambda document: document.update(notify={"ops": receiver}))
 
 
-@registry.fault(weight=1, when=lambda world, **_: "messages" in world.notes, seconds=(12, 45))
-def break_webhook(world, seconds):
-    world.notes["webhook down"] = True
+@registry.fault(
+    weight=1, when=lambda world, **_: "messages" in world.notes, seconds=(12, 45), status=(503, 429)
+)
+def break_webhook(world, seconds, status):
+    world.notes["webhook down"] = status
     KERNEL.after(seconds, world.notes.pop, "webhook down", None)
 
 
@@ -65,12 +78,32 @@ def _unresolved(world):
         for request in world.records.accepted()
     ):
         return []
-    last = {
-        one["labels"]["id"]: one["status"] for message in world.notes["messages"] for one in message["alerts"]
+    last = {one["labels"]["id"]: one["status"] for one in _alerts(world)}
+    result = world.tiercast("status", "-o", "json")
+    still_open = set() if result.status else {one["id"] for one in result.json()["problems"]}
+    firing = {problem for problem, status in last.items() if status == "firing"}
+    return [f"the end of {problem} was not reported" for problem in sorted(firing - still_open)]
+
+
+def _alerts(world):
+    return [alert for message in world.notes["messages"] for alert in message["alerts"]]
+
+
+def _needless(world):
+    """Return what a chain without faults has sent. The chain's operator does not always make backups."""
+    sent = {
+        one["labels"]["id"]: one["annotations"] for one in _alerts(world) if one["labels"]["id"] != "backup"
     }
-    return [
-        f"the end of {problem} was not reported" for problem, status in last.items() if status == "firing"
-    ]
+    if not problems.is_faultless(world.records):
+        return []
+    return [f"{problem} was sent, although nothing has failed: {text}" for problem, text in sent.items()]
+
+
+@registry.action(weight=0, seconds=(30,), heard=("yes", "no"))
+def expect_heartbeat(world, seconds, heard):
+    """The dead man's switch has, or has not, had a heartbeat in the last `seconds`."""
+    if any(at > KERNEL.now - seconds for at in world.notes["heartbeats"]) != (heard == "yes"):
+        raise BrokenPromiseError("story", f"the heartbeats came at {world.notes['heartbeats']}")
 
 
 @registry.action(weight=0, messages=("",))

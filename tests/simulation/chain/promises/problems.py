@@ -1,20 +1,31 @@
-"""P4, for the list of problems: whatever is down has a problem, and no problem outlives its cause."""
+"""P4, for the list of problems: whatever is down has a problem, no problem outlives its cause, and a chain without
+faults has none.
+"""
+
+import math
 
 from tests.simulation.chain.records import BrokenPromiseError
 
 NOTICE_S = 20.0  # each hop notices silence within about five seconds, and a new leader waits as long
 CRASH_LOOP_S = 30.0  # a program that exits at once has crashed five times by then
 STABLE_S = 60.0 + NOTICE_S  # a crash loop ends when the program has run for a minute
+UNSTABLE_S = 600.0 + NOTICE_S  # and slower crashes are forgotten after ten minutes
+SLOW_START_S = 45.0 + NOTICE_S  # 30 s more than twice the longest start of a shop
+RESTARTED_S = 3.0  # until the report of a restarted program has reached the coordinator
+_SHOP_FAULTS = frozenset({"hang", "slow crashes"})
 
 
 def check(records, status, rows, now):
     """`status` and `rows` are the results of `tiercast status` and `tiercast servers`."""
     if records.disturbed(now - NOTICE_S, only={"pause"}) and records.excuse("P4: a process is paused"):
         return
-    problems = status["problems"]
-    for site, server, role, what in _down(records, status, rows, now):
+    problems = [one for one in status["problems"] if one["severity"] != "info"]
+    for site, server, role, what in (*_down(records, status, rows, now), *_failing_shops(records, rows, now)):
         if not any(_covers(problem, site, server, role) for problem in problems):
             raise BrokenPromiseError("P4", f"{what}, but the problems are {[one['id'] for one in problems]}")
+    for run in _starting_alone(records, rows, now - NOTICE_S, now):
+        if not any(_covers(problem, run.site, run.server, run.role) for problem in status["problems"]):
+            raise BrokenPromiseError("P4", f"{run.site} has no ready shop, but no problem lists {run.role}")
     for problem in problems:
         if reason := _disproof(records, problem, problems, now):
             raise BrokenPromiseError(
@@ -52,9 +63,72 @@ def _down(records, status, rows, now):
             yield site, active[-1].server, group["group"], f"{group['group']} has no active instance"
 
 
+def _is_observed(records, rows, run, since):
+    """Return whether the coordinator has had a run's reports since a time, with no fault but those of the shops."""
+    faults = [one for one in records.disturbed(since - NOTICE_S) if one.site in {run.site, "hq"}]
+    own = {(one.server, one.began_at) for one in faults if one.kind in _SHOP_FAULTS}
+    is_placed = any(row["server"] == run.server and run.role in row["roles"] for row in rows)
+    return is_placed and all((one.server, one.began_at) in own for one in faults)
+
+
+def _shops(records):
+    return [run for run in records.running() if run.program == "shop" and run.stopped_at == math.inf]
+
+
+def _has_crashed(run):
+    return run is not None and run.ready_at < run.ended_at < run.stopped_at
+
+
+def _starting_alone(records, rows, since, now):
+    """Yield the shops that have been starting since a time, during which no shop at their site has served."""
+    for run in _shops(records):
+        others = [one for one in records.runs if (one.site, one.program) == (run.site, "shop")]
+        has_served = any(one.ready_at <= now and min(one.stopped_at, one.ended_at) > since for one in others)
+        is_changing = any(one.started_at > since or since < one.ended_at <= now for one in others)
+        is_known = run.role in records.accepted()[-1].programs and run.role in records.accepted()[0].programs
+        if is_known and not (has_served or is_changing) and _is_observed(records, rows, run, since):
+            yield run
+
+
+def _failing_shops(records, rows, now):
+    """Like `_down`, for the shops that hang or that keep crashing after a while."""
+    for run in _shops(records):
+        before = run.previous
+        if _has_crashed(before) and run.ready_at > now > run.started_at + NOTICE_S:
+            if _is_observed(records, rows, run, before.ended_at):
+                yield run.site, run.server, run.role, f"{run.role} has hung since its crash"
+        elif run.ready_at < now - RESTARTED_S and len(crashed := _crashes_in_a_row(run)) >= 3:
+            is_recent = now - run.started_at < STABLE_S - NOTICE_S
+            if is_recent and _is_observed(records, rows, run, crashed[2].ended_at):
+                yield run.site, run.server, run.role, f"{run.role} has crashed {len(crashed)} times in a row"
+    has_own_limit = any("start_timeout" in str(request.document) for request in records.accepted())
+    for run in () if has_own_limit else _starting_alone(records, rows, now - SLOW_START_S, now):
+        before = run.previous
+        was_quick = before is not None and before.ready_at - before.started_at < 5.0
+        if was_quick and _is_observed(records, rows, run, 0.0):  # the worker process knows the earlier starts
+            yield run.site, run.server, run.role, f"{run.role} hangs, and {run.site} has no other shop"
+
+
+def _crashes_in_a_row(run):
+    """Return the runs with the same settings that have crashed directly before a run, latest first."""
+    crashed = []
+    while _has_crashed(run.previous) and run.previous.settings == run.settings:
+        run = run.previous
+        crashed.append(run)
+    return crashed
+
+
+def is_faultless(records):
+    """Return whether nothing has happened that the operator should be told about."""
+    may_be_reverted = any("--confirm" in request.words for request in records.accepted())
+    return not (records.disturbances or records.broken_versions or may_be_reverted)
+
+
 def _disproof(records, problem, problems, now):
     """Return why a problem cannot be true, or an empty string."""
     site = problem["site"]
+    if problem["kind"] == "role" and problem["role"].startswith("shop") and is_faultless(records):
+        return "nothing has failed"
     if problem["kind"] != "site_offline" and any(one["id"] == f"site_offline/{site}" for one in problems):
         return "its site is offline, which is one problem"
     if problem["kind"] == "role" and problem["severity"] == "critical":
@@ -65,7 +139,15 @@ def _disproof(records, problem, problems, now):
     return ""
 
 
-def left_over(status):
+def _is_remembered(records, problem, now):
+    ends = [
+        run.ended_at for run in records.runs if run.role == problem["role"] and run.ended_at < run.stopped_at
+    ]
+    is_recent = problem["code"] == "unstable" and len(ends) >= 3 and ends[-1] > now - UNSTABLE_S
+    return is_recent and records.excuse("P4: slower crashes are forgotten after ten minutes")
+
+
+def left_over(records, status, now):
     """Return the problems that remain although the faults are over and every server has converged. The state of a job
     or of a group has a check of its own, and the chain's operator does not always make backups.
     """
@@ -75,4 +157,5 @@ def left_over(status):
         for problem in status["problems"]
         if problem["id"] not in {*explained, "backup"}
         and not (problem["kind"] == "job" and problem["role"] in status["failed_jobs"])
+        and not _is_remembered(records, problem, now)
     ]
