@@ -14,8 +14,8 @@ BIN = "/proc/self/cwd/bin"  # the same text in every run, so that the digests ar
 DISKS = "/proc/self/cwd/disks"
 HEAD_ADDRESS = "10.0.0.11"
 PUBLIC_NAME = "hq.acme.example"
-SHOP_PORT, DATABASE_PORT = 8000, 6379
-SETTINGS = {"shop": ("version", "tax"), "db": ("tuning",), "report": ("version",)}
+SHOP_PORT, DATABASE_PORT, PRINTER_PORT = 8000, 6379, 9100
+SETTINGS = {"shop": ("version", "tax"), "db": ("tuning",), "report": ("version",), "printer": ("driver",)}
 """The variables that each program gets in its environment."""
 
 
@@ -24,7 +24,7 @@ def first(chain, branches):
         "schema": "tiercast/2",
         "general": {"master_domain": "acme"},
         "domains": {"acme": {"fqdn": "acme.example"}},
-        "variables": {"version": "0", "tax": "0", "tuning": "0"},
+        "variables": {"version": "0", "tax": "0", "tuning": "0", "driver": "0"},
         "templates": _templates(chain),
         "sites": {"hq": {"type": "master_communication", "domains": ["acme"]}},
         "servers": {"hq1": {"interfaces": {"lan": HEAD_ADDRESS}}},
@@ -56,15 +56,17 @@ def _templates(chain):
         "shop": {"ready": {"tcp": SHOP_PORT, **rarely}},
         "report": {"schedule": "0 2 * * *"},
         "db": {"stateful": True, "ready": {"tcp": DATABASE_PORT, **rarely}, "stop": {"timeout": "10s"}},
+        "printer": {"ready": {"tcp": PRINTER_PORT, **rarely}},
     }
     for name, one in params.items():
         one["command"] = [f"{BIN}/{name}"]
         one["environment"] = {setting.upper(): f"{{var:{setting}}}" for setting in SETTINGS[name]}
-        if chain.artifacts and name != "db":
+        if chain.artifacts and name in {"shop", "report"}:
             one["artifacts"] = {"app": "shop/{var:version}"}
             one["environment"]["RELEASE"] = "{artifact:app}"
-        if chain.secrets and name != "report":
-            one["secrets"] = {"password": {"from": name + "/{site}", "environment": "PASSWORD"}}
+        if chain.secrets and name in {"shop", "db"}:
+            owner = "db" if chain.clients else name
+            one["secrets"] = {"password": {"from": owner + "/{site}", "environment": "PASSWORD"}}
     return {
         name: {"type": "job" if name == "report" else "process", "params": one}
         for name, one in params.items()
@@ -92,6 +94,8 @@ def add_branch(document, branch):
         place(document, f"ic-{server}", server, {"type": "ic", "order": order})
     for server in servers[: branch.shops]:
         place(document, f"shop-{server}", server, {"like": "shop"})
+    for server in servers[: branch.printers]:
+        place(document, f"printer-{server}", server, {"like": "printer"})
     for_jobs, for_databases = (servers[:2][::-1], servers) if is_example else (servers, servers[::-1])
     for server in for_jobs[: branch.jobs]:
         place(document, f"report-{server}", server, {"like": "report"})
@@ -180,7 +184,7 @@ def programs(document, secrets):
         variables = document["variables"] | document["sites"][site].get("variables", {})
         settings = {setting: int(variables[setting]) for setting in SETTINGS[role["like"]]}
         if "secrets" in template["params"]:
-            settings["password"] = secrets.get(f"{role['like']}/{site}", 0)
+            settings["password"] = secrets.get(password_name(document, role["like"], site), 0)
         rest = [role, template, server, document["servers"][server]]
         rest += [names.get(one) for one in (name, site, role.get("group"))]
         if "DB" in role.get("params", {}).get("environment", {}):
@@ -188,6 +192,12 @@ def programs(document, secrets):
             rest += [(names.get(one), document["servers"][placed[one][1]]["interfaces"]) for one in databases]
         found[name] = (settings, json.dumps(rest, sort_keys=True))
     return found
+
+
+def password_name(document, program, site):
+    """Return the name of the secret with a program's password, or None if the program has no password."""
+    secrets = document["templates"][program]["params"].get("secrets")
+    return secrets and secrets["password"]["from"].replace("{site}", site)
 
 
 def secret_names(document, only_server=None):

@@ -128,8 +128,8 @@ def _waiting_without_reason(world):
 
 
 def _explained(world):
-    """Return the states in which a server may remain. Without a broken release or a fault, no server may fail."""
-    may_fail = world.records.broken_versions or world.records.disturbances
+    """Return the states in which a server may remain. Without a failing program or a fault, no server may fail."""
+    may_fail = world.records.has_failing_programs() or world.records.disturbances
     return DONE | WAITING | ({"failed"} if may_fail else set())
 
 

@@ -1,4 +1,4 @@
-"""The simulated programs: a shop with replicas and a nightly report. The database is in `database`."""
+"""The simulated programs: a shop with replicas, a printer and a nightly report. The database is in `database`."""
 
 import functools
 import pathlib
@@ -18,7 +18,7 @@ START_DELAYS = "start delays"
 
 
 def install(world):
-    starts = {"shop": _shop, "report": _report, **world.databases.commands()}
+    starts = {"shop": _shop, "report": _report, "printer": _printer, **world.databases.commands()}
     pathlib.Path("bin").mkdir()
     for name, start in starts.items():
         pathlib.Path("bin", name).touch(0o755)
@@ -102,6 +102,18 @@ def _open_shop(world, process):
         KERNEL.after(1.0, _open_shop, world, process, process=process)
     else:
         listen(process, document.SHOP_PORT)
+
+
+def _printer(world, process, _command):
+    run = begin(world, process)
+    run.is_jammed = any(
+        jam.site == run.site and run.settings["driver"] <= jam.driver and KERNEL.now < jam.ended_at
+        for jam in world.records.jams
+    )
+    if run.is_jammed:
+        KERNEL.after(0.5, KERNEL.end, process, 1, process=process)
+    else:
+        KERNEL.after(0.3, listen, process, document.PRINTER_PORT, process=process)
 
 
 def _report(world, process, _command):

@@ -87,6 +87,8 @@ class Run(msgspec.Struct, eq=False, kw_only=True):
     activated_at: float = math.inf
     database: str | None = None
     """For a program that uses the database, the server to which its address for the database leads."""
+    is_jammed: bool = False
+    """For a printer, whether a `Jam` has made it crash."""
 
     def serves(self, now):
         return self.ready_at <= now < min(self.stopped_at, self.ended_at)
@@ -114,12 +116,22 @@ class Freeze(msgspec.Struct, eq=False):
     ended_at: float = math.inf
 
 
+class Jam(msgspec.Struct, eq=False):
+    """The printers of a site crash until they get a newer driver."""
+
+    site: str
+    driver: int
+    began_at: float
+    ended_at: float = math.inf
+
+
 class Records:
     def __init__(self):
         self.requests = []
         self.runs = []
         self.disturbances = []
         self.broken_versions = set()
+        self.jams = []
         self.acknowledged = {}
         """For each site, the run of the database that has last acknowledged a write, and all of its writes."""
         self.replicated_at = {}
@@ -138,11 +150,22 @@ class Records:
         self.entries = []
         """The acknowledged outbox entries, in the order in which they were sent."""
         self.exemptions = collections.Counter()
+        self._excused = set()
 
-    def excuse(self, limit):
-        """Count a case that a check has passed over because of a limit of its promise, and return True."""
-        self.exemptions[limit] += 1
+    def excuse(self, limit, case=None):
+        """Count a case that a check has passed over because of a limit of its promise, and return True.
+
+        `limit` is the promise's ID and a phrase from its section of docs/reference/promises.md. A check that judges
+        the same case repeatedly passes `case`, so that the case counts once.
+        """
+        if case is None or (limit, case) not in self._excused:
+            self._excused.add((limit, case))
+            self.exemptions[limit] += 1
         return True
+
+    def has_failing_programs(self):
+        """Return whether a program has been given a reason to fail, apart from the disturbances."""
+        return bool(self.broken_versions or self.jams)
 
     def accepted(self):
         """Return the requests that may have taken effect."""

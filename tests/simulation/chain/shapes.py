@@ -20,6 +20,8 @@ class Branch(msgspec.Struct, frozen=True):
     databases: int = 0
     """The instances of the database, on the last servers. Two or more form a standby group."""
     jobs: int = 0
+    printers: int = 0
+    """The printers, on the first servers. No other program depends on them."""
 
     @property
     def server_names(self):
@@ -38,7 +40,7 @@ class Chain(msgspec.Struct, frozen=True):
     stages: str = ""
     """The document's default stages."""
     clients: int = 0
-    """Whether the shops get the address of their site's database."""
+    """Whether the shops use their site's database. They get its address, and with `secrets` its password."""
     directory: int = 0
     """Whether the databases keep their data on a separate disk instead of in `{state}`."""
     example: int = 0

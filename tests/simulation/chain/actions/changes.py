@@ -30,13 +30,26 @@ def release(world, options):
     world.apply(_set_version(world), options)
 
 
-@registry.action(weight=3, options=registry.options)
-def release_broken(world, options):
-    """The shop of this release crashes. The operator's next change no longer has the release."""
+@registry.action(weight=3, options=registry.options, noticed=(1, 1, 0))
+def release_broken(world, options, noticed):
+    """The shop of this release crashes. Once the operator has noticed, no further change has the release."""
     before = world.document
     world.records.broken_versions.add(world.number)
     world.apply(_set_version(world), options)
-    world.document = before
+
+    def withdraw(wanted):
+        if int(wanted["variables"]["version"]) in world.records.broken_versions:
+            wanted["variables"]["version"] = good
+
+    good = next(
+        one.document["variables"]["version"]
+        for one in reversed(world.records.accepted())
+        if int(one.document["variables"]["version"]) not in world.records.broken_versions
+    )
+    if noticed:
+        world.document = before
+    else:
+        world.at_end(lambda: setattr(world, "document", document.edited(world.document, withdraw)))
 
 
 @registry.action(weight=4, site=registry.site, options=registry.options)
@@ -91,7 +104,8 @@ def roll_back(world, words):
 def _has_plain_history(world):
     """Return whether at least two changes have followed the first, without stages, undos or failures."""
     later = world.records.accepted()[1:]
-    if len(later) < 2 or world.records.broken_versions or world.records.disturbed(0, ignoring={"handover"}):
+    has_failed = world.records.has_failing_programs() or world.records.disturbed(0, ignoring={"handover"})
+    if len(later) < 2 or has_failed:
         return False
     are_applies = all(one.is_certain and one.words[0] == "apply" and one.kind == "apply" for one in later)
     have_steps = any(one.option("stages") or one.option("by") for one in later)

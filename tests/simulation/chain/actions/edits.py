@@ -65,7 +65,8 @@ def _target(world, server, program):
 @registry.action(
     weight=3,
     when=lambda world, server, what, **_: _target(world, server, what),
-    what=("db", "shop", "ic"),
+    often=registry.has_windows,
+    what=("db", "shop", "ic", "report"),
     server=registry.server,
     **APPLIED,
 )

@@ -11,6 +11,7 @@ from tests.simulation.linux.kernel import KERNEL
 
 LOOK_AFTER_S = 15
 LOOKS = 2
+OPENING_S = 8.0  # until a server has noticed that the calendar has moved
 REST_S = 4.0  # longer than the stage time and the pause before a crashed program starts again
 
 
@@ -39,7 +40,7 @@ def settle(world, least, most):
 
 def _is_at_rest(records, since):
     now = KERNEL.now
-    runs = [run for run in records.runs if run.program != "report"]
+    runs = [run for run in records.runs if run.program != "report" and not run.is_jammed]
     moments = [at for run in runs for at in (run.started_at, run.stopped_at, run.ended_at) if at <= now]
     failing = [run for run in runs if run.settings.get("version") in records.broken_versions]
     if failing and now - max(since, failing[0].started_at) > LOOK_AFTER_S:
@@ -63,6 +64,24 @@ def wait_until(world, site, hour, seconds):
     local = dt.datetime.fromtimestamp(KERNEL.wall, zoneinfo.ZoneInfo(world.branches[site].zone))
     world.skip((hour - local.hour) % 24 * 3600)
     wait(world, seconds)
+
+
+def next_restart(world, site):
+    """Return the time of day of the first restart that the newest forecast has scheduled at a site, or None."""
+    newest = next((one.forecast for one in reversed(world.records.accepted()) if one.forecast), {})
+    times = [group["at"] for group in newest.get("restarts", ()) if site in group["sites"] and group["window"]]
+    return min((at for at in times if at > KERNEL.wall), default=None)
+
+
+@registry.action(weight=4, part=registry.UNDO, when=next_restart, site=registry.site)
+def await_window(world, site):
+    """Let the time pass until the window opens for which a site waits, and until the site has had time to begin."""
+    if (opens_at := next_restart(world, site)) is not None:
+        world.skip(opens_at + 60 - KERNEL.wall)
+        since = KERNEL.now
+        world.wait_for(
+            OPENING_S, lambda: any(run.site == site and run.started_at > since for run in world.records.runs)
+        )
 
 
 @registry.action(weight=0)

@@ -15,7 +15,7 @@ from tests.simulation.chain import document, registry
 )
 def rotate(world, site, program, options, kilobytes):
     """A large value is fetched in several pieces."""
-    name, number = f"{program}/{site}", world.number
+    name, number = document.password_name(world.document, program, site), world.number
     if name in world.secrets:
         words = ("secret", "put", name, "--yes", "--wait", "none", *options.split())
         world.request(

@@ -50,6 +50,5 @@ def can_undo(request):
 
 
 def has_failed(records, run):
-    return (
-        run.settings.get("version") in records.broken_versions or run.ready_at > run.ended_at < run.stopped_at
-    )
+    is_broken = run.is_jammed or run.settings.get("version") in records.broken_versions
+    return is_broken or run.ready_at > run.ended_at < run.stopped_at

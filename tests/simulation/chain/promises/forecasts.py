@@ -101,9 +101,16 @@ def _announces_revert(request):
 def _may_revert(records, request):
     """Return whether a forecast has announced a revert, and the condition of that revert may have been met."""
     needs_confirmation = any("confirmed" in note["message"] for note in request.forecast["notes"])
+    restarted = {program["role"] for program in _programs(request)}
+    is_jammed = any(run.is_jammed and run.role in restarted for run in records.runs)
     return _announces_revert(request) and bool(
-        needs_confirmation or records.broken_versions or records.disturbances
+        needs_confirmation or is_jammed or records.broken_versions or records.disturbances
     )
+
+
+def _programs(request):
+    servers = (server for group in request.forecast["restarts"] for server in group["servers"])
+    return [program for server in servers for program in server["programs"]]
 
 
 # --- every restart was forecast -----------------------------------------------------------------------------------------
@@ -273,6 +280,6 @@ def _must_be_prompt(records, entry):
         entry.group["offline"] or entry.group["window"] or entry.group["step"]
     )
     is_calm = not (
-        records.disturbed(entry.request.at - CAUSE_S) or records.broken_versions or records.freezes
+        records.disturbed(entry.request.at - CAUSE_S) or records.has_failing_programs() or records.freezes
     )
     return is_now and is_calm and not delays and not records.pauses
