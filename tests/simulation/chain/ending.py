@@ -1,11 +1,11 @@
 """The last phase of every scenario, which checks P7: after the faults, everything converges or says what it waits for."""
 
 import datetime as dt
-import re
 import zoneinfo
 
 from tests.simulation.chain.actions import backups, branches, changes, holds, looking, standbys, upgrades
 from tests.simulation.chain.promises import deadlines, service
+from tests.simulation.chain.promises.changes import is_migration
 from tests.simulation.chain.records import BrokenPromiseError
 from tests.simulation.linux.kernel import KERNEL
 
@@ -42,7 +42,7 @@ def finish(world):
             world.secrets[name] = int(shown.output.split()[-1])
     _apply_for_the_last_time(world)
     last = world.records.requests[-1]
-    if re.search(changes.MIGRATION_ID, last.output):  # its first step has not begun yet
+    if is_migration(last):  # its first step has not begun yet
         world.wait_for(SETTLE_S, lambda: not _is_rolling_out(world), pause_s=PAUSE_S)
     upgrades.replace_if_broken(world)
     if world.records.disturbed(0, only={"wipe"}):  # the last document may form a group whose data is lost

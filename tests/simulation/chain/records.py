@@ -48,6 +48,7 @@ class Request(msgspec.Struct, eq=False, kw_only=True):
     is_refused: bool = False
     is_certain: bool = False
     """Whether the command has reported that the change was made."""
+    status: int | None = None
     confirmed_at: float = math.inf
     output: str = ""
     forecast: dict | None = None
@@ -116,6 +117,14 @@ class Freeze(msgspec.Struct, eq=False):
     ended_at: float = math.inf
 
 
+class Steering(msgspec.Struct, eq=False):
+    """A `rollout pause`, `resume` or `retry`."""
+
+    how: str
+    at: float
+    status: int | None = None
+
+
 class Jam(msgspec.Struct, eq=False):
     """The printers of a site crash until they get a newer driver."""
 
@@ -145,8 +154,7 @@ class Records:
         self.postponed = []
         """The role and the time of each `restart_when` check that has failed."""
         self.freezes = []
-        self.pauses = []
-        """The time of each `rollout pause`."""
+        self.steerings = []
         self.entries = []
         """The acknowledged outbox entries, in the order in which they were sent."""
         self.exemptions = collections.Counter()

@@ -129,7 +129,7 @@ class World:
         result = how.pop("run", self.tiercast)(*words, *as_json, **how)
         request.forecast = forecasts.read(result.output)
         request.is_refused, request.is_certain = result.status in REFUSED, result.status == 0
-        request.output = result.output + result.errors
+        request.status, request.output = result.status, result.output + result.errors
         if not request.is_refused:
             self.document, self.secrets = wanted, secrets
         if moved := re.search(

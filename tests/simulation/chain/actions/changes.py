@@ -4,12 +4,11 @@ import re
 
 from tests.simulation.chain import document, registry
 from tests.simulation.chain.actions import looking
-from tests.simulation.chain.promises import changes
-from tests.simulation.chain.records import BrokenPromiseError
+from tests.simulation.chain.promises import changes, releases
+from tests.simulation.chain.records import BrokenPromiseError, Steering
 from tests.simulation.linux.kernel import KERNEL
 
 ROLLOUT_S = 900.0
-MIGRATION_ID = r"\bm\d+-[0-9a-f]+"
 SHORTEST_WINDOW_S = 7200
 
 
@@ -109,7 +108,7 @@ def _has_plain_history(world):
         return False
     are_applies = all(one.is_certain and one.words[0] == "apply" and one.kind == "apply" for one in later)
     have_steps = any(one.option("stages") or one.option("by") for one in later)
-    have_steps = have_steps or any(re.search(MIGRATION_ID, one.output) for one in later)
+    have_steps = have_steps or any(map(changes.is_migration, later))
     has_rested = later[-1].at - later[-2].at >= looking.REST_S and not _was_in_turns(
         world.records, *later[-2:]
     )
@@ -156,11 +155,17 @@ def confirm(world):
 
 
 @registry.action(
-    weight=1, part=registry.UNDO, when=registry.has_open_rollout, how=("pause", "resume", "retry")
+    weight=2,
+    part=registry.UNDO,
+    when=lambda world, **_: registry.has_open_rollout(world) or registry.is_waiting(world),
+    often=registry.has_windows,
+    how=("pause", "pause", "resume", "retry"),
 )
 def steer(world, how):
-    world.records.pauses += [KERNEL.now] if how == "pause" else []
-    world.tiercast("rollout", how)
+    steering = Steering(how, KERNEL.now)
+    world.records.steerings.append(steering)
+    steering.status = world.tiercast("rollout", how).status
+    releases.check_steering(world.records, steering)
 
 
 @registry.action(weight=1, part=registry.UNDO, when=registry.is_waiting, how=("resume --now", "skip"))

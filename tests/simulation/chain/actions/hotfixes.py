@@ -2,9 +2,11 @@
 
 from tests.simulation.chain import registry
 from tests.simulation.chain.actions import looking
+from tests.simulation.chain.promises import changes, releases
 from tests.simulation.linux.kernel import KERNEL
 
 CALM_S = 60.0
+START_S = 20.0
 
 
 @registry.action(weight=3, often=registry.has_windows, site=registry.site)
@@ -17,11 +19,15 @@ def fix(world, site, setting):
     number = world.number
     options = "--urgent --wait reachable" if _is_calm(world, site) else "--urgent"
     world.apply(lambda wanted: wanted["sites"][site]["variables"].update({setting: str(number)}), options)
+    request = world.records.requests[-1]
+    if "--wait reachable" in options and request.status and not request.is_refused:
+        world.wait_for(START_S, lambda: releases.has_taken_effect(world.records, request, site, KERNEL.now))
+        releases.check_exit(world.records, request, site, KERNEL.now)
 
 
 def _is_calm(world, site):
     records = world.records
     faults = [one for one in records.disturbed(KERNEL.now - CALM_S) if one.kind != "line" or one.site == site]
-    are_applies = all(one.kind in {"apply", "rotate"} and one.is_certain for one in records.accepted())
+    are_applies = all(map(changes.is_plain, records.accepted()))
     is_delayed = faults or records.sales or records.broken_versions or records.freezes
     return are_applies and not is_delayed and not looking.is_migrating(world)

@@ -6,12 +6,12 @@ import json
 import zoneinfo
 
 from tests.simulation.chain import document, naming, registry
-from tests.simulation.chain.promises import addresses, forecasts, problems, service, status
+from tests.simulation.chain.promises import addresses, customers, problems, releases, service, status
 from tests.simulation.linux.kernel import KERNEL
 
 LOOK_AFTER_S = 15
 LOOKS = 2
-OPENING_S = 8.0  # until a server has noticed that the calendar has moved
+OPENING_S = 12.0  # until a server has noticed that the calendar has moved
 REST_S = 4.0  # longer than the stage time and the pause before a crashed program starts again
 
 
@@ -35,7 +35,18 @@ def settle(world, least, most):
             break
         began_at = KERNEL.now
     world.sight.servers = servers(world) or []
-    forecasts.check_stops(world.records)
+    _check_active_document(world)
+    world.checker.rested(world.sight.rollout, KERNEL.now)
+
+
+def _check_active_document(world):
+    """The head office's server runs the active revision, whose document `servers` has usually fetched."""
+    revision = next((row["revision"] for row in world.sight.servers if row["server"] == "hq1"), None)
+    shown = world.notes.get("revisions", {}).get(revision)
+    if shown:
+        releases.check_revert(world.records, int(shown["variables"]["version"]), KERNEL.now)
+    elif shown is not None:
+        releases.check_source(world.records, lambda: _shown_document(world, "active"))
 
 
 def _is_at_rest(records, since):
@@ -46,6 +57,8 @@ def _is_at_rest(records, since):
     if failing and now - max(since, failing[0].started_at) > LOOK_AFTER_S:
         moments = []  # a program without good settings crashes for ever
     if now - max([since, *moments]) < REST_S:
+        return False
+    if customers.is_switching(records, now) or any(releases.missing_fixes(records, now)):
         return False
     is_taking_over = service.without_active(records, now) and len(records.disturbed(now)) == 1
     return not is_taking_over and not any(addresses.misdirected(records, now))
@@ -69,7 +82,9 @@ def wait_until(world, site, hour, seconds):
 def next_restart(world, site):
     """Return the time of day of the first restart that the newest forecast has scheduled at a site, or None."""
     newest = next((one.forecast for one in reversed(world.records.accepted()) if one.forecast), {})
-    times = [group["at"] for group in newest.get("restarts", ()) if site in group["sites"] and group["window"]]
+    times = [
+        group["at"] for group in newest.get("restarts", ()) if site in group["sites"] and group["window"]
+    ]
     return min((at for at in times if at > KERNEL.wall), default=None)
 
 
@@ -78,10 +93,8 @@ def await_window(world, site):
     """Let the time pass until the window opens for which a site waits, and until the site has had time to begin."""
     if (opens_at := next_restart(world, site)) is not None:
         world.skip(opens_at + 60 - KERNEL.wall)
-        since = KERNEL.now
-        world.wait_for(
-            OPENING_S, lambda: any(run.site == site and run.started_at > since for run in world.records.runs)
-        )
+        serving = [run for run in world.records.running() if run.site == site]
+        world.wait_for(OPENING_S, lambda: any(run.stopped_at <= KERNEL.now for run in serving))
 
 
 @registry.action(weight=0)

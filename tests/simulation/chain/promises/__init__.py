@@ -6,10 +6,13 @@ calls `Records.excuse` to count the case.
 
 from tests.simulation.chain.promises import (
     addresses,
+    customers,
     data,
     deadlines,
     forecasts,
     freezes,
+    releases,
+    replacements,
     restarts,
     service,
     stages,
@@ -26,6 +29,9 @@ class Checker:
         windows.check_start(self._records, run)
         freezes.check_start(self._records, run)
         stages.check_start(self._records, run)
+        stages.check_overtaking(self._records, run)
+        releases.check_start(self._records, run)
+        replacements.check_start(self._records, run)
 
     def stopped(self, run):
         restarts.check_stop(self._records, run)
@@ -38,8 +44,17 @@ class Checker:
         service.check(self._records, now)
         service.check_failover(self._records, now)
         addresses.check(self._records, now)
+        customers.check(self._records, now)
+
+    def rested(self, rollout, now):
+        """Judge what needs the output of the commands so far. `rollout` is the result of `tiercast rollout`."""
+        releases.check_blame(self._records, rollout)
+        releases.check_fixes(self._records, now)
+        customers.check_stops(self._records)
+        forecasts.check_stops(self._records)
 
     def finished(self, now):
+        customers.check_stops(self._records)
         forecasts.check(self._records, now)
 
     def everything_serves(self, now):

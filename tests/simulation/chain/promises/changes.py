@@ -1,5 +1,8 @@
 """Works out which of the operator's requests can have caused a change of a program's settings."""
 
+import re
+
+MIGRATION_ID = r"\bm\d+-[0-9a-f]+"
 UNDO_OPTIONS = ("confirm", "auto-revert", "replace", "withdraw")
 
 
@@ -47,6 +50,16 @@ def undoing(records, role, setting, old, new):
 
 def can_undo(request):
     return request.kind in {"rollback", "abort"} or any(request.option(name) for name in UNDO_OPTIONS)
+
+
+def is_plain(request):
+    """Return whether a request has certainly made its change, and nothing but a failure will take the change back."""
+    is_temporary = request.option("confirm") or request.option("replace")
+    return request.kind in {"apply", "rotate"} and request.is_certain and not is_temporary
+
+
+def is_migration(request):
+    return bool(re.search(MIGRATION_ID, request.output))
 
 
 def has_failed(records, run):

@@ -282,4 +282,4 @@ def _must_be_prompt(records, entry):
     is_calm = not (
         records.disturbed(entry.request.at - CAUSE_S) or records.has_failing_programs() or records.freezes
     )
-    return is_now and is_calm and not delays and not records.pauses
+    return is_now and is_calm and not delays and not records.steerings

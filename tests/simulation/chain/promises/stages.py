@@ -1,4 +1,4 @@
-"""P2: a change with stages reaches the other servers only after a program of its first stage has become ready."""
+"""P2 and P12: a change with stages reaches the other servers only after a program of its first stage has become ready."""
 
 from tests.simulation.chain.promises import changes, windows
 from tests.simulation.chain.records import BrokenPromiseError
@@ -35,6 +35,36 @@ def check_start(records, run):
         records.excuse("P2: the command has warned about the stages")
         return
     raise BrokenPromiseError("P2", f"{run.role} was restarted before the stage `{first}` had passed")
+
+
+def check_overtaking(records, run):
+    """A later change does not take a staged release to a server before the first stage has tried the release."""
+    version = run.settings.get("version")
+    requests = [one for one in records.accepted() if one.number >= (version or records.requests[-1].number)]
+    if run.program != "shop" or len(requests) < 2 or requests[0].number != version:
+        return
+    release = requests[0]
+    if not all(map(changes.is_plain, requests)) or any(one.option("now") for one in requests[1:]):
+        return
+    if any(one.settings.get("version") == version and one.ready_at <= run.started_at for one in records.runs):
+        return
+    first = _first_stage(release)
+    if not first or run.server in first or records.broken_versions or records.disturbed(release.at):
+        return
+    if any(one.program == "shop" and one.server in first for one in records.running()):
+        raise BrokenPromiseError(
+            "P12",
+            f"{run.role} has started release {version} before its first stage, {', '.join(sorted(first))}",
+        )
+
+
+def _first_stage(request):
+    """Return the servers that a request's forecast has in the first of several stages."""
+    forecast = request.forecast or {"policy": (), "restarts": ()}
+    stages = next((one["value"] for one in forecast["policy"] if one["name"] == "stages"), "")
+    first, has_others, _ = stages.partition(",")
+    groups = [group for group in forecast["restarts"] if has_others and group["stage"] == first]
+    return {server["server"] for group in groups for server in group["servers"]}
 
 
 def _sites_of(stage, document):

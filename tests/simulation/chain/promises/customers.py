@@ -1,0 +1,147 @@
+"""P10: no accepted change of working programs stops a branch from serving beyond the restarts in its forecast.
+
+A customer visits any shop of a branch that is open. The visit succeeds if the shop reaches the active database at the
+address that it was given, and has the password of that database.
+"""
+
+import math
+
+from tests.simulation.chain.promises import changes
+from tests.simulation.chain.records import BrokenPromiseError
+
+SWITCH_S = 20.0  # from the end of one turn to the start of the next
+DOWN_S = 70.0  # a lease, or the longest pause between two starts of a program that has crashed
+NOTICED_S = 2.0  # until the readiness check of a starting program passes
+HARMLESS = frozenset({"line", "clock", "replication"})
+"""The faults that keep no server of a site from switching with the others."""
+
+
+def check(records, now):
+    for shop, database in locked_out(records, now):
+        if now - _last_restart(records, shop.site, now) > SWITCH_S and not _is_disturbed(records, shop, now):
+            raise BrokenPromiseError("P10", f"{shop} is open, but lacks the password of {database}")
+    for site in records.requests[0].document["sites"]:
+        if now - _last_restart(records, site, now) > DOWN_S:
+            _check_open(records, site, now)
+
+
+def _serving(records, program, now):
+    return [run for run in records.running() if run.program == program and run.serves(now)]
+
+
+def _database_of(records, shop, now):
+    instances = _serving(records, "db", now)
+    return next((one for one in instances if one.is_active and one.server == shop.database), None)
+
+
+def locked_out(records, now):
+    """Yield each open shop that has another password than its database, with that database."""
+    for shop in _serving(records, "shop", now):
+        database = _database_of(records, shop, now)
+        if database is not None and database.settings.get("password") != shop.settings.get("password"):
+            yield shop, database
+
+
+def is_switching(records, now):
+    """Return whether `check` is waiting for a site to agree on a password."""
+    return any(
+        not records.disturbed(now, site=shop.site, ignoring=HARMLESS) for shop, _ in locked_out(records, now)
+    )
+
+
+def _last_restart(records, site, now):
+    """Return when a working shop or database of a site has last started, stopped or become active."""
+    runs = [
+        run
+        for run in records.runs
+        if run.site == site and run.program in {"shop", "db"} and not changes.has_failed(records, run)
+    ]
+    moments = [at for run in runs for at in (run.ready_at, run.activated_at, run.ended_at) if at <= now]
+    return max(moments, default=math.inf)
+
+
+def _is_disturbed(records, shop, now):
+    faults = records.disturbed(now - SWITCH_S, site=shop.site, ignoring=HARMLESS)
+    return faults and records.excuse("P10: a fault can keep a server from switching", faults[-1])
+
+
+def _check_open(records, site, now):
+    """A branch that has been at rest for a while has a shop that sells."""
+    shops = [run for run in _serving(records, "shop", now) if run.site == site]
+    if any(shop.database is None or _database_of(records, shop, now) for shop in shops):
+        return
+    last = [run for run in records.runs if (run.site, run.program) == (site, "shop")]
+    program = "db" if shops else "shop"
+    if not last or changes.has_failed(records, last[-1]) or not _is_always_wanted(records, site, program):
+        return
+    faults = [one for place in (site, "hq") for one in records.disturbed(now - DOWN_S, site=place)]
+    faults += records.disturbed(0, site=site, only={"wipe", "image", "expel"})[-1:]
+    if faults:
+        records.excuse("P10: a fault can close a branch", faults[-1])
+        return
+    problem = "no shop reaches the database" if shops else "no shop is open"
+    raise BrokenPromiseError("P10", f"{problem} at {site}, although nothing has restarted for {DOWN_S:.0f} s")
+
+
+def _is_always_wanted(records, site, program):
+    roles = {run.role for run in records.runs if (run.site, run.program) == (site, program)}
+    return all(not roles.isdisjoint(one.programs) for one in records.accepted())
+
+
+# --- restarts in turn -------------------------------------------------------------------------------------------------
+
+
+def check_stops(records):
+    """If the forecasts say that `keep` is in force, the last open shop does not stop while another one restarts."""
+    shops = [run for run in records.runs if run.program == "shop"]
+    for stopped in (run for run in shops if run.ready_at + NOTICED_S <= run.stopped_at < math.inf):
+        now = stopped.stopped_at
+        others = [run for run in shops if run.site == stopped.site and run.server != stopped.server]
+        if any(run.serves(now) for run in others):
+            continue
+        restarting = [
+            run.previous
+            for run in others
+            if run.previous is not None and run.previous.stopped_at <= now < run.ready_at < math.inf
+        ]
+        if restarting and _promises_keep(records, stopped) and not _is_excused(records, stopped):
+            raise BrokenPromiseError(
+                "P10",
+                f"{stopped.role} and {restarting[0].role} were closed together, although `keep` is in force",
+            )
+
+
+def _promises_keep(records, stopped):
+    since = [one for one in records.accepted() if stopped.started_at <= one.at <= stopped.stopped_at]
+    if any(one.forecast is None and one.kind != "prepare" for one in since):
+        return False
+    listing = [one.forecast for one in since if one.forecast and stopped.role in _listed(one.forecast)]
+    return listing and all(
+        any(one["name"] == "keep" and one["value"] != "0" for one in forecast["policy"])
+        for forecast in listing
+    )
+
+
+def _listed(forecast):
+    servers = (server for group in forecast["restarts"] for server in group["servers"])
+    return {program["role"] for server in servers for program in server["programs"]}
+
+
+def _is_excused(records, stopped):
+    now = stopped.stopped_at
+    faults = records.disturbed(now - DOWN_S, site=stopped.site, ignoring={"line", "clock"})
+    if any(one.began_at <= now for one in faults):
+        return records.excuse("P10: a fault can close a branch", stopped)
+    since = [
+        one for one in records.accepted() if max(stopped.settings.values()) <= one.number and one.at <= now
+    ]
+    if any(one.option("keep-per") == "system" for one in since):
+        return records.excuse("P2: `--keep-per system`", stopped)
+    if any(one.option("confirm") for one in since) and records.disturbed(now - DOWN_S, site=stopped.site):
+        return records.excuse("P6: waits at most 60 seconds", stopped)
+    active = [run for run in records.runs if run.site == stopped.site and run.is_active]
+    has_moved = stopped.database is not None and any(
+        run.server != stopped.database and stopped.started_at < run.activated_at < now + SWITCH_S
+        for run in active
+    )
+    return has_moved and records.excuse("P10: follow a database to another server", stopped)
