@@ -27,6 +27,13 @@ def since(records, role, setting, old):
     return requests[first:]
 
 
+def from_running(records, run):
+    """Return the requests from the one that has given a run its newest setting."""
+    return [
+        one for one in records.accepted() if one.number >= max(run.settings.values())
+    ] or records.accepted()
+
+
 def asking(records, role, setting, old, new):
     """Return the requests that have asked for the new value after the old one."""
     later = since(records, role, setting, old)

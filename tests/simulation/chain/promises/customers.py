@@ -132,9 +132,7 @@ def _is_excused(records, stopped):
     faults = records.disturbed(now - DOWN_S, site=stopped.site, ignoring={"line", "clock"})
     if any(one.began_at <= now for one in faults):
         return records.excuse("P10: a fault can close a branch", stopped)
-    since = [
-        one for one in records.accepted() if max(stopped.settings.values()) <= one.number and one.at <= now
-    ]
+    since = changes.from_running(records.before(now), stopped)
     if any(one.option("keep-per") == "system" for one in since):
         return records.excuse("P2: `--keep-per system`", stopped)
     if any(one.option("confirm") for one in since) and records.disturbed(now - DOWN_S, site=stopped.site):

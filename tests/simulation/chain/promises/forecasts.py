@@ -5,6 +5,7 @@ A program can stop before its command has printed the forecast, so stops are jud
 restart is missing shows only at the end of the story.
 """
 
+import collections
 import itertools
 import json
 import math
@@ -43,7 +44,8 @@ class Entry(msgspec.Struct, eq=False):
     is_certain: bool
     replaced_at: float
     """When the next command with a forecast began."""
-    is_used: bool = False
+    stops: int = 0
+    """How many stops the entry has explained."""
     is_reverted: bool = False
 
     def __str__(self):
@@ -65,11 +67,11 @@ def read(output):
 
 def check_stops(records):
     """Require a forecast for each stop so far, and return the entries of all forecasts."""
-    entries = _entries(records)
+    entries, unseen = _entries(records), collections.Counter()
     for run in sorted(
         (run for run in records.runs if run.stopped_at < math.inf), key=lambda run: run.stopped_at
     ):
-        _check_announced(records, entries, run)
+        _check_announced(records, entries, unseen, run)
     return entries
 
 
@@ -116,7 +118,7 @@ def _programs(request):
 # --- every restart was forecast -----------------------------------------------------------------------------------------
 
 
-def _check_announced(records, entries, run):
+def _check_announced(records, entries, unseen, run):
     own = [
         entry
         for entry in entries
@@ -126,13 +128,11 @@ def _check_announced(records, entries, run):
         return
     valid = [entry for entry in own if _is_in_force(records, entry, run)]
     if timely := next((entry for entry in valid if _is_due(records, entry, run)), None):
-        timely.is_used = timely.is_certain and not _is_cut_off(records, timely, run)
+        timely.stops += 1
     elif reverted := next((entry for entry in reversed(own) if _is_reverted(records, entry, run)), None):
         reverted.is_reverted = not _is_cut_off(records, reverted, run)
-    elif _is_reverted_start(records, run):
+    elif _is_reverted_start(records, run) or _follows_unseen_change(records, own, unseen, run):
         return
-    elif _follows_unseen_change(records, run):
-        records.excuse("P8: a restore or a lost response has no forecast")
     elif valid:
         raise BrokenPromiseError(
             "P8", f"{run} was stopped before {valid[-1].group['local_time']}: {valid[-1]}"
@@ -153,13 +153,34 @@ def _is_cut_off(records, entry, run):
 
 
 def _is_in_force(records, entry, run):
-    is_current = run.stopped_at < entry.replaced_at + ARRIVAL_S
-    missed = (
-        one for site in (run.site, "hq") for one in records.disturbed(entry.replaced_at - CAUSE_S, site=site)
-    )
-    return not entry.is_used and (
-        is_current or any(one.began_at <= entry.replaced_at + ARRIVAL_S for one in missed)
-    )
+    if not _is_current(records, entry.replaced_at, run):
+        return False
+    if not entry.stops:
+        return True
+    has_more_changes = entry.stops < len(records.before(run.stopped_at).accepted()) - 1
+    may_repeat = has_more_changes and (not entry.is_certain or _is_cut_off(records, entry, run))
+    return may_repeat and records.excuse("P8: restart once for each change that it has missed", run)
+
+
+def _is_current(records, replaced_at, run):
+    """Return whether a server may not have heard of the command that has replaced a forecast."""
+    if run.stopped_at < replaced_at + ARRIVAL_S:
+        return True
+    heard_at = replaced_at + ARRIVAL_S
+    faults = [one for one in records.disturbed(replaced_at - CAUSE_S) if one.site in {run.site, "hq"}]
+    for fault in sorted(faults, key=lambda one: one.began_at):
+        if fault.began_at <= heard_at:
+            heard_at = max(heard_at, fault.ended_at + CAUSE_S)
+    has_missed_it = run.stopped_at < heard_at or _is_ahead_of_coordinator(records, run)
+    return has_missed_it and records.excuse("P8: follows the last forecast that has reached it", run)
+
+
+def _is_ahead_of_coordinator(records, run):
+    """Return whether a site may be newer than a restored coordinator, whose changes it then ignores."""
+    requests = records.before(run.stopped_at).accepted()
+    restored_at = max((one.at for one in requests if one.kind == "restore"), default=math.inf)
+    decisions = [one.at for one in requests if one.words[0] == "recovery" and one.at > restored_at]
+    return restored_at <= run.stopped_at < min(decisions, default=math.inf) + CAUSE_S
 
 
 def _is_reverted(records, entry, run):
@@ -190,11 +211,23 @@ def _place(request, role):
 
 
 def _is_due(records, entry, run):
-    since = entry.request.at
-    is_opened = any(server == run.server and at <= run.stopped_at for server, at in records.overrides)
-    is_thawed = any(since <= one.ended_at <= run.stopped_at for one in records.freezes)
-    has_wrong_clock = any(records.disturbed(since, site=site, only={"clock"}) for site in (run.site, "hq"))
-    return entry.group["at"] - EARLY_S <= run.stopped_wall or is_opened or is_thawed or has_wrong_clock
+    if entry.group["at"] - EARLY_S <= run.stopped_wall:
+        return True
+    since, now = entry.request.at, run.stopped_at
+    if any(
+        server == run.server and run.started_at - CAUSE_S <= at <= now for server, at in records.overrides
+    ):
+        return records.excuse("P8: `server open-window`", run)
+    if any(
+        one.site in {"", run.site} and one.began_at <= since <= one.ended_at <= now for one in records.freezes
+    ):
+        return records.excuse("P8: `thaw`", run)
+    clocks = [one for one in records.disturbed(since, only={"clock"}) if one.site in {run.site, "hq"}]
+    has_wrong_clock = any(
+        one.began_at <= now < one.ended_at + CAUSE_S or (one.site == "hq" and one.began_at <= since)
+        for one in clocks
+    )
+    return has_wrong_clock and records.excuse("P8: a wrong clock", run)
 
 
 def _follows_fault(records, run):
@@ -225,8 +258,18 @@ def _unseen(records):
     ]
 
 
-def _follows_unseen_change(records, run):
-    return any(one.at <= run.stopped_at for one in _unseen(records))
+def _follows_unseen_change(records, entries, used, run):
+    """A change without a forecast explains one stop of each program, until a forecast lists the program again.
+
+    `entries` are those of the program, and `used` counts the stops that each change has explained.
+    """
+    for request in (one for one in _unseen(records) if one.at <= run.stopped_at):
+        listed_at = min((one.request.at for one in entries if one.request.at > request.at), default=math.inf)
+        may_revert = request.option("confirm") or request.option("auto-revert")
+        if used[request, run.role] < (2 if may_revert else 1) and _is_current(records, listed_at, run):
+            used[request, run.role] += 1
+            return records.excuse("P8: have no forecast", run)
+    return False
 
 
 # --- every forecast restart happens -------------------------------------------------------------------------------------
@@ -246,7 +289,7 @@ def _check_happened(records, entries, entry, now):
     if _may_revert(records, entry.request):
         return
     if any(since <= one.at <= until for one in _unseen(records)):
-        records.excuse("P8: a restore or a lost response has no forecast")
+        records.excuse("P8: have no forecast")
     elif not (
         _has_fallen_back(records, running[0])
         or records.disturbed(since - CAUSE_S, server=entry.server, only={*LOSSES, "expel"})

@@ -1,7 +1,11 @@
-"""P2: no program of a frozen site restarts for a change."""
+"""P11: no program of a frozen site restarts for a change."""
+
+import math
 
 from tests.simulation.chain.promises import changes, windows
 from tests.simulation.chain.records import BrokenPromiseError
+
+RECONNECT_S = 60.0
 
 
 def check_start(records, run):
@@ -20,7 +24,7 @@ def check_start(records, run):
             asking = changes.asking(*question)
             if asking and not changes.undoing(*question) and _holds(earlier, freeze, asking[0], run, moment):
                 raise BrokenPromiseError(
-                    "P2", f"{run.role} was restarted for {setting} {new} during a freeze"
+                    "P11", f"{run.role} was restarted for {setting} {new} during a freeze"
                 )
 
 
@@ -30,9 +34,19 @@ def _holds(records, freeze, request, run, moment):
         return not records.excuse("P2: the server has lost its ledger")
     if request.at >= freeze.began_at:
         return True
-    if not windows.window_of(request, run.site) or moment < freeze.began_at + windows.BEGUN_S:
-        return False
-    since = freeze.began_at - windows.BEGUN_S
-    if records.disturbed(since, site=run.site) or records.disturbed(since, site="hq"):
-        return not records.excuse("P2: the freeze may not have reached the server")
+    if not windows.window_of(request, run.site):
+        return not records.excuse("P11: an earlier change without a window")
+    if moment < _known_at(records, freeze, run.site):
+        return not records.excuse("P11: until the freeze has reached it")
     return True
+
+
+def _known_at(records, freeze, site):
+    """Return by when a site knows of a freeze. A restored coordinator may have lost a freeze that no site has heard of."""
+    known_at = freeze.began_at + windows.BEGUN_S
+    faults = [one for one in records.disturbed(freeze.began_at - RECONNECT_S) if one.site in {site, "hq"}]
+    for fault in sorted(faults, key=lambda one: one.began_at):
+        if fault.began_at <= known_at:
+            is_restore = (fault.site, fault.kind) == ("hq", "wipe")
+            known_at = math.inf if is_restore else max(known_at, fault.ended_at + RECONNECT_S)
+    return known_at

@@ -16,9 +16,9 @@ def check_start(records, run):
         if changes.asking(*question) or changes.undoing(*question):
             continue
         if changes.has_failed(records, run.previous):
-            records.excuse("P3: a failed program falls back")
+            records.excuse("P3: falls back to its last good settings")
         elif _awaits_later_change(records, run):
-            records.excuse("P3: an interrupted program falls back during a download")
+            records.excuse("P3: interrupted before it has become ready")
         else:
             raise BrokenPromiseError(
                 "P3", f"{run.role} went from {setting} {old} to {new}, which nobody asked for"
@@ -44,7 +44,7 @@ def _awaits_later_change(records, run):
 def check_stop(records, run):
     """Tiercast stops a program only if the operator has changed it, or if something has failed."""
     if run.program == "db" and not run.is_active:
-        records.excuse("P3: a standby restarts to follow another instance")
+        records.excuse("P3: a standby restarts when it has to follow another instance")
         return
     if changes.has_failed(records, run) or _may_have_changed(records, run):
         return

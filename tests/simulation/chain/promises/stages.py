@@ -32,7 +32,7 @@ def check_start(records, run):
     if not is_early:
         return
     if "stages are omitted" in request.output or f"the stage {first} is omitted" in request.output:
-        records.excuse("P2: the command has warned about the stages")
+        records.excuse("P2: omits a stage")
         return
     raise BrokenPromiseError("P2", f"{run.role} was restarted before the stage `{first}` had passed")
 

@@ -44,7 +44,9 @@ def check_start(records, run):
         if any(_waives_keep(one, run.server) for question in questions for one in changes.asking(*question)):
             records.excuse("P2: the plan has warned that keep does not apply to a move")
             return
-        if not any(one.option("keep-per") == "system" for one in records.accepted()):
+        if _is_kept_per_system(records, stopped):
+            records.excuse("P2: `--keep-per system`", stopped)
+        else:
             _check_keep(records, stopped)
         _check_kept_number(records, stopped, run)
 
@@ -57,7 +59,7 @@ def _is_in_time(stopped, records, role, setting, old, new):
         not one.option("window") or one.kind != "rollback"
         for one in changes.undoing(records, role, setting, old, new)
     ):
-        return records.excuse("P2: an undo does not wait for a window")
+        return records.excuse("P2: an abort overrides it")
     asking = changes.asking(records, role, setting, old, new) or changes.undoing(
         records, role, setting, old, new
     )
@@ -69,7 +71,7 @@ def _is_in_time(stopped, records, role, setting, old, new):
         server == stopped.server and asking[0].at <= at <= stopped.stopped_at
         for server, at in records.overrides
     ):
-        return records.excuse("P2: a technician has opened the window")
+        return records.excuse("P2: overrode the wait")
     later = [one for one in records.accepted() if one.number >= asking[0].number]
     windows = [(one, window_of(one, stopped.site)) for one in later]
     if any(
@@ -80,7 +82,7 @@ def _is_in_time(stopped, records, role, setting, old, new):
     if any(_is_open(records, one, window, stopped) for one, window in windows):
         return True
     is_released = any(_releases(records, one, stopped) for one in later)
-    return is_released and records.excuse("P2: a later command has started the waiting change")
+    return is_released and records.excuse("P2: unless the plan said so")
 
 
 def window_of(request, site):
@@ -180,8 +182,11 @@ def _check_sale(records, stopped):
     began = [start for site, start, end in records.sales if site == stopped.site and start <= now < end]
     if not (began and postponed and postponed[-1] >= max(began[-1], stopped.started_at)):
         return
-    hurried = [one for one in records.accepted() if "--now" in one.words or changes.can_undo(one)]
-    if len(postponed) * CHECK_S < GIVE_UP_S / 2 and not (hurried[1:] or records.overrides):
+    since = changes.from_running(records, stopped)
+    is_hurried = any(changes.can_undo(one) or ("--now" in one.words and one.number) for one in since)
+    if is_hurried or any(at >= since[0].at for _, at in records.overrides):
+        records.excuse("P2: overrode the wait")
+    elif len(postponed) * CHECK_S < GIVE_UP_S / 2:
         raise BrokenPromiseError("P2", f"{stopped.role} was restarted during a sale, against `restart_when`")
 
 
@@ -224,6 +229,10 @@ def _must_keep(records, role, setting, old, new):
     return not any("skip" in one.words or ("--now" in one.words and one.kind != "release") for one in later)
 
 
+def _is_kept_per_system(records, stopped):
+    return any(one.option("keep-per") == "system" for one in changes.from_running(records, stopped))
+
+
 def _waives_keep(request, server):
     notes = request.forecast["notes"] if request.forecast else ()
     return any(
@@ -250,8 +259,10 @@ def _check_keep(records, stopped):
         return
     faults = records.disturbed(0, site=stopped.site, ignoring={"line"})
     if any(now - OFFLINE_S < one.began_at <= now for one in faults):
-        return  # the restart was decided before the fault was known
+        records.excuse("P2: has failed within the last 15 seconds")
+        return
     if _may_ignore_offline(records, stopped, faults):
+        records.excuse("P2: was already offline")
         return
     if off := {one.server for one in faults if one.kind == "power" and one.began_at < now < one.ended_at}:
         wanted = [
@@ -281,12 +292,13 @@ def _is_wanted(records, role):
 def _may_ignore_offline(records, stopped, faults):
     """Return whether a plan was made during a fault and has announced the restart, or the operator has forced it."""
     requests = records.accepted()
+    faults = [fault for fault in faults if fault.ended_at > stopped.stopped_at - RELAY_SILENT_S]
     if any(fault.began_at <= one.at <= fault.ended_at + OFFLINE_S for fault in faults for one in requests):
         return True
     is_forced = any(map(changes.can_undo, requests)) or any(
         server == stopped.server for server, _ in records.overrides
     )
-    return is_forced and any(fault.ended_at > stopped.stopped_at - RELAY_SILENT_S for fault in faults)
+    return is_forced and bool(faults)
 
 
 def _check_kept_number(records, stopped, run):
