@@ -5,11 +5,13 @@ has chosen replay without it.
 """
 
 import itertools
+import math
 import re
 
 import msgspec
 
-from tests.simulation.chain import document, registry, scenario
+from tests.simulation.chain import document, registry, scenario, starts
+from tests.simulation.chain.actions import looking
 from tests.simulation.chain.promises import deadlines
 from tests.simulation.linux.kernel import KERNEL
 
@@ -23,7 +25,10 @@ DRAWS = 3
 """A step's arguments are the least familiar of this many draws."""
 UNTRIED_WEIGHT = 12
 """The extra weight of a kind of step that has never been taken. It shrinks with each use."""
+PAUSES = 0.25
+"""The share of the nights before which the operator pauses the rollout."""
 LEASE_S = 35
+RECONNECT_S = 8
 UNCONFIRMED_S = 55
 
 
@@ -93,10 +98,22 @@ def _phase(world):
     if rollout.get("state") == "paused":
         return "paused"
     if "held" in states:
-        return "waiting"
+        return " ".join(("waiting", *_circumstances(world)))
     if registry.has_open_rollout(world):
         return "in progress"
     return "offline" if states & {"lost", "pending", "unknown"} else "quiet"
+
+
+def _circumstances(world):
+    """Return what distinguishes one waiting change from another."""
+    records = world.records
+    facts = {
+        "staged": len(world.sight.rollout.get("stages", ())) > 1,
+        "rotation": any(one.kind == "rotate" for one in records.accepted()),
+        "broken": records.broken_versions,
+        "jammed": records.jams,
+    }
+    return [name for name, is_true in facts.items() if is_true]
 
 
 def _group_state(world):
@@ -117,11 +134,11 @@ def _group_state(world):
 class Generator:
     def __init__(self, run, rng, coverage, favoured=()):
         self.rng, self.coverage = rng, coverage
-        self._run, self._world, self._favoured = run, run.world, favoured
+        self._run, self.world, self._favoured = run, run.world, favoured
 
     def advance(self, part):
         """Take one step of this part that has an effect. Return whether it was new in its situation, or None."""
-        here = situation(self._world)
+        here = situation(self.world)
         for _ in range(ATTEMPTS):
             steps, weights = self._candidates(part, here)
             if not steps:
@@ -136,9 +153,28 @@ class Generator:
                 return is_new
         return None
 
+    def take_unfamiliar(self, name, **fixed):
+        """Take a step of this kind, with the least familiar values for the other arguments."""
+        step = self._least_familiar(name, self.draw(), **fixed)
+        self.coverage.note_traits(step)
+        self._run.take(step)
+
+    def pass_night(self):
+        """Let the lines return and the windows open. What a change does to a waiting release often shows only then."""
+        world = self.world
+        if self.rng.random() < PAUSES:
+            self.take("steer", how="pause")
+        for site in sorted({one.site for one in world.records.disturbed(math.inf, only={"line"})}):
+            self.take("repair_line", site=site)
+            self.take("settle", least=RECONNECT_S)
+        times = {site: looking.next_restart(world, site) for site in world.document["sites"]}
+        for site in sorted(filter(times.get, times), key=times.get):
+            if self.take("await_window", site=site):
+                self.take("settle")
+
     def _candidates(self, part, here):
         """The weights are squared, so that a short search tries the central steps in every situation first."""
-        draw, steps, weights = self._draw(), [], []
+        draw, steps, weights = self.draw(), [], []
         for name, kind in sorted(registry.STEPS.items()):
             if kind.part != part or not kind.weight or not kind.needs(draw):
                 continue
@@ -153,12 +189,12 @@ class Generator:
     def _least_familiar(self, name, draw, **fixed):
         """Return a step of this kind that can have an effect now, or None."""
         drawn = (_drawn(name, draw, **fixed) for _ in range(ATTEMPTS))
-        possible = (step for step in drawn if registry.STEPS[name].when(self._world, **step.arguments))
+        possible = (step for step in drawn if registry.STEPS[name].when(self.world, **step.arguments))
         draws = self.rng.choice((1, DRAWS))  # otherwise, a step would hardly ever come without options
         return min(itertools.islice(possible, draws), key=self.coverage.familiarity, default=None)
 
-    def _draw(self):
-        world, taken = self._world, self._run.steps
+    def draw(self):
+        world, taken = self.world, self._run.steps
         branches = [
             msgspec.structs.replace(branch, databases=len(document.roles_like(world.document, "db", name)))
             for name, branch in world.branches.items()
@@ -169,75 +205,18 @@ class Generator:
 
     def _pause(self):
         """Usually let the chain come to rest. A fault may only show when a lease or a confirmation period ends."""
-        world = self._world
+        world = self.world
         lasting = world.records.disturbed(KERNEL.now + 1, ignoring={"line", "maintenance", "clock"})
         is_fresh = any(KERNEL.now - one.began_at < 1 and world.databases.running(one.site) for one in lasting)
         if self.rng.random() < 0.15:
-            self._take("settle", most=self.rng.choice((0, 1, 3)))
+            self.take("settle", most=self.rng.choice((0, 1, 3)))
         elif world.records.disturbed(KERNEL.now) and any(deadlines.unconfirmed(world.records, KERNEL.now)):
-            self._take("settle", least=UNCONFIRMED_S)
+            self.take("settle", least=UNCONFIRMED_S)
         else:
-            self._take("settle", least=LEASE_S if is_fresh and self.rng.random() < 0.7 else 0)
+            self.take("settle", least=LEASE_S if is_fresh and self.rng.random() < 0.7 else 0)
 
-    def _take(self, name, **arguments):
+    def take(self, name, **arguments):
         return self._run.take(scenario.step(name, arguments))
-
-    # --- starting states ------------------------------------------------------------------------------------------
-
-    def starts(self):
-        """Return the starting states that this chain can reach."""
-        branch = self._world.branches["b1"]
-        can_fail_over = branch.databases > 0 and branch.servers > 1
-        return [*("failed over",) * can_fail_over, "waiting", "paused", "offline", "quiet"]
-
-    def reach(self, start):
-        """Draw the document's settings, and reach a starting state. Real chains are often in several at once."""
-        for name, chance in (("set_rollout", 0.5), ("omit", 0.3), ("omit", 0.3)):
-            if self.rng.random() < chance:
-                step = self._least_familiar(name, self._draw(), options="", release=0)
-                self.coverage.note_traits(step)
-                self._run.take(step)
-                self._take("settle")
-        ways = {
-            "failed over": self._fail_over,
-            "waiting": self._hold_release,
-            "paused": self._pause_release,
-            "offline": lambda: self._take("cut_line", site=registry.site(self._draw())),
-        }
-        for name, way in ways.items():
-            if name == start or (name in self.starts() and start != "quiet" and self.rng.random() < 0.2):
-                way()
-                self._take("settle", least=8 if name == "offline" else 0)
-        if not self._world.sight.servers:
-            self._take("settle", most=0)
-
-    def _fail_over(self):
-        if len(document.roles_like(self._world.document, "db", "b1")) < 2:
-            self._take("add_standby", site="b1", options="--now")
-            self._take("settle", least=10)
-        self._take("switch_over", site="b1")
-
-    def _hold_release(self):
-        world = self._world
-        if self.rng.random() < 0.3:
-            self._take("freeze", site="b1")
-            self._take("release", options="--skip-frozen")
-        elif "window" in world.document.get("rollout", {}) or world.document["sites"]["b1"].get("window"):
-            self._take("release")
-        elif self.rng.random() < 0.5:
-            self._take("set_site_window", site="b1")
-            self._take("release")
-        else:
-            self._take("release", options="--window 22:00-05:00")
-
-    def _pause_release(self):
-        """The operator pauses a rollout, or its failure stops it."""
-        if self.rng.random() < 0.5:
-            self._take("release_broken", options=self.rng.choice(("--now", "--now --stages 1,rest")))
-        else:
-            self._take("release", options="--now --stages 1,rest --stage-time 20s")
-            self._take("wait", seconds=3)
-            self._take("steer", how="pause")
 
 
 def _drawn(name, draw, **fixed):
@@ -248,7 +227,7 @@ def _drawn(name, draw, **fixed):
 
 def play_seed(generator):
     """Reach a starting state, and take a few short sequences one after another."""
-    generator.reach(generator.rng.choice(generator.starts()))
+    starts.reach(generator, generator.rng.choice(starts.possible(generator.world)))
     for part in PARTS * generator.rng.randint(1, 3):
         for _ in range(generator.rng.choice((1, 1, 2) if part == registry.CHANGE else (0, 1, 1))):
             generator.advance(part)

@@ -15,7 +15,7 @@ import time
 
 import msgspec
 
-from tests.simulation.chain import ending, generator, play, records, registry, scenario
+from tests.simulation.chain import ending, generator, play, records, registry, scenario, starts
 from tests.simulation.linux import folders
 
 STARTS = {1: 3, 3: 1}
@@ -26,6 +26,8 @@ FAMILIAR = 8
 """A situation gets twice as many steps until this many have been tried in it."""
 SEQUELS = 0.15
 """The share of the kept runs that continue with another change, and so with a second sequence."""
+NIGHTS = 0.5
+"""The share of the sequences with a waiting change after which the windows open."""
 ENDINGS = 0.05
 """The share of the sequences after which the faults end and the chain must converge."""
 
@@ -78,14 +80,14 @@ class Search:
         self._run.world.found()
         self._run.begin(one)
         rng = random.Random(one.seed)
-        starts = sorted(self._generator(rng).starts(), key=lambda start: self.progress.starts.get(start, 0))
-        for start in starts[: STARTS[one.chain.coordinators]]:
+        rarest = sorted(starts.possible(self._run.world), key=lambda one: self.progress.starts.get(one, 0))
+        for start in rarest[: STARTS[one.chain.coordinators]]:
             self.progress.starts[start] = self.progress.starts.get(start, 0) + 1
             self._branch(self._search_start, start, rng.random())
 
     def _search_start(self, start, seed):
         rng = random.Random(seed)
-        self._generator(rng).reach(start)
+        starts.reach(self._generator(rng), start)
         self._explore(generator.PARTS, rng, 1.0)
 
     def _explore(self, parts, rng, share):
@@ -104,6 +106,8 @@ class Search:
         self._explore(parts[1:], rng, 0.2 if is_new else 0.08)
         if is_new and rng.random() < SEQUELS:
             self._branch(self._advance, generator.PARTS, rng.random())
+        if registry.is_waiting(self._run.world) and rng.random() < NIGHTS and not self._is_over():
+            self._generator(rng).pass_night()
         if rng.random() < ENDINGS and not self._is_over():
             ending.finish(self._run.world)
 

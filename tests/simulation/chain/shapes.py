@@ -56,7 +56,7 @@ def draw(number):
         return int(rng.random() < chance)
 
     chain = Chain(
-        secrets=sometimes(0.3),
+        secrets=max(sometimes(0.4), int(is_example)),
         artifacts=sometimes(0.3),
         keys=sometimes(0.2),
         window="22:00-05:00" * sometimes(0.25),
@@ -72,6 +72,7 @@ def draw(number):
         servers = rng.choice((2, 3))
         branches[0] = Branch("b1", servers, shops=servers, databases=2, jobs=1)
         branches = [msgspec.structs.replace(one, private=1, zone="Europe/Berlin") for one in branches]
+    branches[0] = msgspec.structs.replace(branches[0], printers=branches[0].shops * sometimes(0.5))
     return chain, tuple(branches)
 
 

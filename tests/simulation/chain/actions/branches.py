@@ -14,6 +14,7 @@ STOP_S = 20.0
 @registry.action(
     weight=4,
     when=lambda world, **_: NEW_BRANCH not in world.branches,
+    often=registry.has_windows,
     servers=(1, 1, 2),
     private=(0, 1),
     databases=(0, 0, 2),
@@ -79,7 +80,9 @@ def _expel(world, server):
         raise BrokenPromiseError("P4", f"{serving()[0]} still serves, and `server expel` did not say so")
 
 
-@registry.action(weight=2, part=registry.FAULT, server=registry.server, way=("enroll", "join"))
+@registry.action(
+    weight=3, part=registry.FAULT, often=registry.has_windows, server=registry.server, way=("enroll", "join")
+)
 def replace_machine(world, server, way):
     """A machine is lost, and a new one gets its name and its addresses."""
     old = world.servers[server]
