@@ -48,6 +48,7 @@ def main():
     counts = {
         "requests": sum(client.requests for client in chain.clients.values()),
         "failed requests": sum(len(client.failures) for client in chain.clients.values()),
+        "logins": sum(customer.visits for customer in chain.customers.values()),
         "acknowledged writes": sum(len(writer.acknowledged) for writer in chain.writers.values()),
     }
     print(", ".join(f"{name}: {count}" for name, count in counts.items()), *violations, sep="\n")

@@ -45,6 +45,8 @@ class Branch:
     stop_timeout_s: int = 5
     release: str = "1"
     password: str = "password-1"
+    printer_driver: int = 0
+    """The version of a program that runs only on b, or 0 if the branch has no such program."""
     more_roles: dict = dataclasses.field(default_factory=dict)
     """Roles with `run_on` that a step has added."""
 
@@ -73,6 +75,10 @@ class Branch:
             roles["db1"] = {"like": "redis", "group": "db", "order": 2, "params": timing}
             roles["db2"] = {**roles["db1"], "order": self.standby_order}
             structure["b"].append("db2")
+        if self.printer_driver:
+            params = {"command": ["sleep", "infinity"], "environment": {"DRIVER": str(self.printer_driver)}}
+            roles["printer"] = {"type": "process", "params": params}
+            structure["b"].append("printer")
         for order, letter in enumerate("ab"[: self.relays], 1):
             roles[f"ic{order}"] = {"type": "ic", "order": order}
             structure[letter].append(f"ic{order}")
@@ -102,7 +108,7 @@ class Chain:
 
     def __init__(self, program, root, *, verbose):
         self.program, self.root, self.verbose = str(program), root, verbose
-        self.branches, self.clients, self.writers = {}, {}, {}
+        self.branches, self.clients, self.writers, self.customers = {}, {}, {}, {}
         self.coordinators = [COORDINATOR]
         self.record = record.Record(root / "journals")
         self.lines = {}
@@ -167,7 +173,9 @@ class Chain:
     def _document(self):
         example = re.search(r"```yaml\n(.*?)```", MANUAL.read_text(encoding="utf-8"), re.DOTALL)[1]
         redis = yaml.safe_load(example)["templates"]["redis"]
-        single = {name: redis["params"][name] for name in ("user", "command", "files", "ready")}
+        redis["params"]["secrets"] = {"db": {"from": "db/{site}"}}
+        redis["params"]["files"]["redis.conf"] += "user shop on >{secret_value:db} +ping\n"
+        single = {name: redis["params"][name] for name in ("user", "command", "files", "ready", "secrets")}
         core = {f"{kind}1": {"type": kind, "order": 1} for kind in ("mic", "dc", "ws", "ic")}
         head_office = {COORDINATOR: list(core)}
         for order, server in enumerate(self.coordinators[1:], 2):
@@ -241,8 +249,9 @@ class Chain:
         self.record.open(branch)
         self.clients[branch.name] = witnesses.Client(branch.name, branch.pair)
         self.writers[branch.name] = witnesses.Writer(branch.name, branch.pair)
-        self.clients[branch.name].start()
-        self.writers[branch.name].start()
+        self.customers[branch.name] = witnesses.Customer(self.clients[branch.name], self.writers[branch.name])
+        for kind in (self.clients, self.writers, self.customers):
+            kind[branch.name].start()
 
     def join(self, server):
         token = next(

@@ -203,6 +203,24 @@ def rotate(chain, name):
         result(chain.run("secret", "put", f"db/{name}", "--timeout", "15s", text=password))
 
 
+@step(lambda chain: _calm_branches(chain) if chain.offers("apply", "--urgent") else [], weight=2)
+def fix_one_server_during_a_rotation(chain, name):
+    """A rotation waits for a window, and an urgent change concerns only one server. Both shops must keep selling."""
+    site, branch = chain.record.sites[name], chain.branches[name]
+    password = f"password-{len(site.passwords) + 1}"
+    with requested(chain) as result:
+        branch.password = password
+        site.passwords.append((time.monotonic(), password))
+        window = _window(chain, "nowhere", password)
+        result(chain.run("secret", "put", f"db/{name}", *window, "--timeout", "5s", text=password))
+    with requested(chain) as result:
+        for window in chain.record.sites[name].closed_windows:
+            window.close()
+        chain.branches[name].printer_driver += 1
+        result(chain.apply("--urgent", "--keep", "1", wait="30s"))
+    time.sleep(promises.NOTICE_S)
+
+
 @step(
     lambda chain: [
         (name,) for name, state in chain.lines.items() if state != "slow" and f"{name}-a" not in chain.off

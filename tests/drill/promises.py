@@ -37,7 +37,7 @@ def check(chain):
     """Return the violations so far."""
     violations = [*chain.record.violations, *_status(chain)]
     for name, branch in chain.branches.items():
-        violations += [*_database(chain, name), *_keep(chain, name)]
+        violations += [*_database(chain, name), *_keep(chain, name), *_customer(chain, name)]
         for server in branch.pair:
             violations += [*_windows(chain.record, name, server), *_restarts(chain.record, name, server)]
             violations += _deadlines(chain, name, server)
@@ -67,6 +67,14 @@ def _keep(chain, name):
     failed = [moment for moment in chain.clients[name].failures if not _excused(outages, moment, moment + 2)]
     if failed:
         yield f"P2: {len(failed)} requests at {name} found no replica, the first at {chain.record.clock(failed[0])}"
+
+
+def _customer(chain, name):
+    faults = [period for period in chain.record.sites[name].outages if period.reason == "fault"]
+    for rejection in list(chain.customers[name].rejections):
+        end = min(rejection.end, time.monotonic())
+        if end > rejection.start + NOTICE_S and not _excused(faults, end - NOTICE_S, end):
+            yield f"P10: the shop on {rejection.reason} has lacked the database's password since {chain.record.clock(rejection.start)}"
 
 
 def _windows(record, name, server):

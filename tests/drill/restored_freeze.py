@@ -18,4 +18,4 @@ def restore_during_a_freeze(chain, name):
     time.sleep(promises.NOTICE_S)
     upkeep.restore(chain)
     if chain.run("thaw", "--site", name).returncode:
-        chain.record.violations.append(f"P2: the restore has ended the freeze of {name}")
+        chain.record.violations.append(f"P11: the restore has ended the freeze of {name}")

@@ -1,11 +1,12 @@
-"""A client and a writer at each branch. They record what the branch's users experience, and know nothing of Tiercast."""
+"""A client, a writer and a customer at each branch. They record what the branch's users experience, and know nothing of Tiercast."""
 
 import abc
+import math
 import socket
 import threading
 import time
 
-from tests.drill import network, shop
+from tests.drill import network, record, shop
 
 REDIS_PORT = 6379
 PAUSE_S = 0.2
@@ -118,3 +119,27 @@ class Writer(_Witness):
             self.lost = self.lost | {
                 value: self.acknowledged[value] for value in self.acknowledged.keys() - held
             }
+
+
+class Customer(_Witness):
+    """Logs in to the active Redis with the password of each open shop, as the shop would for a sale."""
+
+    def __init__(self, client, writer):
+        super().__init__(client.site, client.addresses)
+        self._client, self._writer = client, writer
+        self.stopped = client.stopped
+        self.visits = 0
+        self.rejections = []
+        """The periods in which the database has rejected the password of a shop, with the shop's server as the reason."""
+
+    def visit(self, _now):
+        active = self._writer.active
+        for server, answer in dict(self._client.answers).items():
+            reply = answer and active and ask_redis(self.addresses[active], f"auth shop {answer[1]}")
+            self.visits += reply == "+OK"
+            current = [one for one in self.rejections if one.reason == server and one.end == math.inf]
+            if not (reply or "").startswith("-WRONGPASS"):
+                for period in current:
+                    period.close()
+            elif not current:
+                self.rejections.append(record.Period(server))

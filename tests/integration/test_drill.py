@@ -18,3 +18,4 @@ def test_the_promises_hold_in_a_short_drill(tmp_path, pytestconfig):
     counts = json.loads(report.read_text())["counts"]
     assert counts["requests"] > counts["failed requests"]
     assert counts["acknowledged writes"] > 0
+    assert counts["logins"] > 0
