@@ -62,7 +62,7 @@ def _last_restart(records, site, now):
 
 def _is_disturbed(records, shop, now):
     faults = records.disturbed(now - SWITCH_S, site=shop.site, ignoring=HARMLESS)
-    return faults and records.excuse("P10: a fault can keep a server from switching", faults[-1])
+    return faults and records.excuse("P10: keep a server from switching", faults[-1])
 
 
 def _check_open(records, site, now):

@@ -18,9 +18,11 @@ def check(records, now):
             now - LATE_S, server=run.server, ignoring={"cut", "maintenance", "clock"}
         )
         if age_s > int(timeout.removesuffix("s")) + LATE_S:
-            if is_disturbed and records.excuse("P6: the agent was not running at the deadline"):
+            if is_disturbed and records.excuse("P6: stopped or paused at the deadline"):
                 continue
-            if _awaits_handover(records, request, run, now) and records.excuse("P6: a handover comes first"):
+            if _awaits_handover(records, request, run, now) and records.excuse(
+                "P6: returns after a handover"
+            ):
                 continue
             raise BrokenPromiseError(
                 "P6", f"{run} still runs {age_s:.0f} s after an unconfirmed change with --confirm {timeout}"
