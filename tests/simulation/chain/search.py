@@ -1,9 +1,8 @@
 """Searches for broken promises within a budget of CPU time.
 
 The chains take the starting states in turn. From each state, the search enumerates short sequences of a change, a fault and an undo, any of
-which may be missing. Every step runs in a fork of the state before it, so no beginning is simulated twice. A run is
-kept, which means that further steps start from it, if it has reached a new combination of situation and step. The
-rarer its situation is, the more steps start from it.
+which may be missing. Every step runs in a fork of the state before it, so no beginning is simulated twice. More steps
+start from a run that has reached a new combination of situation and step.
 """
 
 import collections
@@ -18,15 +17,15 @@ import msgspec
 from tests.simulation.chain import ending, generator, play, records, registry, scenario, starts
 from tests.simulation.linux import folders
 
-STARTS = {1: 3, 3: 1}
+STARTS = {1: 5, 3: 1}
 """How many starting states a chain gets, by its coordinators. Three of them make every step several times as costly."""
-WIDTHS = {registry.CHANGE: 6.0, registry.FAULT: 2.0, registry.UNDO: 1.0}
+WIDTHS = {registry.CHANGE: 4.0, registry.FAULT: 1.5, registry.UNDO: 0.5}
 """How many steps of each part start from a starting state. Fewer start from a later state."""
-FAMILIAR = 8
-"""A situation gets twice as many steps until this many have been tried in it."""
-SEQUELS = 0.15
-"""The share of the kept runs that continue with another change, and so with a second sequence."""
-NIGHTS = 0.5
+SMALL_SERVERS = 3
+"""A chain whose branches have more servers than this gets fewer steps, because each step costs more."""
+SEQUELS = {False: 0.15, True: 0.4}
+"""The share of the runs that continue with another change, by whether a change is waiting."""
+NIGHTS = 0.6
 """The share of the sequences with a waiting change after which the windows open."""
 ENDINGS = 0.05
 """The share of the sequences after which the faults end and the chain must converge."""
@@ -88,11 +87,10 @@ class Search:
     def _search_start(self, start, seed):
         rng = random.Random(seed)
         starts.reach(self._generator(rng), start)
-        self._explore(generator.PARTS, rng, 1.0)
+        servers = sum(branch.servers for branch in self._run.world.branches.values())
+        self._explore(generator.PARTS, rng, min(1.0, SMALL_SERVERS / servers))
 
     def _explore(self, parts, rng, share):
-        tried = self.progress.coverage.tried.get(generator.situation(self._run.world), {})
-        share *= 2 if sum(tried.values()) < FAMILIAR else 1
         for position, part in enumerate(parts):
             for _ in range(int(WIDTHS[part] * share + rng.random())):
                 self._branch(self._advance, parts[position:], rng.random())
@@ -104,11 +102,15 @@ class Search:
             return
         self.progress.sequences += 1
         self._explore(parts[1:], rng, 0.2 if is_new else 0.08)
-        if is_new and rng.random() < SEQUELS:
-            self._branch(self._advance, generator.PARTS, rng.random())
-        if registry.is_waiting(self._run.world) and rng.random() < NIGHTS and not self._is_over():
+        if self._is_over():
+            return
+        is_waiting = registry.is_waiting(self._run.world)
+        if rng.random() < SEQUELS[is_waiting]:  # nothing else needs this state, so the sequel needs no fork
+            self._advance(generator.PARTS, rng.random())
+            return
+        if is_waiting and rng.random() < NIGHTS:
             self._generator(rng).pass_night()
-        if rng.random() < ENDINGS and not self._is_over():
+        if rng.random() < ENDINGS:
             ending.finish(self._run.world)
 
     def _generator(self, rng):

@@ -69,7 +69,7 @@ def draw(number):
     )
     branches = [_draw_branch(rng, one) for one in range(1, rng.choices((1, 2, 3), (6, 13, 1))[0] + 1)]
     if is_example:
-        servers = rng.choice((2, 3))
+        servers = rng.choice((2, 2, 3))
         branches[0] = Branch("b1", servers, shops=servers, databases=2, jobs=1)
         branches = [msgspec.structs.replace(one, private=1, zone="Europe/Berlin") for one in branches]
     branches[0] = msgspec.structs.replace(branches[0], printers=branches[0].shops * sometimes(0.5))
