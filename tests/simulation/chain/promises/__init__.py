@@ -50,11 +50,9 @@ class Checker:
         """Judge what needs the output of the commands so far. `rollout` is the result of `tiercast rollout`."""
         releases.check_blame(self._records, rollout)
         releases.check_fixes(self._records, now)
-        customers.check_stops(self._records)
         forecasts.check_stops(self._records)
 
     def finished(self, now):
-        customers.check_stops(self._records)
         forecasts.check(self._records, now)
 
     def everything_serves(self, now):
