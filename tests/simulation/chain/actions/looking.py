@@ -81,7 +81,9 @@ def next_restart(world, site):
     """Return the time of day of the first restart that the newest forecast has scheduled at a site, or None."""
     newest = next((one.forecast for one in reversed(world.records.accepted()) if one.forecast), {})
     times = [
-        group["at"] for group in newest.get("restarts", ()) if site in group["sites"] and group["window"]
+        group["at"]
+        for group in newest.get("restarts", ())
+        if site in group["sites"] and group["window"] and group["when"] != "freeze"
     ]
     return min((at for at in times if at > KERNEL.wall), default=None)
 
