@@ -46,7 +46,9 @@ CORRECTIONS_OF_0_4 = (
         lambda case: case.layout == "tag before text",
         lambda text: text.replace("\n- ", "\n  - "),
     ),
-    Correction("plus sign", lambda case: "tojson" in case.expression and "x: +" in case.variables, None),
+    Correction(
+        "plus sign", lambda case: "tojson" in case.expression and "x: +4930123" in case.variables, None
+    ),
     Correction("int(base=8)", lambda case: "base" in case.expression and "spelled" in case.kinds, None),
     Correction(
         "different versions",

@@ -13,7 +13,8 @@ from coordinator.config.compiler import template_doubts
 _TRUE = frozenset({"true", "yes", "y", "on", "1"})
 _FALSE = frozenset({"false", "no", "n", "off", "0"})
 _JSON_NUMBER = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][-+]?[0-9]+)?")
-_DIGITS_AS_TEXT = re.compile(r"[-+]?[0-9]+")
+_DIGITS_AS_TEXT = re.compile(r"[-+]?0[0-9]+|\+[0-9]{7,}")
+"""Digits with a leading zero, and international telephone numbers, which a JSON number would damage."""
 _VERSION = re.compile(r"[0-9]+\.0*[1-9][0-9]*")
 _NUMBER_MARK = "\udfff"  # a document cannot contain a surrogate
 _MARKED_NUMBER = re.compile(r'"\\udfff([-+.0-9eE]+)"')
@@ -77,7 +78,7 @@ class _Decimal(float):
         spellings = (self.spelling, other.spelling)
         if not all(map(_VERSION.fullmatch, spellings)):
             return True
-        are_versions = (self.is_variable and other.is_variable) or any(s.endswith(".10") for s in spellings)
+        are_versions = any(spelling.endswith(".10") for spelling in spellings)
         template_doubts.record(
             f"treats {' and '.join(sorted(spellings))} as {'different versions' if are_versions else 'the same number'}",
             "to compare versions, write them in quotes; to compare numbers, convert one with the filter `float`",
@@ -217,7 +218,6 @@ def to_json(value: object, indent: int | str | None, escape: Callable[[str], str
         if isinstance(item, Spelled):
             if _JSON_NUMBER.fullmatch(item.spelling):
                 return _NUMBER_MARK + item.spelling
-            # A leading zero or plus sign needs quotes.
             return item.spelling if _DIGITS_AS_TEXT.fullmatch(item.spelling) else item
         if isinstance(item, dict):
             return {

@@ -9,7 +9,7 @@ from coordinator.config.compiler import running
 from tests.support.source_documents import TEXT, check_text
 
 DB = "{% set db = roles(like='pg') | first %}"
-VARIABLES = "{release: 3.10, broken: [3.1], fee: 1.50, debug: false, site: {name: Acme}}"
+VARIABLES = "{release: 3.10, broken: [3.1], fee: 1.50, fees: [1.5], debug: false, site: {name: Acme}}"
 
 
 def document(template, variables):
@@ -78,6 +78,7 @@ def test_only_a_line_of_tags_disappears(template, text):
         ("{{ api.values is defined }} {{ api['get'] | default('-') }}", "{api: {}}", "false -"),
         ("{{ vars.name }} {{ server }} {{ server.name }} {{ role.server }}", "{name: a, server: db}", "a db b002-a b002-a"),
         ("{{ roles | join }} {{ roles(like='pg') | first }} {{ site.name }}", "{roles: [a], site: {name: b}}", "a b002-pg b"),
+        ("{{ offset | tojson }} {{ m | tojson }}", "{offset: +2, m: {step: +500, zone: +0100}}", '2 {"step": 500, "zone": "+0100"}'),
         ("{{ phone | tojson }} {{ mode | int(base=8) }}", "{phone: +4930123, mode: 0644}", '"+4930123" 420'),
         ("{{ ports }} {{ q.items() | urlencode }}", "{ports: [80, 443], q: {a: 1, b: 2}}", "[80, 443] a=1&b=2"),
         ("{{ log != 'off' }} {{ e.items() | sort | first | last }}", "{log: '{state}/x', e: {a: '{state}'}}", "true {state}"),
@@ -134,6 +135,9 @@ def test_an_operation_on_a_placeholder_is_rejected_if_the_file_is_certainly_wron
         ("release in broken", "false"),
         ("release == 3.1", "false"),
         ("fee == 1.5", "true"),
+        ("fee == fees[0]", "true"),
+        ("fee in fees", "true"),
+        ("[fee, fees[0]] | unique | list | length", "1"),
     ],
 )
 def test_an_expression_that_may_be_wrong_causes_a_warning_about_its_line(expression, text):
