@@ -88,7 +88,7 @@ class ProcessRole:
             return
         self._tree = process_tree.ProcessTree(context, params.stop)
         await self._tree.clean_up()
-        await own_address.wait(self._program)
+        await own_address.before_port_check(self._program)
         await startup.install(self._program)
         await server_order.wait_for_dependencies(self._program, durations.seconds(params.start_timeout))
         self._record = run_record.Record(context.log_path, context.clock)
@@ -368,7 +368,9 @@ class ProcessRole:
         )
 
     async def _before_start(self) -> None:
-        """Prepare a start of the program: set its resource limits and run `pre_start`. Raises `OSError` on failure."""
+        """Prepare a start of the program: set its resource limits, run `pre_start` and wait for the server's address.
+        Raises `OSError` on failure.
+        """
         await self._tree.probes.close()  # a starter from between two runs is outside the program's cgroup
         current = self._program
         if self._wanted is machine.Wanted.STOPPED:
@@ -381,15 +383,18 @@ class ProcessRole:
             current.enforce_limits()  # the cgroup was removed together with the previous run
         except role.RoleRefusedError as refusal:
             raise OSError(refusal.detail) from refusal
-        if current.params.pre_start is not None:
-            report = role.Report(role.Health.PROGRESSING, "starting", "pre_start is running")
-            self._watch.handle(readiness.Idle(report))
-            timeout_s = durations.seconds(current.params.start_timeout)
-            with anyio.CancelScope() as self._pre_start:
+        began_s, step = anyio.current_time(), "pre_start"
+        with anyio.CancelScope() as self._pre_start:
+            if current.params.pre_start is not None:
+                report = role.Report(role.Health.PROGRESSING, "starting", "pre_start is running")
+                self._watch.handle(readiness.Idle(report))
+                timeout_s = durations.seconds(current.params.start_timeout)
                 await startup.run_hook(current, current.params.pre_start, "pre_start", timeout_s)
-            if self._pre_start.cancel_called:
-                self._record.end(self._stop_reason, None, "pre_start was cancelled")
-                raise OSError("pre_start was cancelled")
+            step = "the start"
+            await own_address.before_command(current, anyio.current_time() - began_s)
+        if self._pre_start.cancel_called:
+            self._record.end(self._stop_reason, None, f"{step} was cancelled")
+            raise OSError(f"{step} was cancelled")
         self._watch.flush_notifications()
 
     def _on_exit(self, ended: effects.Exit) -> None:

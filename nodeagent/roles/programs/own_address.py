@@ -2,6 +2,9 @@
 
 A program waits only for an address that the machine has had before. Any other address is either a mistake, which must
 be reported at once, or one that the program only announces, such as that of a router.
+
+The program's hooks, the roles in its `start_after` or its own command may create the address. The wait therefore comes
+last and ends with a start, unless the check of the program's ports needs the address first.
 """
 
 import contextlib
@@ -24,8 +27,22 @@ SHARE_OF_TIMEOUT = 0.9
 _LOG = logs.Log("process")
 
 
-async def wait(target: program.Program) -> None:
-    """Return when the program can start. Raises `RoleRefusedError` if its address does not come back in time."""
+async def before_port_check(target: program.Program) -> None:
+    """Return when the program's ports can be checked. Raises the error of `wait`."""
+    if process_params.ports(target.params):
+        await wait(target)
+
+
+async def before_command(target: program.Program, spent_s: float) -> None:
+    """Return when the program's command should run. `spent_s` is how long `pre_start` has taken."""
+    try:
+        await wait(target, spent_s)
+    except role.RoleRefusedError as refusal:
+        _LOG.warning("starting without the server's address", role=target.context.role, reason=refusal.detail)
+
+
+async def wait(target: program.Program, spent_s: float = 0.0) -> None:
+    """Wait for the address if the program needs it. Raises `RoleRefusedError` if it does not come back in time."""
     address, note = target.context.address, pathlib.Path(target.context.node_directory, spec.HAD_ADDRESS)
     if not _is_used(target.params, address):
         return
@@ -34,7 +51,7 @@ async def wait(target: program.Program) -> None:
             note.touch()  # noqa: ASYNC240 an empty file in a local folder
     elif note.exists():  # noqa: ASYNC240 one look at a local folder
         _LOG.info("waiting for the server's address", role=target.context.role, address=address)
-        with anyio.move_on_after(SHARE_OF_TIMEOUT * units.seconds(target.params.start_timeout)):
+        with anyio.move_on_after(SHARE_OF_TIMEOUT * units.seconds(target.params.start_timeout) - spent_s):
             while _is_missing(address):  # noqa: ASYNC110 only a bind shows that an address is usable
                 await anyio.sleep(PAUSE_S)
             return

@@ -5,7 +5,8 @@ import types
 import pytest
 
 from coordinator import role
-from nodeagent.roles import process_params
+from nodeagent import testing
+from nodeagent.roles import process_params, process_type
 from nodeagent.roles.programs import own_address
 
 pytestmark = pytest.mark.anyio
@@ -49,3 +50,23 @@ async def test_an_address_that_does_not_come_back_is_reported(tmp_path, missing)
 
 def test_the_loopback_address_is_not_missing():
     assert not own_address._is_missing("127.0.0.1")
+
+
+@pytest.mark.parametrize("creator", ["pre_start", "command"])
+def test_a_program_that_creates_its_own_address_starts_after_a_reboot(tmp_path, monkeypatch, creator):
+    address, seen = tmp_path / "address", []
+    monkeypatch.setattr(own_address, "_is_missing", lambda _: seen.append(address.exists()) or not seen[-1])
+    monkeypatch.setattr(own_address, "SHARE_OF_TIMEOUT", 0.0)
+    params = {
+        "command": ["sh", "-c", f"touch {address}; exec sleep 999", "{address}"],
+        "ready": {"exec": ["test", "-e", str(address)]},
+    }
+    params |= {"pre_start": ["touch", str(address)]} if creator == "pre_start" else {}
+    address.touch()
+    with testing.Node(process_type.TYPE, tmp_path) as node:
+        node.start(params)
+        node.stop()
+        address.unlink()
+        seen.clear()
+        assert node.start(params).health is role.Health.HEALTHY
+    assert set(seen) == {creator == "pre_start"}
