@@ -20,7 +20,7 @@ from coordinator import errors, limits, names
 from coordinator.apitypes import base
 from coordinator.config import document_pair
 from coordinator.host import logs
-from coordinator.mic import dispatch, newer_sites
+from coordinator.mic import dispatch, interim_revisions, newer_sites
 from coordinator.mic.backup import losses, memberships
 from coordinator.mic.config import drafts, returning, running_system
 from coordinator.mic.holds import verbs
@@ -103,6 +103,7 @@ CONTROLLERS = (
     controllers.Controller("old keys", _retire_keys),
     controllers.Controller("secrets", upkeep.encrypt_again),
     controllers.Controller("newer sites", newer_sites.reconcile),
+    controllers.Controller("interim revisions", interim_revisions.reconcile),
     controllers.Controller("lost memberships", memberships.reconcile),
     controllers.Controller("losses", losses.find),
     controllers.Controller("lost artifacts", losses.fetch_artifacts),

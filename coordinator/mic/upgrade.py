@@ -12,7 +12,7 @@ from coordinator.apitypes import base, stages, upgrades
 from coordinator.artifacts import release
 from coordinator.config import model, release_labels
 from coordinator.config.artifact_references import Reference
-from coordinator.mic import downgrade
+from coordinator.mic import downgrade, interim_revisions
 from coordinator.mic.artifacts import catalogue, releases
 from coordinator.mic.config import document_source, known_versions, secret_pins
 from coordinator.mic.request import context, idempotency
@@ -157,6 +157,8 @@ def _server(ctx: context.RequestContext, server: names.ServerId, version: str) -
         return upgrades.ServerRelease(entry.name, entry.site, state)
     if not ack.platform:
         state = upgrades.UNMANAGED
+    elif (described := interim_revisions.describe(ctx, server)) is not None:
+        state, detail = described
     elif ack.code == messages.UPGRADE_FAILED:
         state, detail = upgrades.FAILED, ack.detail
     elif ack.code == messages.UPGRADE_PENDING and facts.links:

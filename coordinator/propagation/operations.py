@@ -13,7 +13,7 @@ from typing import Any, Generic, TypeVar, cast
 import msgspec
 
 from coordinator import errors, limits
-from coordinator.propagation import holdings, stopwatch
+from coordinator.propagation import holdings, interim, stopwatch
 from coordinator.propagation.child import prepared_body
 from coordinator.propagation.keys import messages as key_messages
 from coordinator.propagation.parent import requests, restart_permits
@@ -180,6 +180,7 @@ EXEC_WRITE = Operation("exec-write", exec_orders.Write, exec_messages.Written, _
 HOLDINGS = Operation("holdings", _Empty, holdings.Holdings, _PARENT, 5, Handler.RELAY, binary=True)
 READ_ARTIFACT = Operation("read-artifact", holdings.ReadArtifact, holdings.ArtifactChunk, _PARENT, 5, Handler.RELAY,
                           binary=True)
+INTERIM = Operation("interim", interim.Delivery, _Empty, _PARENT, 7, Handler.RELAY, binary=True)
 
 # From a local command to the server agent
 STOP = Operation("stop", _Empty, _Empty, _LOCAL, 1)

@@ -455,6 +455,8 @@ class Relay:
         if not request.server and request.verb == operations.CHECK.name:
             data = operations.CHECK.encode_response(self.intake.holding.status())
             return self._process(self.asks.answer(request.link, request.id, "", data), now)
+        if not request.server and request.verb == operations.INTERIM.name:
+            return self._process(self._deliver(request), now)
         if not request.server:
             return [request]
         if request.verb == operations.ACTIVITY.name:
@@ -462,6 +464,17 @@ class Relay:
         child = self.publisher.by_peer(names.ServerId(request.server), messages.ChildKind.SHELL)
         down = None if child is None else child.link
         return self._process(self.asks.ask(owner, down, request.verb, request.server, request.data, now), now)
+
+    def _deliver(self, request: requests.Asked) -> tuple[_Inner, ...]:
+        """Pass an interim revision on to its server, which verifies it."""
+        try:
+            frames = self.publisher.deliver(operations.INTERIM.decode_request(request.data))
+        except errors.UsageError:
+            return self.asks.answer(request.link, request.id, errors.ProtocolError.code, b"")
+        return (
+            *frames,
+            *self.asks.answer(request.link, request.id, "" if frames else requests.UNREACHABLE, b""),
+        )
 
     def list_holdings(self, artifacts: tuple[str, ...]) -> holdings.Holdings:
         """Return what a restored coordinator may have lost. `artifacts` lists the digests in the relay's cache."""

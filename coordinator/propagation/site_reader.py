@@ -12,6 +12,8 @@ from coordinator.propagation.protocol import events
 from coordinator.support import redaction
 
 _KEPT = 2  # the documents that the process holds anyway: its current one, and the next or the previous one
+UNREADABLE = "invalid_document"
+"""The code with which a server rejects a document that its version cannot read."""
 NO_SERVER = names.ServerName("")
 """The server for a reader that needs only the coordinators."""
 
@@ -61,5 +63,5 @@ def unreadable(body: bytes) -> events.Refusal | None:
     try:
         _entry(body)
     except (msgspec.MsgspecError, ValueError) as problem:
-        return events.Refusal("invalid_document", redaction.reason(problem))
+        return events.Refusal(UNREADABLE, redaction.reason(problem))
     return None

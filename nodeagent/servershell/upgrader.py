@@ -11,6 +11,7 @@ from coordinator import effects, errors
 from coordinator.config import release_labels
 from coordinator.config.artifact_references import Reference
 from coordinator.host import logs
+from coordinator.propagation import interim
 from coordinator.support import redaction
 from nodeagent.servershell import core, events
 from nodeagent.servershell.downloads import releases, server_needs
@@ -48,6 +49,12 @@ class Upgrader:
         self._retries = shell.retries
         self._artifacts.fetch_too(())
         shell.upgrade = upgrade.Progress(versions.platform, self._state, versions.installed())
+        self._protect_return()
+
+    def _protect_return(self) -> None:
+        """Stay on an interim revision until the trial has passed, because the previous version cannot read the next one."""
+        is_on_trial = self._state.trial is not None or self._state.current != self._own
+        self._shell.intake.keeps_target = is_on_trial and interim.is_interim(self._shell.content.target)
 
     async def run(self) -> None:
         """Return when the agent must exit, so that the launcher starts another version."""
@@ -72,6 +79,7 @@ class Upgrader:
         if state != self._state:
             self._versions.write(state)
             self._state = state
+            self._protect_return()
 
     def _reach(self, since: float) -> upgrade.Reach:
         """Return what the server is in contact with. Only a heartbeat after the time `since` counts."""

@@ -49,7 +49,7 @@ from coordinator.mic.state import (
     rollout_summaries,
     secret_index,
 )
-from coordinator.propagation import bundles, holdings, needs, stopwatch
+from coordinator.propagation import bundles, holdings, interim, needs, stopwatch
 from coordinator.propagation.child import prepared_body
 from coordinator.propagation.failover import records as failover_records
 from coordinator.propagation.keys import messages as key_messages
@@ -219,6 +219,7 @@ _MSGPACK: dict[str, Any] = {
     "key backup": key_backup.Backup,
     "backup archive": backup_archive.Manifest,
     "holdings": holdings.Holdings,
+    "interim revision for a relay": interim.Delivery,
     "artifact request to a relay": holdings.ReadArtifact,
     "artifact chunk from a relay": holdings.ArtifactChunk,
     "sealed box": sealing._Box,

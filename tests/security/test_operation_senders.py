@@ -28,8 +28,9 @@ def test_a_parent_can_change_a_server_only_with_the_coordinators_signature():
         for name, row in operations.TABLE.items()
         if operations.Sender.PARENT in row.senders and not row.signed
     }
-    assert unsigned - READ_ONLY == {"boot", "reject-copy"}, (
-        "the boot counter can only be raised, and only by a limited amount; `reject-copy` does no more than a `Bye` frame"
+    assert unsigned - READ_ONLY == {"boot", "reject-copy", "interim"}, (
+        "the boot counter can only be raised, and only by a limited amount; `reject-copy` does no more than a `Bye` frame, "
+        "and `interim` no more than an offer, whose objects the server verifies"
     )
 
 

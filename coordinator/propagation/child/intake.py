@@ -78,6 +78,9 @@ class Intake:
     receives.
     """
 
+    keeps_target = False
+    """Whether new targets are ignored for now. The heartbeats make the parent offer its target again later."""
+
     def __init__(
         self,
         content: mirror.Content,
@@ -291,6 +294,8 @@ class Intake:
         return ()
 
     def _consider_target(self, link: names.LinkId, signed: mirror.SignedTarget) -> Sequence[Output]:
+        if self.keeps_target:
+            return ()
         if self._wanted is not None and self._wanted.is_stuck(link, signed.raw):
             self._wanted = None
         new, current = signed.content, self._newest_target()

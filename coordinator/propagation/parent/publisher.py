@@ -20,7 +20,7 @@ from collections.abc import Callable, Sequence
 import msgspec
 
 from coordinator import limits, names, program
-from coordinator.propagation import mirror
+from coordinator.propagation import interim, mirror
 from coordinator.propagation.parent import (
     child_acks,
     children,
@@ -120,6 +120,8 @@ class Publisher:
         self._served_early: set[names.LinkId] = set()
         self.metered = metered_sites.Schedule()
         self.fresh = b""
+        self.muted: frozenset[names.LinkId] = frozenset()
+        """The connections on which heartbeats omit the coordinator's signed heartbeat."""
         self._referrals: tuple[objects.ParentAddress, ...] = ()
         self.excerpt_for: Callable[[Child], bytes | None] | None = None
         """In a server agent, returns the excerpt that a worker process gets instead of the document, if any."""
@@ -198,6 +200,13 @@ class Publisher:
         result = [c for c in self.children.values() if c.peer == peer and c.hello.kind is kind]
         return result[-1] if result else None
 
+    def deliver(self, delivery: interim.Delivery) -> tuple[events.Send, ...]:
+        """Send an interim revision to its server. Return nothing if that server's agent is not a child."""
+        child = self.by_peer(delivery.server, messages.ChildKind.SHELL)
+        if child is None or not child.placed:
+            return ()
+        return tuple(events.Send((child.link,), frame) for frame in delivery.frames)
+
     def say_bye(self, reason: str, retry_after_s: float) -> tuple[Output, ...]:
         """Disconnect all children, after sending each a `Bye` frame with the reason and the time to wait before
         reconnecting.
@@ -264,7 +273,8 @@ class Publisher:
                 child.copy = None
                 outputs.append(ChildRemarked(child.link))
         for child, interval_s in self.metered.due(self.children.values(), self.content.numbers, now):
-            beat = messages.Heartbeat(self.fresh, missing_objects.due(self.content, child), interval_s)
+            fresh = b"" if child.link in self.muted else self.fresh
+            beat = messages.Heartbeat(fresh, missing_objects.due(self.content, child), interval_s)
             outputs.append(events.Send((child.link,), beat))
         if now >= self._beat_at:
             self._beat_at = (now // limits.HEARTBEAT_S + 1) * limits.HEARTBEAT_S  # see `host.ticks`
@@ -282,7 +292,11 @@ class Publisher:
 
     def beat_early(self, link: names.LinkId, now: float) -> tuple[events.Send, ...]:
         """Send a child its next heartbeat now, if that is almost due, for a packet that is being sent anyway."""
-        if not self._beat_at - EARLY_S <= now < self._beat_at or link in self._served_early:
+        if (
+            not self._beat_at - EARLY_S <= now < self._beat_at
+            or link in self._served_early
+            or link in self.muted
+        ):
             return ()
         groups = missing_objects.announced(self.content, self.metered.others([self.children[link]]))
         self._served_early.add(link)
@@ -293,10 +307,16 @@ class Publisher:
         due = self.metered.others(self.children.values())
         if served := self._served_early:
             due, self._served_early = [child for child in due if child.link not in served], set()
-        groups = missing_objects.announced(self.content, due)
+        parts = [(self.fresh, due)]
+        if self.muted:
+            parts = [
+                (self.fresh, [child for child in due if child.link not in self.muted]),
+                (b"", [child for child in due if child.link in self.muted]),
+            ]
         return [
-            events.Send(tuple(links), messages.Heartbeat(self.fresh, numbers, 0))
-            for numbers, links in groups.items()
+            events.Send(tuple(links), messages.Heartbeat(fresh, numbers, 0))
+            for fresh, part in parts
+            for numbers, links in missing_objects.announced(self.content, part).items()
         ]
 
     # --- hello -----------------------------------------------------------------------------------------------------

@@ -1,5 +1,6 @@
 """Stands for the launcher and the installed versions of a machine, and gives each process its version."""
 
+import functools
 import types
 
 import anyio
@@ -7,6 +8,8 @@ import msgspec
 
 from coordinator import program
 from coordinator.artifacts import release
+from coordinator.propagation import site_reader
+from coordinator.propagation.protocol import events
 from nodeagent.installer import launcher
 from nodeagent.servershell.upgrades import installation, upgrade
 from tests.simulation.linux.kernel import KERNEL
@@ -15,6 +18,8 @@ SOURCE = program.VERSION
 PLATFORM = "simulated-3.11"
 BROKEN = "-broken"
 """A version with this ending does not start."""
+NEW_KEY = "new-key"
+"""A label that stands for a key which a server can read only after an upgrade."""
 
 
 class Versions:
@@ -68,6 +73,13 @@ class _Program(types.ModuleType):
         return getattr(process, "version", None) or getattr(process.parent, "version", SOURCE)
 
 
+def _unreadable(check, body):
+    if program.VERSION == SOURCE and f'"{NEW_KEY}":'.encode() in body:
+        return events.Refusal(site_reader.UNREADABLE, f"unknown key {NEW_KEY}")
+    return check(body)
+
+
 def install():
+    site_reader.unreadable = functools.partial(_unreadable, site_reader.unreadable)
     installation.find = _launch
     program.__class__ = _Program

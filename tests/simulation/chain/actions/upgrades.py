@@ -103,6 +103,14 @@ def roll_back_upgrade(world):
         )
 
 
+@registry.action(weight=0, site=registry.site)
+def use_new_key(world, site):
+    """For stories: the document gets a key that only upgraded servers can read."""
+    world.apply(
+        lambda document: document["sites"][site].setdefault("labels", {}).update({versions.NEW_KEY: "1"}), ""
+    )
+
+
 @registry.action(weight=0, server=registry.any_server, build=(0, 1))
 def expect_release(world, server, build):
     """For stories: the server runs the release with this number, where 0 is the one that it was installed with."""

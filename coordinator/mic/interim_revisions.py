@@ -1,0 +1,204 @@
+"""Sends the system's release to the servers that reject the active document, as `propagation.interim` describes.
+
+A site relay before protocol 7 cannot pass an interim revision on. The coordinator therefore stops sending its
+heartbeat to that relay for a while, which makes the server connect to the coordinator itself.
+"""
+
+import msgspec
+
+from coordinator import names
+from coordinator.apitypes import upgrades
+from coordinator.config import maintenance_windows, model, release_labels, rollout_settings
+from coordinator.config.artifact_references import Reference
+from coordinator.mic.config import kept_source, plan
+from coordinator.mic.request import context, server_requests
+from coordinator.mic.restarts import outlook, pending
+from coordinator.propagation import interim, operations, site_reader
+from coordinator.propagation.protocol import messages, objects, restarts, server_status
+
+CHECK_S = 2.0
+AGAIN_S = 10.0  # between two deliveries, if the first one was lost
+ATTEMPTS = 6  # a server that has ignored this many deliveries gets the next one only after `CYCLE_S`
+MUTED_S = 180.0  # a server without a relay of its own needs twice `limits.STALE_S` to try another parent
+CYCLE_S = (
+    1800.0  # a server may have no route to the coordinator, and its site must not stay without heartbeats
+)
+BY_HAND = (
+    "install the release on it with the line that `tiercast token create --install --server NAME` prints"
+)
+
+
+class _Progress(msgspec.Struct):
+    """How far one server is with one release."""
+
+    release: Reference
+    state: str = upgrades.WAITING
+    detail: str = ""
+    is_settled: bool = False
+    """Whether there is nothing more to send."""
+    has_switched: bool = False
+    """Whether the server has reported the version of the release."""
+    detour_since: float | None = None
+    attempts: int = 0
+    due: float = 0.0
+
+
+class _Servers(dict[names.ServerId, _Progress]):
+    index = -1
+    """The value of `Convergence.index` at the last check."""
+
+
+def describe(ctx: context.RequestContext, server: names.ServerId) -> tuple[str, str] | None:
+    """Return the state and the detail of a server's upgrade, or None unless the server rejects the active document. The
+    ack of such a server says nothing about its upgrade.
+    """
+    progress = ctx.component(_Servers).get(server)
+    if progress is None or not _is_locked_out(ctx, server, progress.release):
+        return None
+    return progress.state, f"cannot read revision {ctx.state.version.revision}; {progress.detail}"
+
+
+def _is_locked_out(ctx: context.RequestContext, server: names.ServerId, release: Reference) -> bool:
+    facts = ctx.master.convergence.facts[server]
+    ack = facts.ack
+    if ack is None or ack.code != site_reader.UNREADABLE or not (facts.links and ack.platform):
+        return False
+    return ack.version == ctx.state.version and ack.program != release_labels.version(release)
+
+
+async def reconcile(ctx: context.RequestContext) -> float:
+    """Take the next step for each connected server that needs an interim revision."""
+    view, known = ctx.master.convergence, ctx.component(_Servers)
+    if not known and known.index == view.index:
+        return CHECK_S
+    known.index, release = view.index, release_labels.current(ctx.state.document)
+    for server in list(known):
+        ack = view.facts[server].ack if server in view.asked else None
+        if ack is None or known[server].release != release:
+            del known[server]
+        elif ack.program == release_labels.version(release):
+            known[server].has_switched = True
+            if ack.code != messages.UPGRADE_PENDING:
+                del known[server]
+    servers = [] if release is None else [one for one in view.asked if _is_locked_out(ctx, one, release)]
+    for server in servers:
+        assert release is not None
+        known.setdefault(server, _Progress(release))
+    unsettled = {server: known[server] for server in servers if _may_proceed(ctx, server, known[server])}
+    due = {server: (server, None) for server, progress in unsettled.items() if _is_due(ctx, server, progress)}
+    for server, status in (await ctx.servers.call_each(operations.STATUS, due) if due else {}).items():
+        if not isinstance(status, server_requests.Failure) and _is_locked_out(
+            ctx, server, known[server].release
+        ):
+            await _send(ctx, server, known[server], status)
+    detours = (_detour(ctx, server, progress) for server, progress in unsettled.items())
+    ctx.master.publisher.muted = frozenset(link for link in detours if link is not None)
+    return CHECK_S
+
+
+def _may_proceed(ctx: context.RequestContext, server: names.ServerId, progress: _Progress) -> bool:
+    """Return whether the server still needs its interim revision and may start it now. Otherwise record the reason."""
+    version = release_labels.version(progress.release)
+    if progress.has_switched:
+        progress.state, progress.is_settled = upgrades.FAILED, True
+        progress.detail = f"returned from Tiercast {version}, and the log of its server agent has the cause"
+    elif not progress.is_settled:
+        awaited = _awaited(ctx, server)
+        if awaited or progress.state == upgrades.WAITING:
+            progress.state = upgrades.WAITING if awaited else upgrades.UPGRADING
+            progress.detail = f"gets Tiercast {version} {awaited or 'separately'}"
+        return not awaited
+    return False
+
+
+def _is_due(ctx: context.RequestContext, server: names.ServerId, progress: _Progress) -> bool:
+    is_out_of_reach = progress.state == upgrades.FAILED and _old_relay(ctx, server) is not None
+    return ctx.clock.monotonic() >= progress.due and not is_out_of_reach
+
+
+def _awaited(ctx: context.RequestContext, server: names.ServerId) -> str:
+    """Describe what the server would wait for if it could read the active revision, or return an empty string."""
+    restart, site = pending.restart_of(ctx, server), ctx.master.convergence.asked[server].site
+    if restart is None:
+        return ""
+    owed, target = restart.conditions, ctx.state.content.target
+    if outlook.frozen_until(ctx, owed, site):
+        return "after the freeze"
+    if owed.period:
+        window = maintenance_windows.Window.parse(owed.period)
+        if not window.is_open(ctx.clock.wall(), rollout_settings.timezone(ctx.state.document, site)):
+            return str(window)
+    hold = objects.Hold() if target is None or target.content.window is None else target.content.window.hold
+    is_halted = (hold.everyone or server in hold.servers) and not hold.for_replicas
+    return "once the rollout continues" if is_halted and not restarts.passes(owed) else ""
+
+
+def _old_relay(ctx: context.RequestContext, server: names.ServerId) -> names.LinkId | None:
+    """Return the connection that leads to a server, if it belongs to a relay that cannot pass an interim revision on."""
+    link = ctx.master.route_to(server)
+    child = None if link is None else ctx.master.publisher.children.get(link)
+    is_relay = child is not None and child.hello.kind is messages.ChildKind.IC
+    return link if child is not None and is_relay and child.hello.speaks < operations.INTERIM.since else None
+
+
+def _detour(ctx: context.RequestContext, server: names.ServerId, progress: _Progress) -> names.LinkId | None:
+    """Return the connection of the relay that gets no heartbeats at present because of this server, if there is one."""
+    link, now = _old_relay(ctx, server), ctx.clock.monotonic()
+    if link is None or progress.is_settled:
+        return None
+    if progress.detour_since is None or now > progress.detour_since + CYCLE_S:
+        progress.detour_since = now
+    if now < progress.detour_since + MUTED_S:
+        return link
+    progress.state = upgrades.FAILED
+    progress.detail = f"it does not reach the coordinator, and its site relay is too old to pass the release on; upgrade the relay's server, or {BY_HAND}"
+    return None
+
+
+async def _send(
+    ctx: context.RequestContext, server: names.ServerId, progress: _Progress, status: server_status.Status
+) -> None:
+    """Send a server the interim revision for what it runs, unless it runs that already."""
+    document, version = (
+        await _document(ctx, status, progress.release),
+        release_labels.version(progress.release),
+    )
+    if document is None:
+        progress.state, progress.is_settled = upgrades.FAILED, True
+        progress.detail = f"the history no longer has the revision that it runs; {BY_HAND}"
+        return
+    if document.digest == status.digest:
+        progress.state, progress.is_settled = upgrades.UPGRADING, True
+        progress.detail = f"has been told to install Tiercast {version}, and cannot report progress or a failure before it runs that version"
+        return
+    content, link = ctx.state.content, ctx.master.route_to(server)
+    if link is None or content.target is None or _old_relay(ctx, server) is not None:
+        return
+    progress.attempts += 1
+    progress.due = ctx.clock.monotonic() + (AGAIN_S if progress.attempts < ATTEMPTS else CYCLE_S)
+    if progress.attempts >= ATTEMPTS:
+        progress.state, progress.detail = upgrades.FAILED, f"it has not accepted the release; {BY_HAND}"
+    own = content.admissions[server].content
+    delivery = interim.delivery(ctx.signer, content.target.content, own, document, ctx.state.records.keys())
+    if frames := ctx.master.publisher.deliver(delivery):
+        ctx.act(frames)
+    else:
+        await ctx.servers.try_call(operations.INTERIM, link, delivery)
+
+
+async def _document(
+    ctx: context.RequestContext, status: server_status.Status, release: Reference
+) -> interim.Document | None:
+    """Return the interim document for a server, or None if the revision that the server runs is not stored."""
+    numbered = {str(names.Version(one.generation, one.revision)): one for one in ctx.state.records.values()}
+    same = (record for record in ctx.state.records.values() if record.digest == status.digest)
+    record = numbered.get(status.accepted) or next(same, None)
+    base = None if record is None else await ctx.body(record.revision)
+    if record is None or base is None:
+        return None
+    running = await ctx.decoded(base)
+    labelled = release_labels.with_releases(running, release_labels.of(running)._replace(current=release))
+    body = base if labelled is running else await plan.beside(ctx.state, model.canonical, labelled)
+    is_second = kept_source.has_second_schema(ctx, await kept_source.of_revision(ctx, record.revision))
+    known_base = base if record.digest == status.digest else None
+    return interim.Document(record.revision, body, model.digest(body), running.servers, is_second, known_base)
