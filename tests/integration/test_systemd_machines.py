@@ -141,7 +141,7 @@ def settled(machine, version):
 
 def test_a_server_of_the_last_release_upgrades_itself_and_returns(archive, tmp_path):
     with systemd_machines.Machine(tmp_path, "old") as old:
-        old.receive(earlier := release_builds.last_release())
+        old.receive(earlier := release_builds.released(releases.V0_4, MACHINE_PYTHON))
         old.receive(archive)
         old.run(f"ip address add {OFFICE} dev lo; python3 {earlier.name}")
         old.run(f"tiercast server init --now --address {OFFICE}")

@@ -20,6 +20,8 @@ PYTHON = str(pathlib.Path(sys.executable).resolve())
 """An interpreter without the packages of the checkout."""
 LEFT_OUT = ("aetcd", "grpcio", "protobuf", "pydantic")
 """Optional packages that would double the time of every transfer."""
+UPGRADABLE = (releases.V0_4, releases.V0_5)
+"""The releases that can upgrade themselves."""
 
 
 def download_wheels():
@@ -46,16 +48,16 @@ def with_python(directory):
         return archive.write(pathlib.Path(name), index, directory, level=1)
 
 
-def last_release():
-    """Return the archive that the source of 0.4.0 builds for `/usr/bin/python3`, without the packages in `LEFT_OUT`.
+def released(release, python=PYTHON):
+    """Return the archive that the source of a release builds for an interpreter, without the packages in `LEFT_OUT`.
     It is built only once.
     """
-    version = pathlib.Path("/usr/bin/python3").resolve().name.removeprefix("python")
-    path = CHECKOUT / "build" / "releases" / version / f"tiercast-{releases.V0_4.version}.tar.zst"
+    version = pathlib.Path(python).resolve().name.removeprefix("python")
+    path = CHECKOUT / "build" / "releases" / version / f"tiercast-{release.version}.tar.zst"
     if not path.exists():
         path.parent.mkdir(parents=True, exist_ok=True)
         with tempfile.TemporaryDirectory(dir=path.parent) as name:
-            source = ["git", "-C", CHECKOUT, "archive", releases.V0_4.commit, "--", ".", ":!tests"]
+            source = ["git", "-C", CHECKOUT, "archive", release.commit, "--", ".", ":!tests"]
             subprocess.run(["tar", "-x"], input=subprocess.check_output(source), cwd=name, check=True)
             shutil.copytree(WHEELS, pathlib.Path(name, "build", "wheels"))  # most are the same
             script = (
@@ -90,5 +92,7 @@ class Builder:
 
 
 if __name__ == "__main__":
-    wheels.fetch(CHECKOUT, WHEELS, [_pinned()[1]])
-    last_release()
+    wheels.fetch(CHECKOUT, WHEELS, [_pinned()[1], PLATFORM])
+    released(releases.V0_4, "/usr/bin/python3")
+    for one in UPGRADABLE:
+        released(one)
