@@ -9,7 +9,7 @@ FAILURES = {"power", "crash", "cut", "pause", "agent", "wipe", "line", "replicat
 
 def check_activation(records, run, writes, now):
     if records.disturbed(run.started_at - 600, site=run.site, only={"force"}):
-        records.excuse("P1: the operator has forced a switchover")
+        records.excuse("P1: `switchover --force`")
         return
     for other in records.running():
         if other is not run and other.site == run.site and other.is_active and other.serves(now):
@@ -29,20 +29,20 @@ def _is_documented(records, run, writer, lost):
     requests = records.accepted()
     later = [request.document for request in requests if request.at > writer.started_at]
     if writer.role != run.role and not all(document.roles_like(one, "db", run.site) for one in later):
-        return records.excuse("P1: the operator has removed the whole database")
+        return records.excuse("P1: remove all instances of a database")
     if writer.server != run.server and any(
         _is_undeclared(one, writer.role) for one in requests[-len(later) - 1 :]
     ):
-        return records.excuse("P1: the operator has moved a program that is not stateful")
+        return records.excuse("P1: unless the program is `stateful`")
     if records.disturbed(lost[0], site=run.site, only={"image"}):
-        return records.excuse("P1: nothing shows that the disk is an old image")
+        return records.excuse("P1: an old image that has a current marker")
     was_alone = any("group" not in request.document["roles"].get(run.role, {}) for request in requests)
     if (
         was_alone
         and writer.server == run.server
         and records.disturbed(lost[0], server=run.server, only={"wipe"})
     ):
-        return records.excuse("P1: a database without a standby has only one copy")
+        return records.excuse("P1: a program without a standby has only one copy")
     failures = records.disturbed(lost[0] - SYNCED_S, site=run.site, only=FAILURES)
     if not failures or writer.role == run.role or _was_planned(records, writer, failures):
         return False
@@ -50,7 +50,7 @@ def _is_documented(records, run, writer, lost):
         records, writer, lost[0]
     )
     is_bounded = lost[-1] - lost[0] <= SYNCED_S + (longest_lease_s(requests) if is_isolated else 0)
-    return is_bounded and records.excuse("P1: a failover loses the last writes")
+    return is_bounded and records.excuse("P1: take over without the last writes")
 
 
 def _is_undeclared(request, role):

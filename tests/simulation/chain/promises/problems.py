@@ -17,7 +17,9 @@ _SHOP_FAULTS = frozenset({"hang", "slow crashes"})
 
 def check(records, status, rows, now):
     """`status` and `rows` are the results of `tiercast status` and `tiercast servers`."""
-    if records.disturbed(now - NOTICE_S, only={"pause"}) and records.excuse("P4: a process is paused"):
+    if records.disturbed(now - NOTICE_S, only={"pause"}) and records.excuse(
+        "P4: a process of Tiercast is paused"
+    ):
         return
     problems = [one for one in status["problems"] if one["severity"] != "info"]
     for site, server, role, what in (*_down(records, status, rows, now), *_failing_shops(records, rows, now)):

@@ -7,7 +7,9 @@ STALE_S = 15.0  # each hop notices silence within about five seconds
 
 
 def _is_paused(records, now):
-    return records.disturbed(now - STALE_S, only={"pause"}) and records.excuse("P4: a process is paused")
+    return records.disturbed(now - STALE_S, only={"pause"}) and records.excuse(
+        "P4: a process of Tiercast is paused"
+    )
 
 
 def check_server(records, row, programs, now):
