@@ -5,7 +5,8 @@ use_directory_urls: false
 strict: true
 validation: {anchors: warn, absolute_links: warn, unrecognized_links: warn}
 theme: {name: null, custom_dir: theme}
-plugins: [search]
+plugins:
+  - search: {separator: '\W+'}
 hooks: [manual.py]
 markdown_extensions:
   - sane_lists

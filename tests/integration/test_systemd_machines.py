@@ -121,7 +121,9 @@ def test_the_journal_has_readable_messages_with_their_priority(machines):
 def test_a_purge_removes_the_release_together_with_the_python_that_runs_the_command(machines):
     _, n1 = machines
     notices = n1.path(f"/opt/tiercast/versions/{program.VERSION}/release/NOTICES.txt").read_text()
-    assert {"python", "openssl", "aiohttp"} <= set(re.findall(r"^=+\n(\S+) ", notices, re.MULTILINE))
+    assert {"python", "openssl", "aiohttp", "libuv", "libyaml", "lunr", "mkdocs"} <= set(
+        re.findall(r"^=+\n(\S+) ", notices, re.MULTILINE)
+    )
     done = n1.attempt("tiercast server uninstall --purge --delete-data --yes")
     assert (done.returncode, "Traceback" in done.stderr) == (0, False), done.stderr
     assert n1.run("find /opt /usr/local/bin /etc/systemd/system /var/lib -name '*tiercast*'") == ""

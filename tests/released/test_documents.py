@@ -117,6 +117,6 @@ def test_a_document_of_0_3_compiles_as_it_did_unless_that_damaged_a_placeholder(
 
 
 def test_the_manual_names_every_correction():
-    page = " ".join((releases.HERE.parents[1] / "docs/compatibility.md").read_text(encoding="utf-8").split())
-    notes = page.partition("#### Corrections in 0.5.0")[2].partition("### 0.4.0")[0]
+    page = " ".join((releases.HERE.parents[1] / "CHANGELOG.md").read_text(encoding="utf-8").split())
+    notes = page.partition("## 0.5.0")[2].partition("## 0.4.0")[0]
     assert [one.note for one in CORRECTIONS_OF_0_4 if one.note not in notes] == []

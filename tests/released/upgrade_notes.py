@@ -1,4 +1,4 @@
-"""The differences between releases that docs/compatibility.md names. Any other difference fails a replay."""
+"""The differences between releases that CHANGELOG.md and docs/compatibility.md name. Any other difference fails a replay."""
 
 from typing import Any, NamedTuple
 

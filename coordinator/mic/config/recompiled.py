@@ -17,8 +17,8 @@ from coordinator.support import wording
 _File = tuple[names.RoleName, str]
 """The name of a role and of one of its files."""
 _HINT = (
-    "review these files in the plan; docs/compatibility.md lists the corrections of each release, "
-    "and what the compatibility mode 0.3 changes"
+    "review these files in the plan; the changelog lists the corrections of each release, "
+    "and docs/compatibility.md says what the compatibility mode 0.3 changes"
 )
 
 

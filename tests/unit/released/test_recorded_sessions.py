@@ -80,7 +80,7 @@ def test_the_manual_names_every_accepted_difference():
     page = " ".join((releases.HERE.parents[1] / "docs/compatibility.md").read_text(encoding="utf-8").split())
     table, notes = (
         page.partition("### Mode 0.2")[2].partition("### Mode 0.1")[0],
-        page.partition("## Upgrade notes")[2],
+        " ".join((releases.HERE.parents[1] / "CHANGELOG.md").read_text(encoding="utf-8").split()),
     )
     assert [row for row in upgrade_notes.MODE_0_2.values() if row not in table] == []
     assert [one.note for one in upgrade_notes.CORRECTIONS if one.note not in notes] == []
