@@ -58,7 +58,7 @@ def install(running, server, earlier, *setup):
 
 def apply(running, text):
     (running.root / "system.yaml").write_text(text, encoding="utf-8")
-    running.do("apply", "system.yaml", "--yes", "--wait", "none")
+    return running.do("apply", "system.yaml", "--yes", "--wait", "none")
 
 
 def lives(running, number):
@@ -77,9 +77,7 @@ def wait_for_upgrade(running, server):
 
 
 @pytest.mark.parametrize("release", release_builds.UPGRADABLE, ids=str)
-def test_a_branch_that_cannot_read_the_document_upgrades_itself_without_a_restart(
-    release, archive, tmp_path_factory
-):
+def test_a_branch_that_cannot_read_the_document_upgrades_itself(release, archive, tmp_path_factory):
     earlier, root = release_builds.released(release), tmp_path_factory.mktemp("s")
     with system.System(sys.executable.rpartition("/")[0] + "/tiercast", root) as running:
         install(running, "c1", earlier, "init", "--name", "c1", "--address", ADDRESSES["c1"])
@@ -112,18 +110,17 @@ def test_a_branch_that_cannot_read_the_document_upgrades_itself_without_a_restar
             lambda: not running.ask("upgrade", "status", codes=check_0_1.SETTLED)["revision"],
             "the upgrade is active",
         )
-        system.until(
-            lambda: apply(running, DOCUMENT.replace("WORD", "old") + "keys: {example: true}\n") is None,
-            "the key is applied",
-        )
+        changed = DOCUMENT.replace("WORD", "old", 1).replace("WORD", "new") + "keys: {example: true}\n"
+        system.until(lambda: apply(running, changed), "the key is applied")
 
         # The first server is behind its own old relay, and the second one behind the upgraded relay.
-        for number in (1, 2):
-            running.start(f"a{number}", ADDRESSES[f"a{number}"])
-            wait_for_upgrade(running, f"a{number}")
-            assert lives(running, number) == ["old", "old"]
+        for name in ("a1", "a2"):
+            running.start(name, ADDRESSES[name])
+            wait_for_upgrade(running, name)
+        system.until(lambda: lives(running, 2)[-1] == "new", "the changed shop restarts")
+        assert (lives(running, 1), lives(running, 2)) == (["old", "old"], ["old", "old", "new"])
 
-        for name in ("a1", "a2"):  # the worker processes of the shops cannot read the key either
-            words = ("server", "refresh", "--all", "--dir", running.directory(name))
-            assert running.background("refresh", name, *words).wait() == 0
+        # The worker process of the unchanged shop cannot read the key either.
+        words = ("server", "refresh", "--all", "--dir", running.directory("a1"))
+        assert running.background("refresh", "a1", *words).wait() == 0
         running.converged()

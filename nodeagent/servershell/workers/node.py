@@ -55,8 +55,10 @@ class Node:
         """The newest protocol version of the running process."""
         self.unreadable: tuple[str, ...] = ()
         """The keys of the server's document that the running process does not know. Such a process would crash on
-        the document, so it keeps its earlier revision until it is restarted.
+        the document, so it keeps its earlier revision until it is restarted or its roles change.
         """
+        self._has_new_roles = False
+        """Whether the roles or their parameters have changed since the process was last offered a document."""
         self._unheard_since: float | None = None
         self._has_drained = False
         """Whether a role has been draining since the stop timeout of the process was last extended."""
@@ -132,6 +134,12 @@ class Node:
         """
         self.speaks = speaks
         self.unreadable = unreadable
+        self._has_new_roles &= bool(unreadable)
+
+    @property
+    def blocks_change(self) -> bool:
+        """Whether the process must be replaced, because it cannot read the document that changes its roles."""
+        return bool(self.unreadable) and self._has_new_roles
 
     def linked(self, link: names.LinkId, ack: messages.AckState | None) -> None:
         """Record that the worker process has connected to the server agent, and store the acknowledgement that it
@@ -163,6 +171,7 @@ class Node:
         """Record how the accepted document describes this worker process."""
         if planned != self.planned:
             self.configured()
+            self._has_new_roles |= self.planned is not None
         self.planned, self.last_planned = planned, planned or self.last_planned
         if self.adopted and self._cannot_resolve_references(self.ack):
             self.outdated = True

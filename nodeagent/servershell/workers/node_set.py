@@ -218,7 +218,8 @@ class Crew:
             if self.nodes[name].renewed:
                 self.nodes[name].renewed = False
                 outputs += self._supervise(name, self.nodes[name].process.handle(machine.Renewed(), now))
-            if name in wanted and (self.nodes[name].outdated or (self.chooses and self.nodes[name].older)):
+            item = self.nodes[name]
+            if name in wanted and (item.outdated or item.blocks_change or (self.chooses and item.older)):
                 outputs += self._replace(name, now)
         if not actions.settled:
             return Steered(tuple(outputs), settled=False)
@@ -274,7 +275,7 @@ class Crew:
         agent.
         """
         self.nodes[name].adopted = self.nodes[name].outdated = False
-        self.nodes[name].ack = None
+        self.nodes[name].ack, self.nodes[name].unreadable = None, ()
         outputs: list[Output] = []
         for wanted in (machine.Wanted.STOPPED, machine.Wanted.RUNNING):
             outputs += self._supervise(name, self.nodes[name].process.handle(machine.Want(wanted), now))

@@ -64,6 +64,17 @@ def test_a_worker_process_is_not_offered_a_document_that_it_cannot_read(made, sp
     assert signals(list(outputs)) == []
 
 
+def test_a_worker_process_that_cannot_read_the_document_is_replaced_if_its_roles_change(made):
+    shell = with_node(made)
+    worker = shell.nodes[cluster.NODE]
+    first, *others = worker.planned.roles
+    changed = msgspec.structs.replace(first, params={**first.params, "port": 9999})
+    worker.plan(msgspec.structs.replace(worker.planned, roles=(changed, *others)))
+    worker.greeted(3, ("keys",))
+    assert len(signals(list(shell.handle(events.Tick(), 2.0)))) == 1
+    assert signals(list(shell.handle(events.Tick(), 2.5))) == []
+
+
 # --- retry ----------------------------------------------------------------------------------------------------------
 
 
