@@ -13,7 +13,7 @@ import anyio.to_thread
 import msgspec
 
 from coordinator import effects, limits, names, role
-from coordinator.config import secret_references
+from coordinator.config import long_stops, secret_references
 from coordinator.host import logs
 from coordinator.support import masking, redaction
 from nodeagent.basedrole import events
@@ -135,9 +135,9 @@ class Lane:
     async def _perform(self, operation: Queued) -> None:
         match operation:
             case events.Start(wanted=wanted):
-                self._answer(await self._attempt(self._start(wanted), wanted))
+                self._answer(await self._attempt(lambda: self._start(wanted), wanted))
             case events.Apply(old=old, new=new):
-                self._answer(await self._attempt(self._apply(old, new), new))
+                self._answer(await self._attempt(lambda: self._apply(old, new), new))
             case events.Stop(why=reason):
                 self._around.answer(await self._stop(reason))
             case events.Tell(view=view):
@@ -170,14 +170,17 @@ class Lane:
             return limits.READY_TIMEOUT_S
 
     async def _attempt(
-        self, operation: Awaitable[events.RoleInput], wanted: events.WantedRole
+        self, operation: Callable[[], Awaitable[events.RoleInput]], wanted: events.WantedRole
     ) -> events.RoleInput:
         """Start or reconfigure the role, and return the result. If the role's type is cancellable, a `Cancel`
-        output interrupts the operation.
+        output interrupts the operation. A start that only waits for the long stop of another program begins again.
         """
         role_type = self._around.catalogue.get(wanted.type)
         with self._operation if role_type is not None and role_type.cancellable else anyio.CancelScope():
-            answer = await self._run_with_timeout(operation, self._operation_timeout_s(wanted))
+            while True:
+                answer = await self._run_with_timeout(operation(), self._operation_timeout_s(wanted))
+                if not (isinstance(answer, events.RoleRefused) and answer.code == long_stops.DRAINING):
+                    break
             if isinstance(answer, events.RoleRestartNeeded):
                 await self._wait_for_dependents()
             return answer

@@ -90,7 +90,9 @@ class ProcessRole:
         await self._tree.clean_up()
         await own_address.before_port_check(self._program)
         await startup.install(self._program)
-        await server_order.wait_for_dependencies(self._program, durations.seconds(params.start_timeout))
+        await server_order.wait_for_dependencies(
+            self._program, durations.seconds(params.start_timeout), may_repeat=True
+        )
         self._record = run_record.Record(context.log_path, context.clock)
         self._watch = watching.Watch(self._current, self._restart, self._probe_runner())
         self._program.notify_address = self._watch.notify_address

@@ -14,7 +14,7 @@ from coordinator import names
 from coordinator.host import process_tree, procfs
 from nodeagent.roles import process
 from nodeagent.roles.programs import watching
-from nodeagent.supervision import control_group, exits, ready_marks, reaping
+from nodeagent.supervision import control_group, exits, orphans, ready_marks, reaping
 from tests.integration import nodes, processes
 from tests.integration.test_process_role import QUICK, SERVICE, asynchronous, plain, service
 
@@ -398,6 +398,21 @@ async def test_a_program_waits_for_those_that_are_to_be_ready_before_it(tmp_path
         await node.reaches("ready")
         marks.show([], ready_marks.Progress(version))
         assert not ready_marks.is_ready(tmp_path / "nodes", "db", version)
+
+
+@asynchronous
+async def test_the_long_stop_of_a_dependency_does_not_count_against_a_start(tmp_path: pathlib.Path) -> None:
+    folder, version, own = tmp_path / "nodes" / "db", names.Version(1, 1), procfs.stat("self")
+    orphans.record(folder, "db", process_tree.identify(own))
+    marks, checks = ready_marks.Marks(folder), tmp_path / "checks"
+    marks.show([], ready_marks.Progress(version, draining=("db",)))
+    check = ["sh", "-c", f"echo >> {checks}"]
+    async with nodes.Node(tmp_path).life() as node:
+        node.take(sh("exec sleep 1000", start_after=["db"], start_timeout="300ms", check=check))
+        await processes.eventually(lambda: checks.exists() and checks.stat().st_size > 2)
+        assert {ack.code for ack in node.acks} == {""}
+        marks.show(["db"], ready_marks.Progress(version))
+        await node.reaches("ready")
 
 
 @asynchronous

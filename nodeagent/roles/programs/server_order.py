@@ -11,6 +11,7 @@ import pathlib
 import anyio
 
 from coordinator import limits, role
+from coordinator.config import long_stops
 from coordinator.support import wording
 from nodeagent.roles.programs import program
 from nodeagent.supervision import ready_marks
@@ -18,17 +19,27 @@ from nodeagent.supervision import ready_marks
 PAUSE_S = 0.2
 
 
-async def wait_for_dependencies(target: program.Program, timeout_s: float) -> None:
+async def wait_for_dependencies(
+    target: program.Program, timeout_s: float, *, may_repeat: bool = False
+) -> None:
     """Wait until every role of `start_after` is ready in the current revision. Raises `RoleRefusedError` if one
     of them does not become ready.
+
+    A long stop on the server can delay those roles for longer than a start may take. If the caller `may_repeat` the
+    start, the error then has the code `long_stops.DRAINING`, and comes before the start times out.
     """
     context, deadline = target.context, anyio.current_time() + timeout_s
+    has_drained = False
     while missing := [
         name
         for name in target.params.start_after
         if not ready_marks.is_ready(_nodes(context), name, context.view().version)
     ]:
-        if anyio.current_time() + PAUSE_S >= deadline:
+        has_drained = has_drained or (may_repeat and any(ready_marks.draining(_nodes(context))))
+        if has_drained and anyio.current_time() + timeout_s / 2 >= deadline:
+            await anyio.sleep(PAUSE_S)
+            raise role.RoleRefusedError(long_stops.DRAINING, "another program is still stopping")
+        if anyio.current_time() + PAUSE_S >= deadline and not has_drained:
             verb = "is" if len(missing) == 1 else "are"
             raise role.RoleRefusedError(
                 "waits_for",
