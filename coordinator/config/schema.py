@@ -4,7 +4,6 @@ The schema describes only the shape; `config.validation` checks the meaning. Eve
 shape error (rule S00) matches the schema.
 """
 
-import copy
 from collections.abc import Mapping
 from typing import Any
 
@@ -69,12 +68,10 @@ def _source_components(components: Mapping[str, Any]) -> dict[str, Any]:
             "description": "The content of the file as a Jinja template. Use this key instead of `text`.",
             "type": "string",
         }
-    document = copy.deepcopy(components["SourceDocument"])
-    document["properties"]["templates"]["additionalProperties"] = {"$ref": "#/$defs/SourceTemplate"}
+    has_type = {"anyOf": [{"required": ["type"]}, {"required": ["like"]}]}
     return added | {
-        "SourceDocument": document,
         "SourceRole": {**components["SourceRole"], "allOf": rules["Role"]},
-        "SourceTemplate": {**components["Template"], "allOf": rules["Template"]},
+        "SourceTemplate": {**components["SourceTemplate"], "allOf": [*rules["Template"], has_type]},
     }
 
 

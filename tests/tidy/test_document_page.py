@@ -36,7 +36,13 @@ TABLES = re.compile(r"(<!-- fields: ([\w ]+) -->\n)(.*?)(<!-- end -->)", re.DOTA
 BLOCKS = re.compile(r"^```yaml\n(.*?)^```", re.MULTILINE | re.DOTALL)
 STATIC = re.compile(r"^\| (S\d\d) \|.*\| `([^|]+)` \| `([^|]+)` \|$", re.MULTILINE)
 CHANGES = re.compile(r"^\| (D\d+) \|[^|]*\| `([^|]+)` \|[^|]*\| ([^|]+) \|$", re.MULTILINE)
-FLAT = {"SourceDocument": "Document", "SourceRole": "Role", "SourceServer": "Server", "SiteServer": "Server"}
+FLAT = {
+    "SourceDocument": "Document",
+    "SourceRole": "Role",
+    "SourceTemplate": "Template",
+    "SourceServer": "Server",
+    "SiteServer": "Server",
+}
 IN_STEPS = "The same, as a migration"
 LONG = re.compile(r"<(\d+) bytes>")
 CATALOGUE = role_types.load()

@@ -3,7 +3,7 @@
 import collections
 
 from coordinator.config import exec_policy, findings
-from coordinator.config.compiler import layout, source
+from coordinator.config.compiler import counted_roles, layout, source
 
 
 def labels(
@@ -47,4 +47,8 @@ def labels(
 def _role_names(site: layout.Site) -> dict[str, set[str]]:
     """Return the full name of each role of a site, with the names by which the setting can list the role."""
     placed = (role for server in site.servers.values() for role in (*server.roles, *server.selected.values()))
-    return {role.name: {role.name, role.definition.key} for role in (*site.roles.values(), *placed)}
+    result = {}
+    for role in (*site.roles.values(), *placed):
+        key = role.definition.key
+        result[role.name] = {role.name, key, counted_roles.numbered(key, role.index) if role.index else key}
+    return result

@@ -22,6 +22,7 @@ from coordinator.config.compiler import (
     layout,
     parameters,
     placeholders,
+    role_templates,
     sandbox,
     source,
     template_dialect,
@@ -204,7 +205,8 @@ def _roles(context: values.Context, like: str | None = None, **criteria: Any) ->
     return [
         role
         for role in _running(context, candidates)
-        if like in {None, role.like} and kind in {None, role.type}
+        if like in {None, *role_templates.lineage(shared.document.templates, role.like)}
+        and kind in {None, role.type}
     ]
 
 

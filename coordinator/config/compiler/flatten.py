@@ -7,6 +7,7 @@ therefore stored and validated only once.
 
 import collections
 import functools
+import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
@@ -24,10 +25,12 @@ from coordinator.config import (
     networks,
     public_addresses,
     receivers,
+    references,
     second_schema,
     site_heartbeat,
 )
 from coordinator.config.compiler import (
+    counted_roles,
     defaults,
     exec_settings,
     layout,
@@ -35,6 +38,7 @@ from coordinator.config.compiler import (
     parameters,
     placeholders,
     renamed_sites,
+    role_templates,
     running,
     site_memo,
     source,
@@ -72,16 +76,17 @@ def compiled(
     """
     system = system or running.System(running.NONE)
     document = renamed_sites.with_former_names(document, system)
+    written_templates, document = document.templates, role_templates.resolved(document, collector)
     document = type_names.resolved(document, catalogue, system)
     try:
         generated = layout.of(document, collector, system)
         if not findings.invalid(collector.result()):
             document = defaults.completed(document, generated, system, collector)
+            document = counted_roles.expanded(document, generated, collector)
         if findings.invalid(collector.result()):
             return None
-        return _Flattener(values.Shared(document, generated, collector, numbers, system), catalogue).compiled(
-            memo
-        )
+        shared = values.Shared(document, generated, collector, numbers, system)
+        return _Flattener(shared, catalogue, written_templates).compiled(memo)
     except layout.LimitError as error:
         collector.add(error.finding)
         return None
@@ -122,15 +127,21 @@ def _hashable(value: object) -> object:
 class _Flattener:
     """Compiles one `tiercast/2` source document to a flat document."""
 
-    def __init__(self, shared: values.Shared, catalogue: role_api.Catalogue) -> None:
+    def __init__(
+        self,
+        shared: values.Shared,
+        catalogue: role_api.Catalogue,
+        written_templates: role_templates.Templates,
+    ) -> None:
         self._shared = shared
         self._catalogue = catalogue
         self._source = shared.document
         self._templates = {
-            name: msgspec.structs.replace(template, params=parameters.with_file_templates(template.params))
-            for name, template in self._source.templates.items()
+            name: role_templates.flat(template) for name, template in self._source.templates.items()
         }
-        self._origins = origins.Origins(self._source, shared.layout)
+        self._origins = origins.Origins(
+            msgspec.structs.replace(self._source, templates=written_templates), shared.layout
+        )
         self._shapes: dict[layout.Definition, _Shape] = {}
         self._shapes_by_content: dict[bytes, _Shape] = {}
         self._distinct: dict[object, _Filled] = {}
@@ -303,6 +314,8 @@ class _Flattener:
             len(leaf.keys) == 1 and isinstance(leaf.value, str)
         )
         value = context.value(leaf.value, leaf.filler, typed=typed)
+        if shape.kind in parameters.PROGRAM_TYPES and _is_numbered_port(leaf, value):
+            return int(value)
         return context.full_names(leaf.keys[0], value) if shape.kind in parameters.PROGRAM_TYPES else value
 
     def _group(self, context: values.Context, shape: _Shape) -> str | None:
@@ -352,8 +365,12 @@ class _Flattener:
         by_template: dict[str | None, list[tuple[parameters.Keys, Any]]] = collections.defaultdict(list)
         for (like, keys), value in self._common.items():
             by_template[like].append((keys, value))
+        only_extended = {template.like for template in self._source.templates.values()}
+        only_extended -= {item.shape.role.like for item in filled} if any(only_extended) else set()
         return {
-            name: _flat_template(template, by_template[name]) for name, template in self._templates.items()
+            name: _flat_template(template, by_template[name])
+            for name, template in self._templates.items()
+            if name not in only_extended
         }
 
     def _flat_role(
@@ -441,6 +458,12 @@ class _Flattener:
                 generated = sorted(role.name for role in server.roles if role.placed_at[0] != "structure")
                 servers[server.name] = (*servers.get(server.name, ()), *generated)
         return result
+
+
+def _is_numbered_port(leaf: parameters.Leaf, value: object) -> bool:
+    """Return whether a value is the port of a probe that was written with `{index}`, and therefore as text."""
+    is_port = leaf.keys[0] in references.PROBES and leaf.keys[1:] in {("tcp",), ("http", "port")}
+    return is_port and "{index}" in str(leaf.value) and re.fullmatch(r"[0-9]{1,9}", str(value)) is not None
 
 
 def _differs(common: object, value: object) -> bool:

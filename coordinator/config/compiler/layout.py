@@ -134,6 +134,8 @@ class Role(msgspec.Struct, eq=False):
     """Whether a site or site template defines the role."""
     order: int | None = None
     """The default `order`, if the role gets one."""
+    index: int = 0
+    """The number of this copy of a role that has a `count`."""
 
 
 class Layout(msgspec.Struct, frozen=True):

@@ -13,7 +13,7 @@ from coordinator.config import (
     public_addresses,
     site_heartbeat,
 )
-from coordinator.config.compiler import layout, source
+from coordinator.config.compiler import layout, role_templates, source
 
 Path = findings.Path
 
@@ -42,6 +42,8 @@ class Origins:
             return self._of_site(self._layout.sites[name], below)
         if section == ("templates",) and name in self.templates:
             return (*self.templates[name], *below)
+        if section == ("templates",) and below and name in self._document.templates:
+            return self._deepest(self._lineage(name), below)
         return self._of_structure(path) if section == ("structure",) else path
 
     def is_default(self, path: Path) -> bool:
@@ -53,15 +55,17 @@ class Origins:
         path within the role.
         """
         paths = [path for path, _layer in role.definition.layers]
-        like = role.definition.field("like")
-        if below and like in self._document.templates:
-            paths.append(("templates", like))
+        if below:
+            paths += self._lineage(role.definition.field("like"))
         result = self._deepest(paths, below)
         if below[:2] == ("params", "files") and len(below) > 2:
             file = result[: len(result) - len(below) + 3]
             if below[3:] in {(), ("text",)} and self._depth((*file, "template")) > len(file):
                 return (*file, "template")
         return result
+
+    def _lineage(self, template: str | None) -> list[Path]:
+        return [("templates", name) for name in role_templates.lineage(self._document.templates, template)]
 
     def of_server(self, server: layout.Server, below: Path) -> Path:
         """Return the path in the source document at which one of a server's values is written. `below` is the

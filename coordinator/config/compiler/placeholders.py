@@ -27,6 +27,8 @@ PASSED_ON: Mapping[str, str] = {
 
 With the entry `"secret": "secrets"`, the compiler checks `{secret:db}` against `params.secrets` and leaves it in place.
 """
+INDEX = "index"
+"""The number of a copy of a role that has a `count`."""
 VARIABLE = "var"
 LITERAL = "literal"
 
@@ -98,4 +100,4 @@ def known() -> tuple[str, ...]:
     """Return the names of all known placeholders. A placeholder that takes an argument is listed with a trailing
     colon, such as `var:`.
     """
-    return (*OF_THE_SERVER, *(f"{kind}:" for kind in (VARIABLE, *REFERENCES, LITERAL, *PASSED_ON)))
+    return (*OF_THE_SERVER, INDEX, *(f"{kind}:" for kind in (VARIABLE, *REFERENCES, LITERAL, *PASSED_ON)))

@@ -20,6 +20,7 @@ Variables = Mapping[str, Any]
 Labels = Mapping[str, str]
 Numbers = Mapping[tuple[str | int, ...], float]
 """The numbers in variables that were replaced with their spelling, such as `1.50`, by source path."""
+COPIES = 100  # of one role; each has a worker process, and a larger number is probably a mistake
 
 
 class _Struct(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
@@ -81,6 +82,21 @@ class SourceRole(model.Role, frozen=True):
         str | None,
         described("The pattern for the generated name of a role that belongs to a site or has `run_on`."),
     ] = None
+    count: Annotated[
+        Annotated[int, msgspec.Meta(ge=1, le=COPIES)] | None,
+        described(
+            "Runs this many copies on the role's server. Their names end in `-1`, `-2` and so on, and `{index}` is that number."
+        ),
+    ] = None
+
+
+class SourceTemplate(model.Template, frozen=True):
+    """A role template in a `tiercast/2` document."""
+
+    type: Annotated[names.RoleTypeName, described("The role type. A template with `like` inherits it.")] = (
+        names.RoleTypeName("")
+    )
+    like: Annotated[str | None, described("The template to extend.")] = None
 
 
 Port = Annotated[int, msgspec.Meta(ge=1, le=65535)]
@@ -247,6 +263,7 @@ class SourceDocument(model.Document, frozen=True):
         ),
     ] = msgspec.UNSET  # type: ignore[assignment]  # compiled to the base's type
     domains: Annotated[Mapping[str, SourceDomain], described("The administrative domains, by name.")] = {}
+    templates: Annotated[Mapping[str, SourceTemplate], described("The role templates, by name.")] = {}
     sites: Annotated[Mapping[names.SiteName, SourceSite], described("The sites, by name.")] = {}  # type: ignore[assignment]  # compiled to the base's type
     servers: Annotated[Mapping[names.ServerName, SourceServer], described("The servers, by name.")] = {}
     roles: Annotated[Mapping[names.RoleName, SourceRole], described("The roles, by name.")] = {}
@@ -269,5 +286,10 @@ def has_key(path: tuple[str | int, ...]) -> bool:
     """
     if len(path) == 1:
         return path[0] in SourceDocument.__struct_fields__
-    kind = {"sites": SourceSite, "servers": SourceServer, "roles": SourceRole}.get(str(path[0]))
+    kind = {
+        "sites": SourceSite,
+        "servers": SourceServer,
+        "roles": SourceRole,
+        "templates": SourceTemplate,
+    }.get(str(path[0]))
     return kind is not None and len(path) == 3 and path[2] in kind.__struct_fields__

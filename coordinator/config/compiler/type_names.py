@@ -19,7 +19,7 @@ CORE_TYPES: Mapping[str, names.RoleTypeName] = {
     "web": core_params.WS,
 }
 _PARAMS = {"coordinator": core_params.MicParams, "relay": core_params.IcParams, "web": core_params.WsParams}
-_Typed = TypeVar("_Typed", model.Template, source.SourceRole)
+_Typed = TypeVar("_Typed", source.SourceTemplate, source.SourceRole)
 _Site = TypeVar("_Site", bound=source.SiteTemplate)
 
 

@@ -13,7 +13,7 @@ import msgspec
 
 from coordinator import limits
 from coordinator.config import findings, references
-from coordinator.config.compiler import layout, parameters, placeholders, running, source
+from coordinator.config.compiler import counted_roles, layout, parameters, placeholders, running, source
 
 Path = findings.Path
 Filler = placeholders.Filler
@@ -47,6 +47,7 @@ class Shared:
         self.document = document
         self.layout = generated
         self.collector = collector
+        self.has_counts = any(role.index for role in generated.roles.values())
         self.scanner = parameters.Scanner()
         self.account = Account()
         """The account of the site whose roles are being filled in."""
@@ -245,14 +246,23 @@ class Context:
         the full generated names.
         """
         if key == parameters.ROLE_NAMES and isinstance(value, list):
-            roles = [self.find_role(name) if isinstance(name, str) else None for name in value]
-            return [role.name if role else name for role, name in zip(roles, value, strict=True)]
+            return [full for name in value for full in self._full_names(name)]
         if key == parameters.ROLE_NAME and isinstance(value, str) and (role := self.find_role(value)):
             return role.name
         site = self.role.site
         if key == parameters.SERVER_NAME and isinstance(value, str) and site and value in site.servers:
             return site.servers[value].name
         return value
+
+    def _full_names(self, name: object) -> list[object]:
+        """Return the full name of a role, or those of all its copies if it has a `count`."""
+        if not isinstance(name, str):
+            return [name]
+        first = self.find_role(counted_roles.numbered(name, 1)) if self.shared.has_counts else None
+        if first is not None and first.index:
+            base, count = first.name.rpartition("-")[0], first.definition.field("count")
+            return [counted_roles.numbered(base, index) for index in range(1, count + 1)]
+        return [role.name if (role := self.find_role(name)) else name]
 
     def error(self, word: str, message: str, hint: str = "", *, severity: str = "error") -> str:
         """Report a validation error that points to `word` within the value that is being evaluated. Return `word`,
@@ -292,6 +302,9 @@ class Context:
         if slot.kind == placeholders.MALFORMED:
             hint = "write the placeholder as {var:NAME} or {address:ROLE}, without spaces; for a plain opening brace, write {literal:(}"
             return self.error(slot.word, f"the placeholder {slot.word} is malformed", hint)
+        if slot.kind == placeholders.INDEX:
+            hint = f"give the role a `count`; {_ESCAPE.format(placeholders.INDEX)}"
+            return str(self.role.index or self.error(slot.word, "{index} requires a role with `count`", hint))
         if slot.kind in placeholders.OF_THE_PLACE:
             owner = {"site": self.role.site, "server": self.role.server, "role": self.role}[slot.kind]
             return owner.name if owner else slot.word

@@ -62,7 +62,7 @@ KEYS = {
     },
     "Role": {
         "separate": (True,),
-        **_all(STEP, "type like order group params run_on name"),
+        **_all(STEP, "type like order group params run_on name count"),
         **_all(UNUSED, "interface id enabled node variables"),
     },
     "Params": {

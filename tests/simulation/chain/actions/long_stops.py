@@ -1,5 +1,6 @@
 """A queue worker finishes a long job after its stop signal, because of a restart, a change or its removal."""
 
+import copy
 import pathlib
 import signal
 
@@ -9,7 +10,11 @@ from tests.simulation.linux import launcher
 from tests.simulation.linux.kernel import KERNEL
 
 JOB_S = 130.0  # longer than every limit for an ordinary stop of a server
-STOP = {"timeout": "30m", "scope": "main"}
+COPIES = 2
+TEMPLATES = {
+    "patient": {"type": "process", "params": {"stop": {"timeout": "30m", "scope": "main"}}},
+    "queue": {"like": "patient", "params": {"command": [f"{document.BIN}/queue", "{index}"]}},
+}
 
 
 def _require(condition, problem):
@@ -30,16 +35,22 @@ def _start_worker(process, _command):
 
 
 def _workers(server):
-    return [one for one in server.machine.processes.values() if one.name == "queue"]
+    """Return the processes of the first copy."""
+    running = (one for one in server.machine.processes.values() if one.name == "queue")
+    return [one for one in running if one.environment["TIERCAST_ROLE"].endswith("-1")]
 
 
 def _add_worker(world, server, role):
     pathlib.Path("bin", "queue").touch(0o755)
     pathlib.Path("bin", "queue").write_text("#!/bin/sh\n")
     launcher.PROGRAMS["queue"] = _start_worker
-    definition = {"type": "process", "params": {"command": [f"{document.BIN}/queue"], "stop": STOP}}
+
+    def add(wanted):
+        wanted["templates"] |= copy.deepcopy(TEMPLATES)
+        document.place(wanted, role, server.name, {"like": "queue", "count": COPIES, "params": {}})
+
     if role not in world.document["roles"]:
-        world.apply(lambda wanted: document.place(wanted, role, server.name, definition))
+        world.apply(add)
     return role in world.document["roles"] and world.wait_for(20, lambda: _workers(server))
 
 
@@ -56,7 +67,7 @@ def drain_worker(world, site, cause, restarts_agent):
     worker, began = workers[0], KERNEL.now
     worker.job_s = JOB_S
     if cause == "restart":
-        server.tiercast("server", "restart", role, "--timeout", "5s")
+        server.tiercast("server", "restart", f"{role}-1", "--timeout", "5s")
     elif cause == "change":
         environment = {"QUEUE": str(world.number)}
         world.apply(lambda wanted: wanted["roles"][role]["params"].update(environment=environment))

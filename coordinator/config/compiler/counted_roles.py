@@ -1,0 +1,64 @@
+"""Replaces each role that has a `count` with its numbered copies, after the role has been placed."""
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+
+import msgspec
+
+from coordinator import limits
+from coordinator.config import findings
+from coordinator.config.compiler import layout, source
+
+_Copies = Mapping[layout.Role, Sequence[layout.Role]]
+
+
+def numbered(name: str, index: int) -> str:
+    """Return the full or the short name of a copy."""
+    return f"{name}-{index}"
+
+
+def expanded(
+    document: source.SourceDocument, generated: layout.Layout, collector: findings.Findings
+) -> source.SourceDocument:
+    """Put the copies into `generated`, and return the document with their names in its `structure`. Raises
+    `LimitError` if there are too many roles.
+    """
+    copies, total = dict[layout.Role, Sequence[layout.Role]](), len(generated.roles)
+    for role in generated.roles.values():
+        if count := role.definition.field("count"):
+            total += count - 1
+            layout.check_count("roles", total, limits.ROLES, role.definition.path("count"))
+            copies[role] = [
+                msgspec.structs.replace(role, name=numbered(role.name, index), index=index)
+                for index in range(1, count + 1)
+            ]
+    if not copies:
+        return document
+    _replace(generated.roles, copies, collector)
+    for site in generated.sites.values():
+        _replace(site.roles, copies, collector)
+    for server in generated.servers.values():
+        _replace(server.selected, copies, collector)
+        server.roles = [copy for role in server.roles for copy in copies.get(role, (role,))]
+    by_name = {role.name: numbers for role, numbers in copies.items()}
+    structure = {
+        site: {server: tuple(_names(listed, by_name)) for server, listed in servers.items()}
+        for site, servers in document.structure.items()
+    }
+    return msgspec.structs.replace(document, structure=structure)
+
+
+def _replace(roles: dict[str, layout.Role], copies: _Copies, collector: findings.Findings) -> None:
+    counted = {key: roles.pop(key) for key in list(roles) if roles[key] in copies}
+    for key, role in counted.items():
+        for copy in copies[role]:
+            if (other := roles.setdefault(numbered(key, copy.index), copy)) is not copy:
+                used_by = findings.dotted(other.definition.layers[0][0])
+                message = (
+                    f"the copy {numbered(role.definition.key, copy.index)} has the same name as {used_by}"
+                )
+                collector.error("S03", role.definition.path("count"), message, "rename one of the two roles")
+
+
+def _names(listed: Iterable[str], copies: Mapping[str, Sequence[layout.Role]]) -> Iterator[str]:
+    for name in listed:
+        yield from (copy.name for copy in copies[name]) if name in copies else (name,)
