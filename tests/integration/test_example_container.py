@@ -1,36 +1,47 @@
-"""`tiercast example container` runs as printed, with an image that is made of BusyBox."""
+"""`tiercast example container` and `containers` run as printed, with images that are made of BusyBox."""
 
 import contextlib
+import gzip
 import os
 import pathlib
-import re
 import shutil
 import signal
 import subprocess
 import tarfile
-import urllib.request
 
 import pytest
 
-from bench.demo import addresses, cleanup, cluster
+from bench.demo import cleanup
 from nodeagent.supervision import memory_directory
-from tests.integration import town
+from tests.integration import printed_examples, town
+from tests.integration.printed_examples import page
 from tests.integration.test_example_chain_runs import run
 
 pytestmark = [pytest.mark.root, pytest.mark.podman, pytest.mark.system]
-PLACES = {
-    "c1": addresses.Place("c1", "central", "127.0.64.1"),
-    "n1": addresses.Place("n1", "north", "127.0.65.21"),
-}
-KIOSK = f"""
+SHARED_STATE = pathlib.Path("/run/containers")
+"""Where Podman records the addresses of containers, whatever its configuration says."""
+KIOSK = """
 trap 'sleep 2; echo stop >> /data/journal; exit' TERM
 echo "start as $(id -u) with $(wc -c < /run/secrets/password) bytes" >> /data/journal
 echo kiosk is open
 echo welcome > /data/index.html
-httpd -p {PLACES["n1"].address}:8080 -h /data
+httpd -p 8080 -h /data
 while :; do sleep 1 & wait; done
 """
-START = "start as 1000 with 32 bytes"
+BROKER = """
+[ -e /data/index.html ] || chown 1000 /data
+exec su service -c 'echo start >> /data/index.html || exit; trap exit TERM; httpd -f -p 6379 -h /data & wait'
+"""
+APP = """
+trap exit TERM
+if [ "$1" = work ]; then
+  echo "working for $(wget -q -O - http://$BROKER | wc -l)"
+else
+  echo "$(wget -q -O - http://$BROKER | wc -l) ${#SECRET_KEY}" >> /srv/media/index.html
+  httpd -p 8000 -h /srv/media
+fi
+while :; do sleep 1 & wait; done
+"""
 
 
 class Podman:
@@ -60,69 +71,95 @@ class Podman:
         assert done.returncode == 0, done.stderr
         return done.stdout.strip()
 
-    def build(self, image):
-        (self.folder / "kiosk").write_text(KIOSK)
-        (self.folder / "kiosk").chmod(0o644)
-        with tarfile.open(self.folder / "root.tar", "w") as root:
-            root.add(os.path.realpath(shutil.which("busybox")), "busybox")
-            root.add(self.folder / "kiosk", "kiosk")
-        changes = ("--change=USER 1000", '--change=CMD ["/busybox", "sh", "/kiosk"]')
-        self("import", *changes, self.folder / "root.tar", image)
+    def save(self, path, script, user):
+        """Write the archive of an image whose entry point is a shell script."""
+        root = self.folder / "root"
+        shutil.rmtree(root, ignore_errors=True)
+        files = {
+            "bin/entry": f"#!/bin/sh{script}",
+            "bin/redis-cli": "#!/bin/sh\nwget -q -O - http://localhost:6379",
+            "etc/passwd": "root:x:0:0::/:/bin/sh\nservice:x:1000:1000::/:/bin/sh\n",
+        }
+        for name, text in files.items():
+            (root / name).parent.mkdir(parents=True, exist_ok=True)
+            (root / name).write_text(text)
+        shutil.copy(shutil.which("busybox"), root / "bin")
+        for one in (root, *root.rglob("*")):
+            one.chmod(0o755)
+        for name in ("sh", "su", "id", "wc", "chown", "httpd", "sleep", "wget"):
+            (root / "bin" / name).symlink_to("busybox")
+        with tarfile.open(self.folder / "root.tar", "w") as archive:
+            archive.add(root, ".")
+        changes = (f"--change=USER {user}", '--change=ENTRYPOINT ["/bin/entry"]', "--change=ENV PATH=/bin")
+        self("import", *changes, self.folder / "root.tar", f"localhost/{path.name}")
+        self("save", "--output", path, f"localhost/{path.name}")
+        self("rmi", f"localhost/{path.name}")
+        if path.suffix == ".gz":
+            path.write_bytes(gzip.compress(path.read_bytes(), 1))
+
+    def configured(self, text):
+        """Return an example whose last template uses this Podman."""
+        return f"{text}      environment: {self.environment}\n"
 
 
 @pytest.fixture
 def world():
-    with cluster.World(PLACES) as running:
-        running.podman = Podman(running.root / "podman")
+    SHARED_STATE.mkdir(exist_ok=True)
+    subprocess.run(["mount", "-t", "tmpfs", "none", SHARED_STATE], check=True)
+    with contextlib.ExitStack() as stack:
+        stack.callback(subprocess.run, ["umount", "--lazy", SHARED_STATE], check=True)
+        running = stack.enter_context(printed_examples.servers())
+        podman = running.podman = Podman(running.root / "podman")
         try:
             yield running
         finally:
-            print(running.log_ends(10), *map(pathlib.Path.read_text, running.root.glob("**/logs/kiosk.log")))
-            cleanup.sweep(running.root)
-            running.podman("rm", "--all", "--force", "--time=0")
-            for name in PLACES:
-                memory_directory.remove_all(running.directory(name))
+            running.run("server", "stop", "--dir", str(running.directory("n1")))
+            podman("network", "prune", "--force")
 
 
-def serves():
-    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-    with contextlib.suppress(OSError), opener.open(f"http://{PLACES['n1'].address}:8080", timeout=20) as page:
-        return page.read() == b"welcome\n"
-    return False
-
-
-def test_the_container_gets_its_secret_and_data_stops_cleanly_and_starts_after_an_offline_reboot(world):
-    podman, branch = world.podman, world.directory("n1")
-    run(world, f"server init --name c1 --address {PLACES['c1'].address} --dir {world.directory('c1')}")
-    world.start("c1")
-    printed = run(world, "example container")
-    text = printed.replace("10.2.0.21", PLACES["n1"].address) + f"      environment: {podman.environment}\n"
-    (world.root / "container.yaml").write_text(text)
-    podman.build("localhost/kiosk")
-    podman("save", "--output", world.root / "image.tar", "localhost/kiosk")
-    podman("rmi", "localhost/kiosk")
-    town.until(lambda: world.run("status").code == 0, "the API responds")
-    run(world, "server enroll n1 -o n1.identity")
-    world.start("n1", world.root / "n1.identity")
-    *preparation, apply = re.findall(r"(?m)^#   tiercast (.*)", printed)
-    for line in preparation:
-        run(world, line)
-    run(world, f"{apply} --yes --wait all")
-    assert serves()
-    assert "kiosk is open" in run(world, "logs kiosk")
-
-    first_process = int(podman("inspect", "--format={{.State.Pid}}", "tiercast-kiosk"))
+def reboot_offline(world):
+    """Cut the power of both servers, and start only the branch again."""
+    podman = world.podman
+    containers = podman("ps", "--quiet").split()
+    details = podman("inspect", "--format={{.State.Pid}} {{.NetworkSettings.SandboxKey}}", *containers)
     world.cut_power(["c1", "n1"])
     cleanup.sweep(podman.folder)
-    with contextlib.suppress(ProcessLookupError):
-        os.kill(first_process, signal.SIGKILL)
-    town.until(lambda: not serves(), "the container has gone")
+    for process, network in map(str.split, details.splitlines()):
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(int(process), signal.SIGKILL)
+        subprocess.run(["umount", "--lazy", network], check=True)
+        pathlib.Path(network).unlink()
+    for memory in podman.folder.glob("images/*-containers/*/userdata/shm"):
+        subprocess.run(["umount", "--lazy", memory], check=False)  # it may be mounted only for Podman
     shutil.rmtree(podman.folder / "run")
-    memory_directory.remove_all(branch)
+    shutil.rmtree(SHARED_STATE / "networks")
+    memory_directory.remove_all(world.directory("n1"))
     world.start("n1")
-    town.until(serves, "the container serves without the head office")
 
+
+def test_the_container_gets_its_secret_and_data_and_stops_cleanly(world):
+    podman, branch = world.podman, world.directory("n1")
+    podman.save(world.root / "image.tar", KIOSK, 1000)
+    printed_examples.apply(world, "container", podman.configured)
+    assert page(8080) == "welcome\n"
+    assert "kiosk is open" in run(world, "logs kiosk")
     run(world, f"server stop --dir {branch}")
-    assert (branch / "state/kiosk/data/journal").read_text().splitlines() == [START, START, "stop"]
-    assert not serves()
+    journal = (branch / "state/kiosk/volumes/data/journal").read_text()
+    assert journal.splitlines() == ["start as 1000 with 32 bytes", "stop"]
     assert podman("ps", "--all", "--quiet") == podman("images", "--quiet") == ""
+
+
+def test_three_containers_share_a_private_network_and_survive_a_restart_and_an_offline_reboot(world):
+    podman = world.podman
+    podman.save(world.root / "app.tar.gz", APP, 1000)
+    podman.save(world.root / "broker.tar.gz", BROKER, 0)
+    printed_examples.apply(world, "containers", podman.configured)
+    assert (page(8000), page(6379)) == ("1 32\n", None)
+
+    run(world, "restart broker app")
+    assert page(8000) == "1 32\n2 32\n"
+
+    reboot_offline(world)
+    town.until(lambda: page(8000) == "1 32\n2 32\n3 32\n", "the containers serve without the head office")
+    log = world.directory("n1") / "logs/worker.log"
+    town.until(lambda: "working for 3" in log.read_text(), "the worker reaches the broker")
