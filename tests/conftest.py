@@ -55,6 +55,8 @@ PROGRAMS_OF_MARKER = {
     "programs": ("nginx", "redis-server"),
     "patroni": ("patroni", "psql"),
     "haproxy": ("haproxy",),
+    "rq": ("rq",),
+    "rsyslog": ("rsyslogd", "openssl"),
     "podman": ("podman", "runc", "busybox"),
     "prometheus": ("prometheus", "promtool"),
     "alertmanager": ("prometheus-alertmanager",),
