@@ -15,7 +15,7 @@ from coordinator.config.changes import data_sets, text_merge
 from coordinator.config.migration import merge
 from coordinator.mic.config import document_source, kept_source, plan, revision_traces
 from coordinator.mic.request import context
-from coordinator.mic.state import migrations, rollout_record, rollout_store
+from coordinator.mic.state import migrations, records, rollout_record, rollout_store
 from coordinator.support import wording
 
 _NO_SOURCE_AT_END = "your source files lack the change that the migration is making, so the migration's final revision will have no source files"
@@ -110,20 +110,41 @@ async def describes(ready: document_source.Prepared, document: model.Document) -
 
 
 def merged_files(*versions: kept_source.Texts) -> tuple[base.File, ...]:
-    """Do a three-way merge of source files: `versions` holds the original files and two edited copies.
+    """Do a three-way merge of source files: `versions` holds the original files and two edited copies. Return nothing
+    if the edits conflict.
 
-    Return nothing if the edits conflict or the versions have different numbers of files. Files are paired by
-    their position in sorted order, because their names depend on the working directory of the command.
+    The names of files depend on the working directory of the command. Files are therefore paired by their position in
+    sorted order or, if a version has added or removed files, by their path below the folder that they share.
     """
-    if len({len(files) for files in versions}) != 1:
+    if not all(versions):
         return ()
+    is_same_set = len({len(files) for files in versions}) == 1
+    common, one, other = (_by_position(files) if is_same_set else _by_path(files) for files in versions)
     result = []
-    ordered = (sorted(files, key=lambda file: file.name) for files in versions)
-    for common, one, other in zip(*ordered, strict=True):
-        if (text := text_merge.merged(common.text, one.text, other.text)) is None:
+    for key, file in (one | other).items():
+        original, first, second = (
+            files[key].text if key in files else None for files in (common, one, other)
+        )
+        if first == original or second in {original, first}:
+            text = second if first == original else first
+        elif None in {original, first, second} or (
+            (text := text_merge.merged(common[key].text, one[key].text, other[key].text)) is None
+        ):
             return ()
-        result.append(base.File(other.name, text))
+        if text is not None:
+            result.append(base.File(file.name, text))
     return tuple(result)
+
+
+def _by_position(files: kept_source.Texts) -> dict[str, records.Text]:
+    return {str(index): file for index, file in enumerate(sorted(files, key=lambda file: file.name))}
+
+
+def _by_path(files: kept_source.Texts) -> dict[str, records.Text]:
+    folder = files[0].name[: files[0].name.rfind("/") + 1]
+    while not all(file.name.startswith(folder) for file in files):
+        folder = folder[: folder.rfind("/", 0, -1) + 1]
+    return {file.name.removeprefix(folder): file for file in files}
 
 
 def _updated(

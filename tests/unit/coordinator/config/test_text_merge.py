@@ -1,4 +1,4 @@
-"""Two edits of one text are combined unless they change the same line differently."""
+"""Two edits of one text are combined unless they change the same word differently."""
 
 import pytest
 
@@ -22,3 +22,9 @@ def test_edits_are_combined_in_either_order(one, other, expected):
 
     assert text_merge.merged(text("a b c"), text(one), text(other)) == text(expected)
     assert text_merge.merged(text("a b c"), text(other), text(one)) == text(expected)
+
+
+def test_edits_of_different_values_on_one_line_are_combined():
+    line = 'variables: {{version: "{}", tax: {}}}\n'.format
+    assert text_merge.merged(line("1.0", 19), line("1.1", 19), line("1.0", 7)) == line("1.1", 7)
+    assert text_merge.merged(line("1.0", 19), line("1.1", 19), line("2.0", 19)) is None

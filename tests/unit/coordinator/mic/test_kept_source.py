@@ -154,7 +154,7 @@ async def test_a_cancelled_migration_keeps_the_changes_that_were_merged_into_its
 
 async def test_an_edit_that_cannot_be_merged_into_the_earlier_source_is_announced():
     system = await migrating()
-    on_one_line = source("10.2.0.99", greeting="hi").replace("\n", "")
+    on_one_line = msgspec.json.encode(msgspec.json.decode(source("10.2.0.99", greeting="hi"))).decode()
     (finding,) = (await system.plan(on_one_line))["findings"]
     assert "if the migration is aborted" in finding["message"]
     await system.apply(on_one_line)
