@@ -300,5 +300,5 @@ def _offline_state(server: base.ServerView) -> str:
     if server.sync == "maintenance":
         return "in maintenance"
     if not server.revision:
-        return "offline, has never connected"
+        return "not installed"
     return "offline" if server.since_s is None else f"offline for {durations.written(server.since_s)}"

@@ -155,7 +155,7 @@ def leave(directory: str | None, *, yes: bool) -> None:
     )
     if report.placed:
         _print(
-            f"  the server is still listed in revision {report.version.revision}; its roles will stop, and it will be shown as not enrolled"
+            f"  the server is still listed in revision {report.version.revision}; its roles will stop, and it will be shown as not installed"
         )
     if report.backlog:
         _print(f"warning: {report.backlog}; the server cannot deliver them after it has left")

@@ -153,7 +153,7 @@ def test_who_is_expelled_is_out_at_once_everywhere_and_its_name_is_free(system: 
     told = ": this identity is revoked"
     town.until(lambda: system.own("n2").get("turned_away", "").endswith(told), lambda: system.own("n2"))
     assert system.own("n2")["parent"] == ""
-    town.until(lambda: system.known("n2").get("reason") == "not enrolled", lambda: system.known("n2"))
+    town.until(lambda: system.known("n2").get("reason") == "not installed", lambda: system.known("n2"))
     town.until(lambda: system.expelled() == ["n2"], system.expelled)
     assert "expelled: n2" in system.run("status").out
     stopped = system.world.run("server", "stop", "--dir", system.dir("n2"))

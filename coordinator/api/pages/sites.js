@@ -25,7 +25,7 @@ function summary(name, servers) {
     state: worst(servers.map(stateOf)),
     ready: `${servers.filter(isReady).length}/${servers.length}`,
     revisions: listing([...new Set(servers.map((server) => server.revision).filter(Boolean))].sort(compareNames), undefined, 2),
-    contact: offlineSince === null ? "Connected" : hasReported ? ["Offline for ", lasting(offlineSince)] : "Has never connected",
+    contact: offlineSince === null ? "Connected" : hasReported ? ["Offline for ", lasting(offlineSince)] : "Not installed",
   };
 }
 

@@ -15,7 +15,7 @@ from coordinator.apitypes import artifacts, base, upgrades
 from coordinator.artifacts import archives, release
 from coordinator.cli import artifact_transfer, exits, options, session, sources
 from coordinator.cli.commands.configuration import change, review, rollout
-from coordinator.cli.output import plan_text, printing
+from coordinator.cli.output import condition_text, plan_text, printing
 from coordinator.client import api_client
 from coordinator.config import findings
 from coordinator.host import command_group, yes_option
@@ -226,7 +226,7 @@ def status(form: str, *, every: bool) -> int:
         console.say(structured)
         return exits.Exit.OK
     current = answer.as_(upgrades.UpgradeView)
-    states = collections.Counter(server.state for server in current.servers)
+    states = collections.Counter(map(_state, current.servers))
     counts = ", ".join(f"{number} {state}" for state, number in states.most_common())
     subject = f"upgrade to Tiercast {current.version}" if current.revision else f"Tiercast {current.version}"
     console.say(f"{subject if current.version else 'no upgrade has been made'}: {counts}")
@@ -243,13 +243,17 @@ def status(form: str, *, every: bool) -> int:
     return exits.Exit.OK
 
 
+def _state(server: upgrades.ServerRelease) -> str:
+    return condition_text.NOT_INSTALLED if server.state == upgrades.NOT_ENROLLED else server.state
+
+
 def _row(server: upgrades.ServerRelease) -> tuple[str, ...]:
     workers = [
         f"{name.rpartition('@')[0] or name} ({version})" for name, version in server.old_workers.items()
     ]
     return (
         server.server,
-        server.state,
+        _state(server),
         server.site,
         server.version or "-",
         wording.listing(workers, 3) or "-",

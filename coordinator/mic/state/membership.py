@@ -21,7 +21,7 @@ from coordinator.propagation.protocol import objects
 
 _PLACEHOLDER = "name:"
 _UNNAMED = "unnamed:"
-NOT_ENROLLED = "not enrolled"
+NOT_ENROLLED = "not installed"
 
 
 def placeholder(server: names.ServerName) -> names.ServerId:

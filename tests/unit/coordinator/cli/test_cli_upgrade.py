@@ -19,7 +19,7 @@ def driven(tmp_path):
 
 def test_status_only_counts_the_servers_that_have_not_joined(driven):
     text = driven.run("upgrade", "status").out
-    assert ("1 not enrolled" in text, "b001-a" in text, "b002-a" in text) == (True, True, False)
+    assert ("1 not installed" in text, "b001-a" in text, "b002-a" in text) == (True, True, False)
     assert "b002-a" in driven.run("upgrade", "status", "--all").out
 
 

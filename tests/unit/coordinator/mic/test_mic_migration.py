@@ -328,7 +328,7 @@ async def test_mic_waits_for_a_server_that_is_not_enrolled_and_a_rollback_ends_t
     _, answer = await town.world.apply(town.served, with_c2("c2"), steps=-1)
     assert "waits until each new member of the store is connected (waits for c2)" in answer["plan_text"]
     seen = await town.look()
-    assert [(one.server, one.reason) for one in seen.waits_for] == [("c2", "not enrolled")]
+    assert [(one.server, one.reason) for one in seen.waits_for] == [("c2", "not installed")]
     assert (await town.world.ask(town.served, base.Verb.ROLLBACK, base.Rollback()))[0] == ""
     assert (await town.view()).state == "cancelled"
 

@@ -48,7 +48,7 @@ def test_a_server_that_the_document_names_before_it_is_enrolled_is_asked_and_unk
         _, status = await world.ask(served, Verb.STATUS, base.Status(not_converged=True))
         north = next(site for site in status["sites"] if site["site"] == "north")
         assert north["counts"] == {"unknown": 1}
-        assert north["servers"][0]["reason"] == "not enrolled"
+        assert north["servers"][0]["reason"] == "not installed"
         server = await world.enroll(served, "n1")
         assert mic_world.state_of(served, "n1") is State.PLACED
         assert server in served.ctx.master.convergence.asked
