@@ -26,6 +26,10 @@ class Holds(msgspec.Struct, frozen=True):
     """All current maintenance periods and freezes, sorted by the time at which they end."""
 
     holds: tuple[Hold, ...]
+    unreached: tuple[str, ...] = ()
+    """In the response to a freeze, the frozen sites with an offline server, which learns of the freeze only when it
+    reconnects.
+    """
 
 
 class _Lasting(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

@@ -15,9 +15,10 @@ from coordinator.cli.output import printing
 from coordinator.client import api_client
 from coordinator.config import selection
 from coordinator.host import yes_option
-from coordinator.support import name_lists
+from coordinator.support import name_lists, wording
 
 HEAD = ("KIND", "FOR", "UNTIL", "BY", "REASON")
+UNREACHED_LISTED = 20
 UNTIL = click.option(
     "--until",
     "end",
@@ -148,7 +149,12 @@ def _send(console: session.Session, form: str, verb: str, request: dict[str, Any
     structured = printing.structured(form, answer.body)
     if structured is not None:
         console.say(structured)
-    console.message(line + _describe_end(answer.as_(holds.Holds).holds, request))
+    result = answer.as_(holds.Holds)
+    console.message(line + _describe_end(result.holds, request))
+    if result.unreached:
+        console.message(
+            f"warning: the freeze has not reached these offline sites, which may start a change that they have already received: {wording.listing(result.unreached, UNREACHED_LISTED)}"
+        )
     return exits.Exit.OK
 
 

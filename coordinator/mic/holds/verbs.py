@@ -10,7 +10,7 @@ import msgspec
 from coordinator import errors, limits, names
 from coordinator.apitypes import holds as apitypes_holds
 from coordinator.config import findings, topology
-from coordinator.mic.request import change_events, context
+from coordinator.mic.request import change_events, context, health
 from coordinator.mic.state import holds, keys, membership, records
 from coordinator.propagation import mirror, signed_revision
 from coordinator.store import commands
@@ -161,7 +161,17 @@ async def freeze(
             for site in sites or ("",)
         ]
         await _commit(ctx, caller, new, f"{_subject(request.site)} frozen {holds.told(new[0])}")
-    return apitypes_holds.Holds(views(ctx))
+    return apitypes_holds.Holds(
+        views(ctx), tuple(site for site in _offline_sites(ctx) if site in (sites or (site,)))
+    )
+
+
+def _offline_sites(ctx: context.RequestContext) -> list[str]:
+    view = ctx.master.convergence
+    offline = (
+        server for server in view.asked if not view.facts[server].links and health.is_installed(ctx, server)
+    )
+    return sorted({view.asked[server].site for server in offline})
 
 
 async def thaw(
