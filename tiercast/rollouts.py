@@ -49,7 +49,9 @@ def _of_rollout(
 ) -> outcome.Outcome:
     result = outcome.Outcome("running", "the coordinator did not respond")
     deadline = max(deadline, poller.clock.monotonic() + _LEAST_S)
-    for view in waiting.rollout_views(poller, rollout, deadline, for_interrupted=not is_unchanged):
+    for view in waiting.rollout_views(
+        poller, rollout, deadline, for_interrupted=not is_unchanged, for_change=not is_unchanged
+    ):
         result = outcome.Outcome(view.state, rollout=view)
     return result
 

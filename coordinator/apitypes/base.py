@@ -351,6 +351,13 @@ class RolloutView(msgspec.Struct, frozen=True):
     """The servers that went offline during this rollout while their restart was due, so that they may still run an
     earlier revision. The list may be truncated.
     """
+    change: apitypes_stages.Release | None = None
+    """The progress of the programs that this revision changes, and of those that depend on them. Its `state` is `done`
+    if all reachable servers run them, `running`, `failed`, or what they wait for: `scheduled`, `frozen` or `paused`.
+    The field is set only in the response for the active rollout, and only if `state` alone does not say the same.
+    """
+    releases: tuple[apitypes_stages.Release, ...] = ()
+    """All unfinished releases, if `change` is set."""
 
 
 class NextRevision(msgspec.Struct, frozen=True):

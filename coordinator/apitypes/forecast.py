@@ -92,7 +92,9 @@ class Note(msgspec.Struct, frozen=True):
     """Something that can delay a restart or interrupt a service."""
 
     kind: str
-    """One of `last_replica`, `keep`, `busy`, `older_agent`, `stages`, `rollout` and `revert`. Later versions may add values."""
+    """One of `last_replica`, `keep`, `busy`, `older_agent`, `stages`, `rollout`, `revert` and `undo`. Later versions may
+    add values.
+    """
     message: str
     servers: tuple[str, ...] = ()
 
@@ -119,3 +121,5 @@ class Forecast(msgspec.Struct, frozen=True, kw_only=True):
     """The message of each revision in `Restarts.waiting_revisions` that has one."""
     left_out: int = 0
     """The number of servers that `restarts` counts but does not list."""
+    postponed_fixes: tuple[str, ...] = ()
+    """The sites that still owe an urgent change, and that cannot get it without a later release."""

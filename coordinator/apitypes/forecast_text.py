@@ -25,6 +25,8 @@ def after(page: str, prediction: forecast.Forecast | None, *, full: bool = False
         page = f"{page.rstrip()}; starts {early(prediction.early)}"
     elif summary.startswith(_UNCHANGED) and all(one.cause == forecast.WAITING for one in prediction.restarts):
         return page
+    if prediction.postponed_fixes and summary.endswith(" unchanged"):
+        page = f"{page.rstrip()}; postpones an urgent fix at {wording.listing(prediction.postponed_fixes)}"
     text = "\n".join(_lines(prediction, full=full))
     return f"{page.rstrip()}\n{text}\n" if text else page
 
@@ -36,6 +38,8 @@ def _lines(prediction: forecast.Forecast, *, full: bool) -> Iterator[str]:
     if (started := prediction.early) is not None:
         instead = f"; {started.instead} would leave them waiting" if started.instead else ""
         yield f"warning early: {early(started)} start ahead of their maintenance window{instead}"
+    if sites := wording.listing(prediction.postponed_fixes, NAMES):
+        yield f"warning urgent_fix: until this rollout has ended, an urgent fix can only start together with a later release at {sites}"
 
 
 def restart_lines(prediction: forecast.Forecast, *, full: bool = False) -> Iterator[str]:

@@ -191,7 +191,7 @@ ROUTES = (
           "Issue an identity for a new server. The server stays unassigned until a revision lists it.",
           mutates=True, body=Body.SMALL, success=201, codes=("conflict",), from_servers=True),
     Route(_V.ROLLOUT, "GET", CFG + "/rollouts/{rollout}", _VIEWER,
-          base.WaitRollout, base.RolloutView, "views.status:rollout",
+          base.WaitRollout, base.RolloutView, "rollout.views:look_at_revision",
           "Get the state of a rollout, optionally waiting for it to change.",
           codes=("not_found",), cached=True),
     Route(_V.TRACE, "GET", CFG + "/rollouts/{rollout}/trace", _VIEWER,

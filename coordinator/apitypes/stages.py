@@ -2,7 +2,7 @@
 and migrations.
 """
 
-from typing import Literal
+from typing import Final, Literal
 
 import msgspec
 
@@ -12,6 +12,13 @@ from coordinator.apitypes import forecast as forecast_types
 Action = Literal["pause", "resume", "abort", "retry", "skip"]
 By = Literal["", "server", "site"]
 KeepPer = Literal["", "system", "site"]
+
+RUNNING: Final = "running"
+PAUSED: Final = "paused"
+SCHEDULED: Final = "scheduled"
+FROZEN: Final = "frozen"
+FAILED: Final = "failed"
+DONE: Final = "done"
 
 
 class Options(msgspec.Struct, frozen=True, kw_only=True):
@@ -52,7 +59,9 @@ class Look(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True
 
 class Steering(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     revision: int = 0
-    """Act only if this revision is being rolled out. With 0, act on any revision."""
+    """Act only on the unfinished release that began with this revision or has it now. With 0, `pause`, `resume` and
+    `retry` act on every unfinished release, and the other actions on the current rollout.
+    """
     any_kind: bool = False
     """Act on the current rollout of any kind, including a plain apply, instead of the most recent staged one."""
     now: bool = False
@@ -110,6 +119,36 @@ class Steps(msgspec.Struct, frozen=True):
     """Whether the migration was aborted and is returning to the document that it started from."""
 
 
+class Sites(msgspec.Struct, frozen=True, kw_only=True):
+    """The sites that a change affects, by their progress."""
+
+    running: tuple[str, ...] = ()
+    waiting: tuple[str, ...] = ()
+    """The sites with a server that has not started the change."""
+    failed: tuple[str, ...] = ()
+    offline: tuple[str, ...] = ()
+    """Those of the waiting sites at which such a server is offline."""
+    not_installed: tuple[str, ...] = ()
+
+
+class Release(msgspec.Struct, frozen=True, kw_only=True):
+    """One change and its progress, however many revisions carry the change."""
+
+    id: str
+    revision: int
+    """The revision with which the release began."""
+    author: str
+    message: str
+    programs: tuple[str, ...]
+    """The first few templates and roles that the release changes."""
+    state: str
+    """`running`, `paused` or `stopped` for an unfinished release. `RolloutView.change` lists its own values."""
+    sites: Sites
+    reason: str = ""
+    """Why the release is paused or has stopped."""
+    auto_revert: bool = False
+
+
 class StagesView(msgspec.Struct, frozen=True):
     """The state of one rollout and of its stages."""
 
@@ -152,9 +191,13 @@ class StagesView(msgspec.Struct, frozen=True):
     downloads: dict[str, str] = {}
     """For each site, the download progress of the artifacts that its servers are waiting for."""
     first_revision: int = 0
-    """The revision with which the rollout began, if an urgent change has since given the rollout a new revision."""
+    """The revision with which the rollout began, if another change has since given the rollout a new revision."""
     forecast: forecast_types.Forecast | msgspec.UnsetType = msgspec.UNSET
     """The restarts that follow. Only the response to an abort, or to a request with `now`, has this field."""
+    id: str = ""
+    """The ID of the release, which stays the same when the release gets a new revision."""
+    releases: tuple[Release, ...] = ()
+    """All unfinished releases, oldest first. A release is unfinished until its last server has started it."""
 
 
 class Confirm(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -8,7 +8,7 @@ import enum
 
 import msgspec
 
-from coordinator.apitypes import base
+from coordinator.apitypes import base, stages
 from coordinator.cli import exits, polling, session
 from coordinator.cli.output import rollouts
 from coordinator.client import api_client, waiting
@@ -38,7 +38,7 @@ class Waited(msgspec.Struct, frozen=True):
 class Waiter:
     """Waits for one rollout and prints its progress."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 released arguments
         self,
         console: session.Session,
         client: api_client.Client,
@@ -47,15 +47,17 @@ class Waiter:
         for_window: bool = True,
         leaves_waiting: bool = False,
         for_interrupted: bool = True,
+        for_change: bool = False,
     ) -> None:
         """Create a waiter for one rollout. If `for_window` is false, the waiter returns as soon as the remaining
         servers are only waiting for their maintenance windows. If `leaves_waiting` is set, the rollout is complete
-        without the servers that wait for an earlier change or for the end of a freeze. For `for_interrupted`, see
-        `waiting.rollout_views`.
+        without the servers that wait for an earlier change or for the end of a freeze. For `for_interrupted` and
+        `for_change`, see `waiting.rollout_views`.
         """
         self._for_window = for_window
         self._leaves_waiting = leaves_waiting
         self._for_interrupted = for_interrupted
+        self._for_change = for_change
         self._console = console
         self._poller = polling.Poller(console, client)
         self._rollout = rollout
@@ -90,6 +92,7 @@ class Waiter:
             for_offline=level is Level.ALL,
             for_interrupted=self._for_interrupted,
             poll_s=poll_s,
+            for_change=self._for_change,
         ):
             self._view = view
             self._report(view, clock.monotonic() - started)
@@ -102,7 +105,11 @@ class Waiter:
     def _is_complete(self, view: base.RolloutView, level: Level) -> bool:
         if level is Level.SCHEDULED and waiting.is_scheduled(view):
             return True
-        is_rest_waiting = view.state == "running" and 0 < view.left_waiting == view.reachable - view.ready
+        is_rest_waiting = view.state == "running" and (
+            view.change.state == stages.FROZEN
+            if view.change
+            else 0 < view.left_waiting == view.reachable - view.ready
+        )
         return self._leaves_waiting and is_rest_waiting and not view.interrupted and level is not Level.ALL
 
     def _report(self, view: base.RolloutView, elapsed_s: float) -> None:

@@ -2,6 +2,7 @@
 
 from coordinator.apitypes import stages
 from coordinator.cli import exits, polling, rollout_wait, session
+from coordinator.cli.output import releases
 from coordinator.cli.output import stages as stages_text
 from coordinator.client import api_client, waiting
 
@@ -25,6 +26,8 @@ class Waiter:
         self._revision = revision
         self.started = 0.0
         """The wall-clock time at which the rollout started, once the coordinator has reported it."""
+        self.sentence = ""
+        """The last known progress of the release at the sites."""
         self._any_kind = any_kind
 
     def wait(
@@ -47,7 +50,8 @@ class Waiter:
     ) -> tuple[exits.Exit, str]:
         last: stages.StagesView | None = None
         for view in waiting.stage_views(self._poller, self._revision, deadline, any_kind=self._any_kind):
-            self.started = view.started
+            own = next((one for one in view.releases if one.id == view.id), None)
+            self.started, self.sentence = view.started, releases.sentence(own, view.releases) if own else ""
             if waiting.has_passed_stages(view):
                 return exits.Exit.OK, view.rollout
             only_windows = view.waiting_for == "window"

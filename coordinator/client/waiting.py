@@ -24,7 +24,7 @@ _ENDED = frozenset({"converged", "failed", "aborted", "superseded"})
 _HALTED = frozenset({"stopped", "aborted", "paused"})
 
 
-def rollout_views(
+def rollout_views(  # noqa: PLR0913 released arguments
     poller: polling.Poller,
     rollout: str,
     deadline: float,
@@ -32,16 +32,24 @@ def rollout_views(
     for_offline: bool = False,
     for_interrupted: bool = True,
     poll_s: float = POLL_S,
+    for_change: bool = False,
 ) -> Iterator[base.RolloutView]:
     """Yield the states of a rollout until all reachable servers run its revision, or until the monotonic time
     `deadline`. If `for_offline` is set, wait for the offline servers too.
 
     A server that goes offline while its restart is due keeps the rollout `running`. A caller that has changed nothing
     unsets `for_interrupted`, because that server may have been offline for days.
+
+    With `for_change`, the state describes only the programs that the revision changes, and those that depend on them.
     """
     path = f"{api_client.CFG}/rollouts/{urllib.parse.quote(rollout, safe='')}?by_site=false"
     for reported in poller.watch(path, base.RolloutView, deadline, lambda: poll_s):
         view = reported if for_interrupted else msgspec.structs.replace(reported, interrupted=())
+        view = (
+            _judged_by_change(view)
+            if for_change and not for_offline
+            else msgspec.structs.replace(view, change=None)
+        )
         if view.interrupted and view.state == "reached":
             view = msgspec.structs.replace(view, state="running")
         yield view
@@ -49,8 +57,18 @@ def rollout_views(
             return
 
 
+def _judged_by_change(view: base.RolloutView) -> base.RolloutView:
+    if view.change is None or (view.change.state == stages.DONE and view.state == "converged"):
+        return view
+    state = {stages.DONE: "reached", stages.FAILED: "failed"}.get(view.change.state, "running")
+    return msgspec.structs.replace(view, state=state)
+
+
 def is_scheduled(view: base.RolloutView) -> bool:
     """Return whether the reachable servers that do not run the revision yet have all stored it for their window."""
+    if view.change is not None:
+        is_waiting = view.change.state in {stages.SCHEDULED, stages.FROZEN}
+        return view.state == "running" and not view.interrupted and is_waiting
     scheduled = view.waiting_for_window if view.scheduled is None else view.scheduled
     return view.state == "running" and not view.interrupted and 0 < scheduled == view.reachable - view.ready
 

@@ -103,9 +103,20 @@ def of(document: model.Document) -> model.Rollout:
     return model.Rollout()
 
 
-def portable(document: model.Document) -> model.Document:
+def only_watches(rollout: model.Rollout) -> bool:
+    """Return whether a `rollout` section has `auto_revert`, and no setting that asks for gradual restarts."""
+    return rollout == model.Rollout(stage_time=rollout.stage_time, auto_revert=True)
+
+
+def states_keep(document: model.Document) -> bool:
+    """Return whether the stored form of a section that `only_watches` has the key `keep`."""
+    return any('"keep":' in site.labels.get(ROLLOUT_LABEL, "") for site in document.sites.values())
+
+
+def portable(document: model.Document, *, has_keep: bool = False) -> model.Document:
     """Return a form of the document that older servers accept. Settings that those servers would reject as unknown
-    keys are moved into site labels.
+    keys are moved into site labels. `has_keep` says whether the user has written the key `keep`, which the model
+    cannot show if the key has its default value.
     """
     rollout, sites = document.rollout, dict(document.sites)
     for name, site in document.sites.items():
@@ -115,7 +126,9 @@ def portable(document: model.Document) -> model.Document:
             sites[name] = msgspec.structs.replace(site, timezone="", bandwidth="", labels=labels)
     master = next((name for name, site in sites.items() if site.type != "communication"), None)
     if rollout is not None and master is not None and _is_new(rollout):
-        labels = {**sites[master].labels, ROLLOUT_LABEL: msgspec.json.encode(rollout).decode()}
+        stated = {"keep": rollout.keep} if has_keep and only_watches(rollout) else {}
+        text = msgspec.json.encode(msgspec.to_builtins(rollout) | stated).decode()
+        labels = {**sites[master].labels, ROLLOUT_LABEL: text}
         sites[master], rollout = msgspec.structs.replace(sites[master], labels=labels), None
     if sites == document.sites:
         return document

@@ -99,11 +99,8 @@ async def adopt(
     )
     try:
         applied = await submit_adoption(ctx, caller, change)
-    except errors.ConflictError as error:
-        if "--replace" in error.hint:  # an adoption has no such option
-            error.hint = (
-                "wait for the rollout to end, or undo it with `tiercast rollout abort`, and try again"
-            )
+    except request.InProgressError as error:  # its hint offers --replace, which an adoption lacks
+        error.hint = "wait for the rollout to end, or undo it with `tiercast rollout abort`, and try again"
         raise
     is_halted = newest.content.target is not None and recovered_limits.is_halted(
         newest.content.target.content
@@ -122,10 +119,8 @@ async def submit_adoption(
     """Submit an adoption. A change that can never wait for a window starts immediately, because there is no `--now`."""
     try:
         return await submit.submit(ctx, caller, change)
-    except errors.RefusedError as error:
-        if not error.message.startswith(windows.CANNOT_WAIT):
-            raise
-    at_once = msgspec.structs.replace(change.options, window="", at_once=True)
+    except windows.CannotWaitError:
+        at_once = msgspec.structs.replace(change.options, window="", at_once=True)
     return await submit.submit(ctx, caller, msgspec.structs.replace(change, options=at_once))
 
 

@@ -25,6 +25,7 @@ from coordinator.mic.state import (
     state,
 )
 from coordinator.propagation import mirror
+from coordinator.propagation.protocol import effective
 from coordinator.store import commands, port
 from coordinator.support import redaction
 
@@ -79,13 +80,16 @@ async def open_mic(means: context.Dependencies, store: port.Store, memory: Memor
 
 
 async def _serve_previous(ctx: context.RequestContext) -> None:
-    """If the active revision is unconfirmed, load the previous document into the cache. Servers need that document
-    to revert, and will request it if they lack it.
+    """Load the earlier documents that the target names into the cache. Servers need such a document to revert an
+    unconfirmed revision or to start an urgent fix, and will request it if they lack it.
     """
     target = ctx.state.content.target
-    unconfirmed = None if target is None else target.content.unconfirmed
-    if unconfirmed is not None and (body := await ctx.body(unconfirmed.previous.revision)) is not None:
-        ctx.bodies.add(unconfirmed.previous.digest, body)
+    for pointer in () if target is None else effective.others(target.content):
+        if (
+            pointer.revision < ctx.state.version.revision
+            and (body := await ctx.body(pointer.revision)) is not None
+        ):
+            ctx.bodies.add(pointer.digest, body)
 
 
 async def _record_high_water_mark(

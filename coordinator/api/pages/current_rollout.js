@@ -9,6 +9,7 @@ import { table } from "./table.js";
 import { badge, count, listing, look, sum, time } from "./words.js";
 
 const IN_PROGRESS = new Set(["running", "paused", "stopped"]);
+const NEXT_ACTION = { running: ["pause", "Pause"], paused: ["resume", "Resume"], stopped: ["retry", "Retry"] };
 const POLL_MS = { inProgress: 2000, idle: 5000 };
 
 // Offline servers are not working on the change, so they look like the servers that are still waiting.
@@ -38,9 +39,9 @@ function migrationDetails({ waits, waits_for: servers, left_out: more, outdated 
     outdated.map((line) => h("p", { class: "quiet" }, withCode(line)))];
 }
 
-function title({ version, base, migration }, isPrepared) {
+function title({ version, first_revision: first, base, migration }, isPrepared) {
   if (isPrepared) return `Revision ${version[1]} is prepared`;
-  if (!migration) return `Rollout of revision ${version[1]}`;
+  if (!migration) return `Rollout of revision ${first || version[1]}`;
   return migration.back ? `Rolling back to revision ${base[1]}` : `Migration: ${migration.done} of ${migration.total} steps complete`;
 }
 
@@ -53,13 +54,18 @@ function situation({ state, reason, hint, confirmation }) {
   ];
 }
 
+function releaseRow({ revision, state, author, message, programs, reason, sites: { running, waiting, failed, offline } }) {
+  return [`Revision ${revision}`, [badge(state), reason && h("small", {}, ` ${reason}`)], `${message || listing(programs)} by ${author}`,
+    listing(running), [listing(waiting), offline.length > 0 && ` (offline: ${listing(offline)})`], listing(failed)];
+}
+
 // `changed` is called after each update, and failed actions are reported in `alert`.
 export function watchRollout(who, alert, changed) {
   const current = { view: null, prepared: null, migration: null, problem: null, loaded: false };
   let latest = 0;
 
   const load = async () => {
-    const request = (latest += 1);
+    const number = (latest += 1);
     let update;
     try {
       const view = await get(`${CFG}/stages`, { any_kind: true });
@@ -75,14 +81,29 @@ export function watchRollout(who, alert, changed) {
     } catch (problem) {
       update = problem.code === "not_found" ? { view: null, problem: null } : { problem };
     }
-    if (request !== latest) return;
+    if (number !== latest) return;
     Object.assign(current, update, { loaded: true });
     changed();
   };
 
+  const button = (id, label, act, kind) => h("button", { id, class: kind, onclick: tried(alert, act, () => Promise.all([load(), live.renew()])) }, label);
+  const request = (action, revision, more = {}) => send("POST", `${CFG}/stages/${action}`, { revision, any_kind: true, ...more });
+  // The dry run says which changes the abort undoes, and which later ones it keeps.
+  const abort = (revision, otherwise, word) => async () => {
+    const notes = revision ? (await request("abort", revision, { dry_run: true })).forecast?.notes : [];
+    const note = notes?.find(({ kind }) => kind === "undo");
+    return (await confirmed(note ? `This ${note.message}.` : otherwise, "Abort the rollout", String(word))) && request("abort", revision);
+  };
+
+  const releaseControls = ({ revision, state }) => {
+    const [action, label] = NEXT_ACTION[state] ?? [];
+    return buttons(action && button(`release-${revision}-${action}`, label, () => request(action, revision)),
+      button(`release-${revision}-abort`, "Abort", abort(revision, `This undoes revision ${revision}.`, revision), "danger"));
+  };
+
   const controls = ({ version: [, revision], base: [, base], state, outcome, waiting_for: waitingFor, reason, confirmation, migration }) => {
-    const control = (label, act, kind) => h("button", { id: `rollout-${label.toLowerCase().replaceAll(" ", "-")}`, class: kind, onclick: tried(alert, act, () => Promise.all([load(), live.renew()])) }, label);
-    const steer = (action) => send("POST", `${CFG}/stages/${action}`, { revision: migration ? 0 : revision, any_kind: true });
+    const control = (label, act, kind) => button(`rollout-${label.toLowerCase().replaceAll(" ", "-")}`, label, act, kind);
+    const steer = (action) => request(action, migration ? 0 : revision);
     const guarded = (action, question, label, word) => async () => (await confirmed(question, label, word)) && steer(action);
     const applyPrepared = async () => {
       const fields = await agreed(await send("POST", `${CFG}/plan`, { source: { revision } }));
@@ -96,7 +117,7 @@ export function watchRollout(who, alert, changed) {
       hasStepsLeft && state === "running" && waitingFor && waitingFor !== "confirmation" && control("Skip the wait", guarded("skip", `The rollout continues immediately. It is currently held up for this reason: ${reason}`, "Skip the wait", "skip")),
       hasStepsLeft && state === "paused" && control("Resume", () => steer("resume"), "main"),
       hasStepsLeft && state === "stopped" && control("Retry", () => steer("retry")),
-      IN_PROGRESS.has(state) && base > 0 && !migration?.back && control("Abort", guarded("abort", `All servers return to the configuration of revision ${base}.`, "Abort the rollout", String(base)), "danger"),
+      IN_PROGRESS.has(state) && base > 0 && !migration?.back && control("Abort", abort(migration ? 0 : revision, `All servers return to the configuration of revision ${base}.`, base), "danger"),
     ];
   };
 
@@ -108,6 +129,13 @@ export function watchRollout(who, alert, changed) {
       !prepared && situation(view),
       h("p", { class: "quiet" }, view.message && `${view.message} · `, `Started by ${view.author} at `, time(view.started), options.map((option) => ` · ${option}`)),
       prepared ? preparedDetails(prepared) : stageList(view), migration && migrationDetails(migration));
+  };
+  // The current rollout has its controls in its own card.
+  current.releasesCard = () => {
+    const { releases = [], id } = current.view;
+    const hasControls = (release) => who.role === "administrator" && !(release.id === id && current.inProgress());
+    return releases.length > 0 && card("Unfinished releases", table("Unfinished releases", ["Release", "State", "Change", "Running", "Waiting", "Failed", ""],
+      releases.map((release) => [...releaseRow(release), hasControls(release) ? releaseControls(release) : ""])));
   };
   current.stop = poll(load, () => (current.inProgress() ? POLL_MS.inProgress : POLL_MS.idle));
   load();

@@ -38,7 +38,7 @@ export function rollout(main, { who }) {
     const { view, problem, prepared, loaded } = current;
     if (!loaded) return;
     refresh(top, (problem ?? fleet.problem) && trouble(problem ?? fleet.problem),
-      view ? current.card() : !problem && card("", empty("There has been no rollout yet", linkButton("Make a change", "#/change"))));
+      view ? [current.card(), current.releasesCard()] : !problem && card("", empty("There has been no rollout yet", linkButton("Make a change", "#/change"))));
     refresh(bottom, live.state && unconvergedCard(live.state));
     siteCard.hidden = !view || Boolean(prepared) || view.state === "aborted";
     if (!siteCard.hidden) sites.draw([...bySite(fleet.servers())].map(([site, servers]) => progress(site, servers, view.version[1])));

@@ -1,6 +1,6 @@
 """Formats the progress line and the closing line of a rollout. Scripts read the beginning of the closing line."""
 
-from coordinator.apitypes import base
+from coordinator.apitypes import base, stages
 from coordinator.cli.output import printing
 from coordinator.host import durations
 from coordinator.support import states, wording
@@ -54,6 +54,8 @@ def closing(view: base.RolloutView, took_s: float | None = None) -> str:
 
 def waits_for_windows(view: base.RolloutView) -> bool:
     """Return whether the reachable servers are waiting only for their maintenance windows to open."""
+    if view.change is not None:
+        return not view.interrupted and view.change.state == stages.SCHEDULED
     return not view.interrupted and 0 < view.waiting_for_window == view.reachable - view.ready
 
 

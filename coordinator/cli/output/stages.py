@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 from coordinator.apitypes import stages
 from coordinator.cli import session
-from coordinator.cli.output import printing
+from coordinator.cli.output import printing, releases
 from coordinator.support import wording
 
 HEAD = ("STAGE", "STATE", "SERVERS", "UPDATED", "READY", "OFFLINE", "NAMES")
@@ -15,6 +15,8 @@ _ABOUT_SERVERS = frozenset({"servers", "reconnect", "pilot", "recovery", "turn",
 def headline(view: stages.StagesView) -> str:
     """Return a line such as `running: rollout of revision 43 by ann (new prices), stage 2 of 3`."""
     subject = f"rollout of revision {view.version.revision}"
+    if view.first_revision:
+        subject = f"rollout of revision {view.first_revision} (now in revision {view.version.revision})"
     position = (
         f", stage {view.stage} of {len(view.stages)}" if len(view.stages) > 1 and view.state != "done" else ""
     )
@@ -56,7 +58,9 @@ def _downloads(view: stages.StagesView) -> list[str]:
 
 
 def lines(console: session.Session, view: stages.StagesView) -> list[str]:
-    """Format a rollout for `tiercast rollout`: a headline, a table of the stages, and further details."""
+    """Format a rollout for `tiercast rollout`: a headline, a table of the stages, further details, and a table of all
+    unfinished releases.
+    """
     rows = [
         (
             stage.stage,
@@ -68,7 +72,11 @@ def lines(console: session.Session, view: stages.StagesView) -> list[str]:
         if stage.servers or len(view.stages) > 1
     ]
     table = printing.painted(console, printing.table(HEAD, rows), 1) if rows else []
-    return [session.clean(headline(view)), *table, *map(session.clean, _details(view))]
+    text = [session.clean(headline(view)), *table, *map(session.clean, _details(view))]
+    if view.releases:
+        text += ("", *releases.table(console, view.releases))
+        text += map(session.clean, releases.halted(view.releases, view.id))
+    return text
 
 
 def _details(view: stages.StagesView) -> Iterator[str]:

@@ -149,7 +149,8 @@ def traced(
             if parts
             else (None, None, None)
         )
-        document = None if document is None else rollout_settings.portable(document)
+        has_keep = any(isinstance(one := part.value.get("rollout"), dict) and "keep" in one for part in parts)
+        document = None if document is None else rollout_settings.portable(document, has_keep=has_keep)
         return Traced(
             Reading(document, _by_place(collector.result()), texts, system.is_consulted),
             parts,

@@ -8,6 +8,7 @@ from coordinator.apitypes import problems
 from coordinator.mic.backup import export, losses
 from coordinator.mic.problems import of_sites, outbox
 from coordinator.mic.request import context
+from coordinator.mic.restarts import urgent_fixes
 from coordinator.mic.state import rollout_record
 from coordinator.store import port
 from coordinator.support import wording
@@ -25,7 +26,9 @@ _validity = functools.lru_cache(maxsize=2)(certificates.validity)
 def found(ctx: context.RequestContext, store: port.StoreStatus | None) -> Iterator[_Problem]:
     """Yield the problems. `store` is the store's last known status."""
     wall = ctx.clock.wall()
-    yield from _of_rollout(ctx.state.latest_rollout.in_progress)
+    for record in ctx.state.latest_rollout.unfinished:
+        yield from () if record.is_replaced else _of_rollout(record)
+    yield from urgent_fixes.open_problems(ctx)
     if (until := _validity(ctx.deps.authority.ca_pem)[1]) < wall + of_sites.CERTIFICATE_S:
         yield _Problem(
             problems.CERTIFICATE,
@@ -63,7 +66,7 @@ def _of_rollout(record: rollout_record.Record | None) -> Iterator[_Problem]:
         f"{problems.ROLLOUT}/{record.first_version.revision}",
         problems.ROLLOUT,
         severity,
-        f"the rollout of revision {record.version.revision} {state}",
+        f"the rollout of revision {record.first_version.revision} {state}",
         record.reason or "an operator must resume it",
         "tiercast rollout",
     )

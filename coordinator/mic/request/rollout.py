@@ -98,6 +98,15 @@ def ended(ctx: context.RequestContext) -> bool:
     return now(ctx, entry).state != convergence.RolloutState.RUNNING
 
 
+def implies_keep(ctx: context.RequestContext) -> bool:
+    """Return whether the system has run release 0.5.0, which was the first to record `was_scheduled`."""
+    entries = ctx.state.rollouts.values()
+    known = [entry for entry in entries if entry.implies_keep is not None]
+    if known:
+        return bool(max(known, key=lambda entry: entry.version).implies_keep)
+    return any(entry.was_scheduled is not None for entry in entries)
+
+
 # --- rollback ---------------------------------------------------------------------------------------------------------
 
 REVERTED = str(convergence.Sync.REVERTED)
@@ -202,6 +211,7 @@ def back(ctx: context.RequestContext) -> int:
     The function tries these groups in order, and returns the newest revision of the first group that is not empty:
 
     - Revisions with a different document that ran on all reachable servers, or that only waited for a window or a thaw.
+      A waiting revision does not count if a later one overwrote a value that no server had started.
     - Revisions with a different document that did not fail and were not reverted or aborted.
     - Revisions that were neither reverted nor aborted, preferably with a different document.
 

@@ -4,7 +4,7 @@ the list, and `protocol.restarts` interprets it.
 Invariants:
 
 - A server stays in the list until it has acknowledged the change, whether or not it is connected.
-- After an activation, the earlier changes of a server are combined into at most two entries, so the list does not grow
+- After an activation, the earlier changes of a server are combined into at most three entries, so the list does not grow
   while a site stays offline.
 """
 
@@ -19,6 +19,7 @@ from coordinator.mic.state import state as mic_state
 from coordinator.propagation.protocol import effective, objects, restarts
 
 _ORDER = tuple[int, int]
+_FIX = 0  # the first of the parts into which `compacted` divides a server's changes
 
 
 class Owed(msgspec.Struct, frozen=True):
@@ -201,7 +202,8 @@ def outstanding(ctx: context.RequestContext, changes: Sequence[Owed]) -> tuple[O
 
 def compacted(changes: Sequence[Owed]) -> tuple[Owed, ...]:
     """Combine changes that can no longer be reverted. Each server keeps one entry for the changes up to the last one
-    that decides its window, and one entry for the later changes.
+    that decides its window, and one entry for the later changes. An urgent change that precedes a window stays apart,
+    because `urgent_fixes` delivers it alone.
 
     If that leaves too many entries, those with equal conditions are merged under the highest of their revisions. A
     server that has started its own change without reporting it then applies the same conditions to its next restart.
@@ -216,8 +218,9 @@ def compacted(changes: Sequence[Owed]) -> tuple[Owed, ...]:
     if len(groups) > limits.PENDING_CHANGES:
         newest = {(part, conditions): revision for (part, revision), conditions in sorted(groups, key=_order)}
         separate, groups = groups, {}
-        for ((part, _), conditions), servers in separate.items():
-            groups.setdefault(((part, newest[part, conditions]), conditions), set()).update(servers)
+        for ((part, revision), conditions), servers in separate.items():
+            merged = revision if part == _FIX else newest[part, conditions]
+            groups.setdefault(((part, merged), conditions), set()).update(servers)
     combined = (
         Owed(objects.Pending(key[0][1], key[1]), frozenset(groups[key])) for key in sorted(groups, key=_order)
     )
@@ -234,9 +237,18 @@ def _parts(changes: Sequence[objects.Pending]) -> Iterator[tuple[int, int, objec
         number for number, change in enumerate(changes, 1) if restarts.decides_window(change.conditions)
     )
     split = max(deciding, default=0)
-    for part, members in enumerate((changes[:split], changes[split:])):
+    fixed = urgent_count(changes[: split - 1]) if split and changes[split - 1].conditions.period else 0
+    for part, members in enumerate((changes[:fixed], changes[fixed:split], changes[split:])):
         if (conditions := restarts.combined(change.conditions for change in members)) is not None:
             yield part, members[-1].revision, conditions
+
+
+def urgent_count(changes: Sequence[objects.Pending]) -> int:
+    """Return the largest number of a server's first changes that would together start as an urgent change, or 0."""
+    combined = (
+        restarts.combined(one.conditions for one in changes[:count]) for count in range(len(changes) + 1)
+    )
+    return max((count for count, owed in enumerate(combined) if owed and restarts.passes(owed)), default=0)
 
 
 def with_vanishing_windows(

@@ -10,8 +10,16 @@ from coordinator.mic.config import prepare_status, returning, revision_traces
 from coordinator.mic.migration import actions
 from coordinator.mic.request import context
 from coordinator.mic.request import rollout as history
-from coordinator.mic.restarts import pending
-from coordinator.mic.rollout import decide, engine, observation, recovered_pause, request, transaction
+from coordinator.mic.restarts import pending, urgent_fixes
+from coordinator.mic.rollout import (
+    decide,
+    engine,
+    observation,
+    owed_releases,
+    recovered_pause,
+    request,
+    transaction,
+)
 from coordinator.mic.state import rollout_progress, rollout_record
 from coordinator.mic.state.rollout_record import Record, State
 from coordinator.propagation.protocol import objects
@@ -35,8 +43,10 @@ async def reconcile(ctx: context.RequestContext) -> float | None:
     """Take the next action of the rollout in progress, and return the seconds until the next attempt."""
     await recovered_pause.restore(ctx)
     is_owed = await _delay_restarts(ctx)
+    is_owed |= await _offer_urgent_fix(ctx)
+    await _watch_owed_releases(ctx)
     if ctx.state.latest_rollout.in_progress is None:
-        return TURNS_POLL_S if is_owed else None
+        return TURNS_POLL_S if is_owed or ctx.state.latest_rollout.owed else None
     try:
         return await _reconcile(ctx)
     except errors.TiercastError as problem:
@@ -58,6 +68,61 @@ async def _delay_restarts(ctx: context.RequestContext) -> bool:
     return True
 
 
+async def _offer_urgent_fix(ctx: context.RequestContext) -> bool:
+    """Update the urgent fix that the target offers to reconnected servers, and return whether there is one."""
+    target = ctx.state.content.target
+    if target is None or not ctx.settled or not (pending.exists(ctx) or target.content.early):
+        return False
+    async with ctx.write_lock:
+        txn, wanted = transaction.Transaction(ctx, None), urgent_fixes.to_offer(ctx)
+        if wanted != urgent_fixes.offered(txn.target):
+            await txn.offer_fix(*wanted)
+            await txn.commit()
+    return bool(wanted[0])
+
+
+async def _watch_owed_releases(ctx: context.RequestContext) -> None:
+    """Store the progress of the owed releases, and stop or revert one that has failed. The newest comes first, because
+    it is the likeliest cause of a failure.
+    """
+    if not ctx.state.latest_rollout.owed or not ctx.settled:
+        return
+    async with ctx.write_lock:
+        txn = transaction.Transaction(ctx, None)
+        for stored in reversed(ctx.state.latest_rollout.owed):
+            record, reaction = await ctx.component(owed_releases.Watcher).watch(ctx, stored)
+            if record is None:
+                txn.end_owed(stored)
+            elif reaction is None:
+                txn.save_owed(record)
+            else:
+                await _react(ctx, record, reaction)
+                return
+        if txn.state is not ctx.state:
+            await txn.commit()
+
+
+async def _react(ctx: context.RequestContext, record: Record, reaction: decide.Stop | decide.Revert) -> None:
+    reason = reaction.reason
+    if isinstance(reaction, decide.Revert):
+        message = f"revision {record.first_version.revision} was reverted automatically: {reason}"
+        txn = transaction.Transaction(ctx, context.Caller(AUTHOR, "", base.Verb.ROLLBACK, ""))
+        txn.detail = message
+        try:
+            reverted = msgspec.structs.replace(record, reverted_automatically=True)
+            await engine.revert_owed(txn, reverted, message, engine.FAILED)
+        except (errors.RefusedError, errors.NotFoundError) as problem:
+            reason = f"{reason}; the automatic revert is not possible: {problem.message}"
+        else:
+            await txn.commit()
+            return
+    txn = transaction.Transaction(ctx, context.Caller(AUTHOR, "", base.Verb.STEER, ""))
+    txn.detail = f"revision {record.first_version.revision}, {State.STOPPED}: {reason}"
+    txn.announce(record, State.STOPPED, reason)
+    txn.save_owed(rollout_record.with_state(record, State.STOPPED, reason))
+    await txn.commit()
+
+
 async def _reconcile(ctx: context.RequestContext) -> float | None:
     record, prepared = ctx.state.latest_rollout.in_progress, ctx.state.prepared
     if (
@@ -73,6 +138,9 @@ async def _reconcile(ctx: context.RequestContext) -> float | None:
         if record is None:
             return 0.0
         observed = await ctx.component(observation.Observer).observe(ctx, record)
+        if observed.already_failing not in {None, record.already_failing}:
+            await _note_faults(ctx, record, observed)
+            return 0.0
         decision = decide.decide(record, observed, ctx.clock.monotonic())
         action = decision.step.action if isinstance(decision, decide.Migrate) else None
         if action is None:
@@ -86,6 +154,13 @@ async def _reconcile(ctx: context.RequestContext) -> float | None:
                 await carry_out(ctx, record, decision, observed)
             return 0.0
     return await _run_action(ctx, record.id, action)
+
+
+async def _note_faults(ctx: context.RequestContext, record: Record, observed: decide.Observed) -> None:
+    """Store which roles are failing before the change starts, so that another coordinator knows them too."""
+    txn = transaction.Transaction(ctx, None)
+    txn.save(msgspec.structs.replace(record, already_failing=observed.already_failing))
+    await txn.commit()
 
 
 async def carry_out(

@@ -35,6 +35,8 @@ class Health(enum.StrEnum):
     WAITING = "waiting"
     """The server has a newer revision, and waits for its maintenance window or for its turn."""
     FAILED = "failed"
+    STILL_FAILING = "still failing"
+    """A role that the revision changes had failed before, and the revision has not repaired it."""
     LOST = "lost"
     """The server disconnected before it was ready, so the revision itself may have cut it off."""
     OFFLINE = "offline"
@@ -68,7 +70,7 @@ class Server(msgspec.Struct, frozen=True):
 
     @property
     def is_online(self) -> bool:
-        return self.health in {Health.HEALTHY, Health.UPDATING, Health.WAITING, Health.FAILED}
+        return self.health not in {Health.LOST, Health.OFFLINE, Health.MAINTENANCE}
 
     def __str__(self) -> str:
         return f"{self.name} ({self.site}): {self.health}{self.reason and f', {self.reason}'}"
@@ -100,6 +102,8 @@ class Stop(msgspec.Struct, frozen=True):
     """The decision to halt the rollout until an operator retries or aborts it."""
 
     reason: str
+    is_earlier_fault: bool = False
+    """Whether the failure began before the change, so that a revert would not end it."""
 
 
 class Revert(msgspec.Struct, frozen=True):
@@ -155,20 +159,38 @@ class Observed(msgspec.Struct, frozen=True):
     """The servers that are currently forbidden to restart, or None if the rollout's maintenance window has not been
     sent to the servers.
     """
+    owed_hold: objects.Hold = objects.Hold()
+    """The servers that are held for earlier releases, which this rollout must not let go."""
+    already_failing: tuple[names.RoleName, ...] | None = None
+    """The current value for `Record.already_failing`, or None if the servers have not been observed."""
 
 
 def decide(record: Record, observed: Observed, now: float) -> Decision:
     """Return the next action of a rollout in progress. `now` is the monotonic time."""
     decision = _next_action(record, observed, now)
     if record.policy.window and observed.servers and isinstance(decision, Wait | Release | Activate):
-        hold = _hold(record, observed)
+        hold = combined_holds(_hold(record, observed), observed.owed_hold)
         return decision if hold == observed.hold else hold
-    return objects.Hold() if _outlives_its_cause(record, observed) else decision
+    return observed.owed_hold if _outlives_its_cause(record, observed) else decision
+
+
+def combined_holds(hold: objects.Hold, halt: objects.Hold) -> objects.Hold:
+    """Return a hold that also holds the servers of `halt`."""
+    if halt == objects.Hold():
+        return hold
+    servers = sorted({*hold.servers, *halt.servers})
+    if hold.everyone or halt.everyone or len(servers) > limits.EARLY_SERVERS:
+        return objects.Hold(everyone=True)
+    return objects.Hold(servers=tuple(servers))
 
 
 def _outlives_its_cause(record: Record, observed: Observed) -> bool:
     """Return whether a hold must end that an abort or a restore has left, although the rollout has no window."""
-    if record.policy.window or record.state is not State.RUNNING or observed.hold in {None, objects.Hold()}:
+    if (
+        record.policy.window
+        or record.state is not State.RUNNING
+        or observed.hold in {None, observed.owed_hold}
+    ):
         return False
     if record.migration is None:
         return True
@@ -229,8 +251,10 @@ def _next_action(record: Record, observed: Observed, now: float) -> Decision:
     decision = (
         _failure(record, step, observed, now) or observed.blocked or _progress(record, step, observed, now)
     )
-    if isinstance(decision, Stop) and step.on_failure is OnFailure.REVERT:
-        return Revert(f"revision {record.version.revision} was reverted automatically: {decision.reason}")
+    if isinstance(decision, Stop) and step.on_failure is OnFailure.REVERT and not decision.is_earlier_fault:
+        return Revert(
+            f"revision {record.first_version.revision} was reverted automatically: {decision.reason}"
+        )
     return decision
 
 
@@ -317,7 +341,20 @@ def _progress(record: Record, step: rollout_record.Step, observed: Observed, now
         return Activate()
     if waiting := [server for server in stage if server.health is Health.WAITING]:
         return _wait_for_window(record, waiting)
+    if unrepaired := _only_unrepaired(stage):
+        if record.retried and now - observed.since < RETRY_GRACE_S:
+            return Wait("recovery", f"waiting for the recovery of {unrepaired}", SKIP, Skip((unrepaired.id,)))
+        return Stop(
+            f"{unrepaired}; the fault is older than the change, but no other server can test the change", True
+        )
     return _watch(step, stage, now, needs_proof=not is_last)
+
+
+def _only_unrepaired(stage: Sequence[Server]) -> Server | None:
+    """Return a server that was failing before the change, if no server of the stage has been healthy on the change."""
+    if any(server.healthy_s is not None for server in stage):
+        return None
+    return next((one for one in stage if one.released and one.health is Health.STILL_FAILING), None)
 
 
 def _satisfies_keep(record: Record, observed: Observed, servers: Sequence[Server]) -> bool:

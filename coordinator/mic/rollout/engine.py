@@ -20,6 +20,7 @@ from coordinator.mic.request import rollout as history
 from coordinator.mic.restarts import pending
 from coordinator.mic.rollout import (
     conditions,
+    faults,
     replicas,
     request,
     situation,
@@ -41,6 +42,8 @@ async def begin(txn: transaction.Transaction, record: Record, revision: transact
     """Start rolling out a revision by distributing it to the servers. If the rollout has no preconditions,
     activate the revision immediately.
     """
+    failing = faults.before_change(txn.ctx.master.convergence, revision.difference)
+    record = msgspec.structs.replace(record, already_failing=failing)
     if not record.is_staged:
         return await _activate(txn, record, revision)
     window = conditions.prepared(txn.ctx, txn.state, change_of(record, revision))
@@ -194,15 +197,19 @@ async def pass_rollout(
     policy: rollout_record.Policy,
     staged: document_source.Prepared | None,
 ) -> Record:
-    """Activate an urgent change, and return the record of the rollout in progress, which continues where it was.
+    """Activate a change that passes the rollout in progress. Return the record of that rollout, which continues where it
+    was.
 
-    If the rollout's revision is active, the rollout continues with the urgent revision. Otherwise it continues with a
+    If the rollout's revision is active, the rollout continues with the change's revision. Otherwise it continues with a
     new revision of the document `staged`.
     """
     ctx, old, early = txn.ctx, record.version.revision, txn.target.early
     if staged is not None:
         txn.record_outcome(record, convergence.RolloutState.SUPERSEDED)
+    window = txn.target.window
     await activate_alone(txn, revision, policy, staged=0 if staged is None else old)
+    if window is not None:
+        txn.change_window(hold=window.hold, exempt=window.exempt)
     record = _note_offline_canaries(
         ctx, msgspec.structs.replace(record, first_revision=record.first_version.revision)
     )
@@ -224,8 +231,13 @@ async def pass_rollout(
         early=early and msgspec.structs.replace(early, hashed_with=record.first_revision),
         window=conditions.with_changes(txn.state, renumbered),
     )
-    txn.detail = f"{detail} (urgent; the rollout of revision {old} continues as revision {version.revision})"
-    record = msgspec.structs.replace(record, base=txn.state.version, previous=txn.state.version)
+    txn.detail = f"{detail} (the rollout of revision {old} continues as revision {version.revision})"
+    record = msgspec.structs.replace(
+        record,
+        base=txn.state.version,
+        previous=txn.state.version,
+        earlier_revisions=(*record.earlier_revisions, old),
+    )
     return _with_revision(record, version, staged.digest, strategy.rollout_id(ctx, version.revision))
 
 
@@ -300,6 +312,11 @@ def exempt(txn: transaction.Transaction, servers: tuple[names.ServerId, ...]) ->
     return servers
 
 
+def end_halts(txn: transaction.Transaction) -> None:
+    """End the owed releases that are paused or have stopped, so that their servers can start the next change."""
+    txn.set_owed(tuple(record for record in txn.state.latest_rollout.owed if record.state is State.RUNNING))
+
+
 def supersede(
     txn: transaction.Transaction, record: Record, successor: document_source.Prepared | None
 ) -> None:
@@ -353,8 +370,8 @@ async def revert(txn: transaction.Transaction, record: Record, reason: str, outc
         txn.record_outcome(record, outcome)
         policy = _undo_policy(ctx, record, document.document, is_overdue=_is_overdue(txn, record))
         revision = transaction.Revision(document, change_plan.difference, reason)
-        undone = record.activated_as or record.version.revision
-        await activate_alone(txn, revision, policy, undone=undone)
+        undone = record.own_revision
+        await activate_alone(txn, revision, policy, undone=_separate_entry(ctx, record))
         if unconfirmed is None and (
             waiting := await withdrawn.by(ctx, undone, change_plan.difference.affected_servers)
         ):
@@ -370,6 +387,40 @@ async def revert(txn: transaction.Transaction, record: Record, reason: str, outc
         issued = len(return_steps)
     txn.summarise(record)  # the stages or the confirmation of this step have ended
     return _going_back(txn, record, return_steps, issued)
+
+
+def _separate_entry(ctx: context.RequestContext, record: Record) -> int:
+    """Return the revision of a rollout's pending change, or 0 if a later activation may have combined that entry with
+    those of earlier releases. The entry must then stay, because servers still owe those releases.
+    """
+    follows_others = any(one.own_revision < record.own_revision for one in ctx.state.latest_rollout.owed)
+    return 0 if record.activated_as and follows_others else record.own_revision
+
+
+async def revert_owed(txn: transaction.Transaction, record: Record, reason: str, outcome: str) -> None:
+    """Undo an owed release, and keep the changes that have followed it. A rollout in progress continues.
+
+    Raises `RefusedError` if the release cannot be undone on its own, or if a rule or a freeze forbids it.
+    """
+    ctx, running = txn.ctx, txn.state.latest_rollout.in_progress
+    if record.version != txn.state.version:
+        record = msgspec.structs.replace(
+            record, first_revision=record.first_version.revision, activated_as=record.own_revision
+        )
+        record = _with_revision(record, txn.state.version, txn.state.content.digest, txn.state.rollout)
+    document, staged = await urgent.without_owed_release(ctx, record)
+    txn.end_owed(record)
+    if running is None:
+        txn.save(await revert(txn, msgspec.structs.replace(record, owing=()), reason, outcome))
+        return
+    change_plan = await plan.plan(ctx, document, restored=record.previous.revision)
+    freezes.check(ctx, change_plan, document.document)
+    if change_plan.refusals:
+        raise request.RuledOutError(change_plan.refusals)
+    txn.record_outcome(record, outcome)
+    txn.announce(record, State.ABORTED, reason)
+    revision = transaction.Revision(document, change_plan.difference, reason)
+    txn.save(await pass_rollout(txn, running, revision, _undo_policy(ctx, record, document.document), staged))
 
 
 async def _with_usable_address(
@@ -431,7 +482,9 @@ def _undo_policy(
 ) -> rollout_record.Policy:
     """Return the policy with which an abort or an automatic revert restores `document`."""
     kind = policies.Kind.DEADLINE if is_overdue else policies.Kind.ABORT
-    facts = policies.Situation(undone=situation.undone_keep(ctx, record.base.revision))
+    facts = policies.Situation(
+        undone=situation.undone_keep(ctx, record.base.revision), implies_keep=history.implies_keep(ctx)
+    )
     return policies.resolve(kind, stage_types.Options(), document, facts)
 
 

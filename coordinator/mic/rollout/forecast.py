@@ -16,8 +16,15 @@ from coordinator.config.changes import diff
 from coordinator.mic.config import document_source, plan
 from coordinator.mic.request import context
 from coordinator.mic.request import rollout as history
-from coordinator.mic.restarts import handovers, pending, projection
-from coordinator.mic.rollout import conditions, engine, forecast_notes, policy, request, transaction
+from coordinator.mic.restarts import handovers, pending, projection, urgent_fixes
+from coordinator.mic.rollout import (
+    conditions,
+    engine,
+    forecast_notes,
+    policy,
+    request,
+    transaction,
+)
 from coordinator.mic.state import failover, holds, membership, rollout_record
 from coordinator.mic.state import state as mic_state
 from coordinator.mic.state.rollout_record import State
@@ -54,6 +61,9 @@ async def of(
         early=_early(found, proposal),
         messages={one.revision: one.message for one in records if one.message},
         left_out=left_out,
+        postponed_fixes=()
+        if after.content.target is None
+        else tuple(sorted(urgent_fixes.undeliverable(ctx, after))),
     )
 
 

@@ -157,7 +157,7 @@ def conflict(record: rollout_record.Record, detail: str = "") -> errors.Conflict
             "confirm the change with `tiercast rollout confirm`",
             detail or " and needs a confirmation",
         )
-    return errors.ConflictError(
+    return request.InProgressError(
         f"{describe(record)} is {'in progress' if record.state == 'running' else record.state}{detail}",
         hint=f"{next_command}, undo it with `tiercast rollout abort`, or override it with `--replace`",
     )
@@ -165,7 +165,7 @@ def conflict(record: rollout_record.Record, detail: str = "") -> errors.Conflict
 
 def describe(record: rollout_record.Record) -> str:
     """Name a rollout in a sentence, as in `the staged rollout of revision 43 by ada (new prices)`."""
-    subject = f"{'staged ' if record.is_staged else ''}rollout of revision {record.version.revision}"
+    subject = f"{'staged ' if record.is_staged else ''}rollout of revision {record.first_version.revision}"
     if record.migration is not None:
         subject = f"migration {record.id}"
     return f"the {subject} by {record.author}" + (f" ({record.message})" if record.message else "")

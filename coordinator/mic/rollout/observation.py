@@ -14,10 +14,10 @@ from coordinator.mic.holds import freezes
 from coordinator.mic.migration import observe
 from coordinator.mic.migration import ways_in as admin_access
 from coordinator.mic.request import context
-from coordinator.mic.rollout import decide, replicas, turns
+from coordinator.mic.rollout import decide, faults, owed_releases, replicas, scopes, turns
 from coordinator.mic.state import holds, rollout_record
 from coordinator.mic.state.rollout_record import Record
-from coordinator.propagation import convergence, restart_gate
+from coordinator.propagation import convergence, restart_gate, role_states
 from coordinator.propagation.protocol import effective, messages
 from coordinator.support import wording
 
@@ -26,8 +26,6 @@ PLANNING_SHARE = 10  # planning for thousands of servers is slow, so it gets at 
 
 _Sync, _Health = convergence.Sync, decide.Health
 _HEALTH = {
-    _Sync.CONVERGED: _Health.HEALTHY,
-    _Sync.FAILED: _Health.FAILED,
     _Sync.REVERTED: _Health.FAILED,
     _Sync.STRANDED: _Health.FAILED,
     _Sync.LOST: _Health.LOST,
@@ -53,10 +51,14 @@ class Observer:
     """
 
     def __init__(self) -> None:
-        self._version = names.NO_VERSION
+        self._version = self._first_version = names.NO_VERSION
+        self._earlier_s: dict[names.ServerId, float] = {}
+        """How long each server had been healthy when a change that does not affect it passed the rollout."""
         self._healthy_since: dict[names.ServerId, float] = {}
         self._healthy_s: dict[names.ServerId, float] = {}
         self._downloading_at: dict[names.ServerId, float] = {}
+        self._updating_at: dict[names.ServerId, float] = {}
+        """Since when each server has been updating without a change of its own state, which `Facts.since` would show."""
         self._planned: tuple[object, int, steps.Outcome] | None = None
         self._plan_again_at = -math.inf
 
@@ -69,6 +71,7 @@ class Observer:
             since=progress.since,
             confirm_by=progress.confirm_by,
             hold=None if window is None else window.hold,
+            owed_hold=owed_releases.hold(ctx, ctx.state),
         )
         if not ctx.settled:
             return observed
@@ -86,7 +89,8 @@ class Observer:
         self, ctx: context.RequestContext, record: Record, observed: decide.Observed
     ) -> decide.Observed:
         if record.version != self._version:
-            self._version, self._healthy_since, self._healthy_s = record.version, {}, {}
+            await self._follow(ctx, record)
+        attribution, now = await faults.of_rollout(ctx, record), ctx.clock.monotonic()
         view, skipped = ctx.master.convergence, frozenset(record.skipped)
         frozen = freezes.frozen_sites(ctx) if record.policy.skip_frozen and record.migration is None else ()
         counted = await _replicas(ctx, record)
@@ -97,42 +101,66 @@ class Observer:
         target = ctx.state.content.target
         window = None if target is None else target.content.window
         queued = frozenset(window.queued if window else ())
-        ignored, servers = frozenset(record.already_failing), {}
+        servers = {}
         on_trial = frozenset(record.steps[record.step].servers).difference(record.released_offline)
         for server in filter(view.asked.__contains__, record.servers):
             entry, facts = view.asked[server], view.facts[server]
             is_excused = server in skipped or entry.site in frozen
-            actual = _health(view, server, ignored)  # an excused server can still prove its stage
-            health = _Health.MAINTENANCE if is_excused else actual
+            actual = _verdict(view, server, attribution, now)  # an excused server can still prove its stage
+            health = _Health.MAINTENANCE if is_excused else actual.health
             released = is_released(ctx, record, server)
             is_exposed = released and server in on_trial and not view.defers(server)
             if is_exposed and health is _Health.OFFLINE and _never_ready(facts, record):
                 health = _Health.LOST  # the previous coordinator saw it disconnect
-            reasons = () if health is _Health.HEALTHY else (view.reason(server), turns.remark(ctx, server))
+            is_healthy = health is _Health.HEALTHY
+            reasons = () if is_healthy else (actual.reason or view.reason(server), turns.remark(ctx, server))
             servers[server] = decide.Server(
                 server,
                 entry.name,
                 entry.site,
                 health,
                 "; ".join(filter(None, reasons)),
-                self._updating_since(server, facts, ctx.clock.monotonic()),
+                self._updating_since(server, actual.health, facts, now),
                 released,
-                self._time_healthy(server, actual, facts, ctx.clock.monotonic()) if released else None,
+                self._time_healthy(server, actual.health, facts, now) if released else None,
                 _stops(record.restarts.get(server, ()), ready.get(entry.name, ())),
                 _has_started(facts, record),
                 server in queued,
                 facts.ack is not None and facts.ack.speaks < turns.QUEUED_SINCE,
                 "" if facts.ack is None else facts.ack.code,
             )
-        return msgspec.structs.replace(observed, servers=servers, replicas=counted)
+        earlier = tuple(sorted(attribution.already_failing))
+        return msgspec.structs.replace(observed, servers=servers, replicas=counted, already_failing=earlier)
 
-    def _updating_since(self, server: names.ServerId, facts: convergence.Facts, now: float) -> float:
-        """Return the time from which the server's deadline for becoming ready is measured. Time that the server
-        spends downloading artifacts is excluded.
+    async def _follow(self, ctx: context.RequestContext, record: Record) -> None:
+        """Restart the stage's timers for a new revision. If a change has passed the rollout, the servers that it does
+        not affect keep their time.
         """
-        if usage.is_downloading(facts):
+        is_passed = record.first_version == self._first_version
+        passing = await scopes.of_revision(ctx, ctx.state.version.revision) if is_passed else None
+        asked = ctx.master.convergence.asked
+        self._earlier_s = {
+            server: healthy_s
+            for server, healthy_s in (self._earlier_s | self._healthy_s).items()
+            if passing is not None and server in asked and asked[server].name not in passing.servers
+        }
+        self._version, self._first_version = record.version, record.first_version
+        self._healthy_since, self._healthy_s = {}, {}
+
+    def _updating_since(
+        self, server: names.ServerId, health: decide.Health, facts: convergence.Facts, now: float
+    ) -> float:
+        """Return the time from which the server's deadline for becoming ready is measured. Time that the server
+        spends downloading artifacts or stopping a program is excluded.
+        """
+        if usage.is_downloading(facts) or role_states.is_draining(facts.ack):
             self._downloading_at[server] = now
-        return max(facts.since, self._downloading_at.get(server, -math.inf))
+        since = facts.since
+        if health is _Health.UPDATING and facts.sync in {_Sync.CONVERGED, _Sync.FAILED}:
+            since = self._updating_at.setdefault(server, now)
+        else:
+            self._updating_at.pop(server, None)
+        return max(since, self._downloading_at.get(server, -math.inf))
 
     def _time_healthy(
         self, server: names.ServerId, health: decide.Health, facts: convergence.Facts, now: float
@@ -141,11 +169,16 @@ class Observer:
             since = (
                 facts.since if facts.sync is _Sync.CONVERGED else self._healthy_since.setdefault(server, now)
             )
-            self._healthy_s[server] = max(self._healthy_s.get(server, 0.0), now - since)
+            healthy_s = self._earlier_s.get(server, 0.0) + now - since
+            self._healthy_s[server] = max(self._healthy_s.get(server, 0.0), healthy_s)
         else:
             self._healthy_since.pop(server, None)
-            if health in {_Health.UPDATING, _Health.FAILED}:
+            if health in {_Health.UPDATING, _Health.FAILED, _Health.STILL_FAILING}:
                 self._healthy_s.pop(server, None)
+            if (
+                health is not _Health.UPDATING or facts.done
+            ):  # otherwise the server only takes the new revision
+                self._earlier_s.pop(server, None)
         return self._healthy_s.get(server)
 
     async def _next_step(self, ctx: context.RequestContext, record: Record) -> steps.Outcome:
@@ -199,22 +232,23 @@ def _has_started(facts: convergence.Facts, record: Record) -> bool:
     return facts.ack is not None and facts.ack.version == record.version
 
 
-def _health(
-    view: convergence.Convergence, server: names.ServerId, ignored: frozenset[names.RoleName]
-) -> decide.Health:
+def _verdict(
+    view: convergence.Convergence, server: names.ServerId, attribution: faults.Attribution, now: float
+) -> faults.Verdict:
     facts = view.facts[server]
     if server in view.excused or view.keeps_newer(server):
-        return _Health.MAINTENANCE
-    if facts.links and view.defers(server):
-        return _Health.WAITING  # a role that has failed on the earlier revision is no fault of the new one
-    code = facts.ack.code if facts.sync is _Sync.FAILED and facts.ack is not None else ""
-    if code in {messages.UPGRADE_PENDING, messages.UPGRADE_FAILED}:  # whatever the roles do
-        return _Health.FAILED if code == messages.UPGRADE_FAILED else _Health.UPDATING
-    if facts.sync is _Sync.FAILED and (down := replicas.down(facts)) and facts.ack is not None:
-        others = [role for role in facts.ack.roles if role.role in down - ignored]
-        if all(role.outcome is messages.Outcome.OK for role in others):
-            return _Health.UPDATING if others else _Health.HEALTHY
-    return _HEALTH.get(facts.sync, _Health.UPDATING if facts.reachable else _Health.OFFLINE)
+        return faults.Verdict(_Health.MAINTENANCE)
+    if facts.links and view.defers(
+        server
+    ):  # a role that has failed on the earlier revision is no fault of the new one
+        return faults.Verdict(_Health.WAITING)
+    if facts.sync in {_Sync.CONVERGED, _Sync.FAILED}:
+        if view.expected.is_ahead(server) and not attribution.has_started(
+            server
+        ):  # it runs an urgent fix first
+            return faults.Verdict(_Health.WAITING)
+        return attribution.verdict(server, now)
+    return faults.Verdict(_HEALTH.get(facts.sync, _Health.UPDATING if facts.reachable else _Health.OFFLINE))
 
 
 def _never_ready(facts: convergence.Facts, record: Record) -> bool:

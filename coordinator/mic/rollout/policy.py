@@ -68,7 +68,7 @@ class Situation(msgspec.Struct, frozen=True, kw_only=True):
     site_windows: frozenset[str] = frozenset()
     """The window of each affected site, if any site of the active or the new document has its own window."""
     passes_rollout: bool = False
-    """Whether the change is urgent, and the rollout in progress continues."""
+    """Whether the change is urgent or alters no existing role, and the rollout in progress continues."""
     joins_migration: bool = False
     """Whether the change is merged into the migration in progress."""
     needs_migration: bool = False
@@ -76,6 +76,12 @@ class Situation(msgspec.Struct, frozen=True, kw_only=True):
     """Whether the change is a migration with a step that cannot be reverted."""
     is_mode_0_2: bool = False
     """Whether a compatibility mode asks for the behaviour of release 0.2.0."""
+    affects_service: bool = True
+    """Whether the change affects a server that already runs a role."""
+    restores_untried: bool = False
+    """Whether the change is a rollback to a revision with a release that is waiting, and that no server has started."""
+    implies_keep: bool = False
+    """Whether `auto_revert` alone puts `keep` in force, as it did in release 0.5.0."""
 
 
 AT_REST = Situation()
@@ -101,6 +107,11 @@ class _Inputs(msgspec.Struct, frozen=True):
         if self.kind is Kind.UPGRADE_ROLLBACK:
             return self.options.at_once or not (self.options.window or self.options.by)
         return self.options.at_once or self.kind is Kind.DEADLINE
+
+    @property
+    def leaves_untried_waiting(self) -> bool:
+        """Whether a rollback must not start a release ahead of its window, because no server has tried the release."""
+        return self.situation.restores_untried and not self.options.at_once
 
     @property
     def schedule_override(self) -> Origin | None:
@@ -206,7 +217,7 @@ def warnings(kind: Kind, policy: Policy, situation: Situation) -> Iterator[str]:
     """
     if situation.joins_migration:
         cause = "the change joins the migration in progress"
-    elif situation.passes_rollout:
+    elif situation.passes_rollout and situation.affects_service:
         cause = "the change passes the rollout in progress"
     elif situation.is_irreversible:
         cause = "a step of the migration cannot be reverted"
@@ -217,10 +228,14 @@ def warnings(kind: Kind, policy: Policy, situation: Situation) -> Iterator[str]:
             yield f"the setting `{name}` does not apply, because {cause}"
 
 
-def keep_of(document: model.Document) -> Keep:
-    """Return the `keep` that a document asks for. Every `rollout` section does, because its `keep` defaults to 1."""
+def keep_of(document: model.Document, *, implied: bool = True) -> Keep:
+    """Return the `keep` that a document asks for. A `rollout` section does, because its `keep` defaults to 1. However,
+    a section that only watches a change with `auto_revert` must state `keep`, unless `implied` is set.
+    """
     section = rollout_settings.of(document)
     if section == _DEFAULTS and document.rollout is None:
+        return Keep()
+    if rollout_settings.only_watches(section) and not (implied or rollout_settings.states_keep(document)):
         return Keep()
     return Keep(section.keep, section.keep_per or (replica_sets.SITE if section.by == "site" else ""))
 
@@ -250,7 +265,7 @@ def _stages(given: _Inputs, *, by_site: bool, is_as_in_0_2: bool) -> _Setting[tu
     if not stages.value and (by_site or (given.kind is Kind.UPGRADE and not given.is_forced)):
         stages = _Setting(ONE_CANARY, Origin.DEFAULT)
     is_unstaged_in_0_2 = is_as_in_0_2 and bool(options.confirm_s or situation.needs_migration)
-    if stages.value and (situation.joins_migration or is_unstaged_in_0_2):
+    if stages.value and (situation.joins_migration or situation.passes_rollout or is_unstaged_in_0_2):
         return _Setting((), Origin.KIND)
     return stages
 
@@ -284,7 +299,7 @@ def _keep(given: _Inputs, *, is_gradual: bool) -> _Setting[int]:
         return _Setting(0, Origin.OPTION)
     if given.kind in UNDOS and given.situation.undone.replicas:
         return _Setting(given.situation.undone.replicas, Origin.KIND)
-    written = keep_of(given.document).replicas
+    written = keep_of(given.document, implied=given.situation.implies_keep).replicas
     if given.kind is Kind.UPGRADE_ROLLBACK and not written:  # the changes that servers owe still take turns
         return _Setting(_DEFAULTS.keep, Origin.KIND)
     if written or given.section.keep == 0:
@@ -319,12 +334,20 @@ def _restart_kind(given: _Inputs, *, is_gradual: bool) -> str:
     if given.kind in REVERTS:
         return restarts.REVERT
     is_immediate_rollback = given.kind is Kind.ROLLBACK and not is_gradual
+    if (
+        is_immediate_rollback
+        and given.leaves_untried_waiting
+        and not (given.options.urgent or given.options.skip_frozen)
+    ):
+        return restarts.REVERT  # only the servers that have started the undone changes restart immediately
     return restarts.URGENT if given.options.urgent or is_immediate_rollback else ""
 
 
 def _respects_windows(given: _Inputs) -> bool:
     """Return whether the servers that the change does not affect keep waiting for their windows."""
-    if given.options.urgent or given.kind in REVERTS:
+    if given.options.urgent or given.situation.passes_rollout or given.kind in REVERTS:
+        return True
+    if given.leaves_untried_waiting:
         return True
     if given.schedule_override:
         return False

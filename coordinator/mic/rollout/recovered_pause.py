@@ -41,7 +41,9 @@ async def pause_adoption(ctx: context.RequestContext, revision: int) -> bool:
 def _lacks_rollout(ctx: context.RequestContext) -> bool:
     target = ctx.state.content.target
     is_held = target is not None and recovered_limits.is_halted(target.content)
-    return is_held and ctx.state.latest_rollout.in_progress is None
+    latest = ctx.state.latest_rollout
+    is_explained = any(record.state is not rollout_record.State.RUNNING for record in latest.owed)
+    return is_held and latest.in_progress is None and not is_explained
 
 
 def _record(ctx: context.RequestContext) -> rollout_record.Record:

@@ -78,7 +78,7 @@ class Proposal(msgspec.Struct, frozen=True, kw_only=True):
     merged: migrations.Documents | None = None
     """The documents of the migration in progress, with this change included."""
     passes: bool = False
-    """Whether the change is urgent and leaves the rollout in progress running."""
+    """Whether the change leaves the rollout in progress running, because it is urgent or alters no existing role."""
     staged: document_source.Prepared | None = None
     """The document of the staged rollout that the change passes, with this change included."""
 
@@ -147,3 +147,7 @@ class RuledOutError(errors.RefusedError):
         hints = (f"{rule}: {remedy}" if len(remedies) > 1 else remedy for rule, remedy in remedies.items())
         super().__init__(f"refused by {rules}: {causes}", hint=hint or "; ".join(hints))
         self.refusals = refusals
+
+
+class InProgressError(errors.ConflictError):
+    """The change conflicts with a rollout in progress."""

@@ -3,8 +3,9 @@
 from coordinator.config import maintenance_windows, model, topology
 from coordinator.config.changes import diff
 from coordinator.mic.request import context
+from coordinator.mic.request import rollout as history
 from coordinator.mic.restarts import pending
-from coordinator.mic.rollout import policy
+from coordinator.mic.rollout import owed_releases, policy, scopes
 
 
 def undone_keep(ctx: context.RequestContext, since: int) -> policy.Keep:
@@ -17,7 +18,23 @@ def undone_keep(ctx: context.RequestContext, since: int) -> policy.Keep:
         keeps = (policy.Keep(change.keep, change.keep_per) for change in changes if change.keep)
         if strictest := max(keeps, key=lambda keep: keep.replicas, default=None):
             return strictest
-    return policy.keep_of(ctx.state.document)
+    return policy.keep_of(ctx.state.document, implied=history.implies_keep(ctx))
+
+
+async def restores_untried(ctx: context.RequestContext, restored: int) -> bool:
+    """Return whether a revision contains a release that waits for its window, and that no server has started."""
+    view = ctx.master.convergence
+    for record in ctx.state.latest_rollout.unfinished:
+        if (
+            record.activated
+            and record.policy.window
+            and not record.ignores_window
+            and record.own_revision <= restored
+        ):
+            scope = await scopes.of_revision(ctx, record.own_revision)
+            if scope is not None and scope.servers.isdisjoint(owed_releases.started_servers(view, record)):
+                return True
+    return False
 
 
 def site_windows(

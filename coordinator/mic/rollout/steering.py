@@ -1,4 +1,6 @@
-"""The API operations with which an operator controls a rollout: pause, resume, retry, skip, abort and confirm."""
+"""The API operations with which an operator controls the unfinished releases: pause, resume, retry, skip, abort and
+confirm.
+"""
 
 import msgspec
 
@@ -13,7 +15,10 @@ from coordinator.mic.rollout import (
     forecast,
     guards,
     observation,
+    owed_releases,
+    release_views,
     transaction,
+    undo_notes,
     views,
     windows,
 )
@@ -45,31 +50,139 @@ async def steer(
     async with ctx.write_lock:
         ctx.may_change()
         record = views.selected(ctx, any_kind=request.any_kind)
-        if request.revision not in {0, record.version.revision}:
-            raise errors.ConflictError(
-                f"the current rollout is for revision {record.version.revision}, not {request.revision}",
-                hint=_SHOW_ROLLOUT,
-            )
-        if request.action != "abort" and views.is_only_prepared(ctx, record):
-            raise errors.ConflictError(
-                f"revision {record.version.revision} is only prepared, and its rollout has not started",
-                hint=views.ACTIVATE,
-            )
-        if request.action == "abort" and request.any_kind and views.is_unfinished(ctx, record):
-            record = rollout_record.with_state(record, State.RUNNING)
-        is_blocked = not record.in_progress and windows.short_of_replicas(ctx)
+        owed = await _owed_to_steer(ctx, record, request)
+        is_current = _has_revision(record, request.revision) and record not in ctx.state.latest_rollout.owed
+        if not (owed or is_current or request.action == "skip" or request.now):
+            raise _no_such_release(ctx, record, request)
         predicted = None
-        if request.action == "skip" and (request.server or is_blocked):
-            await _exempt(ctx, caller, request.server)
-        elif record.in_progress or not request.now:
-            predicted = await _act(ctx, caller, record, request.action, dry_run=request.dry_run)
+        if owed and request.action == "abort":
+            predicted = await _abort_owed(ctx, caller, owed[0], dry_run=request.dry_run)
+        else:
+            await _steer_owed(ctx, caller, owed, request.action)
+            # Once an owed release has taken the action, a current rollout that cannot take it is no error.
+            if not owed or (is_current and _can_take(ctx, record, request.action)):
+                predicted = await _steer_current(ctx, caller, record, request)
         if request.now:
             txn = transaction.Transaction(ctx, caller)
             engine.open_window(txn)
             predicted = await forecast.of(ctx, txn.state)
             await txn.commit()
-        view = views.view(ctx, views.selected(ctx, any_kind=request.any_kind), any_kind=request.any_kind)
+        view = await views.current(ctx, any_kind=request.any_kind)
         return msgspec.structs.replace(view, forecast=predicted or msgspec.UNSET)
+
+
+def _has_revision(record: Record, revision: int) -> bool:
+    """Return whether a request for a revision refers to a rollout. Revision 0 refers to any rollout."""
+    numbers = {
+        0,
+        record.version.revision,
+        record.first_revision,
+        record.activated_as,
+        *record.earlier_revisions,
+    }
+    return revision in numbers
+
+
+def _can_take(ctx: context.RequestContext, record: Record, action: str) -> bool:
+    return record.state in _TRANSITIONS[action][0] and not views.is_only_prepared(ctx, record)
+
+
+def _no_such_release(
+    ctx: context.RequestContext, record: Record, request: stages.Steer
+) -> errors.ConflictError:
+    for one in (record, *ctx.state.latest_rollout.owed):
+        if _has_revision(one, request.revision) and not one.is_replaced:
+            return _nothing_to_do(ctx, one, request.action)
+    return errors.ConflictError(
+        f"the current rollout is for revision {record.version.revision}, not {request.revision}",
+        hint=_SHOW_ROLLOUT,
+    )
+
+
+async def _owed_to_steer(ctx: context.RequestContext, current: Record, request: stages.Steer) -> list[Record]:
+    """Return the owed releases that a request acts on. An abort acts on only one release, so it raises `ConflictError`
+    if the user may mean another release than the `current` one.
+    """
+    if not request.any_kind or request.action == "skip":
+        return []
+    listed = {one.id for one in await release_views.unfinished(ctx)}
+    owed = [one for one in ctx.state.latest_rollout.owed if one.id in listed or one.id == current.id]
+    allowed, result = _TRANSITIONS[request.action]
+    if request.action != "abort" or request.revision:
+        return [
+            one for one in owed if _has_revision(one, request.revision) and one.state in {*allowed, result}
+        ]
+    others = [one for one in owed if one.id != current.id]
+    if others and await _is_ambiguous(ctx, current, others):
+        choices = (
+            f"`tiercast rollout abort --revision {one.first_version.revision}` to undo {guards.describe(one)}"
+            for one in (*others, current)
+        )
+        raise errors.ConflictError(
+            "several changes are unfinished, so the abort must name one", hint=f"run {', or '.join(choices)}"
+        )
+    return [one for one in owed if one.id == current.id]
+
+
+async def _is_ambiguous(ctx: context.RequestContext, current: Record, others: list[Record]) -> bool:
+    """Return whether an earlier release is a likelier subject of an abort than the current rollout."""
+    if current.state is not State.DONE:
+        return current.state is State.RUNNING and any(one.state is State.STOPPED for one in others)
+    entry = ctx.state.rollouts.get(ctx.state.rollout)
+    return entry is not None and (await release_views.of_active_change(ctx, entry)).state == stages.DONE
+
+
+async def _steer_current(
+    ctx: context.RequestContext, caller: context.Caller, record: Record, request: stages.Steer
+) -> forecast_types.Forecast | None:
+    if not _has_revision(record, request.revision):
+        raise _no_such_release(ctx, record, request)
+    if request.action != "abort" and views.is_only_prepared(ctx, record):
+        raise errors.ConflictError(
+            f"revision {record.version.revision} is only prepared, and its rollout has not started",
+            hint=views.ACTIVATE,
+        )
+    if request.action == "abort" and request.any_kind and views.is_unfinished(ctx, record):
+        record = rollout_record.with_state(record, State.RUNNING)
+    is_blocked = ctx.state.latest_rollout.in_progress is None and windows.short_of_replicas(ctx)
+    if request.action == "skip" and (request.server or is_blocked):
+        await _exempt(ctx, caller, request.server)
+    elif record in ctx.state.latest_rollout.owed:
+        if not request.now:
+            raise _nothing_to_do(ctx, record, request.action)
+    elif record.in_progress or not request.now:
+        return await _act(ctx, caller, record, request.action, dry_run=request.dry_run)
+    return None
+
+
+async def _steer_owed(
+    ctx: context.RequestContext, caller: context.Caller, owed: list[Record], action: str
+) -> None:
+    """Pause, resume or retry owed releases."""
+    txn, result = transaction.Transaction(ctx, caller), _TRANSITIONS[action][1]
+    changing = [record for record in owed if record.state is not result]
+    if result is None or not changing:
+        return
+    reason = f"{_PAST_TENSE[action]} by {caller.name}"
+    for record in changing:
+        if result is State.RUNNING:
+            txn.save_owed(owed_releases.continued(ctx.master.convergence, record, reason))
+        else:
+            txn.save_owed(rollout_record.with_state(record, result, reason))
+        txn.announce(record, result, reason)
+    txn.detail = f"{', '.join(map(guards.describe, changing))}: {action}"
+    await txn.commit()
+
+
+async def _abort_owed(
+    ctx: context.RequestContext, caller: context.Caller, record: Record, *, dry_run: bool
+) -> forecast_types.Forecast:
+    txn = transaction.Transaction(ctx, caller)
+    await engine.revert_owed(txn, record, f"aborted by {caller.name}", engine.ABORTED)
+    predicted = undo_notes.of_abort(ctx, await forecast.of(ctx, txn.state), record, txn.state)
+    if not dry_run:
+        await txn.commit()
+    return predicted
 
 
 async def steer_migration(
@@ -106,6 +219,7 @@ async def _act(
         return None
     txn, reason = transaction.Transaction(ctx, caller), f"{_PAST_TENSE[action]} by {caller.name}"
     txn.detail = f"{guards.describe(record)}: {action}"
+    before = record
     if result is State.ABORTED:
         record = await engine.revert(txn, record, reason, engine.ABORTED)
     else:
@@ -115,7 +229,9 @@ async def _act(
             ctx.component(failover.Board).retry_failed_moves()
         txn.announce(record, result, reason)
     txn.save(record)
-    predicted = await forecast.of(ctx, txn.state) if result is State.ABORTED else None
+    predicted = None
+    if result is State.ABORTED:
+        predicted = undo_notes.of_abort(ctx, await forecast.of(ctx, txn.state), before, txn.state)
     if not dry_run:
         await txn.commit()
     return predicted
@@ -124,8 +240,8 @@ async def _act(
 def _nothing_to_do(ctx: context.RequestContext, record: Record, action: str) -> errors.ConflictError:
     if views.is_unfinished(ctx, record):
         return errors.ConflictError(
-            f"revision {record.version.revision} is already active on all servers, so there is nothing to {action}",
-            hint="to restore the previous revision, run `tiercast rollout abort`",
+            f"revision {record.version.revision} was released to all servers together, so there is nothing to {action}",
+            hint=f"to undo {guards.describe(record)}, run `tiercast rollout abort`",
         )
     possible = [
         f"`tiercast rollout {name}`" for name, (states, _) in _TRANSITIONS.items() if record.state in states
@@ -164,6 +280,11 @@ async def _exempt(ctx: context.RequestContext, caller: context.Caller, name: str
             for server, entry in ctx.master.convergence.asked.items()
             if server in hold.servers
         }
+    view = ctx.master.convergence
+    stopped = [one for one in ctx.state.latest_rollout.owed if one.state is State.STOPPED]
+    for release in stopped:  # the failure that has stopped it may be that of the other replica
+        held = owed_releases.unstarted(view, release, release.owing)
+        blocked |= {view.asked[server].name: server for server in held if view.facts[server].links}
     if (server := blocked.get(names.ServerName(name))) is None:
         waiting = (
             f"these servers are waiting for other replicas of their site: {wording.listing(sorted(blocked))}"
@@ -177,6 +298,8 @@ async def _exempt(ctx: context.RequestContext, caller: context.Caller, name: str
     txn = transaction.Transaction(ctx, caller)
     txn.detail = f"{name} may restart regardless of --keep"
     exempt = engine.exempt(txn, (server,))
+    for release in stopped:
+        txn.save_owed(msgspec.structs.replace(release, exempt=(*release.exempt, server)))
     if record is not None:
         txn.save(msgspec.structs.replace(record, exempt=exempt))
     await txn.commit()

@@ -13,6 +13,7 @@ import msgspec
 
 from coordinator import errors
 from coordinator.apitypes import base, forecast_text, stages
+from coordinator.apitypes import forecast as forecast_types
 from coordinator.apitypes import prepare as prepare_types
 from coordinator.config import topology
 from coordinator.config.changes import excerpt, rendering, transition
@@ -41,6 +42,7 @@ from coordinator.mic.rollout import (
     situation,
     strategy,
     transaction,
+    undo_notes,
     urgent,
     windows,
 )
@@ -184,9 +186,7 @@ async def plan(ctx: context.RequestContext, caller: context.Caller, arguments: b
     warnings = (*change_plan.warnings, *rejections, *exposures)
     change_plan = msgspec.structs.replace(change_plan, warnings=warnings, refusals=proposal.refusals)
     is_possible = proposal.migration_steps or not proposal.plan.refusals
-    predicted = (
-        await forecast.of(ctx, (await build(ctx, proposal)).txn.state, proposal) if is_possible else None
-    )
+    predicted = await _forecast(ctx, (await build(ctx, proposal)).txn, proposal) if is_possible else None
     content = await planning.beside(
         planning.larger(ctx, document), excerpt.plan, change_plan, full=arguments.full
     )
@@ -284,19 +284,14 @@ async def _propose(
     record = ctx.state.latest_rollout.in_progress
     if change.options.urgent and not (change.adopted or (record and record.migration)):
         requested = await planning.beside(requested, urgent.in_one_step, ctx, requested)
-    passes = urgent.passes(record, change)
-    document, merged, staged = await _beside_running(ctx, change, requested, passes=passes)
-    restored = change.source.revision if change.is_rollback else 0
+    passes, restored = urgent.passes(record, change), change.source.revision if change.is_rollback else 0
+    if not passes and (addition := await urgent.as_addition(ctx, caller, change, requested)):
+        (document, staged), merged, passes = addition, None, True
+    else:
+        document, merged, staged = await _beside_running(ctx, change, requested, passes=passes)
     is_known = restored and not history.was_never_active(ctx, restored)
     change_plan = await planning.plan(ctx, document, caller.entry, restored=restored if is_known else 0)
-    if change.adopted is not None:
-        change_plan = transition.of_adoption(change_plan)
-    if change_plan.verdict != "unchanged" and not (change.is_rollback or change.source.revision):
-        warnings = (*change_plan.warnings, *await undone.warnings(ctx, document))
-        warnings += tuple(await receiver_warnings.of(ctx, document.document))
-        change_plan = msgspec.structs.replace(change_plan, warnings=warnings)
-    if of_backlogs := backlogs.of_removal(ctx, document.document):
-        change_plan = msgspec.structs.replace(change_plan, warnings=(*change_plan.warnings, *of_backlogs))
+    change_plan = await _with_warnings(ctx, change, document, change_plan)
     way = None
     if change_plan.refusals and merged is None and not passes and not change.prepare_only:
         way = await engine.way_to(ctx, document.document, change.stranded, caller)
@@ -305,10 +300,13 @@ async def _propose(
         awaited_window=windows.awaited(ctx) if change.rotations else "",
         site_windows=situation.site_windows(ctx, requested.document, change_plan.difference),
         passes_rollout=passes,
+        affects_service=any(map(ctx.state.expanded.by_server.get, change_plan.difference.affected_servers)),
         joins_migration=merged is not None,
         needs_migration=bool(change_plan.refusals),
         is_irreversible=way is not None and any(step.final or step.action for step in way.steps),
         is_mode_0_2=bool(ctx.mode(caller)),
+        restores_untried=bool(restored) and await situation.restores_untried(ctx, restored),
+        implies_keep=history.implies_keep(ctx),
     )
     kind = Kind.SOURCE if requested.has_new_source and not change.prepare_only else change.kind
     resolved = policy.resolve(kind, change.options, requested.document, facts)
@@ -332,6 +330,25 @@ async def _propose(
         passes=passes,
         staged=staged,
     )
+
+
+async def _with_warnings(
+    ctx: context.RequestContext,
+    change: request.ChangeRequest,
+    document: document_source.Prepared,
+    change_plan: transition.Plan,
+) -> transition.Plan:
+    """Add the warnings that depend on the history and on the servers' state."""
+    if change.adopted is not None:
+        change_plan = transition.of_adoption(change_plan)
+    warnings = change_plan.warnings
+    if change_plan.verdict != "unchanged" and not (change.is_rollback or change.source.revision):
+        warnings += (
+            *await undone.warnings(ctx, document),
+            *await receiver_warnings.of(ctx, document.document),
+        )
+    warnings += tuple(backlogs.of_removal(ctx, document.document))
+    return msgspec.structs.replace(change_plan, warnings=warnings)
 
 
 async def _beside_running(
@@ -422,6 +439,8 @@ async def build(ctx: context.RequestContext, proposal: request.Proposal) -> Buil
     for rotation in (*change.rotations, *proposal.requested.generated):
         txn.operations += rotation.operations
     revision = transaction.Revision(document, proposal.plan.difference, change.message)
+    if change.options.replace:
+        engine.end_halts(txn)
     if running is not None and (proposal.merged is not None or proposal.repeats_running):
         return Built(txn, await _join(txn, running, proposal))
     if proposal.is_unchanged:
@@ -445,10 +464,19 @@ async def build(ctx: context.RequestContext, proposal: request.Proposal) -> Buil
     return Built(txn, _response(proposal.caller, record, txn.state.rollout))
 
 
+async def _forecast(
+    ctx: context.RequestContext, txn: transaction.Transaction, proposal: request.Proposal
+) -> forecast_types.Forecast:
+    predicted = await forecast.of(ctx, txn.state, proposal)
+    if proposal.request.is_rollback and not proposal.is_unchanged:
+        return undo_notes.of_rollback(ctx, predicted, proposal.request.source.revision)
+    return predicted
+
+
 async def _with_plan(ctx: context.RequestContext, proposal: request.Proposal, built: Built) -> base.Applied:
     """Return the response to a change, with the text of its plan and its warnings."""
     txn, response, document = built.txn, built.response, proposal.document
-    predicted = None if proposal.request.prepare_only else await forecast.of(ctx, txn.state, proposal)
+    predicted = None if proposal.request.prepare_only else await _forecast(ctx, txn, proposal)
     if proposal.way is not None:
         page, _ = await plan_pages.page(ctx, proposal.way, full=False)
     else:
@@ -574,7 +602,7 @@ def _warnings(txn: transaction.Transaction, proposal: request.Proposal) -> Itera
         yield "--urgent found nothing to change; to hurry the waiting change itself, use --replace or `tiercast rollout resume --now`"
     enrolled = membership.by_name(txn.ctx.state.content)
     if missing := sorted(topology.places(proposal.document.document).keys() - enrolled.keys()):
-        yield f"not enrolled yet: {wording.listing(missing)}; each server receives the revision when it joins"
+        yield f"not installed yet: {wording.listing(missing)}; each server receives the revision when it joins"
     record = txn.state.latest_rollout.in_progress
     if record is None or record.confirmation is None or not record.awaits_confirmation:
         return

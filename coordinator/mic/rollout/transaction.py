@@ -5,7 +5,7 @@ changed since the action was planned. A revision number is never issued twice, a
 have run stays in the history. The caller must hold `write_lock`.
 """
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any
 
 import msgspec
@@ -17,7 +17,16 @@ from coordinator.mic.config import document_source, kept_source, plan, revision_
 from coordinator.mic.members import prepare as store_members
 from coordinator.mic.request import change_events, context, idempotency
 from coordinator.mic.request import rollout as history
-from coordinator.mic.rollout import recovered_limits, strategy, turns, windows
+from coordinator.mic.rollout import (
+    decide,
+    faults,
+    owed_releases,
+    recovered_limits,
+    scopes,
+    strategy,
+    turns,
+    windows,
+)
 from coordinator.mic.secrets import upkeep
 from coordinator.mic.servers import admissions
 from coordinator.mic.state import (
@@ -38,6 +47,7 @@ from coordinator.store import commands
 from coordinator.support import trace_context
 
 EVENT_KIND = "stages"
+FAILING_ROLES = 256  # in a history entry
 _HALTED = frozenset({rollout_record.State.STOPPED, rollout_record.State.ABORTED})
 
 
@@ -65,6 +75,7 @@ class Transaction:
         self.request_digest = request_digest
         self._events: list[records.Event] = []
         self._second_schema: dict[int, bool] = {}
+        self._differences: dict[int, diff.Difference] = {}
         self._moves_store = False
         self._removes_entry = False
 
@@ -133,6 +144,34 @@ class Transaction:
         if window != self.target.window:
             self.retarget(window=window)
 
+    def set_owed(self, owed: tuple[rollout_record.Record, ...]) -> None:
+        """Replace the owed releases, and update the hold that they need."""
+        latest = self.state.latest_rollout
+        if owed == latest.owed:
+            return
+        was_halted = any(record.state is not rollout_record.State.RUNNING for record in latest.owed)
+        self._update(latest_rollout=msgspec.structs.replace(latest, owed=owed))
+        running = latest.in_progress
+        # If the rollout in progress can hold servers too, its controller lets the others go.
+        if was_halted and (running is None or not (running.policy.window or running.migration)):
+            self.change_window(hold=objects.Hold())
+        self._hold_for_owed()
+
+    def save_owed(self, record: rollout_record.Record) -> None:
+        """Store the new state of an owed release."""
+        self.set_owed(tuple(record if one.id == record.id else one for one in self.state.latest_rollout.owed))
+
+    def end_owed(self, record: rollout_record.Record) -> None:
+        self.set_owed(tuple(one for one in self.state.latest_rollout.owed if one.id != record.id))
+
+    def _hold_for_owed(self) -> None:
+        """Hold back the servers that owe a paused or stopped release. Only a pending change can be held."""
+        if (hold := owed_releases.hold(self.ctx, self.state)) == objects.Hold():
+            return
+        self.set_window(owed_releases.with_pending_changes(self.ctx, self.state))
+        if (window := self.target.window) is not None:
+            self.change_window(hold=decide.combined_holds(window.hold, hold))
+
     async def delay_restarts(self) -> None:
         """Update the servers and sites whose pending restarts wait for other replicas or for the end of a freeze."""
         if (window := self.target.window) is not None and window.pending:
@@ -156,8 +195,24 @@ class Transaction:
         pointer = objects.Pointer(record.revision, record.digest, len(body))
         self.retarget(**{"prepared": pointer, "early": None, **changes})
         self._update(prepared=state.Prepared(record, body))
+        self._hold_for_owed()
         self.detail = f"revision {record.revision} prepared{self._trace}: {record.message}".removesuffix(": ")
         return summary
+
+    async def offer_fix(self, revision: int, servers: Collection[names.ServerId]) -> None:
+        """Let some servers run an earlier revision instead of the active one; see `urgent_fixes`. With the revision 0,
+        end the offer.
+        """
+        body = await self.ctx.body(revision) if revision else None
+        if body is None:
+            self.retarget(prepared=None, early=None)
+            return
+        pointer = objects.Pointer(revision, self.state.records[revision].digest, len(body))
+        self.ctx.bodies.add(pointer.digest, body)
+        self._second_schema[revision] = kept_source.has_second_schema(
+            self.ctx, await kept_source.of_revision(self.ctx, revision)
+        )
+        self.retarget(prepared=pointer, early=objects.Early(servers=tuple(sorted(servers))))
 
     async def activate(
         self,
@@ -187,13 +242,36 @@ class Transaction:
         self._supersede_active()
         self._update(content=content, body=document.body, expanded=expanded, prepared=None)
         self._rename_holds(identities.renamed_sites(before.expanded, expanded))
-        self.add_to_history(self._history_entry(rollout, content.version, record.digest))
-        pruned, self.state = state.prune(self.state, frozenset(await plan.held(ctx)))
+        await self._mark_never_run()
+        entry = self._history_entry(rollout, content.version, record.digest)
+        failing = faults.before_change(ctx.master.convergence, revision.difference)[:FAILING_ROLES]
+        self.add_to_history(msgspec.structs.replace(entry, already_failing=failing))
+        self.set_owed(await owed_releases.after_activation(ctx, self.state))
+        self._hold_for_owed()
+        pruned, self.state = state.prune(
+            self.state, frozenset((*await plan.held(ctx), *self._needed_revisions()))
+        )
         member_changes = await store_members.decision(ctx, expanded)
         self.operations += (*admissions.puts(tuple(seated)), *pruned, *member_changes)
         self._moves_store = store_members.leaves(member_changes)
         self._removes_entry = self.caller is not None and _removes_entry(expanded, self.caller)
         self.detail = f"revision {record.revision}{self._trace}: {record.message}".removesuffix(": ")
+
+    def _needed_revisions(self) -> set[int]:
+        """Return the revisions that an abort of an unfinished release needs, and those of the pending changes."""
+        unfinished, window = self.state.latest_rollout.unfinished, self.target.window
+        needed = {number for one in unfinished for number in (one.previous.revision, one.own_revision)}
+        return needed.union(change.revision for change in (window and window.pending) or ())
+
+    async def _mark_never_run(self) -> None:
+        """If the new document overwrites a value of a waiting release before any server has started that value, note
+        in the history that a rollback must not restore the revisions that contain it.
+        """
+        for record in self.state.latest_rollout.unfinished:
+            if await owed_releases.is_overwritten_untried(self.ctx, record, self.state.expanded):
+                for entry in self.state.rollouts.values():
+                    if record.is_in(entry.version):
+                        self.add_to_history(msgspec.structs.replace(entry, was_scheduled=False))
 
     def _rename_holds(self, sites: Mapping[names.SiteName, names.SiteName]) -> None:
         """Let the freezes and maintenance periods of renamed sites follow them to their new names."""
@@ -239,6 +317,7 @@ class Transaction:
         )
         signed = mirror.SignedRecord(ctx.sign(objects.Kind.RECORD, record), record)
         self._update(records={**self.state.records, record.revision: record})
+        self._differences[record.revision] = revision.difference
         forgotten, self.state = state.forget_unused(self.state, self.state.version.revision, record.revision)
         summary = await plan.beside(plan.larger(ctx, document), change_summary.summary, revision.difference)
         self.operations += (
@@ -270,6 +349,7 @@ class Transaction:
             author="" if self.caller is None else self.caller.name,
             request="" if self.caller is None else self.caller.request,
             request_digest=self.request_digest,
+            implies_keep=history.implies_keep(self.ctx),
         )
 
     def add_to_history(self, entry: records.Rollout) -> None:
@@ -319,11 +399,17 @@ class Transaction:
         if record.in_progress:
             self._mark_step(record)
         record = rollout_record.finished_if_complete(record, self.state.content.digest)
-        if not record.in_progress:
-            self.change_window(hold=objects.Hold())
         record = msgspec.structs.replace(record, last_revision=self.state.version.revision)
-        latest = self.state.latest_rollout.with_record(record, documents)
-        self._update(latest_rollout=latest)
+        latest = self.state.latest_rollout
+        is_ending = latest.record is None or latest.record.id != record.id or latest.record.in_progress
+        self._update(latest_rollout=latest.with_record(record, documents))
+        if record.in_progress:
+            self.end_owed(record)  # a release is never both in progress and owed
+            return
+        self.change_window(hold=objects.Hold())
+        if is_ending and (owed := owed_releases.from_rollout(self.ctx.master.convergence, record)):
+            self.set_owed(owed_releases.with_release(latest.owed, owed))
+        self._hold_for_owed()
 
     def summarise(self, record: rollout_record.Record) -> None:
         """Update the rollout summaries that coordinators of release 0.2.0 read, without storing the rollout
@@ -356,6 +442,7 @@ class Transaction:
         """Commit the transaction, and send the new state to the servers. Raises the same errors as
         `RequestContext.commit`.
         """
+        self._hold_for_owed()
         await self.delay_restarts()
         adopted = self.ctx.master.offers.adopted_as(self.state.content.digest)
         if adopted is not None and self.target.unconfirmed is None:
@@ -381,6 +468,7 @@ class Transaction:
         change = context.Change(tuple(operations), after, unchanged_target, self.caller, self.detail, publish)
         await change_events.commit(ctx, change, tuple(self._events))
         plan.forget(ctx)
+        scopes.remember(ctx, self._differences)
         ctx.rollout_progress.follow(after.latest_rollout.in_progress, ctx.clock)
         if self._moves_store:
             ctx.moves()

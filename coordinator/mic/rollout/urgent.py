@@ -1,7 +1,8 @@
-"""Separates an urgent change from the rollout in progress that it passes.
+"""Separates a change from the rollout in progress that it passes. A change passes if it is urgent, or if it alters
+no existing role.
 
-A server runs one whole revision, so the urgent change goes into two documents: the one that becomes active now, and
-the one that the rollout continues with. The user may have based the change on either of them.
+A server runs one whole revision, so the change goes into two documents: the one that becomes active now, and the one
+that the rollout continues with. The user may have based the change on either of them.
 """
 
 import contextlib
@@ -10,13 +11,21 @@ import msgspec
 
 from coordinator import errors
 from coordinator.apitypes import base
-from coordinator.config import expansion, model, release_labels, secret_references, validation
+from coordinator.config import (
+    expansion,
+    model,
+    release_labels,
+    rollout_settings,
+    secret_references,
+    validation,
+)
+from coordinator.config.changes import diff
 from coordinator.config.migration import merge, site_names
 from coordinator.mic.artifacts import pinning
 from coordinator.mic.config import document_source, kept_source, plan, secret_pins
 from coordinator.mic.migration import merging
 from coordinator.mic.request import context
-from coordinator.mic.rollout import request
+from coordinator.mic.rollout import policy, request
 from coordinator.mic.secrets import versions
 from coordinator.mic.state.rollout_record import Record
 from coordinator.support import wording
@@ -25,13 +34,62 @@ _Prepared = document_source.Prepared
 
 
 def passes(record: Record | None, change: request.ChangeRequest) -> bool:
-    """Return whether a change leaves the rollout in progress running. If not, the usual rules for a second change apply."""
+    """Return whether an urgent change leaves the rollout in progress running."""
     options = change.options
     if record is None or not options.urgent or options.replace or options.confirm_s or options.auto_revert:
         return False
     first = record.activated_as or record.version.revision
     undoes_it = change.is_rollback and record.activated and change.source.revision < first
     return not (undoes_it or record.migration or record.awaits_confirmation)
+
+
+async def as_addition(
+    ctx: context.RequestContext, caller: context.Caller, change: request.ChangeRequest, requested: _Prepared
+) -> tuple[_Prepared, _Prepared | None] | None:
+    """Check whether a change passes the rollout in progress because it alters no existing role. If so, return the
+    document to activate now and, if the rollout's revision is not active yet, the rollout's new document.
+    """
+    record = ctx.state.latest_rollout.in_progress
+    if record is None or not _may_be_addition(record, change):
+        return None
+    if requested.digest in {ctx.state.content.digest, record.steps[0].digest}:
+        return None
+    now, later = requested, None
+    if not record.activated:
+        try:
+            now, later = await separated(ctx, record, requested, requested.generated)
+        except merging.OverlapError:
+            return None
+    change_plan = await plan.plan(ctx, now, caller.entry)
+    if change_plan.refusals or change_plan.verdict == "unchanged":
+        return None
+    return (now, later) if _only_adds(ctx, record, requested.document, change_plan.difference) else None
+
+
+def _may_be_addition(record: Record, change: request.ChangeRequest) -> bool:
+    options = change.options
+    if change.kind is not policy.Kind.APPLY or record.migration or record.awaits_confirmation:
+        return False
+    starts_waiting_changes = options.at_once and record.is_replaceable
+    return not (options.is_given or options.auto_revert or options.replace or starts_waiting_changes)
+
+
+def _only_adds(
+    ctx: context.RequestContext, record: Record, document: model.Document, difference: diff.Difference
+) -> bool:
+    """Return whether a change alters no existing role, and needs no rollout of its own.
+
+    New roles on servers that are in service get their own rollout if the one in progress can make way for it. They
+    must get one if the document's stages would let one site try them before another.
+    """
+    if any(change.action is not diff.Action.START for change in difference.roles):
+        return False
+    in_service = ctx.state.expanded.by_server
+    sites = {one.new.site for one in difference.roles if one.new and in_service.get(one.new.server)}
+    if record.is_replaceable:
+        return not sites
+    section = rollout_settings.of(document)
+    return len(sites) <= 1 or not (section.stages or section.by == "site")
 
 
 def in_one_step(ctx: context.RequestContext, requested: _Prepared) -> _Prepared:
@@ -61,15 +119,38 @@ async def separated(
     )
     now = await _from_sources(ctx, staged, active, requested)
     later = await _from_sources(ctx, active, staged, requested)
-    if not overlap:
+    # The compiler copies a whole parameter into each role that differs from its template. A merge of compiled
+    # documents would therefore mistake the rollout's value in such a copy for a part of this change.
+    is_compiled = kept_source.is_source(requested.texts) and kept_source.differ(active.texts, requested.texts)
+    if now is not None and later is not None and (overlap or is_compiled):
+        now = await plan.beside(now, in_one_step, ctx, now)
+        later = await plan.beside(later, in_one_step, ctx, later)
+    else:
+        if is_compiled and not overlap:
+            overlap = await plan.beside(requested, _shared_values, ctx, active, staged, result.active)
+        if overlap:
+            raise merging.OverlapError(f"both this change and the rollout modify {wording.listing(overlap)}")
         now = await _with_source(ctx, result.active, requested, now)
         later = await _with_source(ctx, _with_release_of(staged, result.goal), requested, later)
-    elif now is None or later is None:
-        raise merging.OverlapError(f"both this change and the rollout modify {wording.listing(overlap)}")
     await merging.check_groups(ctx, now.document, later.document)
     now = msgspec.structs.replace(await secret_pins.pinned(ctx, now, rotations), warnings=requested.warnings)
     later = await plan.beside(later, document_source.with_release_of, ctx, later, staged.document)
     return now, await plan.beside(later, _with_pins, ctx, later, (now, staged), rotations)
+
+
+def _shared_values(
+    ctx: context.RequestContext, active: _Prepared, staged: _Prepared, merged: model.Document
+) -> tuple[str, ...]:
+    """Return the values of roles that both the staged rollout and a merged change modify."""
+    of_rollout, of_change = (
+        {
+            f"{value.path} of {change.role}"
+            for change in diff.difference(active.document, document, ctx.catalogue).roles
+            for value in change.changes
+        }
+        for document in (staged.document, merged)
+    )
+    return tuple(sorted(of_rollout & of_change))
 
 
 def _with_release_of(origin: _Prepared, merged: model.Document) -> model.Document:
@@ -124,27 +205,60 @@ def _with_pins(
 
 
 async def without_rollout(ctx: context.RequestContext, record: Record) -> _Prepared:
-    """Return the document that undoes an activated rollout. It keeps the urgent changes that have passed the rollout,
+    """Return the document that undoes an activated rollout. It keeps the changes that have passed the rollout,
     as far as they can be separated from it.
     """
     previous = await document_source.kept_revision(ctx, record.previous.revision)
-    own = await ctx.document(record.activated_as) if record.activated_as else None
-    if own is None:
-        return previous
+    return (record.activated_as and await _separate_undo(ctx, record, previous)) or previous
+
+
+async def without_owed_release(
+    ctx: context.RequestContext, record: Record
+) -> tuple[_Prepared, _Prepared | None]:
+    """Return the document that undoes an owed release, and the new document of the staged rollout in progress, if there
+    is one. Raises `RefusedError` if the undo would not leave the later changes intact.
+    """
+    running, staged = ctx.state.latest_rollout.in_progress, None
+    previous = await document_source.kept_revision(ctx, record.previous.revision)
+    document = await _separate_undo(ctx, record, previous) if record.activated_as else previous
+    cause = "later changes depend on it"
+    if running is not None and (running.migration or running.awaits_confirmation):
+        document, cause = None, "a migration or an unconfirmed change is in progress"
+    elif document is not None and running is not None and not running.activated:
+        try:
+            document, staged = await separated(ctx, running, document, ())
+        except merging.OverlapError as overlap:
+            document, cause = None, overlap.message
+    if document is None or document.digest == ctx.state.content.digest:
+        raise errors.RefusedError(
+            f"revision {record.first_version.revision} cannot be undone on its own, because {cause}",
+            hint="apply a document without that change, or hold it back with `tiercast rollout pause`",
+        )
+    return document, staged
+
+
+async def _separate_undo(
+    ctx: context.RequestContext, record: Record, previous: _Prepared
+) -> _Prepared | None:
+    """Return the active document without the change of a rollout, or None if that document would be invalid."""
+    if (own := await ctx.document(record.activated_as)) is None:
+        return None
     released = await document_source.kept_revision(ctx, record.activated_as)
     active = await secret_pins.active_document(ctx)
     from_sources = await _from_sources(ctx, released, previous, active)
+    is_upgrade = release_labels.of(previous.document) != release_labels.of(own)
+    versioned = previous if is_upgrade else active  # the document whose release of Tiercast stays
     # If both have changed a value, the urgent change keeps it, unless the document is then invalid.
     for winner, other in ((active, previous), (previous, active)):
         with contextlib.suppress(merging.OverlapError, msgspec.ValidationError):
             result, overlap = await plan.beside(
                 previous, merge.merged, own, winner.document, own, other.document
             )
-            merged = await _with_source(ctx, _with_release_of(previous, result.goal), previous, from_sources)
-            if not overlap or from_sources is None:
+            merged = await _with_source(ctx, _with_release_of(versioned, result.goal), previous, from_sources)
+            if from_sources is None or not (overlap or kept_source.is_source(active.texts)):
                 return merged
             separate = await plan.beside(
-                from_sources, document_source.with_release_of, ctx, from_sources, previous.document
+                from_sources, document_source.with_release_of, ctx, from_sources, versioned.document
             )
             return await plan.beside(separate, _with_pins, ctx, separate, (previous, merged), ())
-    return previous
+    return None

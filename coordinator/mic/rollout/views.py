@@ -1,5 +1,7 @@
 """API responses that describe the current rollout, the most recent migration and the prepared revision."""
 
+import msgspec
+
 from coordinator import errors, names
 from coordinator.apitypes import base, migration, prepare, stages
 from coordinator.mic.artifacts import usage
@@ -7,7 +9,8 @@ from coordinator.mic.config import prepare_status
 from coordinator.mic.migration import outdated
 from coordinator.mic.request import context, long_poll
 from coordinator.mic.request import rollout as history
-from coordinator.mic.rollout import cohorts, observation
+from coordinator.mic.restarts import pending
+from coordinator.mic.rollout import cohorts, observation, release_views
 from coordinator.mic.state import membership, rollout_progress, rollout_record, rollout_summaries
 from coordinator.mic.state.rollout_record import Record, State
 from coordinator.mic.views import status
@@ -44,9 +47,12 @@ def selected(ctx: context.RequestContext, *, any_kind: bool) -> Record:
         return staged
     if record is not None and record.in_progress:
         return record
+    halted = [
+        one for one in state.latest_rollout.owed if one.state is not State.RUNNING and not one.is_replaced
+    ]
     if record is not None and record.last_revision == state.version.revision and state.prepared is None:
-        return record
-    return _from_history(ctx)
+        return next((one for one in halted if one.id == record.id), record)
+    return halted[-1] if halted and state.prepared is None else _from_history(ctx)
 
 
 def _from_history(ctx: context.RequestContext) -> Record:
@@ -82,7 +88,7 @@ def is_only_prepared(ctx: context.RequestContext, record: Record) -> bool:
     """Return whether the record describes a revision that was distributed with `apply --prepare` and whose rollout
     has not started.
     """
-    return record.in_progress and ctx.state.latest_rollout.in_progress is None
+    return record.in_progress and not record.activated and ctx.state.latest_rollout.in_progress is None
 
 
 def _outcome(ctx: context.RequestContext, record: Record) -> str:
@@ -110,7 +116,14 @@ async def look(
     describe the rollout. Raises `NotFoundError` if there is no rollout to report.
     """
     await long_poll.until_above(ctx, request.index, request.wait_s)
-    return view(ctx, selected(ctx, any_kind=request.any_kind), any_kind=request.any_kind)
+    return await current(ctx, any_kind=request.any_kind)
+
+
+async def current(ctx: context.RequestContext, *, any_kind: bool) -> stages.StagesView:
+    """Describe the `selected` rollout, together with all unfinished releases."""
+    releases = await release_views.unfinished(ctx)
+    described = view(ctx, selected(ctx, any_kind=any_kind), any_kind=any_kind)
+    return msgspec.structs.replace(described, releases=releases)
 
 
 def view(ctx: context.RequestContext, record: Record, *, any_kind: bool) -> stages.StagesView:
@@ -146,6 +159,7 @@ def view(ctx: context.RequestContext, record: Record, *, any_kind: bool) -> stag
         window="" if record.ignores_window else record.policy.window,
         auto_revert=record.policy.auto_revert,
         first_revision=record.first_revision,
+        id=record.id,
         downloads=usage.downloads(ctx, ctx.master.convergence.asked),
         confirmation=None if record.confirmation is None else status.confirmation(ctx, record),
         migration=None
@@ -179,11 +193,11 @@ def _waiting(ctx: context.RequestContext, record: Record) -> rollout_progress.Wa
 
 def _stage(ctx: context.RequestContext, record: Record, index: int, state: State) -> stages.Stage:
     step, observed = record.steps[index], ctx.master.convergence
-    current = min(record.step, len(record.steps) - 1)
-    if state is State.DONE or index < current or (record.current is None and record.in_progress):
+    position = min(record.step, len(record.steps) - 1)
+    if state is State.DONE or index < position or (record.current is None and record.in_progress):
         stage_state = "done"
     else:
-        stage_state = state if index == current else "waiting"
+        stage_state = state if index == position else "waiting"
     servers = [server for server in step.servers if server in observed.asked]
     runs = record.state is not State.ABORTED
     released = [
@@ -208,8 +222,29 @@ def _is_updated(known: convergence.Convergence, record: Record, server: names.Se
     have been told to run the revision.
     """
     facts = known.facts[server]
-    has_started = facts.ack is not None and facts.ack.version >= record.version
+    has_started = facts.ack is not None and (
+        facts.ack.version >= record.version or record.is_in(facts.ack.version)
+    )
     return has_started or (bool(facts.links) and not known.defers(server))
+
+
+async def look_at_revision(
+    ctx: context.RequestContext, caller: context.Caller, request: base.WaitRollout
+) -> base.RolloutView:
+    """Return the response of `status.rollout`. For the active revision, add the progress of its own change."""
+    response = await status.rollout(ctx, caller, request)
+    entry = ctx.state.rollouts.get(ctx.state.rollout)
+    if entry is None or entry.id != response.id or not _may_differ_from_change(ctx, response.state):
+        return response
+    change, releases = await release_views.of_active_change(ctx, entry), await release_views.unfinished(ctx)
+    return msgspec.structs.replace(response, change=change, releases=releases)
+
+
+def _may_differ_from_change(ctx: context.RequestContext, state: str) -> bool:
+    """Return whether the `state` of all servers may say something else than that of the active revision's change."""
+    if state == convergence.RolloutState.RUNNING and not pending.exists(ctx):
+        return False
+    return state != convergence.RolloutState.CONVERGED or ctx.state.prepared is not None
 
 
 async def look_at_migration(

@@ -28,6 +28,10 @@ from coordinator.support import wording
 CANNOT_WAIT = "the change cannot wait for a maintenance window"
 
 
+class CannotWaitError(errors.RefusedError):
+    """The servers of a change could not safely restart at different times."""
+
+
 def promoted(ctx: context.RequestContext) -> tuple[names.ServerName, ...]:
     """Return the servers on which a standby has taken over as the active instance of its program."""
     states = ctx.component(failover.Board).instances
@@ -99,12 +103,13 @@ def awaited(ctx: context.RequestContext) -> str:
 def check(ctx: context.RequestContext, proposal: request.Proposal) -> None:
     """Reject a change with a maintenance window if its servers could not safely restart at different times."""
     if proposal.policy.window and (obstacle := next(_obstacles(ctx, proposal), "")):
-        raise refusal(
+        error = refusal(
             ctx,
             proposal.document.document,
             f"{CANNOT_WAIT}: {obstacle}",
             "apply the change with --now at a suitable time",
         )
+        raise CannotWaitError(error.message, hint=error.hint)
 
 
 def refusal(

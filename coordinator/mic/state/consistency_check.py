@@ -29,6 +29,7 @@ _VALUES: tuple[tuple[bytes, Callable[[bytes], object]], ...] = (
     (state_keys.DRAFTS, state_records.DRAFT.decode),
     (state_keys.PREPARATIONS, state_records.PREPARATIONS.decode),
     (state_keys.ROLLOUT, rollout_store.STORED.decode),
+    (state_keys.OWED_RELEASES, rollout_store.OWED.decode),
     (state_keys.TRIES, state_records.TRIED.decode),
     (state_keys.ACTIVE, state_records.HOLDER.decode),
     (state_keys.VOTES, failover_records.VOTE.decode),

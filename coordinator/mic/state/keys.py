@@ -35,6 +35,8 @@ ROLLOUT = b"/private/rollout"
 
 Release 0.2.0 does not read this key, so the rollout is also summarised under `MIGRATION`, `STAGED` and `TRIAL`.
 """
+OWED_RELEASES = b"/private/owed-releases/"
+"""The records of the releases that servers still owe after their rollout, by ID. Releases up to 0.5.0 ignore these keys."""
 MIGRATION = b"/private/migration"
 """The current or most recent migration. Release 0.1.0 ignores this key."""
 MIGRATION_DOCUMENTS = b"/private/migration-documents/"

@@ -46,6 +46,12 @@ class Rollout(msgspec.Struct, frozen=True, array_like=True):
     """
     is_step: bool = False
     """Whether the revision is an intermediate document of a migration."""
+    already_failing: tuple[names.RoleName, ...] = ()
+    """The roles that were failing when the revision was activated. The list may be truncated."""
+    implies_keep: bool | None = None
+    """Whether the system has run release 0.5.0, in which `auto_revert` alone makes replicas restart in turn. Each entry
+    inherits the value from the one before. It is None in the entries of older releases.
+    """
 
 
 class Draft(msgspec.Struct, frozen=True, array_like=True):

@@ -170,7 +170,7 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
     restarts: Mapping[names.ServerId, tuple[str, ...]] = {}
     """For each server, the replica set of every role that restarts there."""
     already_failing: tuple[names.RoleName, ...] = ()
-    """The roles that were failing before the rollout began, and that the revision does not change."""
+    """The roles that were failing before the change started on their server, and that have not recovered since."""
     skipped: tuple[names.ServerId, ...] = ()
     """Servers that an operator has told the rollout not to wait for."""
     released_offline: tuple[names.ServerId, ...] = ()
@@ -193,11 +193,17 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
     exempt: tuple[names.ServerId, ...] = ()
     """Servers that an operator has allowed to restart in their maintenance window even if that violates `--keep`."""
     first_revision: int = 0
-    """The revision with which the rollout began, if an urgent change has since given the rollout a new revision."""
+    """The revision with which the rollout began, if another change has since given the rollout a new revision."""
     activated_as: int = 0
-    """The revision that the rollout activated, if an urgent change has since replaced that revision."""
+    """The revision that the rollout activated, if another change has since replaced that revision."""
     last_replicas: tuple[names.ServerId, ...] = ()
     """The servers that do not wait for the offline replicas of their site, as the plan has announced."""
+    earlier_revisions: tuple[int, ...] = ()
+    """The prepared revisions that the rollout had before other changes passed it."""
+    owing: tuple[names.ServerName, ...] = ()
+    """In an owed release, the servers that have yet to start the release and stay healthy."""
+    is_replaced: bool = False
+    """In an owed release, whether later changes have overwritten all its values."""
 
     @property
     def in_progress(self) -> bool:
@@ -218,6 +224,18 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
     def first_version(self) -> names.Version:
         """The version with which the rollout began. It determines the order of the servers."""
         return names.Version(self.version.generation, self.first_revision or self.version.revision)
+
+    @property
+    def own_revision(self) -> int:
+        """The revision that differs from the one before it only by the rollout's change."""
+        return self.activated_as or self.version.revision
+
+    def is_in(self, version: names.Version) -> bool:
+        """Return whether a revision contains the rollout's change."""
+        own = names.Version(self.version.generation, self.own_revision)
+        if version.generation == own.generation and version.revision in self.earlier_revisions:
+            return True
+        return version >= own if self.activated else version == own
 
     @property
     def is_staged(self) -> bool:

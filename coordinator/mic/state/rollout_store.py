@@ -26,12 +26,19 @@ class Stored(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Latest(msgspec.Struct, frozen=True):
-    """Everything that the store holds about the most recent rollout."""
+    """Everything that the store holds about the most recent rollout, and about earlier ones that are unfinished."""
 
     record: rollout_record.Record | None = None
     documents: migrations.Documents | None = None
     """The original and the goal document of the migration in progress, or None if there is no migration."""
     summaries: rollout_summaries.Summaries = rollout_summaries.Summaries()
+    owed: tuple[rollout_record.Record, ...] = ()
+    """The releases that servers still owe after their rollout, oldest first; see `rollout.owed_releases`."""
+
+    @property
+    def unfinished(self) -> tuple[rollout_record.Record, ...]:
+        """The owed releases and the rollout in progress, oldest first."""
+        return self.owed if self.in_progress is None else (*self.owed, self.in_progress)
 
     @property
     def in_progress(self) -> rollout_record.Record | None:
@@ -50,10 +57,11 @@ class Latest(msgspec.Struct, frozen=True):
         """
         is_migrating = record.in_progress and record.migration is not None
         documents = (documents or self.documents) if is_migrating else None
-        return Latest(record, documents, rollout_summaries.updated(self.summaries, record))
+        return Latest(record, documents, rollout_summaries.updated(self.summaries, record), self.owed)
 
 
 STORED = msgspec.msgpack.Decoder(Stored)
+OWED = msgspec.msgpack.Decoder(rollout_record.Record)
 
 
 async def load(store: port.Store, target: objects.Target) -> Latest:
@@ -71,10 +79,18 @@ async def load(store: port.Store, target: objects.Target) -> Latest:
         record: rollout_record.Record | None = stored.record
     else:
         record = rollout_summaries.imported(summaries, target.active.digest)
+    owed = await _owed(store, target)
     if record is None or not record.in_progress:
-        return Latest(record, None, summaries)
+        return Latest(record, None, summaries, owed)
     documents = None if record.migration is None else await migrations.load(store, record.migration)
-    return Latest(record, documents, summaries).with_record(_reconciled(record, target))
+    return Latest(record, documents, summaries, owed).with_record(_reconciled(record, target))
+
+
+async def _owed(store: port.Store, target: objects.Target) -> tuple[rollout_record.Record, ...]:
+    """Load the owed releases. A recovery ends them as it ends a rollout, because its backup may be outdated."""
+    stored = (OWED.decode(item.value) for item in (await store.scan(keys.OWED_RELEASES)).items)
+    current = (record for record in stored if record.version.generation == target.generation)
+    return tuple(sorted(current, key=lambda record: record.own_revision))
 
 
 async def _read(store: port.Store, key: bytes, decoder: msgspec.msgpack.Decoder[_Value]) -> _Value | None:
@@ -102,8 +118,10 @@ def writes(before: Latest, after: Latest) -> tuple[commands.Operation, ...]:
     """Return the store operations that update the stored rollout record, summaries and migration documents from
     `before` to `after`.
     """
-    if after is before or after.record is None:
+    if after is before:
         return ()
+    if after.record is None or (after.record is before.record and after.summaries is before.summaries):
+        return _owed_writes(before, after)
     values = {
         keys.ROLLOUT: Stored(after.record, after.summaries.fingerprint),
         keys.STAGED: after.summaries.staged,
@@ -111,4 +129,14 @@ def writes(before: Latest, after: Latest) -> tuple[commands.Operation, ...]:
         keys.MIGRATION: after.summaries.migration,
     }
     puts = (commands.put(key, records.encode(value)) for key, value in values.items() if value is not None)
-    return (*puts, *migrations.writes(before.documents, after.documents))
+    return (*puts, *migrations.writes(before.documents, after.documents), *_owed_writes(before, after))
+
+
+def _owed_writes(before: Latest, after: Latest) -> tuple[commands.Operation, ...]:
+    if before.owed and not after.owed:  # this also removes what a recovery has left
+        return (commands.delete_prefix(keys.OWED_RELEASES),)
+    old, new = ({keys.OWED_RELEASES + one.id.encode(): one for one in part.owed} for part in (before, after))
+    return (
+        *(commands.delete(key) for key in old if key not in new),
+        *(commands.put(key, records.encode(record)) for key, record in new.items() if old.get(key) != record),
+    )

@@ -120,7 +120,7 @@ async def expanded(data: bytes) -> expansion.Expanded:
 
 async def _prepared(store: port.Store, content: mirror.Content, keyring: signing.Keyring) -> Prepared | None:
     pointer = None if content.target is None else content.target.content.prepared
-    if pointer is None:
+    if pointer is None or pointer.revision < content.version.revision:  # an earlier revision is an urgent fix
         return None
     raw, data = await store.get(keys.record(pointer.revision)), await body(store, pointer.digest)
     if raw is None or data is None:

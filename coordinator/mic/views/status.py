@@ -134,6 +134,7 @@ def _waiting_for_window(ctx: context.RequestContext) -> int:
         and facts.ack.code == messages.WINDOW_CLOSED
         for server, restart in pending.owing(ctx).items()
         if restart.conditions.period  # an operator may have ended the wait since the server last reported
+        and not ctx.master.convergence.expected.is_ahead(server)
     )
 
 

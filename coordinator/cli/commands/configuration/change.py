@@ -19,7 +19,7 @@ from coordinator.cli import (
     stages_wait,
 )
 from coordinator.cli.commands.configuration import in_steps, plan, prepared, review, rollout_options
-from coordinator.cli.output import findings, plan_text, printing, rollouts
+from coordinator.cli.output import findings, plan_text, printing, releases, rollouts
 from coordinator.client import api_client, waiting
 from coordinator.config.changes import removal_guard
 from coordinator.host import durations
@@ -226,6 +226,8 @@ class Change:
             scheduled = f"scheduled: revision {revision}; its rollout continues in the maintenance windows"
             incomplete = f"the rollout of revision {revision} is not complete"
             self._print(answer.body, b"null", scheduled if code is exits.Exit.OK else incomplete)
+            if waiter.sentence:
+                self._console.message(waiter.sentence)
             return code
         if applied.unchanged:  # the command has joined a rollout that began earlier
             self._began = min(self._began, clock.monotonic() - (clock.wall() - waiter.started))
@@ -314,6 +316,7 @@ class Change:
             for_window=_has_timeout(),
             leaves_waiting=self._leaves_waiting and not applied.unchanged,
             for_interrupted=not applied.unchanged,
+            for_change=not applied.unchanged,
         )
         waited = waiter.wait(self._choice.level, self._choice.timeout if timeout_s is None else timeout_s)
         line = (
@@ -322,21 +325,23 @@ class Change:
             else f"timed out before the coordinator reported the state of rollout {applied.rollout}"
         )
         self._print(answer.body, waited.body, before + line)
-        if waited.view and self._is_scheduled(waited.view):
-            servers = printing.count(waited.view.reachable - waited.view.ready, "server")
-            self._console.message(f"{servers} will restart later, as `tiercast status` shows")
-        elif waited.view and waited.exit is exits.Exit.OK and waited.view.state == "running":
-            others = printing.count(waited.view.left_waiting, "other server")
-            self._console.message(
-                f"the change is complete; {others} will restart later, as `tiercast status` shows"
-            )
-        elif waited.view and (ways_on := rollouts.ways_on(waited.view, self.undo)):
+        self._conclude(waited, applied.rollout)
+        return waited.exit
+
+    def _conclude(self, waited: rollout_wait.Waited, rollout: str) -> None:
+        """Print what to do next, and end with one sentence about the change unless all servers have converged."""
+        view = waited.view
+        if view and waited.exit is not exits.Exit.OK and (ways_on := rollouts.ways_on(view, self.undo)):
             self._console.message(f"  hint: {ways_on}")
         if waited.exit is exits.Exit.TIMED_OUT:
             self._console.message(
-                f"the rollout is still running; follow it with `tiercast status {applied.rollout} -w`"
+                f"the rollout is still running; follow it with `tiercast status {rollout} -w`"
             )
-        return waited.exit
+        if view and view.change:
+            self._console.message(releases.sentence(view.change, view.releases))
+        elif view and waited.exit is exits.Exit.OK and view.state == "running":  # an older coordinator
+            servers = printing.count(view.reachable - view.ready, "server")
+            self._console.message(f"{servers} will restart later, as `tiercast status` shows")
 
     def _is_scheduled(self, view: base.RolloutView) -> bool:
         return self._choice.level is rollout_wait.Level.SCHEDULED and waiting.is_scheduled(view)

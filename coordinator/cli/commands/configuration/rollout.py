@@ -17,6 +17,7 @@ from coordinator.cli.output import printing, trace_text
 from coordinator.cli.output import stages as stages_text
 from coordinator.client import api_client
 from coordinator.host import command_group, revision_number, yes_option
+from coordinator.support import wording
 
 WHICH = click.argument(
     "which", required=False, default="active", metavar="[REVISION]", shell_complete=completion.revisions
@@ -42,7 +43,7 @@ def rollout(context: click.Context) -> None:
 @options.system
 @printing.output("table", "json", "yaml")
 def show(form: str, *, any_kind: bool = False) -> int:
-    """Show the current rollout: its stages, and what it is waiting for."""
+    """Show the current rollout with its stages, and the sites of each unfinished release."""
     console = session.current()
     client = console.client()
     response = stages_wait.of_any_kind(client)
@@ -96,7 +97,7 @@ def _action_command(action: apitypes_stages.Action, text: str) -> click.Command:
         type=revision_number.Revision(),
         default=None,
         metavar="N",
-        help="Act only if revision N is the one being rolled out.",
+        help="Act only on the release of revision N.",
     )
     @_ANY_KIND
     @options.system
@@ -116,6 +117,8 @@ def _action_command(action: apitypes_stages.Action, text: str) -> click.Command:
         response = client.call(api_client.post(f"{stages_wait.PATH}/{action}", body, key))
         if on:
             console.message(f"{on} may now restart, even if that leaves its site without a replica")
+        if action == "pause":
+            _warn_about_offline_sites(console, response)
         _tell_forecast(console, response)
         return _print(console, response, form)
 
@@ -157,6 +160,15 @@ def preview_abort(console: session.Session, client: api_client.Client, revision:
             raise
 
 
+def _warn_about_offline_sites(console: session.Session, response: api_client.Answer) -> None:
+    releases = response.as_(apitypes_stages.StagesView).releases
+    paused = (one for one in releases if one.state == apitypes_stages.PAUSED)
+    if sites := wording.listing(sorted({site for one in paused for site in one.sites.offline})):
+        console.message(
+            f"warning: the pause has not reached these offline sites, which may start a release that they have already received: {sites}"
+        )
+
+
 def _tell_forecast(console: session.Session, response: api_client.Answer) -> None:
     predicted = response.as_(apitypes_stages.StagesView).forecast
     if predicted and (text := "\n".join(forecast_text.restart_lines(predicted))):
@@ -164,11 +176,11 @@ def _tell_forecast(console: session.Session, response: api_client.Answer) -> Non
 
 
 _ACTIONS: tuple[tuple[apitypes_stages.Action, str], ...] = (
-    ("pause", "Pause the rollout. Servers that already run the new revision keep it."),
-    ("resume", "Continue a paused rollout."),
-    ("retry", "Continue a rollout that stopped. The rollout gives failed servers one minute to recover."),
+    ("pause", "Pause every unfinished release. Servers that already run a release keep it."),
+    ("resume", "Continue the paused releases."),
+    ("retry", "Continue the releases that have stopped. Failed servers get one minute to recover."),
     ("skip", "Stop waiting for whatever currently delays the rollout."),
-    ("abort", "Undo the rollout, and restore the document that it started from."),
+    ("abort", "Undo one release, and keep the changes that have passed it."),
 )
 for _action, _text in _ACTIONS:
     rollout.add_command(_action_command(_action, _text))

@@ -45,6 +45,8 @@ def _check_active_document(world):
     shown = world.notes.get("revisions", {}).get(revision)
     if shown:
         releases.check_revert(world.records, int(shown["variables"]["version"]), KERNEL.now)
+    elif shown is not None:
+        releases.check_source(world.records, lambda: _shown_document(world, "active"))
 
 
 def _is_at_rest(records, since):

@@ -44,7 +44,10 @@ def undoing(records, role, setting, old, new):
     """Return the requests that can have brought an earlier value back."""
     # A role that an urgent change adds beside a staged release starts with a value that no request has given it.
     first = next((run.settings.get(setting) for run in records.runs if run.role == role), None)
-    if first != new and not any(value_in(request, role, setting) == new for request in records.accepted()):
+    # The abort of a release keeps a branch that was opened beside it, which then gets the earlier common value.
+    was_common = any(one.document["variables"].get(setting) == str(new) for one in records.accepted())
+    was_own = any(value_in(request, role, setting) == new for request in records.accepted())
+    if first != new and not (was_own or was_common):
         return []
     later = since(records, role, setting, old)
     was_staged = any(later[0].option(name) for name in ("stages", "by")) or later[0].kind == "prepare"

@@ -65,7 +65,7 @@ async def test_an_apply_is_the_next_revision_and_stands_in_the_store_as_in_memor
     served, _ = await world.open()
     code, answer = await world.apply(served, builders.document(), message="two sites")
     assert (code, answer["version"], answer["unchanged"]) == ("", [1, 2], False)
-    assert any("not enrolled yet: n1" in warning for warning in answer["warnings"])
+    assert any("not installed yet: n1" in warning for warning in answer["warnings"])
     stored = await state.load(world.store, mic_world.CLUSTER)
     assert stored is not None
     assert stored == served.ctx.state

@@ -84,3 +84,20 @@ async def test_a_step_of_a_replaced_migration_is_skipped(chain):
     assert (chain.record.state, chain.ctx.state.version.revision) == ("paused", 3)
     await chain.change(document("v3", hosts={"a2": 22}), 20, steps=-1, replace=True)
     assert await target_of(chain) == 2
+
+
+@pytest.mark.parametrize("options", [{"at_once": True}, {"urgent": True}, {"window": NIGHT}], ids=str)
+async def test_a_release_that_was_overwritten_before_any_server_ran_it_is_skipped(chain, options):
+    await chain.change(document("v2"), 10, window=NIGHT)
+    await chain.change(document(BROKEN), 10, **options)
+    assert await target_of(chain) == 2
+
+
+async def test_a_rollback_does_not_start_a_release_that_no_server_has_tried(chain):
+    await chain.change(document("v2"), 10, window=NIGHT)
+    await chain.change(document("v2", change=with_shops(b="typo")), 10, window=NIGHT)
+    assert (await chain.ask(Verb.ROLLBACK, base.Rollback()))[0] == ""
+    await chain.run(20)
+    assert chain.versions() == "v1 v1 v1 v1 v1 v1"
+    await chain.at_utc(21)
+    assert chain.versions() == "v2 v2 v2 v2 v1 v1"

@@ -160,7 +160,7 @@ async def test_a_change_follows_one_that_waits_for_the_window(chain):
     await chain.at_utc(13)
     assert chain.versions() == "v1 v1 v1 v1 v3 v3"
     outcomes, back = await chain.outcomes()
-    assert (outcomes[3], back) == ("superseded", 3)
+    assert (outcomes[3], back) == ("superseded", 2), "no server has ever run revision 3"
 
 
 @pytest.mark.parametrize("has_ended", [True, False])
@@ -184,6 +184,10 @@ async def test_a_failed_replica_keeps_the_other_one_from_restarting_until_it_is_
         await chain.steer("skip")  # the failed server
         await chain.run(80)
         assert chain.waiting == "keep"
+    else:
+        assert (await chain.view())["state"] == "stopped"
+        await chain.steer("retry")
+        await chain.run(80)
     assert (branch[1].ack.code, chain.record.in_progress) == (messages.REPLICAS_DOWN, not has_ended)
     assert (await chain.steer("skip", server="b2"))[0] == "conflict"
     if has_ended:

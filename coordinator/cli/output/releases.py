@@ -1,0 +1,90 @@
+"""Formats the unfinished releases, and the sentence with which `apply` ends."""
+
+from collections.abc import Iterator, Sequence
+
+from coordinator.apitypes import stages
+from coordinator.cli import session
+from coordinator.cli.output import printing
+from coordinator.support import wording
+
+HEAD = ("RELEASE", "STATE", "BY", "CHANGE", "RUNNING", "WAITING", "FAILED")
+SITES = 3  # that are named; more are counted
+MESSAGE_CHARACTERS = 40
+
+
+def table(console: session.Session, releases: Sequence[stages.Release]) -> list[str]:
+    """Format one row for each release, with the sites that run it, wait for it or have failed."""
+    rows = [
+        (
+            str(one.revision),
+            one.state,
+            one.author,
+            _subject(one),
+            wording.listing(one.sites.running, SITES),
+            wording.listing(_waiting(one.sites), SITES),
+            wording.listing(one.sites.failed, SITES),
+        )
+        for one in releases
+    ]
+    return printing.painted(console, printing.table(HEAD, rows), 1) if rows else []
+
+
+def _subject(release: stages.Release) -> str:
+    return release.message[:MESSAGE_CHARACTERS] or wording.listing(release.programs, 2)
+
+
+def _waiting(sites: stages.Sites) -> list[str]:
+    offline = frozenset(sites.offline)
+    return [
+        *(f"{site} (offline)" for site in sites.offline),
+        *(site for site in sites.waiting if site not in offline),
+    ]
+
+
+def halted(releases: Sequence[stages.Release], shown: str) -> Iterator[str]:
+    """Yield the cause and the next command for each halted release other than the one with the ID `shown`."""
+    for one in releases:
+        if one.id != shown and one.state != stages.RUNNING:
+            action, which = "resume" if one.state == stages.PAUSED else "retry", f"--revision {one.revision}"
+            yield (
+                f"revision {one.revision} is {one.state} ({one.reason}); continue it with "
+                f"`tiercast rollout {action} {which}`, or undo it with `tiercast rollout abort {which}`"
+            )
+
+
+def sentence(change: stages.Release, releases: Sequence[stages.Release]) -> str:
+    """Return a sentence such as `b002 runs this change; revision 3 (shop) still waits for 99 sites`."""
+    sites, parts = change.sites, []
+    if sites.failed:
+        parts.append(f"this change has failed at {_sites(sites.failed)}")
+    if sites.running:
+        parts.append(
+            f"{_sites(sites.running)} {'runs' if len(sites.running) == 1 else 'run'} {'it' if parts else 'this change'}"
+        )
+    if sites.waiting:
+        parts.append(f"{'it' if parts else 'this change'} waits for {_waiting_sites(sites)}")
+    if sites.not_installed:
+        parts.append(
+            f"{_sites(sites.not_installed)} {'is' if len(sites.not_installed) == 1 else 'are'} not installed yet"
+        )
+    others = (_of_other(one) for one in releases if one.id != change.id)
+    return "; ".join((*(parts or ["this change restarts no program"]), *filter(None, others)))
+
+
+def _of_other(release: stages.Release) -> str:
+    subject = f"revision {release.revision}" + (f" ({text})" if (text := _subject(release)) else "")
+    if release.sites.failed:
+        return f"{subject} has failed at {_sites(release.sites.failed)}"
+    if release.state != stages.RUNNING:
+        return f"{subject} is still {release.state}"
+    return f"{subject} still waits for {_waiting_sites(release.sites)}" if release.sites.waiting else ""
+
+
+def _waiting_sites(sites: stages.Sites) -> str:
+    if len(sites.waiting) <= SITES:
+        return ", ".join(_waiting(sites))
+    return _sites(sites.waiting) + (f" ({len(sites.offline)} offline)" if sites.offline else "")
+
+
+def _sites(sites: Sequence[str]) -> str:
+    return ", ".join(sites) if len(sites) <= SITES else wording.count(len(sites), "site")

@@ -1,0 +1,113 @@
+"""Finds the servers that owe an urgent fix behind a later release, so that they can get the fix alone.
+
+A server runs one whole revision. If it was offline during an urgent change, it would start that change only together
+with the later release, in its window. When the server reconnects, the target therefore offers it the fix's own revision,
+in the fields with which a staged rollout offers a revision to its canaries. That is not possible while a staged
+rollout, a prepared revision or a confirmation uses those fields.
+"""
+
+from collections.abc import Iterator, Mapping, Sequence
+
+from coordinator import limits, names
+from coordinator.apitypes import problems
+from coordinator.mic.request import context
+from coordinator.mic.restarts import outlook, pending
+from coordinator.mic.state import state as mic_state
+from coordinator.propagation.protocol import effective, objects, restarts
+
+PROBLEM = "urgent_fix"
+
+
+def postponed(ctx: context.RequestContext, state: mic_state.State) -> dict[names.ServerId, int]:
+    """Return the servers whose urgent fix would wait for a later change, each with the revision of the fix."""
+    assert state.content.target is not None
+    view, target, changes = ctx.master.convergence, state.content.target.content, pending.of(ctx, state)
+    fixing = set[str]().union(*(owed.servers for owed in changes if restarts.passes(owed.change.conditions)))
+    hold, result = objects.Hold() if target.window is None else target.window.hold, {}
+    for server, entry in view.asked.items() if fixing else ():
+        if entry.name not in fixing or view.facts[server].ack is None:
+            continue
+        runs = pending.runs(ctx, server)
+        wanted = max(target.active.revision, effective.running(target, server, entry.site).revision)
+        own = [
+            one.change
+            for one in changes
+            if entry.name in one.servers and restarts.applying(one.change, runs, wanted)
+        ]
+        is_halted = not hold.for_replicas and (hold.everyone or server in hold.servers)
+        if (fix := _fix(own, is_halted=is_halted)) and not _has_same_document(state, runs, fix):
+            result[server] = fix
+    return result
+
+
+def _fix(changes: Sequence[objects.Pending], *, is_halted: bool) -> int:
+    """Return the newest of a server's pending changes that would start immediately if the later ones did not exist."""
+    owed = restarts.combined(change.conditions for change in changes)
+    if owed is None or restarts.passes(owed) or not (owed.period or is_halted):
+        return 0
+    count = pending.urgent_count(changes)
+    return changes[count - 1].revision if count and not changes[count - 1].withdrawn else 0
+
+
+def _has_same_document(state: mic_state.State, one: int, other: int) -> bool:
+    records = state.records
+    return one in records and other in records and records[one].digest == records[other].digest
+
+
+def is_blocked(state: mic_state.State) -> bool:
+    """Return whether the target has no room for a fix."""
+    assert state.content.target is not None
+    return state.prepared is not None or state.content.target.content.unconfirmed is not None
+
+
+def offered(target: objects.Target) -> tuple[int, frozenset[names.ServerId]]:
+    """Return the revision of the fix that a target offers, or 0, and the servers that are to run it."""
+    if target.prepared is None or target.early is None or target.prepared.revision > target.active.revision:
+        return 0, frozenset()
+    return target.prepared.revision, frozenset(target.early.servers)
+
+
+def to_offer(ctx: context.RequestContext) -> tuple[int, frozenset[names.ServerId]]:
+    """Return what the target should offer now. The servers that have begun with a fix finish before the next fix."""
+    state, view = ctx.state, ctx.master.convergence
+    assert state.content.target is not None
+    if is_blocked(state):
+        return 0, frozenset()
+    due = {
+        server: revision
+        for server, revision in postponed(ctx, state).items()
+        if revision in state.records
+        and view.facts[server].links
+        and not view.keeps_newer(server)
+        and not outlook.frozen_until(ctx, objects.Conditions(), view.asked[server].site)
+    }
+    current, _ = offered(state.content.target.content)
+    revision = current if current in due.values() else max(due.values(), default=0)
+    servers = sorted(server for server in due if due[server] == revision)
+    return revision, frozenset(servers[: limits.EARLY_SERVERS])
+
+
+def undeliverable(ctx: context.RequestContext, state: mic_state.State) -> Mapping[names.SiteName, int]:
+    """Return the sites that cannot get their urgent fix alone, each with the revision of the fix."""
+    asked = ctx.master.convergence.asked
+    return {
+        asked[server].site: revision
+        for server, revision in postponed(ctx, state).items()
+        if is_blocked(state) or revision not in state.records
+    }
+
+
+def open_problems(ctx: context.RequestContext) -> Iterator[problems.OpenProblem]:
+    """Yield a problem for each site that cannot get its urgent fix alone."""
+    for site, revision in () if ctx.state.content.target is None else undeliverable(ctx, ctx.state).items():
+        yield problems.OpenProblem(
+            f"{PROBLEM}/{site}",
+            PROBLEM,
+            problems.WARNING,
+            f"site {site} still lacks the urgent revision {revision}",
+            "a later release delays the fix, which cannot be delivered alone until the rollout in progress has ended"
+            if revision in ctx.state.records
+            else "a later release delays the fix, whose own document is no longer stored",
+            "tiercast rollout",
+            site=site,
+        )

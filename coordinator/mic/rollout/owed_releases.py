@@ -1,0 +1,232 @@
+"""Keeps the controls of a release in force after its rollout has ended.
+
+A rollout ends without its offline servers, and a later change can take its place while servers wait for their windows.
+Its record then becomes an *owed release* (`rollout_store.Latest.owed`), which remains until the last server has started
+the release. Until then, an operator can pause or abort the release, and a failure halts or reverts it.
+"""
+
+from collections.abc import Iterable
+
+import msgspec
+
+from coordinator import limits, names
+from coordinator.config import expansion
+from coordinator.mic.request import context
+from coordinator.mic.restarts import pending
+from coordinator.mic.rollout import conditions, decide, faults, scopes
+from coordinator.mic.state import state as mic_state
+from coordinator.mic.state.rollout_record import Record, State
+from coordinator.propagation import convergence
+from coordinator.propagation.protocol import objects, restarts
+
+KEPT = 16  # a branch that stays offline for months must not keep a record of every release alive
+
+_Health = decide.Health
+
+
+def unstarted(view: convergence.Convergence, record: Record, listed: Iterable[str]) -> list[names.ServerId]:
+    """Return those of the `listed` servers that have not reported a revision with a release."""
+    wanted = frozenset(listed)
+    return [
+        server
+        for server, entry in view.asked.items()
+        if entry.name in wanted
+        and (ack := view.facts[server].ack) is not None
+        and not record.is_in(ack.version)
+    ]
+
+
+def from_rollout(view: convergence.Convergence, record: Record) -> Record | None:
+    """Return the owed release of a rollout that has just ended, or None if no server owes the release. `Watcher` later
+    drops the servers that the release does not affect.
+    """
+    if record.state is not State.DONE or not record.activated or record.migration is not None:
+        return None
+    everyone = (entry.name for entry in view.asked.values())
+    owing = {view.asked[server].name for server in unstarted(view, record, everyone)}
+    owing.update(
+        one.name for server, one in view.asked.items() if view.facts[server].sync is convergence.Sync.APPLYING
+    )
+    if not owing:
+        return None
+    return msgspec.structs.replace(
+        record,
+        state=State.RUNNING,
+        reason="",
+        step=len(record.steps) - 1,
+        owing=tuple(sorted(owing)),
+        restarts={},
+        released_offline=(),
+        exempt=(),
+    )
+
+
+def with_release(owed: tuple[Record, ...], record: Record) -> tuple[Record, ...]:
+    """Add a release to the list. If the list is full, the oldest release that nobody has halted makes way."""
+    running = [one for one in owed if one.state is State.RUNNING]
+    dropped = running[: max(0, len(owed) + 1 - KEPT)]
+    return (*(one for one in owed if one not in dropped), record)
+
+
+async def after_activation(ctx: context.RequestContext, state: mic_state.State) -> tuple[Record, ...]:
+    """Return the owed releases of `state`, noting which of them its active document has replaced."""
+    result = []
+    for record in state.latest_rollout.owed:
+        scope = await scopes.of_revision(ctx, record.own_revision)
+        is_replaced = scope is not None and scope.is_replaced(state.expanded)
+        result.append(msgspec.structs.replace(record, is_replaced=is_replaced))
+    return tuple(result)
+
+
+def _held(view: convergence.Convergence, state: mic_state.State) -> frozenset[names.ServerId]:
+    """Return the servers that owe a paused or stopped release. A paused release by site finishes the sites that it
+    has begun.
+    """
+    result: set[names.ServerId] = set()
+    for record in state.latest_rollout.owed:
+        if record.state is State.RUNNING or record.is_replaced:
+            continue
+        servers, begun = unstarted(view, record, record.owing), set[str]()
+        if record.policy.by_site and record.state is State.PAUSED:
+            acks = ((server, view.facts[server].ack) for server in record.servers if server in view.asked)
+            begun = {view.asked[one].site for one, ack in acks if ack and record.is_in(ack.version)}
+        result.update(
+            server
+            for server in servers
+            if view.asked[server].site not in begun and server not in record.exempt
+        )
+    return frozenset(result)
+
+
+def hold(ctx: context.RequestContext, state: mic_state.State) -> objects.Hold:
+    """Return the hold that the owed releases need, whatever the rollout in progress does."""
+    servers = _held(ctx.master.convergence, state)
+    if len(servers) > limits.EARLY_SERVERS:
+        return objects.Hold(everyone=True)
+    return objects.Hold(servers=tuple(sorted(servers)))
+
+
+def with_pending_changes(ctx: context.RequestContext, state: mic_state.State) -> objects.Window | None:
+    """Return the window settings of `state` with a pending change for each held server that has none. A server obeys
+    a hold only if its restart has conditions.
+    """
+    assert state.content.target is not None
+    view = ctx.master.convergence
+    free = [server for server in _held(view, state) if pending.restart_of(ctx, server, state) is None]
+    changes = pending.of(ctx, state)
+    added = frozenset(view.asked[one].name for one in free if pending.runs(ctx, one) < state.version.revision)
+    if not added:
+        return state.content.target.content.window
+    entry = pending.Owed(objects.Pending(state.version.revision, objects.Conditions()), added)
+    return conditions.with_changes(state, (*changes, entry))
+
+
+async def is_overwritten_untried(
+    ctx: context.RequestContext, record: Record, wanted: expansion.Expanded
+) -> bool:
+    """Return whether a document overwrites a value of an active release that no server has started."""
+    scope = await scopes.of_revision(ctx, record.own_revision) if record.activated and record.steps else None
+    if scope is None:
+        return False
+    started = started_servers(ctx.master.convergence, record)
+    return any(map(started.isdisjoint, scope.overwritten(wanted)))
+
+
+def started_servers(view: convergence.Convergence, record: Record) -> frozenset[names.ServerName]:
+    """Return the servers that have reported a revision with a release, whether or not the release affects them."""
+    acks = ((entry.name, view.facts[server].ack) for server, entry in view.asked.items())
+    return frozenset(name for name, ack in acks if ack is not None and record.is_in(ack.version))
+
+
+def continued(view: convergence.Convergence, record: Record, reason: str) -> Record:
+    """Return a halted release in the running state. The failures that have stopped it no longer count."""
+    waiting = sorted(view.asked[server].name for server in unstarted(view, record, record.owing))
+    owing = tuple(waiting) if record.state is State.STOPPED else record.owing
+    return msgspec.structs.replace(record, state=State.RUNNING, reason=reason, owing=owing)
+
+
+class Watcher:
+    """Judges the servers that start an owed release, and remembers since when each of them has been healthy."""
+
+    def __init__(self) -> None:
+        self._healthy_since: dict[tuple[str, names.ServerId], float] = {}
+
+    async def watch(
+        self, ctx: context.RequestContext, record: Record
+    ) -> tuple[Record | None, decide.Stop | decide.Revert | None]:
+        """Return the record without the servers that have finished, or None if the release has ended. Also return
+        what must happen because of a failure.
+        """
+        view, now = ctx.master.convergence, ctx.clock.monotonic()
+        attribution = await faults.of_rollout(ctx, record)
+        scope = attribution.scope
+        listed = frozenset(record.owing) if scope is None else scope.servers.intersection(record.owing)
+        waiting, watched, failures = [], [], {}
+        for server in (one for one, entry in view.asked.items() if entry.name in listed):
+            if not attribution.has_started(server):
+                waiting.append(server)
+            elif view.facts[server].links and server not in view.excused and server not in record.skipped:
+                verdict = attribution.verdict(server, now)
+                if not self._has_finished(record, server, verdict.health, now):
+                    watched.append(server)
+                if verdict.health is _Health.FAILED and await _answers_for(ctx, record, server, verdict):
+                    failures[server] = verdict
+        is_watching = bool(watched) and record.policy.auto_revert and record.state is State.RUNNING
+        # An abort of the rollout in progress can bring a replaced release back.
+        is_obsolete = record.is_replaced and ctx.state.latest_rollout.in_progress is None
+        if is_obsolete or not (waiting or is_watching):
+            self._healthy_since = {key: at for key, at in self._healthy_since.items() if key[0] != record.id}
+            return None, None
+        record = msgspec.structs.replace(
+            record,
+            owing=tuple(sorted(view.asked[server].name for server in (*waiting, *watched))),
+            already_failing=tuple(sorted(attribution.already_failing)),
+        )
+        if not failures or record.state is not State.RUNNING or record.is_replaced:
+            return record, None
+        return record, _reaction(ctx, record, scope, failures)
+
+    def _has_finished(
+        self, record: Record, server: names.ServerId, health: decide.Health, now: float
+    ) -> bool:
+        if health is not _Health.HEALTHY:
+            self._healthy_since.pop((record.id, server), None)
+            return health is _Health.STILL_FAILING
+        return now - self._healthy_since.setdefault((record.id, server), now) >= record.policy.healthy_s
+
+
+async def _answers_for(
+    ctx: context.RequestContext, record: Record, server: names.ServerId, verdict: faults.Verdict
+) -> bool:
+    """Return whether a failure counts against a release. It does not if a repair is on its way to the server, or if a
+    later release, which has its own controls, changes the failed roles too.
+    """
+    restart = pending.restart_of(ctx, server)
+    is_repairing = restart is not None and restarts.passes(restart.conditions)
+    if is_repairing or ctx.master.convergence.facts[server].sync is convergence.Sync.APPLYING:
+        return False
+    ack, roles = ctx.master.convergence.facts[server].ack, set(verdict.roles)
+    for later in ctx.state.latest_rollout.unfinished:
+        is_started = bool(later.steps) and ack is not None and later.is_in(ack.version)
+        if is_started and later.own_revision > record.own_revision:
+            scope = await scopes.of_revision(ctx, later.own_revision)
+            roles.difference_update(() if scope is None else scope.roles)
+    return bool(roles) or not verdict.roles
+
+
+def _reaction(
+    ctx: context.RequestContext,
+    record: Record,
+    scope: scopes.Scope | None,
+    failures: dict[names.ServerId, faults.Verdict],
+) -> decide.Stop | decide.Revert:
+    """Revert a release only if it alone explains a failure. If a later change has touched the role too, only stop it."""
+    view = ctx.master.convergence
+    server, verdict = next(iter(failures.items()))
+    entry = view.asked[server]
+    reason = f"{entry.name} ({entry.site}): failed, {verdict.reason or view.reason(server)}"
+    if scope is None or not record.policy.auto_revert:
+        return decide.Stop(reason)
+    if verdict.roles and all(scope.is_untouched(role, ctx.state.expanded) for role in verdict.roles):
+        return decide.Revert(reason)
+    return decide.Stop(reason)

@@ -1,0 +1,183 @@
+"""Describes each unfinished release, and the change that the active revision makes, by the sites that run it, wait for
+it or have failed.
+"""
+
+import collections
+from collections.abc import Iterator
+
+from coordinator import names
+from coordinator.apitypes import stages
+from coordinator.mic.request import context, health
+from coordinator.mic.restarts import outlook, pending
+from coordinator.mic.rollout import decide, faults, scopes
+from coordinator.mic.state import records
+from coordinator.mic.state.rollout_record import Record, State
+from coordinator.propagation import convergence
+from coordinator.propagation.protocol import messages, restarts
+
+PROGRAMS = 10  # that a release lists by name
+
+_Sync, _Health = convergence.Sync, decide.Health
+_FAILED = frozenset({_Health.FAILED, _Health.STILL_FAILING})
+_STARTING = "starting"
+"""A server whose result is still open, so that even a failure elsewhere is not the final outcome."""
+_WORST_FIRST = (stages.FAILED, stages.RUNNING, stages.PAUSED, stages.SCHEDULED, stages.FROZEN, stages.DONE)
+
+
+async def unfinished(ctx: context.RequestContext) -> tuple[stages.Release, ...]:
+    """Describe the releases that servers still owe, oldest first. A migration has its own view."""
+    latest = ctx.state.latest_rollout
+    described = [
+        await _of_record(ctx, one)
+        for one in latest.unfinished
+        if one.steps and not one.is_replaced and not one.migration
+    ]
+    current = None if latest.in_progress is None else latest.in_progress.id
+    return tuple(one for one in described if one.id == current or one.sites.waiting or one.sites.failed)
+
+
+async def _of_record(ctx: context.RequestContext, record: Record) -> stages.Release:
+    attribution = await faults.of_rollout(ctx, record)
+    return stages.Release(
+        id=record.id,
+        revision=record.first_version.revision,
+        author=record.author,
+        message=record.message,
+        programs=_programs(attribution.scope),
+        state=record.state,
+        sites=_sites(ctx, attribution),
+        reason="" if record.state is State.RUNNING else record.reason,
+        auto_revert=record.policy.auto_revert,
+    )
+
+
+def _programs(scope: scopes.Scope | None) -> tuple[str, ...]:
+    return () if scope is None else scope.programs[:PROGRAMS]
+
+
+def _sites(ctx: context.RequestContext, attribution: faults.Attribution) -> stages.Sites:
+    view, scope, now = ctx.master.convergence, attribution.scope, ctx.clock.monotonic()
+    found: dict[str, set[str]] = collections.defaultdict(set)
+    for server, entry in view.asked.items():
+        if scope is not None and entry.name not in scope.servers:
+            continue
+        if not attribution.has_started(server):
+            if not health.is_installed(ctx, server):
+                found["not_installed"].add(entry.site)
+                continue
+            found["waiting"].add(entry.site)
+            if not view.facts[server].links:
+                found["offline"].add(entry.site)
+        elif attribution.verdict(server, now).health in _FAILED:
+            found["failed"].add(entry.site)
+        else:
+            found["running"].add(entry.site)
+    found["waiting"] -= found["failed"]
+    found["offline"] &= found["waiting"]
+    found["running"] -= found["failed"] | found["waiting"]
+    found["not_installed"] -= found["running"] | found["failed"] | found["waiting"]
+    return stages.Sites(**{name: tuple(sorted(sites)) for name, sites in found.items()})
+
+
+async def of_active_change(ctx: context.RequestContext, entry: records.Rollout) -> stages.Release:
+    """Describe the change that the active revision makes, whatever the state of the programs that it leaves alone."""
+    scope, record = (
+        await scopes.of_revision(ctx, entry.version.revision),
+        ctx.state.records[entry.version.revision],
+    )
+    own = next(
+        (one for one in ctx.state.latest_rollout.unfinished if one.own_revision == record.revision), None
+    )
+    attribution = faults.Attribution(
+        ctx.master.convergence,
+        scope,
+        ctx.state.expanded,
+        lambda version: version >= entry.version or (own is not None and own.is_in(version)),
+        (*entry.already_failing, *(own.already_failing if own else ())),
+    )
+    states = {stages.DONE, *_states(ctx, attribution, entry)}
+    is_open = _STARTING in states or not ctx.settled
+    return stages.Release(
+        id=entry.id if own is None else own.id,
+        revision=record.revision,
+        author=record.author,
+        message=record.message,
+        programs=_programs(scope),
+        state=stages.RUNNING if is_open else min(states, key=_WORST_FIRST.index),
+        sites=_sites(ctx, attribution),
+    )
+
+
+def _states(
+    ctx: context.RequestContext, attribution: faults.Attribution, entry: records.Rollout
+) -> Iterator[str]:
+    """Yield the progress of each reachable server that the change has to wait for."""
+    view, scope, now = ctx.master.convergence, attribution.scope, ctx.clock.monotonic()
+    hurried = _hurried(ctx)
+    for server, place in view.asked.items():
+        facts, is_affected = view.facts[server], scope is None or place.name in scope.servers
+        if (
+            not facts.reachable
+            or view.keeps_newer(server)
+            or (view.expected.is_ahead(server) and not is_affected)
+        ):
+            continue
+        if facts.sync in {_Sync.APPLYING, _Sync.LEAVING}:
+            yield _STARTING
+        elif facts.sync not in {_Sync.CONVERGED, _Sync.FAILED, _Sync.HELD}:
+            yield stages.FAILED
+        elif not attribution.has_started(server):
+            wait = _wait(ctx, server)
+            if is_affected or (place.name in hurried and wait == stages.RUNNING):
+                yield wait
+        elif place.name in hurried and _has_new_failure(facts, entry):
+            yield stages.FAILED
+        elif is_affected:
+            result = attribution.verdict(server, now).health
+            yield (
+                stages.FAILED
+                if result in _FAILED
+                else stages.DONE
+                if result is _Health.HEALTHY
+                else stages.RUNNING
+            )
+
+
+def _hurried(ctx: context.RequestContext) -> set[names.ServerName]:
+    """Return the servers that start earlier changes together with the active revision, without a window. The active
+    revision answers for those changes too.
+    """
+    active, target = ctx.state.version.revision, ctx.state.content.target
+    result = set()
+    for server, listed in (
+        () if target is None else pending.by_server(target.content, ctx.state.document).items()
+    ):
+        changes = [change for change in listed if change.revision <= active]
+        owed = restarts.combined(change.conditions for change in changes)
+        if owed is not None and not owed.period and any(change.revision < active for change in changes):
+            result.add(server)
+    return result
+
+
+def _has_new_failure(facts: convergence.Facts, entry: records.Rollout) -> bool:
+    roles = () if facts.ack is None or facts.sync is not _Sync.FAILED else facts.ack.roles
+    return any(
+        one.outcome is not messages.Outcome.OK and one.role not in entry.already_failing for one in roles
+    )
+
+
+def _wait(ctx: context.RequestContext, server: names.ServerId) -> str:
+    """Return what keeps a connected server from starting the revision that it should run."""
+    ack, restart = ctx.master.convergence.facts[server].ack, pending.restart_of(ctx, server)
+    if ack is None or restart is None or restarts.awaited_revision(ack) != restart.revision:
+        return stages.RUNNING
+    if outlook.frozen_until(ctx, restart.conditions, ctx.master.convergence.asked[server].site):
+        return stages.FROZEN
+    if restart.conditions.period and ack.code == messages.WINDOW_CLOSED:
+        return stages.SCHEDULED
+    is_halted = any(one.state is not State.RUNNING for one in ctx.state.latest_rollout.unfinished)
+    return (
+        stages.PAUSED
+        if is_halted and restarts.wait_reason(ack) is restarts.Reason.ROLLOUT
+        else stages.RUNNING
+    )

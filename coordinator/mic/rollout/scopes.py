@@ -1,0 +1,171 @@
+"""Describes which programs a revision changes, and which programs depend on them.
+
+A scope is derived from the documents of a revision and of its parent, so the store holds nothing for it.
+"""
+
+import functools
+from collections.abc import Iterator, Mapping, Sequence
+
+from coordinator import names
+from coordinator.config import active_references, expansion, references, release_labels
+from coordinator.config.changes import diff
+from coordinator.mic.config import plan
+from coordinator.mic.request import context
+from coordinator.mic.request import rollout as history
+from coordinator.mic.state import state as mic_state
+
+_Value = tuple[str, str, int]
+"""A template or a role, the path of a value in it, and the position of an item if the value is a list."""
+_WHOLE = -1
+
+
+class Scope:
+    """The difference between a revision and its parent."""
+
+    def __init__(self, difference: diff.Difference) -> None:
+        self._difference = difference
+        self.servers = difference.affected_servers
+
+    @functools.cached_property
+    def roles(self) -> Mapping[names.RoleName, diff.RoleChange]:
+        return {change.role: change for change in self._difference.roles}
+
+    @functools.cached_property
+    def programs(self) -> tuple[str, ...]:
+        """The templates of the changed roles, and the names of the changed roles that have no template."""
+        return tuple(sorted({change.template or change.role for change in self._difference.roles}))
+
+    @functools.cached_property
+    def _changed_servers(self) -> Mapping[str, diff.ItemChange]:
+        return {item.name: item for item in self._difference.servers}
+
+    def causes(
+        self, role: names.RoleName, server: names.ServerName, expanded: expansion.Expanded
+    ) -> frozenset[names.ServerName]:
+        """Return the servers on which the start of the change can make a role of `server` fail."""
+        if role in self.roles or server in self._changed_servers:
+            return frozenset((server,))
+        changes = filter(None, map(self.roles.get, _requirements(expanded, role)))
+        return frozenset(change.new.server for change in changes if change.new is not None)
+
+    def is_untouched(self, role: names.RoleName, active: expansion.Expanded) -> bool:
+        """Return whether a role that the revision changes still has the parameters that the revision gave it."""
+        change, placed = self.roles.get(role), active.roles.get(role)
+        return (
+            change is None
+            or change.placed is None
+            or (placed is not None and placed.params == change.placed.params)
+        )
+
+    def is_replaced(self, active: expansion.Expanded) -> bool:
+        """Return whether a later document has none of the values that the revision has set."""
+        if any(_has_value(active, one, value) for value, changes in self._values.items() for one in changes):
+            return False
+        return not any(_keeps_server(active, item) for item in self._changed_servers.values())
+
+    def overwritten(self, active: expansion.Expanded) -> Iterator[frozenset[names.ServerName]]:
+        """For each value of the revision that no role has in a later document, yield the servers that were to get it."""
+        for value, changes in self._values.items():
+            if not any(_has_value(active, change, value) for change in changes):
+                yield frozenset(spot.server for one in changes for spot in (one.old, one.new) if spot)
+
+    @functools.cached_property
+    def _values(self) -> Mapping[_Value, Sequence[diff.RoleChange]]:
+        result: dict[_Value, list[diff.RoleChange]] = {}
+        for change in self._difference.roles:
+            paths = [(one.path, index) for one in change.changes for index in _positions(one)]
+            of_params = [path for path in paths if path[0].startswith("params.")]
+            for path, index in of_params or [("", _WHOLE)]:
+                result.setdefault((change.template or change.role, path, index), []).append(change)
+        return result
+
+
+def _positions(change: diff.Change) -> list[int]:
+    old, new = change.old, change.new
+    if isinstance(old, list | tuple) and isinstance(new, list | tuple) and len(old) == len(new):
+        return [index for index, items in enumerate(zip(old, new, strict=True)) if items[0] != items[1]]
+    return [_WHOLE]
+
+
+def _has_value(active: expansion.Expanded, change: diff.RoleChange, value: _Value) -> bool:
+    (_, path, index), placed = value, active.roles.get(change.role)
+    if change.placed is None or placed is None or not placed.running:
+        return change.placed is None and (placed is None or not placed.running)
+    if not path:
+        return _placement(placed) == _placement(change.placed)
+    wanted, actual = (_at({"params": one.params}, path) for one in (change.placed, placed))
+    if index != _WHOLE and isinstance(wanted, list | tuple) and isinstance(actual, list | tuple):
+        return wanted[index] == actual[index] if len(wanted) == len(actual) else wanted[index] in actual
+    return wanted == actual
+
+
+def _placement(placed: expansion.PlacedRole) -> tuple[object, ...]:
+    return placed.server, placed.address, placed.references
+
+
+def _at(value: object, path: str) -> object:
+    """Return the value at a dotted path, whose keys may contain dots themselves."""
+    if not isinstance(value, Mapping):
+        return None
+    if path in value:
+        return value[path]
+    inner = (_at(value[key], path[len(key) + 1 :]) for key in value if path.startswith(f"{key}."))
+    return next((found for found in inner if found is not None), None)
+
+
+def _keeps_server(active: expansion.Expanded, item: diff.ItemChange) -> bool:
+    version = release_labels.version(release_labels.current(active.document)) or None
+    if any(change.path == "tiercast" and change.new != version for change in item.changes):
+        return False
+    return (item.name in active.document.servers) != (item.action == "removed")
+
+
+def _requirements(expanded: expansion.Expanded, role: names.RoleName) -> set[names.RoleName]:
+    """Return a role and the roles that it needs, directly or through others: those that it refers to, starts after or
+    follows, and the other instances of their standby groups.
+    """
+    found, unread = {role}, [role]
+    while unread:
+        if (placed := expanded.roles.get(unread.pop())) is not None:
+            earlier = placed.params.get("start_after")
+            needed = {
+                *map(references.role_of, placed.references),
+                *map(names.RoleName, earlier if isinstance(earlier, list | tuple) else ()),
+                *([names.RoleName(placed.followed)] if placed.followed else ()),
+                *(instance.name for instance in active_references.instances(expanded, placed)),
+            }
+            unread += needed - found
+            found |= needed
+    return found
+
+
+class _Scopes(dict[tuple[str, str], Scope]):
+    """The scopes of the active revision and of the unfinished releases, by the digests of their two documents."""
+
+
+def remember(ctx: context.RequestContext, differences: Mapping[int, diff.Difference]) -> None:
+    """Keep the differences of newly committed revisions, and forget the scopes that are no longer needed."""
+    known, state = ctx.component(_Scopes), ctx.state
+    for revision, difference in differences.items():
+        known[_key(state, revision)] = Scope(difference)
+    needed = {state.version.revision, *(one.own_revision for one in state.latest_rollout.unfinished)}
+    for key in known.keys() - {_key(state, revision) for revision in needed & state.records.keys()}:
+        del known[key]
+
+
+def _key(state: mic_state.State, revision: int) -> tuple[str, str]:
+    return state.records[revision].parent, state.records[revision].digest
+
+
+async def of_revision(ctx: context.RequestContext, revision: int) -> Scope | None:
+    """Return the scope of a committed revision, or None if its document or that of its parent is not stored."""
+    state, known = ctx.state, ctx.component(_Scopes)
+    if revision not in state.records:
+        return None
+    if (scope := known.get(key := _key(state, revision))) is None:
+        before = await ctx.document(history.parent(ctx, revision))
+        after = None if before is None else await ctx.document(revision)
+        if before is None or after is None:
+            return None
+        scope = known[key] = Scope(await plan.beside(state, diff.difference, before, after, ctx.catalogue))
+    return scope

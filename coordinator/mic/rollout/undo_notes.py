@@ -1,0 +1,56 @@
+"""Says which changes an abort or a rollback undoes, and which later changes it keeps."""
+
+from collections.abc import Iterable
+
+import msgspec
+
+from coordinator.apitypes import forecast
+from coordinator.mic.request import context
+from coordinator.mic.request import rollout as history
+from coordinator.mic.state import state as mic_state
+from coordinator.mic.state.rollout_record import Record
+from coordinator.support import wording
+
+UNDO = "undo"
+MESSAGE_CHARACTERS = 60
+
+
+def of_abort(
+    ctx: context.RequestContext, predicted: forecast.Forecast, record: Record, after: mic_state.State
+) -> forecast.Forecast:
+    """Add the note for an abort that leads to the state `after`."""
+    if record.migration is not None:
+        return predicted
+    text = f"undoes {_described(record.first_version.revision, record.author, record.message)}"
+    later = _active_since(ctx, record.own_revision if record.activated else record.first_version.revision)
+    previous = ctx.state.records.get(record.previous.revision)
+    is_plain_return = record.activated and previous is not None and previous.digest == after.content.digest
+    if later:
+        text += f"; {'also undoes' if is_plain_return else 'keeps'} {_listing(ctx, later)}"
+    return _with_note(predicted, text)
+
+
+def of_rollback(
+    ctx: context.RequestContext, predicted: forecast.Forecast, restored: int
+) -> forecast.Forecast:
+    """Add the note for a rollback to the revision `restored`."""
+    later = _active_since(ctx, restored)
+    return _with_note(predicted, f"undoes {_listing(ctx, later)}") if later else predicted
+
+
+def _active_since(ctx: context.RequestContext, revision: int) -> list[int]:
+    later = (number for number in ctx.state.records if revision < number <= ctx.state.version.revision)
+    return sorted((number for number in later if not history.was_never_active(ctx, number)), reverse=True)
+
+
+def _listing(ctx: context.RequestContext, revisions: Iterable[int]) -> str:
+    records = (ctx.state.records[number] for number in revisions)
+    return wording.listing(_described(one.revision, one.author, one.message) for one in records)
+
+
+def _described(revision: int, author: str, message: str) -> str:
+    return f"revision {revision} by {author}" + (f" ({message[:MESSAGE_CHARACTERS]})" if message else "")
+
+
+def _with_note(predicted: forecast.Forecast, text: str) -> forecast.Forecast:
+    return msgspec.structs.replace(predicted, notes=(forecast.Note(UNDO, text), *predicted.notes))
