@@ -145,6 +145,8 @@ class Told(msgspec.Struct, frozen=True, array_like=True):
     """The instance's address in the running revision."""
     is_home: bool = False
     """Whether the running revision places the role on this server, rather than only its `standby_on` instance."""
+    declares_data: bool = True
+    """Whether the role's parameters say that the program keeps data. Releases before 0.6.0 assume that it does."""
 
     @property
     def is_synced(self) -> bool:

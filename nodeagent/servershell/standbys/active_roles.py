@@ -61,6 +61,7 @@ class Storage(msgspec.Struct, frozen=True):
     """Whether a folder that has contained data should still do so."""
     is_plain: bool = False
     """Whether the role runs without `standby`, in which case the program reports no state."""
+    declares_data: bool = True
 
 
 def storage(placed: expansion.PlacedRole | None, *, expects_files: bool) -> Storage:
@@ -75,7 +76,16 @@ def storage(placed: expansion.PlacedRole | None, *, expects_files: bool) -> Stor
         not params.get("synced"),
         expects_files,
         "standby" not in params,
+        _declares_data(params),
     )
+
+
+def _declares_data(params: expansion.Params) -> bool:
+    """Return whether a role is stateful, names its data directory, or has a standby that is a replica. A replica follows
+    the active instance until it is promoted.
+    """
+    is_replica = bool(params.get("promote")) and any("{active}" in one for one in params.get("standby") or ())
+    return bool(params.get("stateful") or params.get("data_directory")) or is_replica
 
 
 def homes(nodes: Iterable[node.Node]) -> tuple[Home, ...]:
@@ -227,7 +237,7 @@ def state(
     )
     told = replace(
         told, marker=data.marker(is_running=is_running), has_run=has_run, unchecked=kept.is_unchecked,
-        size_bytes=size_bytes,
+        size_bytes=size_bytes, declares_data=kept.declares_data,
     )  # fmt: skip
     # Some programs must find their data directory empty when they first start.
     is_early = bool(kept.data_directory) and told.starting and not (told.marker and told.marker.id)

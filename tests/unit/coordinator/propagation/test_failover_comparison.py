@@ -10,6 +10,8 @@ from coordinator.propagation.failover import comparison, coordinating, protectio
 from coordinator.propagation.failover.comparison import Verdict
 from coordinator.propagation.protocol import activity
 from nodeagent.roles import process_params
+from nodeagent.servershell.standbys import active_roles
+from tests.support import source_documents
 
 R1, R2 = standby.Instance("n1", "r1"), standby.Instance("n2", "r2")
 MARKER = standby.Marker("a", 3)
@@ -108,3 +110,23 @@ def test_a_server_that_responds_without_a_report_is_not_shown_as_offline():
     )
     voter = machine.participants[RECORD.name]
     assert [voter.view(now).unwritable for now in (1.0, 60.0)] == [{"n1"}, set()]
+
+
+@pytest.mark.parametrize(
+    ("params", "takes_over"),
+    [
+        ({}, True),
+        ({"standby": ["forward", "{active}"]}, True),
+        ({"standby": ["follow", "{active}"], "promote": ["promote"]}, False),
+        ({"stateful": True}, False),
+        ({"data_directory": "{state}"}, False),
+    ],
+)
+def test_the_size_of_files_holds_a_standby_back_only_if_the_role_declares_data(params, takes_over):
+    role = source_documents.roles()["b001-pg"]
+    storage = active_roles.storage(replace(role, params={"standby": ["wait"], **params}), expects_files=False)
+    told = replace(UNCHECKED, declares_data=storage.declares_data)
+    assert comparison.checked_standby(told, ACTIVE, is_listed=False).is_synced == takes_over
+    one = participant("n1", "n2", told)
+    one.observe(one.orders(0.0), (ACTIVE,), 0.0)
+    assert "much smaller" in protection.describe(RECORD, one.view(0.0), "north").reason
