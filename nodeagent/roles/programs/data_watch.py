@@ -22,6 +22,8 @@ SETTLED_S = 60.0
 """After this time, the kernel has written a file's modification time to the disk."""
 EMPTIED_S = 0.001
 """The setback of files that disappeared while the program was running."""
+_PRECISIONS_NS = (100, 10**3, 10**6, 10**7, 10**9, 2 * 10**9)
+"""The precisions to which tar, zip, scp and some file systems cut the time of a file that they copy."""
 
 
 class Note(msgspec.Struct, frozen=True):
@@ -80,11 +82,11 @@ class DataWatch:
             if status is not None:
                 newest_ns = max(newest_ns, status.st_mtime_ns)
                 is_touched = status.st_ctime_ns > note.modified_ns
-                if is_touched and is_data_only and newest_ns < expected_ns:
+                if is_touched and is_data_only and _lag_ns(newest_ns, expected_ns):
                     return math.inf
                 if not is_touched and note.boot_id != procfs.boot_id():
                     expected_ns = note.settled_ns
-        return max((expected_ns - newest_ns) / 1e9, EMPTIED_S if note.is_emptied else 0.0)
+        return max(_lag_ns(newest_ns, expected_ns) / 1e9, EMPTIED_S if note.is_emptied else 0.0)
 
     def _newest(self, data: instance_data.Data) -> Note:
         files = list(data_files.scan(data.folders))
@@ -105,3 +107,9 @@ class DataWatch:
         except OSError:
             with contextlib.suppress(OSError):
                 self._path.unlink()  # an outdated note could name a file that the program has deleted
+
+
+def _lag_ns(modified_ns: int, expected_ns: int) -> int:
+    """Return how much older a file is than expected. A time that has only lost precision is not older."""
+    is_cut = any(modified_ns == expected_ns - expected_ns % step for step in _PRECISIONS_NS)
+    return 0 if is_cut else max(expected_ns - modified_ns, 0)

@@ -455,6 +455,21 @@ def test_a_power_cut_may_undo_the_latest_write_but_copies_no_file(
     assert watch.setback_s(data, is_data_only=is_data_only) == expected_s
 
 
+@pytest.mark.parametrize(
+    ("copied_ns", "expected_s"),
+    [(1001_123456000, 0), (1001_000000000, 0), (1000_000000000, 0), (1001_100000000, math.inf)],
+    ids=["microseconds", "tar", "zip", "older file"],
+)
+def test_a_copy_that_cuts_the_times_of_files_is_not_an_old_image(apart, copied_ns, expected_s):
+    file, data = apart.node / "dump", instance_data.Data(apart.node, "")
+    file.write_text("sales")
+    os.utime(file, ns=(0, 1001_123456789))
+    watch = data_watch.DataWatch(apart.node, "redis1")
+    watch.accept(data)
+    os.utime(file, ns=(0, copied_ns))
+    assert watch.setback_s(data, is_data_only=True) == expected_s
+
+
 async def test_a_standby_with_older_files_loses_its_marker(apart: World) -> None:
     os.utime(run_with_data(apart), (1, 1))
     apart.decide(STANDBY)
