@@ -15,7 +15,7 @@ import msgspec
 from coordinator import errors
 from coordinator.host import settings
 from coordinator.support import wording
-from nodeagent.supervision import exits, shared_data
+from nodeagent.supervision import exits, shared_data, state_links
 
 _UNITS = ("B", "KiB", "MiB", "GiB", "TiB")
 
@@ -76,9 +76,22 @@ def table(layout: settings.Layout, present: frozenset[str]) -> str:
     leftovers = {role: path for role, path in kept(layout).items() if role not in present}
     if not leftovers:
         return "no removed role has left data on this server"
+    renamed = {identity: name for name, identity in _identities(layout).items() if name != identity}
     return "\n".join(
-        f"{role:<24}{describe(size_bytes(path)):>12}  {path}" for role, path in leftovers.items()
+        f"{renamed.get(role, role):<24}{describe(size_bytes(path)):>12}  {path}"
+        for role, path in leftovers.items()
     )
+
+
+def _identities(layout: settings.Layout) -> dict[str, str]:
+    """Return the state directory for each name under which it is known: its own, and that of its last role."""
+    folders = kept(layout)
+    last = {
+        name: identity
+        for identity, name in state_links.last_names(layout.state).items()
+        if identity in folders
+    }
+    return last | {identity: identity for identity in folders}
 
 
 def clean(layout: settings.Layout, role: str, present: frozenset[str], *, sure: bool) -> str:
@@ -87,16 +100,17 @@ def clean(layout: settings.Layout, role: str, present: frozenset[str], *, sure: 
     `present` names the roles that still run here, and `sure` skips the confirmation prompt. Raises `NotFoundError`
     if the role has no data, `InUseError` if the data is in use, and `click.Abort` if the user declines.
     """
-    folder = kept(layout).get(role)
-    if folder is None:
+    identity = _identities(layout).get(role, role)
+    folder = kept(layout).get(identity)
+    if folder is None and role not in present:
         hint = "run `tiercast server clean` to list the data of removed roles"
         raise errors.NotFoundError(f"this server has no data for a role named {role[:64]!r}", hint=hint)
-    if role in present:
+    if folder is None or identity in present:
         hint = "remove or disable the role in the document, and apply the document first"
         raise errors.InUseError(
             f"cannot delete the data of {role}, because the role still runs on this server", hint=hint
         )
-    shared = shared_data.borrowed(layout.state, role)
+    shared = shared_data.borrowed(layout.state, identity)
     if use := next(
         _other_uses(layout, folder, present, {link for links in shared.values() for link in links}), ""
     ):
@@ -108,11 +122,14 @@ def clean(layout: settings.Layout, role: str, present: frozenset[str], *, sure: 
     exception = f", except for {wording.listing(shared)}, which it shared with {users}" if shared else ""
     if not sure:
         click.confirm(f"permanently delete {folder} ({describe(size_bytes(folder))}){exception}?", abort=True)
-    shared_data.hand_over(layout.state, role, present)
+    shared_data.hand_over(layout.state, identity, present)
     size = describe(size_bytes(folder))
     shutil.rmtree(folder)
+    for link in state_links.leading_to(layout.state, identity):
+        link.unlink()
     # A new standby group takes this record as a sign that the role has data.
-    exits.place(str(layout.logs / f"{role}.log")).unlink(missing_ok=True)
+    for name in {identity, role}:
+        exits.place(str(layout.logs / f"{name}.log")).unlink(missing_ok=True)
     return f"removed {folder} ({size}){exception}"
 
 
@@ -122,7 +139,9 @@ def _other_uses(
     """Yield a message for each reference that a running role still has to `folder`. A reference is a parameter that
     mentions the folder, or a symbolic link into the folder. The links in `shared` are ignored.
     """
-    mention = re.compile(rf"(?:{re.escape(str(folder))}|\.\./{re.escape(folder.name)})(?![\w.-])")
+    paths = (folder, *state_links.leading_to(layout.state, folder.name))
+    spellings = "|".join(re.escape(text) for path in paths for text in (str(path), f"../{path.name}"))
+    mention = re.compile(rf"(?:{spellings})(?![\w.-])")
     for role in sorted(present):
         for parameters in layout.nodes.glob(f"*/last-good/{role}.json"):
             if mention.search(parameters.read_text(encoding="utf-8", errors="replace")):

@@ -31,6 +31,7 @@ from nodeagent.supervision import (
     secret_cache,
     server_time,
     spec,
+    state_links,
 )
 
 _LOG = logs.Log("node")
@@ -205,8 +206,7 @@ class Node:
         self._driver.act(self._follower.report(ack, self._clock.monotonic()))
 
     def _context(self, wanted: events.WantedRole, hooks: role_runner.Hooks) -> role.Context:
-        state = self._layout.state / wanted.identity
-        state.mkdir(mode=0o700, parents=True, exist_ok=True)
+        state = state_links.create_directory(self._layout.state, wanted.identity)
         log_path = str(self._layout.logs / f"{wanted.name}.log")
         is_unchanged = wanted.identity not in self._started and hooks.view().version == self._spec.version
         self._started.add(wanted.identity)

@@ -508,6 +508,7 @@ class ServerShell:
                 self._failover.notify()
                 self._secrets.notify()
                 self._follow_mode()
+                node_folder.note_names(self._layout.state, self._planned())
             case events.Decided() | requests.Asked():
                 self._tasks.start_soon(self._respond, output)
             case _:
@@ -585,6 +586,7 @@ class ServerShell:
             on_server = {placed.identity for other in planned.values() for placed in other.roles}
             sharing = [role for role in self._mode.sharing(node) if role in roles]
             directories = (self._directory(name), self._layout.state)
+            node_folder.note_names(self._layout.state, planned.values())
             await anyio.to_thread.run_sync(node_folder.prepare, *directories, roles, sharing, on_server)
 
     async def _spawn(self, wanted: events.SpawnNode, version: names.Version) -> None:

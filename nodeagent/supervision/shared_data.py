@@ -10,6 +10,8 @@ import os
 import pathlib
 from collections.abc import Collection
 
+from nodeagent.supervision import state_links
+
 
 def link_target(path: pathlib.Path) -> pathlib.Path | None:
     """Return the path that a symbolic link points to, without following a further link. Return None for other files."""
@@ -26,7 +28,8 @@ def borrowed(state: pathlib.Path, owner: str) -> dict[str, list[pathlib.Path]]:
     folder = (state / owner).resolve()
     links: dict[str, list[pathlib.Path]] = {}
     for path in sorted(state.glob("*/*")):
-        if path.parent.name != owner and link_target(path) == folder / path.name and path.exists():
+        is_link = path.parent.name != owner and link_target(path) == folder / path.name and path.exists()
+        if is_link and not state_links.identity_behind(path.parent):
             links.setdefault(path.name, []).append(path)
     return links
 

@@ -21,13 +21,22 @@ import os
 import pathlib
 import shutil
 import threading
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 
 import msgspec
 
+from coordinator.config import references, topology
 from coordinator.host import logs
 from coordinator.support import redaction
-from nodeagent.supervision import active_state, control_group, orphans, ready_marks, shared_data, spec
+from nodeagent.supervision import (
+    active_state,
+    control_group,
+    orphans,
+    ready_marks,
+    shared_data,
+    spec,
+    state_links,
+)
 
 OWN = (
     spec.FILE,
@@ -82,6 +91,12 @@ def prepare(
         for role in set(sharing).difference(_working_in(directory)):
             _link_state(directory, state, role)
             (directory / FILES / role).mkdir(mode=0o700, parents=True)
+
+
+def note_names(state: pathlib.Path, nodes: Iterable[topology.Node]) -> None:
+    """Let `state/<role>/` follow the renames of the programs in the planned worker processes."""
+    programs = (one for node in nodes for one in node.roles if one.type in references.PROGRAMS)
+    state_links.follow(state, {one.identity: one.name for one in programs})
 
 
 def _working_in(directory: pathlib.Path) -> list[str]:
