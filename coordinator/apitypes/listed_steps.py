@@ -27,12 +27,15 @@ def _step(step: steps.Step, step_count: int, *, full: bool) -> apitypes_steps.St
         if step.plan is None
         else excerpt.of_plan(step.plan, limits.PLAN_BYTES // step_count)
     )
+    waits_for = tuple(dict.fromkeys(server for gate in step.gates for server in gate.servers))[:NAMED]
+    needed = {server for gate in step.gates if gate.protects_data for server in gate.servers}
     return apitypes_steps.Step(
         text=rendering.text(step),
         waits=tuple(gate.text for gate in step.gates),
-        waits_for=tuple(dict.fromkeys(server for gate in step.gates for server in gate.servers))[:NAMED],
+        waits_for=waits_for,
         action="" if step.action is None else step.action.name,
         difference=rendered.text,
         final=step.final,
         plan=data,
+        needs=tuple(server for server in waits_for if server in needed),
     )

@@ -20,3 +20,5 @@ class Step(msgspec.Struct, frozen=True):
     """The changes that this step makes to the document of the previous step, as text."""
     final: str = ""
     """Why the step cannot be undone, or an empty string if it can."""
+    needs: tuple[str, ...] = ()
+    """The servers in `waits_for` that cannot be skipped, because data depends on them."""

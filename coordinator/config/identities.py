@@ -4,7 +4,8 @@ The *identity* of a program names its state directory, its job history and its i
 group has an identity too. An identity is the first name of the role or group, and is written into the parameters only
 once the name differs. Every revision therefore says which data each role uses, and a server needs no history.
 
-A rename is recognised only if it is certain. `changes.data_sets` rejects the doubtful cases.
+A role inherits an identity only if the document states it, if the role's name had that identity before, if its site is
+renamed, or if nothing but its name changes. Whatever else could be a rename is returned as a `Doubt`.
 """
 
 import collections
@@ -15,15 +16,61 @@ from collections.abc import Collection, Container, Iterable, Iterator, Mapping
 import msgspec
 
 from coordinator import names
-from coordinator.config import document_pair, expansion, model, references, secret_references, topology
+from coordinator.config import (
+    artifact_references,
+    document_pair,
+    expansion,
+    model,
+    references,
+    secret_references,
+    topology,
+)
 
 _Role = expansion.PlacedRole
 _Sites = Mapping[names.SiteName, names.SiteName]
-_NOT_COMPARED = frozenset((
-    expansion.IDENTITY, expansion.GROUP_IDENTITY, secret_references.PARAMETER, "artifacts", "stateful",
-    "standby", "synced", "promote", "position", "standby_on", "lease", "voters",
+_Identities = Mapping[names.RoleName, names.RoleName]
+_INCIDENTAL = frozenset((
+    "artifacts", "stateful", "standby", "synced", "promote", "position", "standby_on", "lease", "voters",
 ))  # fmt: skip
-"""The parameters that do not tell one program from another, or that the coordinator completes later."""
+"""Roles that differ only in these parameters may or may not be the same program."""
+
+
+class Rename(msgspec.Struct, frozen=True):
+    """A rename that the document does not state."""
+
+    kind: str
+    """`role` or `site`."""
+    old: str
+    new: str
+    line: str
+    """The line of the document that would state the rename."""
+
+
+class Doubt(msgspec.Struct, frozen=True):
+    """A change that can be read in several ways."""
+
+    message: str
+    readings: tuple[str, ...]
+    """For each reading, how the document can state it."""
+    forbids: bool = True
+    """Whether the change is rejected. Otherwise, the plan warns."""
+
+
+class History(msgspec.Struct, frozen=True):
+    """The identities that the names of roles have had in the stored revisions."""
+
+    last: _Identities = {}
+    """The last identity of each added role that has existed before."""
+    earlier: Mapping[names.RoleName, Collection[names.RoleName]] = {}
+    """All identities that were ever written into the parameters of each role."""
+
+
+class Resolved(msgspec.Struct, frozen=True):
+    """A new document with its identities."""
+
+    document: model.Document
+    renames: tuple[Rename, ...] = ()
+    doubts: tuple[Doubt, ...] = ()
 
 
 def is_stateful(placed: _Role) -> bool:
@@ -39,28 +86,33 @@ def carried_over(
     older: Collection[names.ServerName] = (),
     returning: Mapping[names.RoleName, names.RoleName] | None = None,
 ) -> model.Document:
-    """Return the new document with the identities of the old one.
+    """Return only the document of `resolve`. `returning` has the last identities of roles that were removed earlier."""
+    return resolve(old, new, older, History(returning or {})).document
 
-    The servers in `older` do not know identities, so they get one only where data depends on it. `returning` has the
-    last identities of roles that were removed earlier.
+
+def resolve(
+    old: expansion.Expanded, new: expansion.Expanded, older: Collection[names.ServerName], history: History
+) -> Resolved:
+    """Give a new document the identities of the old one. The servers in `older` do not know identities, so they get one
+    only where data depends on it.
     """
     if not set(older).isdisjoint(document_pair.servers_of_mic(old)):
         older = new.document.servers.keys()
-    chosen = _role_identities(old, new, older, returning or {})
+    matching = _Matching(old, new, older, history)
+    chosen = matching.identities()
     params: dict[names.RoleName, dict[str, str]] = collections.defaultdict(dict)
     for name, identity in chosen.items():
         if identity != new.roles[name].identity:
             params[name][expansion.IDENTITY] = identity
     for name, group in _group_identities(old, new, chosen, older):
         params[name][expansion.GROUP_IDENTITY] = group
-    if not params:
-        return new.document
     roles = new.document.roles
     changed = {
         name: msgspec.structs.replace(roles[name], params={**roles[name].params, **added})
         for name, added in params.items()
     }
-    return msgspec.structs.replace(new.document, roles={**roles, **changed})
+    document = msgspec.structs.replace(new.document, roles={**roles, **changed}) if changed else new.document
+    return Resolved(document, matching.renames(), tuple(matching.doubts))
 
 
 def renamed_sites(old: expansion.Expanded, new: expansion.Expanded) -> _Sites:
@@ -108,68 +160,142 @@ def _programs(roles: Iterable[_Role]) -> list[_Role]:
     return [one for one in roles if one.type in references.PROGRAMS]
 
 
-def _role_identities(
-    old: expansion.Expanded,
-    new: expansion.Expanded,
-    older: Container[names.ServerName],
-    returning: Mapping[names.RoleName, names.RoleName],
-) -> dict[names.RoleName, names.RoleName]:
-    """Return the identity of each program, or nothing if every identity equals the name of its role."""
-    has_any = any(expansion.has_parameter(one, expansion.IDENTITY) for one in (old, new))
-    if not has_any and not returning and old.roles.keys() <= new.roles.keys():
-        return {}
-    chosen, added = dict[names.RoleName, names.RoleName](), list[_Role]()
-    for placed in _programs(new.roles.values()):
-        if expansion.IDENTITY in placed.params:
-            chosen[placed.name] = placed.identity
-        elif placed.name in old.roles:
-            chosen[placed.name] = old.roles[placed.name].identity
-        else:
-            added.append(placed)
-    used = set(chosen.values())
-    gone = [one for one in _programs(old.roles.values()) if one.identity not in used]
-    for before, placed in _renames(gone, added, renamed_sites(old, new)):
-        if is_stateful(before) or placed.server not in older:
-            chosen[placed.name] = before.identity
-    used = set(chosen.values())
-    for placed in added:
-        if placed.name not in chosen:
-            last = returning.get(placed.name, placed.name)
-            chosen[placed.name] = names.RoleName(_unused(placed.name if last in used else last, used))
-            used.add(chosen[placed.name])
-    return chosen
-
-
-def _renames(gone: list[_Role], added: list[_Role], sites: _Sites) -> Iterator[tuple[_Role, _Role]]:
-    """Pair the roles that have lost their names with the roles that have new ones. Every program has a state
+class _Matching:
+    """Finds the role of the old document whose data each program of the new one continues. Every program has a state
     directory, so a program need not be declared stateful to keep it.
     """
-    unpaired = {one.name: one for one in added}
-    remaining = []
-    for before in gone:
-        candidates = (before.identity, *sorted(respellings(before.name, before, before, sites)))
-        name = next((one for one in candidates if one in unpaired), None)
-        if name is not None and unpaired[names.RoleName(name)].type == before.type:
-            yield before, unpaired.pop(names.RoleName(name))
-        else:
-            remaining.append(before)
-    alike: dict[object, tuple[list[_Role], list[_Role]]] = collections.defaultdict(lambda: ([], []))
-    servers = {one.server for one in remaining}
-    for side, roles in enumerate((remaining, unpaired.values())):
-        for placed in roles:
-            if placed.server in servers:
-                alike[placed.server, placed.type, _settings(placed)][side].append(placed)
-    for olds, news in alike.values():
-        if len(olds) == len(news) == 1:
-            yield olds[0], news[0]
+
+    def __init__(
+        self,
+        old: expansion.Expanded,
+        new: expansion.Expanded,
+        older: Container[names.ServerName],
+        history: History,
+    ) -> None:
+        self.doubts: list[Doubt] = []
+        self._old, self._new, self._older, self._history = old, new, older, history
+        self._chosen: dict[names.RoleName, names.RoleName] = {}
+        self._inferred: list[tuple[_Role, _Role]] = []
+
+    def identities(self) -> dict[names.RoleName, names.RoleName]:
+        """Return the identity of each program, or nothing if every identity equals the name of its role."""
+        old, new, chosen, last = self._old, self._new, self._chosen, self._history.last
+        has_any = any(expansion.has_parameter(one, expansion.IDENTITY) for one in (old, new))
+        if not has_any and not last and old.roles.keys() <= new.roles.keys():
+            return {}
+        added, kept = dict[names.RoleName, _Role](), list[_Role]()
+        for placed in _programs(new.roles.values()):
+            if expansion.IDENTITY in placed.params:
+                chosen[placed.name] = placed.identity
+            elif placed.name in old.roles:
+                chosen[placed.name] = old.roles[placed.name].identity
+                kept.append(placed)
+            else:
+                added[placed.name] = placed
+        used = set(chosen.values())
+        gone = {one.identity: one for one in _programs(old.roles.values()) if one.identity not in used}
+        for placed in kept if gone else ():
+            self._check_reused_name(placed, gone)
+        self._match_names(gone, added)
+        self._match_settings(gone.values(), added.values(), used | set(chosen.values()))
+        used = set(chosen.values())
+        for name in sorted(added.keys() - chosen.keys()):
+            identity = last.get(name, name)
+            chosen[name] = names.RoleName(_unused(name if identity in used else identity, used))
+            used.add(chosen[name])
+        return chosen
+
+    def renames(self) -> tuple[Rename, ...]:
+        """Return the renames that rest on equal settings. Roles of one site template share their line."""
+        patterns = [_word(old.site or "").sub("{site}", old.identity) for old, _new in self._inferred]
+        counts = collections.Counter(patterns)
+        return tuple(
+            Rename("role", old.name, new.name, _line(pattern if counts[pattern] > 1 else old.identity))
+            for (old, new), pattern in zip(self._inferred, patterns, strict=True)
+        )
+
+    def _inherit(self, old: _Role, new: _Role) -> bool:
+        is_possible = is_stateful(old) or new.server not in self._older
+        if is_possible:
+            self._chosen[new.name] = old.identity
+        return is_possible
+
+    def _check_reused_name(self, placed: _Role, gone: Mapping[names.RoleName, _Role]) -> None:
+        """An earlier file may list a role under a name that another role has taken since."""
+        for identity in sorted({placed.name, *self._history.earlier.get(placed.name, ())}):
+            other = gone.get(identity)
+            if other is not None and other.name != placed.name and other.server == placed.server:
+                self._doubt(placed, [other], self._chosen[placed.name], "once had the name")
+
+    def _match_names(self, gone: dict[names.RoleName, _Role], added: dict[names.RoleName, _Role]) -> None:
+        """Pair the roles whose names show that they belong together, and remove them from both arguments."""
+        sites = renamed_sites(self._old, self._new)
+        returning = {identity: name for name, identity in self._history.last.items()}
+        for old in list(gone.values()):
+            candidates = (
+                old.identity,
+                *sorted(respellings(old.name, old, old, sites)),
+                returning.get(old.identity),
+            )
+            new = next((added[names.RoleName(one)] for one in candidates if one and one in added), None)
+            if new is not None and new.type == old.type:
+                del gone[old.identity]
+                if self._inherit(old, new):
+                    del added[new.name]
+
+    def _match_settings(self, gone: Collection[_Role], added: Iterable[_Role], used: Container[str]) -> None:
+        """Pair the roles that differ only in their names."""
+        alike: dict[object, tuple[list[_Role], list[_Role]]] = collections.defaultdict(lambda: ([], []))
+        servers = {one.server for one in gone}
+        for side, roles in enumerate((gone, added)):
+            for placed in (one for one in roles if one.server in servers):
+                alike[placed.server, placed.type, _settings(placed, _INCIDENTAL)][side].append(placed)
+        for olds, news in alike.values():
+            equal = {new.name: [old for old in olds if _settings(old) == _settings(new)] for new in news}
+            counts = collections.Counter(old.name for some in equal.values() for old in some)
+            unpaired = []
+            for new in news:
+                same, last = equal[new.name], self._history.last.get(new.name)
+                has_own_data = last is not None and last not in used
+                if len(same) != 1 or counts[same[0].name] > 1 or has_own_data:
+                    unpaired.append((new, last if last and has_own_data else _unused(new.name, used)))
+                elif self._inherit(same[0], new):
+                    self._inferred.append((same[0], new))
+            taken = {self._chosen.get(new.name) for new in news}
+            for new, own in unpaired:
+                if others := [old for old in olds if old.identity not in taken]:
+                    self._doubt(new, others, own, "may have been renamed to")
+
+    def _doubt(self, placed: _Role, others: list[_Role], own: str, relation: str) -> None:
+        removed = " or ".join(one.name for one in others)
+        readings = (
+            *(
+                f"to give {placed.name} the data of {one.name}, add `{_line(one.identity)}` to its params"
+                for one in others
+            ),
+            f"to let {placed.name} use state/{own}/, add `{_line(own)}`",
+        )
+        message = f"the removed role {removed} on {placed.server} {relation} {placed.name}"
+        self.doubts.append(Doubt(message, readings, forbids=any(map(is_stateful, others))))
 
 
-def _settings(placed: _Role) -> bytes:
-    """Encode the parameters that a plain rename leaves unchanged."""
-    params = {name: value for name, value in placed.params.items() if name not in _NOT_COMPARED}
-    word = _word(placed.name)
-    secrets = {key: word.sub("", name) for key, name, _pin in secret_references.entries(placed.params)}
-    return msgspec.json.encode((params, secrets), order="sorted")
+def _line(identity: str) -> str:
+    return f'{expansion.IDENTITY}: "{identity}"' if "{" in identity else f"{expansion.IDENTITY}: {identity}"
+
+
+def _settings(placed: _Role, ignored: Collection[str] = ()) -> bytes:
+    """Encode the parameters that a plain rename leaves unchanged, without what the coordinator adds to them."""
+    params, word = dict(placed.params), _word(placed.name)
+    params[secret_references.PARAMETER] = {
+        key: word.sub("", name) for key, name, _pin in secret_references.entries(placed.params)
+    }
+    if isinstance(artifacts := params.get("artifacts"), Mapping):
+        params["artifacts"] = {
+            key: str(text).partition(artifact_references.PINNED)[0] for key, text in artifacts.items()
+        }
+    for name in (expansion.IDENTITY, expansion.GROUP_IDENTITY, *ignored):
+        params.pop(name, None)
+    return msgspec.json.encode(params, order="sorted")
 
 
 def _unused(name: str, used: Container[str]) -> str:

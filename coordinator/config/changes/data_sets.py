@@ -4,6 +4,8 @@ A *data set* is the data of a standby set, or of a stateful role without standby
 set continues in the new document through the instances that keep their server and their identity. It must not be
 combined with another set, be split, or be replaced by instances that never had its data.
 
+A change is rejected only for what the documents declare. Weaker evidence, such as an equal port, gives a warning.
+
 Which copy is current can change until a server starts the revision, so the server checks that itself; see
 `failover.departures`.
 """
@@ -14,7 +16,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 
 import msgspec
 
-from coordinator import features, names
+from coordinator import features, names, role
 from coordinator.config import (
     active_references,
     document_pair,
@@ -35,6 +37,7 @@ _Obstacle = change_rules.Obstacle
 RULES = frozenset({"D14", "D15"})
 _DIRECTORIES = ("data_directory", "directory")
 _PATH = re.compile(r"(?:\{state\}|(?<![\w:/}]))/[\w./{}-]*")
+_NOT_DATA = (".log", ".pid", ".sock", ".lock")
 
 
 class _Copies(msgspec.Struct, frozen=True):
@@ -57,7 +60,7 @@ def obstacles(
     old, new = _copies(pair.old), _copies(pair.new)
     yield from _shared_identities(pair.new)
     yield from _combined(old, new)
-    fresh = [members for members in new.sets.values() if not any(_key(one) in old.roles for one in members)]
+    fresh = _fresh(old, new)
     for members in old.sets.values():
         if changed.isdisjoint(one.name for one in members) or not _has_data(pair, members[0]):
             continue
@@ -74,13 +77,31 @@ def obstacles(
                 yield from _renamed(pair, before, after, older)
 
 
+def between(
+    old: expansion.Expanded, new: expansion.Expanded, catalogue: role.Catalogue
+) -> Iterator[_Obstacle]:
+    """Yield what endangers data in a change, as far as the two documents show it."""
+    return obstacles(_pair(old, new, catalogue))
+
+
+def started(old: expansion.Expanded, new: expansion.Expanded) -> list[list[_Role]]:
+    """Return the data sets of stateful programs that a change starts, each as the list of its instances."""
+    changed = model.differing(old.roles, new.roles) & new.roles.keys()
+    roles = (new.roles[name] for name in changed if name not in old.roles or not old.roles[name].running)
+    if not any(map(identities.is_stateful, roles)):
+        return []
+    return [one for one in _fresh(_copies(old), _copies(new)) if identities.is_stateful(one[0])]
+
+
+def with_instances(expanded: expansion.Expanded) -> Mapping[standby.Instance, frozenset[standby.Instance]]:
+    """Return all instances of the data set to which each running program belongs."""
+    sets = (frozenset(map(_key, members)) for members in _copies(expanded).sets.values())
+    return {instance: instances for instances in sets for instance in instances}
+
+
 def risk_on(server: names.ServerName, old: expansion.Expanded, new: expansion.Expanded) -> str:
     """Return what endangers the data on one server in a change that the coordinator has not planned, or an empty string."""
-    places = topology.places(old.document), topology.places(new.document)
-    pair = document_pair.Pair(
-        old, new, *places, identities.renamed_sites(old, new), {}, frozenset(), None, {}, {}
-    )
-    sets = _copies(old).sets
+    pair, sets = _pair(old, new, {}), _copies(old).sets
     found = [
         (one.rule, one.message) for one in obstacles(pair) if one.forbids and server in (one.concerns or ())
     ]
@@ -135,10 +156,24 @@ def incomplete_groups(old: model.Document, new: model.Document, goal: model.Docu
     return [
         _title(members)
         for members in final.sets.values()
-        for started in [[_key(one) for one in members if _key(one) in after.roles]]
-        if len({_set_of(after.roles[one]) for one in started}) > 1
-        and any(one not in before.roles for one in started)
+        for running in [[_key(one) for one in members if _key(one) in after.roles]]
+        if len({_set_of(after.roles[one]) for one in running}) > 1
+        and any(one not in before.roles for one in running)
     ]
+
+
+def _pair(old: expansion.Expanded, new: expansion.Expanded, catalogue: role.Catalogue) -> document_pair.Pair:
+    places, renamed = (
+        (topology.places(one.document) for one in (old, new)),
+        identities.renamed_sites(old, new),
+    )
+    return document_pair.Pair(
+        old, new, next(places), next(places), renamed, catalogue, frozenset(), None, {}, {}
+    )
+
+
+def _fresh(old: _Copies, new: _Copies) -> list[list[_Role]]:
+    return [members for members in new.sets.values() if not any(_key(one) in old.roles for one in members)]
 
 
 def _copies(expanded: expansion.Expanded) -> _Copies:
@@ -235,41 +270,80 @@ def _replaced(
             ):  # the others break rule D4
                 before = known[placed.identity]
                 message = f"{before.name} would be renamed to {placed.name} and move from {before.server} to {placed.server} without its data"
-                steps = (
+                steps: change_rules.Steps = (
                     f"keep the role on {before.server} while you rename it, and apply",
                     "then apply this document",
                 )
                 yield _Obstacle("D15", before.name, message, steps, concerns=_servers((before, placed)))
             continue
         is_stated = all(one.params.get(expansion.IDENTITY) == one.name for one in successors)
-        if not is_stated and any(_takes_place(pair, before, one) for before in members for one in successors):
-            staying = [one for one in members if one.server in pair.new_places]
-            yield _Obstacle(
-                "D15",
-                _title(members),
-                f"{_listed(successors)} would start without the data of {_listed(members)}",
-                _how_to_state(pair, lost, successors),
-                concerns=_servers((*staying, *successors)),
-            )
+        pairs = [(old, new) for old in members for new in successors if _resembles(pair, old, new)]
+        if is_stated or not pairs:
+            continue
+        staying = [one for one in members if one.server in pair.new_places]
+        message = f"{_listed(successors)} would start without the data of {_listed(members)}"
+        steps, forbids = _how_to_state(pair, lost, successors), any(_takes_place(pair, *one) for one in pairs)
+        yield _Obstacle(
+            "D15",
+            _title(members),
+            message if forbids else f"{message}; {steps[0]}",
+            steps,
+            forbids=forbids,
+            concerns=_servers((*staying, *successors)),
+        )
+        if forbids:
             return
 
 
-def _takes_place(pair: document_pair.Pair, old: _Role, new: _Role) -> bool:
-    """Return whether a new role runs the same kind of program as a removed role, for the same site."""
+def _resembles(pair: document_pair.Pair, old: _Role, new: _Role) -> bool:
+    """Return whether anything suggests that a new role is meant to continue the work of a removed role."""
     if old.type != new.type:
         return False
-    if old.name == new.name or (old.lease and _set_of(old) == _set_of(new)):
+    if _is_namesake(old, new):
         return True
     assert old.site is not None
     is_new_site = old.site not in pair.new.document.sites and new.site not in pair.old.document.sites
     if pair.renamed.get(old.site, old.site) != new.site and not (is_new_site and old.address == new.address):
         return False
-    template, port = pair.old.document.roles[old.name].like, references.port(old.type, old.params)
+    port = references.port(old.type, old.params)
     return (
-        (template is not None and template == pair.new.document.roles[new.name].like)
+        _shares_template(pair, old, new)
         or (_has_data(pair, new) and _program(old) == _program(new))
         or (_has_data(pair, new) and port is not None and port == references.port(new.type, new.params))
     )
+
+
+def _takes_place(pair: document_pair.Pair, old: _Role, new: _Role) -> bool:
+    """Return whether the documents declare that two roles that resemble each other run the same program for the same
+    site.
+    """
+    if _is_namesake(old, new):
+        return True
+    assert old.site is not None
+    if pair.renamed.get(old.site, old.site) != new.site:
+        # `--allow-removals` confirms that one site is closed, but cannot say which of several.
+        closed = pair.old.document.sites.keys() - pair.new.document.sites.keys() - pair.renamed.keys()
+        servers = (one for site in closed for one in pair.old.document.structure.get(site, ()))
+        if sum(old.address in pair.old.document.servers[one].interfaces.values() for one in servers) < 2:
+            return False
+    if not _shares_template(pair, old, new):
+        return _code(old) == _code(new)
+    own = (pair.old.document.roles[old.name].params, pair.new.document.roles[new.name].params)
+    return old.params.get("command") == new.params.get("command") or not any("command" in one for one in own)
+
+
+def _is_namesake(old: _Role, new: _Role) -> bool:
+    return old.name == new.name or bool(old.lease and _set_of(old) == _set_of(new))
+
+
+def _shares_template(pair: document_pair.Pair, old: _Role, new: _Role) -> bool:
+    template = pair.old.document.roles[old.name].like
+    return template is not None and template == pair.new.document.roles[new.name].like
+
+
+def _code(placed: _Role) -> list[object]:
+    """Return the parameters that say which program a role runs."""
+    return [placed.params.get(name) for name in ("command", "directory", "files", "artifacts")]
 
 
 def _program(placed: _Role) -> object:
@@ -308,7 +382,7 @@ def _handed_over(
     title, is_synced = _title(members), any(state[one] == "synced" for one in remaining)
     subject = f"{_listed(leaving)} {'may have' if active is None else 'has'} the only current copy of {title}"
     steps = (
-        f"run `tiercast switchover {title} --to {heirs[0].name}`, and add `--force` if you want to give that copy up",
+        f"run `tiercast switchover {title} --to {heirs[0].name}`",
         "then repeat this change",
     )
     outdated = sorted(server for server in _servers(members) if server in older)
@@ -327,10 +401,13 @@ def _renamed(
     """Check that a role still finds its data after the role or its site has been renamed."""
     if (old.name, old.site) == (new.name, new.site):
         return
-    if path := _path_with_name(pair, old, new):
-        message = f"{new.name} would no longer find its files, because the path {path} depends on a name that changes"
+    for path in _paths_with_name(pair, old, new):
+        forbids = _holds_data(old, path)
+        message = f"{new.name} would no longer find {'its files' if forbids else 'what it wrote earlier'}, because the path {path} depends on a name that changes"
         steps = (f"write the path with the old name, or relative to {{state}}, in the params of {new.name}",)
-        yield _Obstacle("D15", f"path of {old.name}", message, steps, concerns=_servers([old]))
+        yield _Obstacle(
+            "D15", f"path of {old.name}", message, steps, forbids=forbids, concerns=_servers([old])
+        )
     if new.name not in {old.name, new.identity}:
         users = (one for server in older for one in pair.new.by_server.get(server, ()) if new.lease)
         servers = _servers(
@@ -341,8 +418,18 @@ def _renamed(
             yield _Obstacle("D15", old.name, message, (f"upgrade {outdated} first",), lifted=False)
 
 
-def _path_with_name(pair: document_pair.Pair, old: _Role, new: _Role) -> str:
-    """Return a path in the old parameters that becomes another path through the rename, or an empty string."""
+def _holds_data(placed: _Role, path: str) -> bool:
+    """Return whether a role declares that its data is at a path. Without `data_directory`, the data is in the role's
+    working directory or in its state directory.
+    """
+    if declared := placed.params.get("data_directory"):
+        return path in _PATH.findall(str(declared))
+    is_in_state = path.startswith("{state}") and not path.endswith(_NOT_DATA)
+    return is_in_state or path in _PATH.findall(str(placed.params.get("directory", "")))
+
+
+def _paths_with_name(pair: document_pair.Pair, old: _Role, new: _Role) -> Iterator[str]:
+    """Yield the paths in the old parameters that become other paths through the rename."""
     changing = [
         word
         for word, is_same in (("{role}", old.name == new.name), ("{site}", old.site == new.site))
@@ -351,10 +438,9 @@ def _path_with_name(pair: document_pair.Pair, old: _Role, new: _Role) -> str:
     before, after = _paths(old), _paths(new)
     for path in sorted(before):
         if path in after and any(word in path for word in changing):
-            return path
+            yield path
         if path not in after and not after.isdisjoint(identities.respellings(path, old, new, pair.renamed)):
-            return path
-    return ""
+            yield path
 
 
 def _paths(placed: _Role) -> set[str]:

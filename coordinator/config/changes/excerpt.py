@@ -62,10 +62,13 @@ def of_plan(made: transition.Plan, room_bytes: int) -> msgspec.Raw:
     """Encode a plan as JSON, shortened to about `room_bytes` if it is larger."""
     budget = _SizeBudget(room_bytes)
     refusals, warnings = budget.first("refusals", made.refusals), budget.first("warnings", made.warnings)
+    renames = budget.first("renames", made.renames)
     absent, differs = budget.first("absent", made.absent), _difference(made.difference, budget)
     if not budget.left_out:
         return msgspec.Raw(msgspec.json.encode(msgspec.structs.replace(made, difference=differs)))
-    short = _Plan(made.verdict, differs, refusals, warnings, absent, made.removals, left_out=budget.left_out)
+    short = _Plan(
+        made.verdict, differs, refusals, warnings, absent, made.removals, renames, left_out=budget.left_out
+    )
     return msgspec.Raw(msgspec.json.encode(short))
 
 

@@ -3,7 +3,7 @@
 Each of the following counts as one removal:
 
 - a removed server, including all its roles
-- a role that stops on a remaining server
+- a role that stops on a remaining server, unless it is only renamed
 - a removed site that has no servers
 
 If a change removes nothing, the count is 0. If a change removes the whole system, the count is at least the number
@@ -16,7 +16,7 @@ import msgspec
 
 from coordinator import errors, limits, names
 from coordinator.config import model, topology
-from coordinator.config.changes import diff
+from coordinator.config.changes import diff, renames
 from coordinator.support import wording
 
 UNSAID = -1
@@ -51,7 +51,7 @@ class Removals(msgspec.Struct, frozen=True):
 
 def removals(old: model.Document, new: model.Document, difference: diff.Difference) -> Removals:
     """Count what the change from `old` to `new` removes."""
-    before, after = topology.places(old), topology.places(new)
+    before, after, difference = topology.places(old), topology.places(new), renames.merged(difference)
     removed_servers = before.keys() - after.keys()
     staying = {name for servers in new.structure.values() for name in servers}
     sites = tuple(

@@ -3,13 +3,14 @@
 The result is only for display. Servers stop the role under its old name, and start it under the new one.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 
 import msgspec
 
 from coordinator import names
-from coordinator.config import secret_references
+from coordinator.config import identities, secret_references
 from coordinator.config.changes import diff
+from coordinator.support import wording
 
 NAME = "name"
 """The path of the change that gives the old and the new name."""
@@ -51,6 +52,13 @@ def merged(stored: diff.Difference) -> diff.Difference:
         sites=tuple(_sites(stored, sites)),
         servers=tuple(_servers(stored, sites)),
         roles=tuple(change for change in roles if change.role not in gone),
+    )
+
+
+def described(inferred: Sequence[identities.Rename]) -> str:
+    """List the renames that a document does not state, each with the line that would state it."""
+    return wording.listing(
+        (f"{one.kind} {one.old} to {one.new} (`{one.line}` would state it)" for one in inferred), 3
     )
 
 

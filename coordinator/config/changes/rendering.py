@@ -224,6 +224,8 @@ def summary(plan: transition.Plan) -> str:
     if plan.verdict == "unchanged":
         return "unchanged: the document is the active one"
     counts = _counts(plan.difference)
+    if plan.renames:
+        counts += f"; renames {renames.described(plan.renames)}"
     return f"refused: {counts}" if plan.verdict == "refused" else counts
 
 

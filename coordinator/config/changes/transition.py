@@ -16,6 +16,7 @@ from coordinator.config import (
     core_params,
     document_pair,
     expansion,
+    identities,
     model,
     networks,
     public_addresses,
@@ -27,6 +28,7 @@ from coordinator.config.changes import (
     exec_warnings,
     key_warnings,
     removal_guard,
+    returning_data,
     stop_warnings,
 )
 from coordinator.config.rules import change_rules, versions
@@ -52,6 +54,8 @@ class Live(msgspec.Struct, frozen=True):
     """For each domain, a description of the accounts and data that it contains. Rule D11 uses it."""
     instances: data_sets.States = {}
     """The state of the instances of the document's standby groups, for rule D15."""
+    pasts: tuple[returning_data.Past, ...] = ()
+    """What is known about the earlier copies of the data sets that the change starts, for rule D15."""
 
 
 class Refusal(msgspec.Struct, frozen=True):
@@ -102,6 +106,8 @@ class Plan(msgspec.Struct, frozen=True):
     warnings: tuple[Warned, ...] = ()
     absent: tuple[AbsentServer, ...] = ()
     removals: removal_guard.Removals = removal_guard.Removals()
+    renames: tuple[identities.Rename, ...] = ()
+    """The renames that the document does not state."""
 
 
 class _PlanInput(msgspec.Struct, frozen=True):
@@ -135,6 +141,7 @@ def plan(  # noqa: PLR0913 the state of the world, each part by name
     older: versions.Older | None = None,
     stepping: bool = False,
     abandoned: Sequence[Live] = (),
+    skipped: Sequence[Live] = (),
 ) -> Plan:
     """Compute the plan for a change to the valid document `target`.
 
@@ -147,6 +154,7 @@ def plan(  # noqa: PLR0913 the state of the world, each part by name
     - `stepping` means that `target` is a step of a migration.
     - `abandoned` holds the documents of the offline servers that the user has chosen to skip. Those servers are not
       in `absent`.
+    - `skipped` holds the older documents of all skipped servers, for which only the rules about data are checked.
     """
     expanded = expansion.expand(target)
     live_documents = tuple((item, expansion.expand(item.document)) for item in live)
@@ -161,6 +169,7 @@ def plan(  # noqa: PLR0913 the state of the world, each part by name
     restarting = {change.role for change in difference.roles if change.action is not diff.Action.HOT}
     unreadable = tuple(versions.obstacles(before, expanded, catalogue, older or {}, restarting))
     obstacles = _obstacles(inputs, catalogue, members, older or {}) + _stranded(outcomes) + unreadable
+    obstacles += _risks_of_skipped(inputs, skipped, catalogue)
     refusals, warnings = _apply_overrides(obstacles, target.overrides, today)
     warnings += data_warnings + of_keys
     warnings += tuple(Warned("exec", text) for text in exec_warnings.warnings(before, expanded))
@@ -215,7 +224,7 @@ def _obstacles(
     older: versions.Older,
 ) -> tuple[change_rules.Obstacle, ...]:
     unguarded = {name for name, one in older.items() if one.agent < features.HANDOVER.since}
-    result: dict[tuple[str, str], change_rules.Obstacle] = {}
+    result: dict[tuple[str, str, bool], change_rules.Obstacle] = {}
     new_places = topology.places(inputs.target.document)
     for index, (live, expanded) in enumerate(inputs.live):
         old_places = topology.places(expanded.document)
@@ -235,7 +244,11 @@ def _obstacles(
             stepping=inputs.stepping,
         )
         of_data = data_sets.obstacles(pair, live.instances if index == 0 else None, unguarded)
-        for obstacle in (*change_rules.obstacles(pair), *of_data):
+        for obstacle in (
+            *change_rules.obstacles(pair),
+            *of_data,
+            *returning_data.obstacles(live.pasts, inputs.target),
+        ):
             report = obstacle
             if index > 0:
                 holders = live.servers if obstacle.concerns is None else live.servers & obstacle.concerns
@@ -243,8 +256,20 @@ def _obstacles(
                     continue
                 message = _of(msgspec.structs.replace(live, servers=holders), obstacle.message)
                 report = msgspec.structs.replace(obstacle, message=message, held_by=tuple(sorted(holders)))
-            result.setdefault((obstacle.rule, obstacle.subject), report)
+            result.setdefault((obstacle.rule, obstacle.subject, obstacle.forbids), report)
     return tuple(result.values())
+
+
+def _risks_of_skipped(
+    inputs: _PlanInput, skipped: Sequence[Live], catalogue: role.Catalogue
+) -> tuple[change_rules.Obstacle, ...]:
+    """Return what endangers the data on the skipped servers, which go straight from their documents to the target."""
+    return tuple(
+        msgspec.structs.replace(one, message=_of(live, one.message), held_by=tuple(sorted(holders)))
+        for live in skipped
+        for one in data_sets.between(expansion.expand(live.document), inputs.target, catalogue)
+        if one.forbids and (holders := live.servers & (one.concerns or frozenset()))
+    )
 
 
 def _of(live: Live, message: str) -> str:

@@ -1,42 +1,70 @@
 """Recognises a renamed site whose servers have generated names, and would therefore all look new.
 
-The site is taken for renamed if it is the only new site with the addresses of a site that the document no longer has,
-and if only one such site has those addresses. In every other case, the document must list the old name in `former`.
+A new site continues a site that the document no longer has in two cases:
+
+- The running system has recorded a former name of that site, which the new site lists in `former`.
+- The new site has no `former`, and has that site's addresses. Either no other site has those addresses, or the new
+  name is one of the site's former names.
+
+The second case is an inference, which `changes.site_renames` checks.
 """
 
 import collections
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 
 import msgspec
 
 from coordinator import names
-from coordinator.config import findings
+from coordinator.config import findings, model
 from coordinator.config.compiler import layout, placeholders, running, source, values
 
 
 def with_former_names(document: source.SourceDocument, system: running.System) -> source.SourceDocument:
-    """Return the document with `former` set for each site that has certainly been renamed."""
+    """Return the document with `former` set for each site that continues a site of the running system."""
     if not any(site.like or site.servers for site in document.sites.values()):
         return document
     old = system.known
-    stated = {name for site in document.sites.values() for name in site.former}
+    stated = {name for site in document.sites.values() for name in site.former or ()}
     removed = sorted(old.sites.keys() - document.sites.keys() - stated)
-    added = {name: site for name, site in document.sites.items() if name not in old.sites and not site.former}
+    added = {name: site for name, site in document.sites.items() if name not in old.sites}
     if not removed or not added:
         return document
-    addresses = _addresses(msgspec.structs.replace(document, sites=added), system)
-    sources = collections.defaultdict(list)
-    for name in removed:
-        servers = (old.servers[server] for server in old.structure.get(name, ()))
-        sources[_fingerprint(one.interfaces for one in servers)].append(name)
-    counts = collections.Counter(addresses.values())
+    unstated = {name: site for name, site in added.items() if site.former is None}
+    sources = _by_addresses(
+        old, removed, _addresses(msgspec.structs.replace(document, sites=unstated), system)
+    )
+    for name, site in added.items():
+        if site.former and old.sites.keys().isdisjoint(site.former):
+            sources[name] = [one for one in removed if not set(site.former).isdisjoint(old.sites[one].former)]
+    counts = collections.Counter(one for found in sources.values() for one in found)
     renamed = {
-        name: msgspec.structs.replace(added[name], former=(sources[found][0],))
-        for name, found in addresses.items()
-        if found and counts[found] == len(sources[found]) == 1
+        name: msgspec.structs.replace(added[name], former=(*(added[name].former or ()), found[0]))
+        for name, found in sources.items()
+        if len(found) == 1 == counts[found[0]]
     }
     system.is_consulted |= bool(renamed)
     return msgspec.structs.replace(document, sites={**document.sites, **renamed})
+
+
+def addresses_of(document: model.Document, site: names.SiteName) -> frozenset[str]:
+    """Return the addresses of all servers of a site."""
+    return _fingerprint(document.servers[server].interfaces for server in document.structure.get(site, ()))
+
+
+def _by_addresses(
+    old: model.Document, removed: Collection[names.SiteName], added: Mapping[names.SiteName, frozenset[str]]
+) -> dict[names.SiteName, list[names.SiteName]]:
+    """Return the removed sites that the addresses of each added site point to."""
+    owners = collections.defaultdict(list)
+    for name in old.sites:
+        owners[addresses_of(old, name)].append(name)
+    result = {}
+    for name, addresses in added.items():
+        found = owners[addresses] if addresses - {model.AUTO} else []
+        found = [one for one in found if name in old.sites[one].former] or found
+        if len(found) == 1 and found[0] in removed:
+            result[name] = found
+    return result
 
 
 def _addresses(

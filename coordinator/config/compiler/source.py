@@ -237,11 +237,11 @@ class SourceSite(SiteTemplate, frozen=True):
     """A site in a `tiercast/2` document."""
 
     former: Annotated[
-        tuple[names.SiteName, ...],
+        tuple[names.SiteName, ...] | None,
         described(
-            "The site's previous names. Tiercast sets this field during a migration that renames the site."
+            "The site's previous names, which state a rename. An empty list states that the site is new."
         ),
-    ] = ()
+    ] = None
 
 
 class SourceDomain(model.Domain, frozen=True):

@@ -56,6 +56,8 @@ class Observed(msgspec.Struct, frozen=True):
     """How the request for the migration reached the coordinator."""
     is_just_aborted: bool = False
     """Whether the migration undoes an aborted change, and has not taken its first step back yet."""
+    skipped: tuple[transition.Live, ...] = ()
+    """The older documents of the servers in `stranded`, connected or not. The rules about data still apply to them."""
 
     @property
     def holders(self) -> Servers:
@@ -98,6 +100,8 @@ class Gate(msgspec.Struct, frozen=True):
     """Whether the precondition will never be met just by waiting. If so, the migration stops until an administrator
     resumes it.
     """
+    protects_data: bool = False
+    """Whether data depends on the precondition, so that `--strand` does not lift it."""
 
     @property
     def is_open(self) -> bool:

@@ -154,7 +154,7 @@ def _gate(
             f". If {offline[0]} is permanently down, make sure that it is switched off, then run "
             f"`tiercast switchover {standby.title(contest)} --to {server} --force`"
         )
-    return kinds.Gate(text, offline, problem)
+    return kinds.Gate(text, offline, problem, protects_data=True)
 
 
 def _at_old_place(

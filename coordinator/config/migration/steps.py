@@ -12,7 +12,7 @@ import msgspec
 
 from coordinator import names
 from coordinator.config import document_pair, expansion, findings, model, networks, topology, validation
-from coordinator.config.changes import removal_guard, transition
+from coordinator.config.changes import data_sets, removal_guard, transition
 from coordinator.config.migration import (
     addresses,
     free_ports,
@@ -135,14 +135,14 @@ def _reduced(
     """Speed up planning by leaving out the roles and servers that are the same in all documents of the migration.
     Return the omitted parts, and a copy of the observed state without those parts.
     """
-    document_lists = (observed.live, observed.abandoned)
+    document_lists = (observed.live, observed.abandoned, observed.skipped)
     documents = (active, goal, *(live.document for some in document_lists for live in some))
     left_out = reduction.of(documents, servers_too=not observed.absent)
-    live, abandoned = (
+    live, abandoned, skipped = (
         tuple(msgspec.structs.replace(item, document=left_out.reduced(item.document)) for item in some)
         for some in document_lists
     )
-    return left_out, msgspec.structs.replace(observed, live=live, abandoned=abandoned)
+    return left_out, msgspec.structs.replace(observed, live=live, abandoned=abandoned, skipped=skipped)
 
 
 def standing(way: Way, refusals: tuple[transition.Refusal, ...]) -> tuple[transition.Refusal, ...]:
@@ -196,7 +196,9 @@ def _settled(observed: kinds.Observed) -> kinds.Observed:
     """Predict the system state after every server has reconnected and applied the active document. The planner uses
     this prediction for the steps that follow a wait.
     """
-    return msgspec.structs.replace(observed, live=observed.live[:1], unready={}, absent=frozenset())
+    return msgspec.structs.replace(
+        observed, live=observed.live[:1], unready={}, absent=frozenset(), skipped=()
+    )
 
 
 def _add_wait_gates(outcome: Outcome, wait: Wait) -> Outcome:
@@ -326,6 +328,7 @@ def _plan(draft: model.Document, observed: kinds.Observed) -> transition.Plan:
         older=observed.older,
         stepping=True,
         abandoned=observed.abandoned,
+        skipped=observed.skipped,
     )
 
 
@@ -398,7 +401,8 @@ def _replace_advice(refusal: transition.Refusal) -> transition.Refusal:
 
 
 def _still_held(refusal: transition.Refusal) -> kinds.Gate:
-    return kinds.Gate(refusal.message, tuple(names.ServerName(server) for server in refusal.held_by))
+    servers = tuple(names.ServerName(server) for server in refusal.held_by)
+    return kinds.Gate(refusal.message, servers, protects_data=refusal.rule in data_sets.RULES)
 
 
 def _too_many_steps() -> transition.Refusal:

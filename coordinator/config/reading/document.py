@@ -13,7 +13,7 @@ from collections.abc import Iterable, Iterator, Sequence
 
 import msgspec
 
-from coordinator import limits, role
+from coordinator import limits, names, role
 from coordinator.config import findings, model, notation, rollout_settings, shape, shape_hints, validation
 from coordinator.config.compiler import flatten, running, site_memo, source
 from coordinator.config.reading import (
@@ -53,6 +53,8 @@ class Reading(msgspec.Struct, frozen=True):
     """The decoded text of each source file, including comments, by file name."""
     uses_defaults: bool = False
     """Whether the result depends on the running system."""
+    former: dict[names.SiteName, tuple[names.SiteName, ...]] | None = None
+    """The sites for which a `tiercast/2` source writes `former`, with the written value. None for a flat document."""
 
     @property
     def valid(self) -> bool:
@@ -152,11 +154,17 @@ def traced(
         has_keep = any(isinstance(one := part.value.get("rollout"), dict) and "keep" in one for part in parts)
         document = None if document is None else rollout_settings.portable(document, has_keep=has_keep)
         return Traced(
-            Reading(document, _by_place(collector.result()), texts, system.is_consulted),
+            Reading(document, _by_place(collector.result()), texts, system.is_consulted, _former(written)),
             parts,
             written,
             compiled,
         )
+
+
+def _former(written: object) -> dict[names.SiteName, tuple[names.SiteName, ...]] | None:
+    if not isinstance(written, source.SourceDocument):
+        return None
+    return {name: site.former for name, site in written.sites.items() if site.former is not None}
 
 
 @contextlib.contextmanager

@@ -20,7 +20,7 @@ from coordinator.config import (
     secret_references,
     validation,
 )
-from coordinator.config.changes import rendering
+from coordinator.config.changes import rendering, site_renames
 from coordinator.config.compiler import running
 from coordinator.host import compatibility
 from coordinator.mic.config import compiling, kept_source, recompiled, renames, running_system
@@ -62,6 +62,9 @@ class Prepared(msgspec.Struct, frozen=True):
     """
     generated: tuple[versions.Rotation, ...] = ()
     """The secrets that were generated for the document. They are stored by the transaction that commits it."""
+    former: site_renames.Former | None = None
+    """What a `tiercast/2` source states about the previous names of its sites."""
+    inferred: renames.Found = renames.Found()
 
 
 def faults(
@@ -147,9 +150,10 @@ async def prepared(ctx: context.RequestContext, source: base.Source) -> Prepared
     if any(release_labels.of(ready.document)) or any(release_labels.of(ctx.state.document)):
         ready = await anyio.to_thread.run_sync(with_release_of, ctx, ready, ctx.state.document)
     if not source.revision:  # a stored revision has its identities
-        document = await renames.with_identities(
-            ctx, ready.document, is_large=len(ready.body) >= context.LARGE_BYTES
+        document, inferred = await renames.resolve(
+            ctx, ready.document, ready.former, is_large=len(ready.body) >= context.LARGE_BYTES
         )
+        ready = msgspec.structs.replace(ready, inferred=inferred)
         if document is not ready.document:
             ready = await anyio.to_thread.run_sync(_with_document, ctx, ready, document)
     compare = as_written_now if source.revision else _like_active
@@ -292,7 +296,7 @@ async def of_draft(ctx: context.RequestContext, draft_id: str) -> Prepared:
     """Load a draft. Raises `NotFoundError` if it does not exist, and `InvalidError` if it has errors.
 
     The canonical form is used if possible, because it is much faster to read. A draft with errors or warnings is
-    read from its text.
+    read from its text. So is a draft that adds a site, because only the text shows whether a rename is stated.
     """
     files = await draft(ctx, draft_id)
     record = ctx.state.drafts[draft_id]
@@ -300,7 +304,7 @@ async def of_draft(ctx: context.RequestContext, draft_id: str) -> Prepared:
     if body is None or model.digest(body) != record.digest:
         return valid(await read(ctx, files))
     document = await ctx.decoded(body)
-    if await _validated(ctx, document):
+    if document.sites.keys() - ctx.state.document.sites.keys() or await _validated(ctx, document):
         return valid(await read(ctx, files))
     uploaded_files = tuple(records.Text(file.name, file.text) for file in files)
     return Prepared(document, body, record.digest, (), uploaded_files)
@@ -409,4 +413,4 @@ def valid(read_: reading.Reading) -> Prepared:
     body = model.canonical(read_.document)
     uploaded_files = tuple(records.Text(name, text) for name, text in read_.texts.items())
     warned = faults(read_.findings, read_.texts)
-    return Prepared(read_.document, body, model.digest(body), warned, uploaded_files)
+    return Prepared(read_.document, body, model.digest(body), warned, uploaded_files, former=read_.former)

@@ -30,7 +30,7 @@ from coordinator.config import (
     topology,
 )
 from coordinator.config.changes import transition
-from coordinator.mic.config import document_source, known_versions
+from coordinator.mic.config import document_source, earlier_roles, known_versions
 from coordinator.mic.members import prepare
 from coordinator.mic.people import domains
 from coordinator.mic.request import context, rollout
@@ -194,6 +194,7 @@ async def live(
                 attached=domain_data.attached,
                 inhabited=domain_data.inhabited,
                 instances=ctx.component(failover.Board).instances,
+                pasts=await earlier_roles.pasts(ctx, target),
             )
         result.append(live)
     return tuple(result)

@@ -1,62 +1,130 @@
-"""Lets the data and the secrets of a program follow a rename of its role, its group or its site."""
+"""Lets the data and the secrets of a program follow a rename of its role, its group or its site, and rejects a change that
+may or may not be a rename.
+"""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 import anyio.to_thread
+import msgspec
 
-from coordinator import features, names
+from coordinator import errors, features
 from coordinator.config import expansion, identities, model, secret_references
-from coordinator.mic.config import known_versions
+from coordinator.config.changes import removal_guard, site_renames, transition
+from coordinator.config.migration import steps
+from coordinator.mic.config import earlier_roles, known_versions
 from coordinator.mic.request import context
 from coordinator.mic.secrets import records, revisions, versions
 from coordinator.mic.state import secret_index
+from coordinator.support import wording
 from coordinator.trust import secret_values
 
-SEARCHED_BYTES = (
-    32 * 1024 * 1024
-)  # of earlier revisions; all of them unless the system has thousands of servers
-_MARK = f'"{expansion.IDENTITY}":'.encode()
-_Identities = dict[names.RoleName, names.RoleName]
+RULE = "rename"
+LISTED = 3  # doubts in one error
+SEARCHED_BYTES = earlier_roles.SEARCHED_BYTES
 
 
-class _Renamed(dict[names.Digest, _Identities]):
-    """The identities of the renamed roles in each stored revision, by the digest of the revision."""
+class Found(msgspec.Struct, frozen=True):
+    """The renames that an uploaded document does not state, and the doubts about them."""
+
+    roles: tuple[identities.Rename, ...] = ()
+    doubts: tuple[identities.Doubt, ...] = ()
+    sites: site_renames.Found = site_renames.Found()
 
 
 async def with_identities(
     ctx: context.RequestContext, document: model.Document, *, is_large: bool
 ) -> model.Document:
-    """Return an uploaded document with the identities that its programs have in the running system."""
+    """Return only the document of `resolve`."""
+    return (await resolve(ctx, document, None, is_large=is_large))[0]
+
+
+async def resolve(
+    ctx: context.RequestContext,
+    document: model.Document,
+    former: site_renames.Former | None,
+    *,
+    is_large: bool,
+) -> tuple[model.Document, Found]:
+    """Return an uploaded document with the identities that its programs have in the running system, and what had to be
+    inferred. `former` has what a `tiercast/2` source states about the names of its sites.
+    """
     active, older = ctx.state.expanded, known_versions.older(ctx)
     outdated = {name for name, one in older.items() if one.agent < features.HANDOVER.since}
-    returning = await _returning(ctx, document.roles.keys() - active.roles.keys())
+    history = await earlier_roles.history(ctx, document)
+    added = document.sites.keys() - active.document.sites.keys()
+    earlier = await earlier_roles.sites(ctx, added) if added and former is not None else {}
+    secrets = (
+        await records.load(ctx) if added and active.document.sites.keys() - document.sites.keys() else {}
+    )
 
-    def carry_over() -> model.Document:
-        return identities.carried_over(
-            active, expansion.expand(document, earlier=active.document), outdated, returning
+    def compute() -> tuple[model.Document, Found]:
+        new = expansion.expand(document, earlier=active.document)
+        roles = identities.resolve(active, new, outdated, history)
+        sites = site_renames.find(active, new, former, earlier, secrets) if added else site_renames.Found()
+        return roles.document, Found(roles.renames, (*sites.doubts, *roles.doubts), sites)
+
+    return await anyio.to_thread.run_sync(compute) if is_large else compute()
+
+
+def announce(
+    found: Found, plan: transition.Plan, way: steps.Way | None
+) -> tuple[transition.Plan, steps.Way | None]:
+    """Add the inferred renames and the harmless doubts to a plan, and to the last step of its migration."""
+    inferred = (*found.sites.renames, *found.roles)
+    warnings = tuple(
+        transition.Warned(RULE, "; ".join((one.message, *one.readings)))
+        for one in found.doubts
+        if not one.forbids
+    )
+    if not (inferred or warnings) or plan.verdict == "unchanged":
+        return plan, way
+
+    def extended(one: transition.Plan) -> transition.Plan:
+        return msgspec.structs.replace(one, renames=inferred, warnings=(*one.warnings, *warnings))
+
+    if way is not None and way.steps and (last := way.steps[-1]).plan is not None:
+        last = msgspec.structs.replace(last, plan=extended(last.plan))
+        way = msgspec.structs.replace(way, steps=(*way.steps[:-1], last))
+    return extended(plan), way
+
+
+def check_doubts(found: Found) -> None:
+    """Raise `RefusedError` if a change can be read in several ways, and data or secrets depend on the reading."""
+    _reject([one for one in found.doubts if one.forbids])
+
+
+def check_removals(found: Found, removals: removal_guard.Removals, allowed: int) -> None:
+    """Raise `RefusedError` if `--allow-removals` contradicts an inferred rename, or if it is missing although a removed
+    site may only be renamed.
+    """
+    if allowed in {removal_guard.UNSAID, removal_guard.NO_SITE} or 0 <= allowed < removals.count:
+        _reject(found.sites.replacements, f"to remove {removals}, add --allow-removals {removals.count}")
+    if allowed > removals.count:
+        evidence = f"--allow-removals {allowed} may confirm its removal"
+        of_roles = (
+            identities.Doubt(
+                f"the role {one.new} has the settings of the removed role {one.old}, but {evidence}",
+                (
+                    f"if {one.old} is renamed, add `{one.line}` to the params of {one.new}",
+                    f"if {one.old} is removed, add `identity: {one.new}`",
+                ),
+            )
+            for one in found.roles
+        )
+        of_sites = (site_renames.doubt(one, evidence) for one in found.sites.guessed)
+        _reject(
+            [*of_sites, *of_roles],
+            f"to confirm only the other removals, use --allow-removals {removals.count}",
         )
 
-    return await anyio.to_thread.run_sync(carry_over) if is_large else carry_over()
 
-
-async def _returning(ctx: context.RequestContext, added: set[names.RoleName]) -> _Identities:
-    """Return the identities of the added roles that were renamed and then removed, so that they get their data back."""
-    known, result, records_ = ctx.component(_Renamed), _Identities(), ctx.state.records
-    for digest in known.keys() - {record.digest for record in records_.values()}:
-        del known[digest]
-    for revision in sorted(records_)[-1 - SEARCHED_BYTES // max(len(ctx.state.body), 1) :] if added else ():
-        if (renamed := known.get(digest := records_[revision].digest)) is None:
-            body = await ctx.body(revision) or b""
-            renamed = known[digest] = (
-                await anyio.to_thread.run_sync(_renamed_roles, body) if _MARK in body else {}
-            )
-        result |= {name: renamed[name] for name in added & renamed.keys()}
-    return result
-
-
-def _renamed_roles(body: bytes) -> _Identities:
-    expanded = expansion.expand(model.decode_by_parts(body), referring=False)
-    return {one.name: one.identity for one in expanded.roles.values() if one.identity != one.name}
+def _reject(doubts: Sequence[identities.Doubt], *other_readings: str) -> None:
+    if doubts:
+        messages = wording.listing((one.message for one in doubts), LISTED, separator="; ")
+        readings = (reading for one in doubts[:LISTED] for reading in one.readings)
+        raise errors.RefusedError(
+            f"the change is ambiguous: {messages}", hint="; ".join((*readings, *other_readings))
+        )
 
 
 async def inherited_secrets(

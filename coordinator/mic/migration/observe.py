@@ -63,6 +63,7 @@ async def observe(
         members=await plan.members(ctx),
         stranded=stranded,
         abandoned=tuple(_live_only_on(stranded & offline, live)),
+        skipped=tuple(_live_only_on(stranded, live[1:])),
         facts=facts,
         older=known_versions.older(ctx),
         today=dt.datetime.fromtimestamp(ctx.clock.wall(), dt.UTC).date(),
@@ -84,9 +85,7 @@ def _live_without(
 def _live_only_on(
     stranded: frozenset[names.ServerName], live: Sequence[transition.Live]
 ) -> Iterator[transition.Live]:
-    """Yield the documents that the servers in `stranded` may still run. These servers are offline, and the
-    migration does not wait for them.
-    """
+    """Yield the documents that the servers in `stranded` may still run."""
     for item in live:
         if item.servers & stranded:
             yield msgspec.structs.replace(item, servers=item.servers & stranded)

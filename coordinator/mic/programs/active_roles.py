@@ -317,6 +317,9 @@ class ActiveRoles:
         for start in range(0, len(changed), SETS_PER_COMMIT):
             batch = dict(changed[start : start + SETS_PER_COMMIT])
             operations = tuple(operation for vote in batch.values() for operation in _operations(vote))
+            operations += tuple(
+                one for name, vote in batch.items() for one in _ended(self._stored.get(name), vote)
+            )
             events = tuple(
                 event for vote in batch.values() if (event := self._event(vote.record)) is not None
             )
@@ -385,3 +388,12 @@ def _operations(vote: records.Vote) -> tuple[commands.Operation, ...]:
         holder = stored.Holder(record.holder.server, record.holder.role)
         return put, commands.put(keys.active(record.name), stored.encode(holder))
     return (put,) if record.synced else (put, commands.delete(keys.active(record.name)))
+
+
+def _ended(before: records.Vote | None, vote: records.Vote) -> tuple[commands.Operation, ...]:
+    """Return the write that records the last active instance of a standby group, if `vote` dissolves the group."""
+    holder = None if before is None else before.record.holder
+    if holder is None or vote.record.holder is not None:
+        return ()
+    key = keys.LAST_ACTIVE + vote.record.name.encode()
+    return (commands.put(key, stored.encode(stored.Holder(holder.server, holder.role))),)

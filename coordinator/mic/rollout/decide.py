@@ -286,8 +286,9 @@ def _after_steps(record: Record, observed: Observed) -> Decision:
             blocking = sorted({server for gate in gates if not gate.closed for server in gate.servers})
             cause = gates[0].closed or wording.listing(blocking)
             hint = "to stop waiting for an offline server, apply the document again with `--strand SERVER`"
+            can_skip = blocking and not any(gate.protects_data for gate in gates)
             return Wait(
-                "migration", f"waiting until {gates[0].text} ({cause})", hint if blocking else "", gates=gates
+                "migration", f"waiting until {gates[0].text} ({cause})", hint if can_skip else "", gates=gates
             )
         case steps.Refused(refusals):
             causes = (f"{refusal.rule}: {refusal.message}" for refusal in refusals)

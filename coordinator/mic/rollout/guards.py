@@ -14,7 +14,7 @@ from coordinator.config.changes import removal_guard, transition
 from coordinator.config.migration import rendering
 from coordinator.host import compatibility
 from coordinator.mic.artifacts import pinning
-from coordinator.mic.config import known_versions
+from coordinator.mic.config import known_versions, renames
 from coordinator.mic.holds import freezes
 from coordinator.mic.request import context
 from coordinator.mic.rollout import request, windows
@@ -176,6 +176,16 @@ def _no_freeze(ctx: context.RequestContext, proposal: request.Proposal) -> None:
     freezes.check(ctx, proposal.plan, proposal.document.document, skips_sites=skips and proposal.way is None)
 
 
+def _renames_are_clear(_ctx: context.RequestContext, proposal: request.Proposal) -> None:
+    renames.check_doubts(proposal.requested.inferred)
+
+
+def _removals_are_not_renames(_ctx: context.RequestContext, proposal: request.Proposal) -> None:
+    renames.check_removals(
+        proposal.requested.inferred, proposal.plan.removals, proposal.request.allow_removals
+    )
+
+
 def _rules_of_change(_ctx: context.RequestContext, proposal: request.Proposal) -> None:
     refusals, migration = proposal.refusals, proposal.way
     if not proposal.plan.refusals:
@@ -251,6 +261,8 @@ GUARDS: tuple[Guard, ...] = (
     Guard(_artifacts_exist),
     Guard(_no_rollout_in_progress, in_plan="waits"),
     Guard(_no_freeze, in_plan="frozen"),
+    Guard(_renames_are_clear),
+    Guard(_removals_are_not_renames, in_plan=renames.RULE),
     Guard(_rules_of_change, in_plan=""),
     Guard(_removals_are_allowed, in_plan=""),
     Guard(_can_be_reverted),

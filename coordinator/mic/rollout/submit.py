@@ -22,6 +22,7 @@ from coordinator.mic.config import (
     document_source,
     known_versions,
     receiver_warnings,
+    renames,
     returning,
     secret_pins,
     undone,
@@ -295,6 +296,7 @@ async def _propose(
     way = None
     if change_plan.refusals and merged is None and not passes and not change.prepare_only:
         way = await engine.way_to(ctx, document.document, change.stranded, caller)
+    change_plan, way = renames.announce(requested.inferred, change_plan, way)
     facts = policy.Situation(
         undone=situation.undone_keep(ctx, restored) if change.is_rollback else policy.Keep(),
         awaited_window=windows.awaited(ctx) if change.rotations else "",

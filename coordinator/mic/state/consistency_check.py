@@ -32,6 +32,7 @@ _VALUES: tuple[tuple[bytes, Callable[[bytes], object]], ...] = (
     (state_keys.OWED_RELEASES, rollout_store.OWED.decode),
     (state_keys.TRIES, state_records.TRIED.decode),
     (state_keys.ACTIVE, state_records.HOLDER.decode),
+    (state_keys.LAST_ACTIVE, state_records.HOLDER.decode),
     (state_keys.VOTES, failover_records.VOTE.decode),
     (state_keys.SEEN, state_records.SITE_SEEN.decode),
     (state_keys.AUDIT, state_records.AUDIT_ENTRY.decode),

@@ -57,6 +57,8 @@ KV_REQUESTS = b"/private/kv-requests/"
 
 ACTIVE = b"/private/active/"
 """The active instance of each standby group. Release 0.1.0 ignores these keys."""
+LAST_ACTIVE = b"/private/last-active/"
+"""The last active instance of each standby group that has been dissolved. Releases before 0.6.0 ignore these keys."""
 VOTES = b"/private/votes/"
 """The coordinator's vote for each standby group. Releases up to 0.2.0 neither read nor write these keys."""
 

@@ -1,6 +1,7 @@
 """The last phase of every scenario, which checks P7: after the faults, everything converges or says what it waits for."""
 
 import datetime as dt
+import re
 import zoneinfo
 
 from tests.simulation.chain.actions import backups, branches, changes, holds, looking, standbys, upgrades
@@ -116,6 +117,8 @@ def _apply_for_the_last_time(world):
     while (result := world.apply(lambda _document: None, "--replace --now {} {}".format(*everything))).status:
         if KERNEL.now > until:
             raise BrokenPromiseError("P7", f"the operator's document cannot be applied: {result.errors}")
+        if exact := re.search(r"use (--allow-removals) (\d+)", result.errors):  # the document has a rename
+            everything = exact.groups()
         if (version := int(world.document["variables"]["version"])) not in world.releases:
             world.upload(version)  # the first upload failed
         world.wait(PAUSE_S)

@@ -68,9 +68,9 @@ def check(planned: base.Planned) -> None:
     count = len(planned.steps)
     hint = f"to start the migration anyway, add --step {count}"
     if offline:  # an action, such as copying the store, cannot do without its servers
-        skippable = next(
-            (server for step in planned.steps if not step.action for server in step.waits_for), ""
-        )
+        needed = {server for step in planned.steps for server in step.needs}
+        awaited = (server for step in planned.steps if not step.action for server in step.waits_for)
+        skippable = "" if needed else next(awaited, "")
         raise errors.RefusedError(
             f"the change needs {wording.count(count, 'step')}, and would wait for {wording.listing(offline)}",
             hint=hint + (f"; to start it without waiting, add --strand {skippable}" if skippable else ""),

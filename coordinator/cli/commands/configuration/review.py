@@ -14,7 +14,8 @@ from coordinator.cli import (
 from coordinator.cli.commands.configuration import in_steps, plan
 from coordinator.cli.output import findings, plan_text
 from coordinator.client import api_client
-from coordinator.config.changes import removal_guard
+from coordinator.config import identities
+from coordinator.config.changes import removal_guard, renames
 
 
 class Choice(msgspec.Struct, frozen=True, kw_only=True):
@@ -80,9 +81,10 @@ def planned_rollback(
 
 
 class _Removing(msgspec.Struct, frozen=True):
-    """The part of a plan that lists what the change removes. An older coordinator does not report it."""
+    """The parts of a plan that list what the change removes and renames. An older coordinator does not report them."""
 
     removals: removal_guard.Removals = removal_guard.Removals()
+    renames: tuple[identities.Rename, ...] = ()
 
 
 def agrees(
@@ -103,10 +105,13 @@ def agrees(
         )
     if planned.steps:
         verb = in_steps.question(planned, choice.step)
+    action = f"{verb} on top of revision {planned.base.revision}"
     if bytes(planned.plan) != b"null":  # a saved plan has no data, and the coordinator checks it again
-        removals = msgspec.json.decode(planned.plan, type=_Removing).removals
-        removal_guard.check(removals, choice.removing)
-    return confirmed(console, f"{verb} on top of revision {planned.base.revision}", planned.forecast)
+        effects = msgspec.json.decode(planned.plan, type=_Removing)
+        removal_guard.check(effects.removals, choice.removing)
+        if effects.renames:
+            action += f", and rename {renames.described(effects.renames)}"
+    return confirmed(console, action, planned.forecast)
 
 
 def confirmed(console: session.Session, action: str, predicted: forecast.Forecast | None) -> bool:

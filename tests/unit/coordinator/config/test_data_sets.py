@@ -5,9 +5,11 @@ import json
 import pytest
 
 from coordinator import names
+from coordinator.apitypes import listed_steps
 from coordinator.config import expansion, identities, model, reading, standby
 from coordinator.config.changes import data_sets, excerpt, rendering, transition
 from coordinator.config.compiler import running
+from coordinator.config.migration import kinds, steps
 from coordinator.config.rules import versions
 from coordinator.propagation.failover import naming
 from tests.support import source_documents
@@ -233,3 +235,66 @@ def test_only_the_secrets_that_are_named_after_the_site_follow_its_rename():
     assert list(identities.renamed_secrets(*map(expansion.expand, (active, target)))) == [
         ("db/b001", "db/harbour")
     ]
+
+
+@pytest.mark.parametrize(
+    "params", [{"artifacts": {"app": "coupons/1"}}, {"stateful": None}], ids=["artifact", "stateful"]
+)
+def test_a_role_that_differs_in_more_than_its_name_inherits_no_data(params):
+    loyalty = "templates: {pg: {params: {artifacts: {app: loyalty/1}}}}"
+    active = after(None, SHOP_ALONE, loyalty)
+    changed = {"templates": {"pg": {"params": params}}}
+    assert identity(after(active, SHOP_ALONE, loyalty, changed, role()), "b001-sales") == "b001-sales"
+
+
+def test_a_rename_counts_as_no_removal():
+    active = after(None, SHOP_ALONE)
+    assert plan(active, after(active, SHOP_ALONE, role())).removals.count == 0
+    assert plan(active, after(active, SHOP_ALONE, site("b001", "harbour"))).removals.count == 0
+
+
+@pytest.mark.parametrize(("script", "expected"), [("camera.py", []), ("loyalty.py", ["D15"])])
+def test_programs_that_share_only_their_interpreter_replace_each_other_with_a_warning(script, expected):
+    def program(name, *command):
+        change = role(name)
+        params = {"command": ["python3", *command], "stateful": True, "environment": {"NAME": name}}
+        change["site_templates"]["branch"]["roles"][name] = {"type": "process", "params": params}
+        return change
+
+    active = after(None, SHOP_ALONE, ONE_SITE, program("loyalty", "loyalty.py"))
+    result = plan(active, after(active, SHOP_ALONE, ONE_SITE, program("camera", script)))
+    assert [one.rule for one in result.refusals] == expected
+    assert [one.rule for one in result.warnings] == ([] if expected else ["D15"])
+
+
+@pytest.mark.parametrize(
+    ("params", "expected"),
+    [
+        ({"command": ["postgres", "/var/log/{role}.log"]}, []),
+        ({"command": ["postgres", "{state}/{role}.log"]}, []),
+        ({"command": ["postgres", "{state}/{role}"], "data_directory": "/srv/data"}, []),
+        ({"command": ["postgres", "/log/{role}.log"], "data_directory": "/srv/{role}"}, ["D15"]),
+    ],
+)
+def test_a_rename_that_changes_a_path_without_declared_data_gets_a_warning(params, expected):
+    path = {"templates": {"pg": {"params": params}}}
+    active = after(None, SHOP_ALONE, path)
+    result = plan(active, after(active, SHOP_ALONE, path, role()))
+    assert {one.rule for one in result.warnings} == {"D15"}
+    assert sorted({one.rule for one in result.refusals}) == expected
+
+
+def test_skipping_a_server_does_not_lift_the_wait_for_its_standby():
+    alone, group = after(None, SHOP_ALONE), after(None, SHOP_ALONE, GROUP)
+    skipped = (transition.Live(None, alone, frozenset({"b001-b"})),)
+    observed = kinds.Observed(
+        source_documents.CATALOGUE,
+        (transition.Live(None, group),),
+        stranded=frozenset({"b001-b"}),
+        skipped=skipped,
+    )
+    second = after(group, SHOP_ALONE, GROUP, ONLY_SECOND)
+    (gate,) = steps.next_step(group, second, observed).gates
+    assert (gate.servers, gate.protects_data) == (("b001-b",), True)
+    (step,) = listed_steps.listed(steps.way(group, second, observed), full=False)
+    assert step.needs == step.waits_for == ("b001-b",)

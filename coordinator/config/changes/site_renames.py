@@ -1,0 +1,145 @@
+"""Finds the renames of sites that a document does not state, and the changes that could be such a rename. The module is
+pure.
+
+A rename is *guessed* if it rests on equal addresses alone. If the guess is wrong, the machines of a closed site run
+another site, so any evidence against the guess rejects the change.
+"""
+
+import collections
+from collections.abc import Container, Iterator, Mapping
+
+import msgspec
+
+from coordinator import names
+from coordinator.config import expansion, identities, model, secret_references
+from coordinator.config.compiler import renamed_sites
+from coordinator.support import wording
+
+Former = Mapping[names.SiteName, tuple[names.SiteName, ...]]
+"""The sites for which the source writes `former`, with the written value."""
+
+
+class EarlierSite(msgspec.Struct, frozen=True):
+    """A site in the last revision that had it."""
+
+    servers: frozenset[names.ServerName]
+    former: tuple[names.SiteName, ...]
+
+
+class Found(msgspec.Struct, frozen=True):
+    """What a change may mean for the sites."""
+
+    renames: tuple[identities.Rename, ...] = ()
+    guessed: tuple[identities.Rename, ...] = ()
+    """The part of `renames` that rests on equal addresses."""
+    doubts: tuple[identities.Doubt, ...] = ()
+    replacements: tuple[identities.Doubt, ...] = ()
+    """The new sites that have the addresses of a removed site. Confirming the removal settles these doubts."""
+
+
+def find(
+    old: expansion.Expanded,
+    new: expansion.Expanded,
+    former: Former | None,
+    earlier: Mapping[names.SiteName, EarlierSite],
+    secrets: Container[str],
+) -> Found:
+    """Examine the sites that a change adds. `former` is None for a flat document, `earlier` has the added sites that have
+    existed before, and `secrets` has the names of the stored secrets.
+    """
+    sites, renamed = new.document.sites, identities.renamed_sites(old, new)
+    written = {name: site.former for name, site in sites.items()} if former is None else former
+    renames, guessed, doubts = [], [], []
+    for before, after in renamed.items():
+        if written.get(after):
+            continue
+        renames.append(rename := identities.Rename("site", before, after, f"former: [{before}]"))
+        if (
+            former is not None
+            and before in sites[after].former
+            and after not in old.document.sites[before].former
+        ):
+            guessed.append(rename)
+            if evidence := _evidence_against(rename, (old, new), earlier, secrets):
+                doubts.append(doubt(rename, evidence))
+    if former is None:
+        return Found(tuple(renames))
+    added = sorted(sites.keys() - old.document.sites.keys() - set(renamed.values()))
+    unstated = [name for name in added if former.get(name) != ()]
+    doubts += (
+        one
+        for name in unstated
+        if name in earlier
+        for one in _lost_servers(name, new.document, earlier[name])
+    )
+    closed = sorted(old.document.sites.keys() - sites.keys() - renamed.keys())
+    replacements = _replacements(old.document, new.document, closed, unstated)
+    return Found(tuple(renames), tuple(guessed), tuple(doubts), tuple(replacements))
+
+
+def doubt(rename: identities.Rename, evidence: str) -> identities.Doubt:
+    """Return the doubt about a guessed rename against which there is evidence."""
+    return identities.Doubt(
+        f"the site {rename.new} has the addresses of the removed site {rename.old}, but {evidence}",
+        (
+            f"if {rename.old} is renamed, add `{rename.line}` to {rename.new}",
+            f"if {rename.old} is closed, add `former: []` to {rename.new}",
+        ),
+    )
+
+
+def _evidence_against(
+    rename: identities.Rename,
+    documents: tuple[expansion.Expanded, expansion.Expanded],
+    earlier: Mapping[names.SiteName, EarlierSite],
+    secrets: Container[str],
+) -> str:
+    (old, new), before, after = documents, names.SiteName(rename.old), names.SiteName(rename.new)
+    if after in earlier:
+        servers = earlier[after].servers
+        is_same = not servers.isdisjoint(new.document.structure[after])
+        return "" if is_same else f"{after} last had the servers {wording.listing(sorted(servers))}"
+    if foreign := sorted(one for one in _secrets(new, after) - _secrets(old, before) if one in secrets):
+        return f"the machines of {before} would get {wording.listing(foreign)}, which was not stored for them"
+    return ""
+
+
+def _secrets(expanded: expansion.Expanded, site: names.SiteName) -> set[str]:
+    roles = (
+        one for server in expanded.document.structure[site] for one in expanded.by_server.get(server, ())
+    )
+    return {name for one in roles for _key, name, _pin in secret_references.entries(one.params)}
+
+
+def _lost_servers(
+    name: names.SiteName, new: model.Document, earlier: EarlierSite
+) -> Iterator[identities.Doubt]:
+    """A site that was renamed and then removed no longer generates the names under which its machines have joined."""
+    servers = new.structure.get(name, ())
+    for former in earlier.former if earlier.servers.isdisjoint(servers) else ():
+        kept = sorted(earlier.servers.intersection(one.replace(name, former, 1) for one in servers))
+        if kept:
+            yield identities.Doubt(
+                f"the site {name} last had the servers {wording.listing(kept)}, and would get new ones",
+                (
+                    f'to use the same machines, add `names: {{server: "{former}-{{server}}"}}` to {name}',
+                    f"to join new machines, set `former: []` for {name}",
+                ),
+            )
+
+
+def _replacements(
+    old: model.Document, new: model.Document, closed: list[names.SiteName], added: list[names.SiteName]
+) -> Iterator[identities.Doubt]:
+    owners = collections.defaultdict(list)
+    for name in closed:
+        owners[renamed_sites.addresses_of(old, name)].append(name)
+    for name in added if closed else ():
+        if (addresses := renamed_sites.addresses_of(new, name)) and (found := owners[addresses]):
+            yield identities.Doubt(
+                f"the new site {name} has the addresses of the removed site {wording.listing(found)}",
+                tuple(
+                    f"if {one} is renamed, add `former: [{one}]` to {name}"
+                    for one in found[: wording.NAMES_LISTED]
+                ),
+            )
