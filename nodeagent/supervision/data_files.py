@@ -1,6 +1,7 @@
-"""Looks at the files in which a program keeps its data, without opening them. Every function blocks."""
+"""Looks at the files in which a program keeps its data. Every function blocks."""
 
 import contextlib
+import hashlib
 import itertools
 import os
 import pathlib
@@ -11,6 +12,9 @@ from collections.abc import Iterable, Iterator
 MARKER_COPY = ".tiercast-marker"
 ENTRIES = 2000
 """How many directory entries one scan visits, so that a large database does not delay the renewal of a lease."""
+DIGESTED_BYTES = 32 * 1024 * 1024
+"""The largest file that `digest` reads, so that the stop of a large database is not delayed."""
+_CHUNK_BYTES = 256 * 1024
 _NOT_DATA = frozenset({"files", "lost+found", MARKER_COPY, f"{MARKER_COPY}.new"})
 
 
@@ -26,6 +30,28 @@ def scan(folders: Iterable[pathlib.Path]) -> Iterator[tuple[str, os.stat_result]
     """Yield the path and the status of the files that may hold data, among the first `ENTRIES` entries."""
     entries = itertools.islice(_walk(folders), ENTRIES)
     return ((path, status) for path, status in entries if _has_content(status))
+
+
+def listing(folder: pathlib.Path) -> dict[str, os.stat_result]:
+    """Return the status of each file that `scan` finds in one folder, by its relative path."""
+    return {os.path.relpath(path, folder): status for path, status in scan([folder])}
+
+
+def digest(folder: pathlib.Path, name: str) -> str:
+    """Return a digest of the names and sizes of a folder's files, and of the content of the file `name`. Return an empty
+    string if that file is missing, unreadable or too large.
+    """
+    sizes = {path: status.st_size for path, status in listing(folder).items()}
+    if not 0 < sizes.get(name, 0) <= DIGESTED_BYTES:
+        return ""
+    result = hashlib.sha256(b"".join(b"%b\0%d\0" % (os.fsencode(one), sizes[one]) for one in sorted(sizes)))
+    try:
+        with os.fdopen(os.open(folder / name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK), "rb", 0) as file:
+            for offset in range(0, sizes[name], _CHUNK_BYTES):
+                result.update(os.pread(file.fileno(), _CHUNK_BYTES, offset))
+    except OSError:
+        return ""
+    return result.hexdigest()
 
 
 def _walk(folders: Iterable[pathlib.Path]) -> Iterator[tuple[str, os.stat_result]]:

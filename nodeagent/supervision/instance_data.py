@@ -5,6 +5,8 @@ directory, so they disappear or age together with it.
   the data of programs that an older role host runs. If the role has a `data_directory`, the marker is valid only
   together with its copy in that folder.
 - The role host records a *planned stop*, so that a standby can be checked against it after the role host is gone.
+- The role host records a *fingerprint* of the files that a stopped program has left in its `data_directory`. Commands such
+  as `cp -r old/* new/` omit the hidden copy of the marker, and the fingerprint then shows that the data is the same.
 
 Nothing is written to a program's own `directory`, which may hold code.
 """
@@ -22,6 +24,7 @@ MARKER = "files/.data"
 PLANNED_STOP = "files/.stopped"
 DRAINED = "files/.drained"
 """Exists if the program has left a folder empty when it last stopped on request."""
+FINGERPRINT = "files/.fingerprint"
 _FILE_BYTES = 8192
 
 
@@ -45,6 +48,15 @@ class PlannedStop(msgspec.Struct, frozen=True):
 
     problem: str = ""
     position: int | None = None
+
+
+class Fingerprint(msgspec.Struct, frozen=True):
+    """The files in `data_directory` when the program stopped on request."""
+
+    marker: standby.Marker
+    newest: bytes
+    """The relative path of the file that was written last."""
+    digest: str
 
 
 class Data:
@@ -78,11 +90,38 @@ class Data:
             return standby.Marker()
         if not marked.data_directory or not self._data_directory:
             return marked.marker
-        folder = marked.data_directory if is_running else self._data_directory
-        copy = _read_marked(active_state.path_in(folder, data_files.MARKER_COPY))
+        copy = _read_copy(marked.data_directory) if is_running else None
+        copy = copy or _read_copy(self._data_directory)
+        if copy is None and not is_running and self._has_fingerprint(marked.marker):
+            return marked.marker
         if copy is None or copy.marker.id != marked.marker.id:  # a replica may have copied another's marker
             return standby.Marker()
         return standby.Marker(marked.marker.id, min(marked.marker.count, copy.marker.count))
+
+    def restore_marker_copy(self) -> None:
+        """Before the program starts, put the marker back into a `data_directory` that was copied without it. Raises
+        `OSError` on failure.
+        """
+        if not os.path.lexists(self._state / FINGERPRINT):
+            return
+        if self._data_directory and _read_copy(self._data_directory) is None and (marker := self.marker()).id:
+            _write(active_state.path_in(self._data_directory, data_files.MARKER_COPY), Marked(marker))
+        (self._state / FINGERPRINT).unlink()
+
+    def _has_fingerprint(self, marker: standby.Marker) -> bool:
+        try:
+            known = msgspec.json.decode(_read(self._state / FINGERPRINT), type=Fingerprint)
+        except (OSError, msgspec.DecodeError, UnicodeDecodeError):
+            return False
+        folder, newest = pathlib.Path(self._data_directory), os.fsdecode(known.newest)
+        return known.marker == marker and data_files.digest(folder, newest) == known.digest
+
+    def _write_fingerprint(self) -> None:
+        folder, marker = pathlib.Path(self._data_directory), self.marker()
+        files = data_files.listing(folder) if marker.id else {}
+        newest = max(files, key=lambda name: files[name].st_mtime_ns, default="")
+        if newest and (digest := data_files.digest(folder, newest)):
+            _write(self._state / FINGERPRINT, Fingerprint(marker, os.fsencode(newest), digest))
 
     def unmark_if_emptied(self) -> None:
         """Remove the marker if the marked data has been deleted, before a program fills the folder again. Raises
@@ -138,6 +177,9 @@ class Data:
         if marked is not None and self._is_emptied(marked):
             with contextlib.suppress(OSError):
                 _write(self._state / DRAINED, marked.marker)
+        elif marked is not None and self._data_directory:
+            with contextlib.suppress(OSError):
+                self._write_fingerprint()
 
     def has_content(self) -> bool:
         """Return whether a program has left anything in the state directory."""
@@ -176,6 +218,10 @@ def write_stop(state: pathlib.Path, stop: PlannedStop | None) -> None:
             (state / PLANNED_STOP).unlink()
         else:
             _write(state / PLANNED_STOP, stop)
+
+
+def _read_copy(folder: str) -> Marked | None:
+    return _read_marked(active_state.path_in(folder, data_files.MARKER_COPY))
 
 
 def _read_marked(path: pathlib.Path) -> Marked | None:

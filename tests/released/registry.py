@@ -333,6 +333,7 @@ _JSON: dict[str, Any] = {
     "machine of a server": machine_record.Record,
     "time of a server": server_time.Record,
     "planned stop of a role": instance_data.PlannedStop,
+    "fingerprint of a data directory": instance_data.Fingerprint,
 }
 _TOLD: dict[str, Any] = {
     "view": local_view.Outlook,

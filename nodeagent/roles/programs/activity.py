@@ -229,6 +229,7 @@ class Activity:
     def check_data(self) -> None:
         """Inspect the data before each start of the program. Raises `OSError` if the program must not start."""
         self._setback_s, self._is_starting = self._setback_s or self._measure_setback(), True
+        self._data().restore_marker_copy()
         if self.present == ACTIVE:
             if self._lacks_data() or self._is_doubted():
                 raise OSError("the data of the program is missing or outdated")

@@ -196,3 +196,29 @@ def test_the_last_report_of_an_instance_does_not_describe_the_same_role_without_
     active_state.write_state(layout.nodes / "node", "r1", stopped)
     running = [active_roles.Home("node", ("r1",), stopped=False)]
     assert active_roles.state(layout, running, "r1", active_roles.Storage(is_plain=is_plain)).mode == mode
+
+
+@pytest.mark.parametrize(
+    ("files", "is_same"),
+    [({"dump": "sales"}, True), ({"dump": "stale"}, False), ({"dump": "sales", "index": "1"}, False)],
+)
+def test_data_that_was_copied_without_its_marker_is_recognised_by_its_content(tmp_path, files, is_same):
+    instance = Instance(tmp_path, is_named=True)
+    record = recorded(marker := instance.marker(UNMARKED, Mode.ACTIVE))
+    data = instance_data.Data(instance.state, "", str(instance.directory))
+    data.note_stop()
+    shutil.rmtree(instance.directory)
+    instance.directory.mkdir()
+    for name, text in files.items():
+        (instance.directory / name).write_text(text)
+    assert (instance.marker(record, Mode.STOPPED) == marker) == is_same
+    data.restore_marker_copy()
+    (instance.directory / "dump").write_text("more sales")
+    assert instance.marker(record, Mode.ACTIVE).continues(marker) == is_same
+
+
+def test_a_data_directory_that_was_moved_keeps_its_marker_when_the_program_runs_again(tmp_path):
+    instance = Instance(tmp_path, is_named=True)
+    record = recorded(marker := instance.marker(UNMARKED, Mode.ACTIVE))
+    instance.directory = instance.directory.rename(tmp_path / "disk")
+    assert instance.marker(record, Mode.ACTIVE).continues(marker)
