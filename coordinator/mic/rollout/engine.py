@@ -314,7 +314,7 @@ def exempt(txn: transaction.Transaction, servers: tuple[names.ServerId, ...]) ->
 
 def end_halts(txn: transaction.Transaction) -> None:
     """End the owed releases that are paused or have stopped, so that their servers can start the next change."""
-    txn.set_owed(tuple(record for record in txn.state.latest_rollout.owed if record.state is State.RUNNING))
+    txn.set_owed(tuple(record for record in txn.state.latest_rollout.owed if not record.is_halted))
 
 
 def supersede(

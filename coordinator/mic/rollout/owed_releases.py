@@ -63,7 +63,7 @@ def from_rollout(view: convergence.Convergence, record: Record) -> Record | None
 
 def with_release(owed: tuple[Record, ...], record: Record) -> tuple[Record, ...]:
     """Add a release to the list. If the list is full, the oldest release that nobody has halted makes way."""
-    running = [one for one in owed if one.state is State.RUNNING]
+    running = [one for one in owed if not one.is_halted]
     dropped = running[: max(0, len(owed) + 1 - KEPT)]
     return (*(one for one in owed if one not in dropped), record)
 
@@ -84,7 +84,7 @@ def _held(view: convergence.Convergence, state: mic_state.State) -> frozenset[na
     """
     result: set[names.ServerId] = set()
     for record in state.latest_rollout.owed:
-        if record.state is State.RUNNING or record.is_replaced:
+        if not record.is_halted or record.is_replaced:
             continue
         servers, begun = unstarted(view, record, record.owing), set[str]()
         if record.policy.by_site and record.state is State.PAUSED:
@@ -171,7 +171,7 @@ class Watcher:
                     watched.append(server)
                 if verdict.health is _Health.FAILED and await _answers_for(ctx, record, server, verdict):
                     failures[server] = verdict
-        is_watching = bool(watched) and record.policy.auto_revert and record.state is State.RUNNING
+        is_watching = bool(watched) and record.policy.auto_revert and not record.is_halted
         # An abort of the rollout in progress can bring a replaced release back.
         is_obsolete = record.is_replaced and ctx.state.latest_rollout.in_progress is None
         if is_obsolete or not (waiting or is_watching):
@@ -182,7 +182,7 @@ class Watcher:
             owing=tuple(sorted(view.asked[server].name for server in (*waiting, *watched))),
             already_failing=tuple(sorted(attribution.already_failing)),
         )
-        if not failures or record.state is not State.RUNNING or record.is_replaced:
+        if not failures or record.is_halted or record.is_replaced:
             return record, None
         return record, _reaction(ctx, record, scope, failures)
 

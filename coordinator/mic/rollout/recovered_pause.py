@@ -42,7 +42,7 @@ def _lacks_rollout(ctx: context.RequestContext) -> bool:
     target = ctx.state.content.target
     is_held = target is not None and recovered_limits.is_halted(target.content)
     latest = ctx.state.latest_rollout
-    is_explained = any(record.state is not rollout_record.State.RUNNING for record in latest.owed)
+    is_explained = any(record.is_halted for record in latest.owed)
     return is_held and latest.in_progress is None and not is_explained
 
 

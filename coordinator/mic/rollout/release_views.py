@@ -11,7 +11,7 @@ from coordinator.mic.request import context, health
 from coordinator.mic.restarts import outlook, pending
 from coordinator.mic.rollout import decide, faults, scopes
 from coordinator.mic.state import records
-from coordinator.mic.state.rollout_record import Record, State
+from coordinator.mic.state.rollout_record import Record
 from coordinator.propagation import convergence
 from coordinator.propagation.protocol import messages, restarts
 
@@ -46,7 +46,7 @@ async def _of_record(ctx: context.RequestContext, record: Record) -> stages.Rele
         programs=_programs(attribution.scope),
         state=record.state,
         sites=_sites(ctx, attribution),
-        reason="" if record.state is State.RUNNING else record.reason,
+        reason=record.reason if record.is_halted else "",
         auto_revert=record.policy.auto_revert,
     )
 
@@ -175,7 +175,7 @@ def _wait(ctx: context.RequestContext, server: names.ServerId) -> str:
         return stages.FROZEN
     if restart.conditions.period and ack.code == messages.WINDOW_CLOSED:
         return stages.SCHEDULED
-    is_halted = any(one.state is not State.RUNNING for one in ctx.state.latest_rollout.unfinished)
+    is_halted = any(one.is_halted for one in ctx.state.latest_rollout.unfinished)
     return (
         stages.PAUSED
         if is_halted and restarts.wait_reason(ack) is restarts.Reason.ROLLOUT

@@ -48,7 +48,7 @@ from coordinator.support import trace_context
 
 EVENT_KIND = "stages"
 FAILING_ROLES = 256  # in a history entry
-_HALTED = frozenset({rollout_record.State.STOPPED, rollout_record.State.ABORTED})
+_ENDED_BADLY = frozenset({rollout_record.State.STOPPED, rollout_record.State.ABORTED})
 
 
 class Revision(msgspec.Struct, frozen=True):
@@ -149,7 +149,7 @@ class Transaction:
         latest = self.state.latest_rollout
         if owed == latest.owed:
             return
-        was_halted = any(record.state is not rollout_record.State.RUNNING for record in latest.owed)
+        was_halted = any(record.is_halted for record in latest.owed)
         self._update(latest_rollout=msgspec.structs.replace(latest, owed=owed))
         running = latest.in_progress
         # If the rollout in progress can hold servers too, its controller lets the others go.
@@ -379,7 +379,7 @@ class Transaction:
         if entry is not None:
             record = self.state.latest_rollout.record
             has_ended_badly = (
-                record is not None and record.version == entry.version and record.state in _HALTED
+                record is not None and record.version == entry.version and record.state in _ENDED_BADLY
             )
             is_scheduled = not has_ended_badly and windows.is_scheduled(self.ctx)
             self.add_to_history(history.superseded(self.ctx, entry, is_scheduled=is_scheduled))

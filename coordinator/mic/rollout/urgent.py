@@ -26,7 +26,8 @@ from coordinator.mic.config import document_source, kept_source, plan, secret_pi
 from coordinator.mic.migration import merging
 from coordinator.mic.request import context
 from coordinator.mic.rollout import policy, request
-from coordinator.mic.secrets import versions
+from coordinator.mic.secrets import records as secret_records
+from coordinator.mic.secrets import revisions, versions
 from coordinator.mic.state.rollout_record import Record
 from coordinator.support import wording
 
@@ -216,7 +217,8 @@ async def without_owed_release(
     ctx: context.RequestContext, record: Record
 ) -> tuple[_Prepared, _Prepared | None]:
     """Return the document that undoes an owed release, and the new document of the staged rollout in progress, if there
-    is one. Raises `RefusedError` if the undo would not leave the later changes intact.
+    is one. Raises `RefusedError` if the undo would not leave the later changes intact, and the errors of
+    `pinning.check` if it needs a removed artifact.
     """
     running, staged = ctx.state.latest_rollout.in_progress, None
     previous = await document_source.kept_revision(ctx, record.previous.revision)
@@ -234,7 +236,25 @@ async def without_owed_release(
             f"revision {record.first_version.revision} cannot be undone on its own, because {cause}",
             hint="apply a document without that change, or hold it back with `tiercast rollout pause`",
         )
+    pinning.check(ctx, document)
+    await _check_secrets(ctx, record, document)
     return document, staged
+
+
+async def _check_secrets(ctx: context.RequestContext, record: Record, document: _Prepared) -> None:
+    """Raise `RefusedError` if an undo returns to a version of a secret that has been removed since."""
+    if not secret_references.may_be_in(document.body):
+        return
+    stored, active = await secret_records.load(ctx), revisions.active_pins(ctx)
+    wanted = await plan.beside(document, secret_references.newest, expansion.expand(document.document))
+    earlier = {name: one.pin for name, one in wanted.items() if active.get(name) != one}
+    if lost := sorted(
+        name for name, pin in earlier.items() if name not in stored or not stored[name].pinned(pin)
+    ):
+        raise errors.RefusedError(
+            f"revision {record.first_version.revision} cannot be undone, because the earlier value of {wording.listing(lost)} is no longer stored",
+            hint="set the secret again with `tiercast secret put`",
+        )
 
 
 async def _separate_undo(

@@ -47,9 +47,7 @@ def selected(ctx: context.RequestContext, *, any_kind: bool) -> Record:
         return staged
     if record is not None and record.in_progress:
         return record
-    halted = [
-        one for one in state.latest_rollout.owed if one.state is not State.RUNNING and not one.is_replaced
-    ]
+    halted = [one for one in state.latest_rollout.owed if one.is_halted and not one.is_replaced]
     if record is not None and record.last_revision == state.version.revision and state.prepared is None:
         return next((one for one in halted if one.id == record.id), record)
     return halted[-1] if halted and state.prepared is None else _from_history(ctx)
@@ -275,7 +273,7 @@ async def migration_view(ctx: context.RequestContext) -> migration.MigrationView
     ids = {name: admission.server_id for name, admission in membership.by_name(ctx.state.content).items()}
     gated = sorted({server for gate in waiting.gates for server in gate.servers})
     blocking = [name for name in gated if name not in ids or not _has_converged(ctx, ids[name])]
-    halted_because = record.reason if record.in_progress and record.state is not State.RUNNING else ""
+    halted_because = record.reason if record.is_halted else ""
     is_explained = record.state is not State.RUNNING or progress.back
     return migration.MigrationView(
         id=record.id,

@@ -210,6 +210,11 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
         return self.state not in {State.DONE, State.ABORTED}
 
     @property
+    def is_halted(self) -> bool:
+        """Whether the rollout waits for an operator, because it is paused or has stopped."""
+        return self.state in {State.PAUSED, State.STOPPED}
+
+    @property
     def current(self) -> Step | None:
         return self.steps[self.step] if self.step < len(self.steps) else None
 

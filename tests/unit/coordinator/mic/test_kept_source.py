@@ -6,7 +6,8 @@ import pytest
 from coordinator import names
 from coordinator.apitypes import base, migration, stages, views
 from coordinator.config import model
-from coordinator.mic.state import migrations
+from coordinator.mic.migration import merging
+from coordinator.mic.state import migrations, records
 from coordinator.propagation.protocol import messages
 from tests.support import builders, mic_world
 
@@ -180,3 +181,15 @@ async def test_an_abort_separates_an_urgent_change_from_the_rollout_within_one_p
     await system.ask(base.Verb.STEER, stages.Steer(action="abort", any_kind=True))
     assert system.state.document.roles["web1"].params["environment"] == {"GREETING": "v1 9%"}
     assert await system.text() == priced("v1", "9%")
+
+
+def test_source_files_are_merged_although_one_version_has_added_a_file():
+    def version(folder, **texts):
+        return tuple(records.Text(f"{folder}{name}.yaml", text) for name, text in texts.items())
+
+    merged = merging.merged_files(
+        version("ci/", chain="version: 2", north="tax: 19"),
+        version("", chain="version: 1", north="tax: 19"),
+        version("../ops/", chain="version: 2", north="tax: 7", west="tax: 19"),
+    )
+    assert [file.text for file in merged] == ["version: 1", "tax: 7", "tax: 19"]
