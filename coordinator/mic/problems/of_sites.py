@@ -5,7 +5,7 @@ Invariant: an offline site has exactly one problem, and a server that is not ins
 """
 
 import datetime as dt
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 
 import msgspec
 
@@ -23,6 +23,7 @@ from coordinator.support import backlog, conditions, group_states, machine_facts
 
 STUCK_S = 900.0  # a change that takes longer is worth a look, even if it only waits for a download
 BACKLOG_S = backlogs.PROBLEM_S
+GROUP_LAG_S = 10.0  # the state of a group can follow that of its servers this much later
 CLOCK_S = 60.0  # maintenance windows and schedules are given in minutes
 REPORTED_CLOCK_S = 150.0  # from this difference on, a server reports its clock in its ack
 CERTIFICATE_S = 60 * 86400.0  # a server renews its certificate when six months remain
@@ -48,6 +49,9 @@ class Survey:
         """The servers whose current state is unknown."""
         self._unready: dict[str, frozenset[names.RoleName] | None] = {}
         self._unknown_groups: set[str] = set()
+        self._changing_groups: set[str] = set()
+        """The groups whose missing protection a planned change excuses."""
+        self._reports: dict[names.ServerName, tuple[names.ServerId, messages.AckState]] = {}
         self._excused = {
             item.name for one in self._observed.excused if (item := self._observed.asked.get(one))
         }
@@ -63,6 +67,8 @@ class Survey:
         """
         if problem.site in self._offline_sites or problem.id in self._unknown_groups:
             return True
+        if problem.id in self._changing_groups:  # a recent problem was the handover of this very change
+            return self._ctx.clock.wall() - problem.since > GROUP_LAG_S
         if problem.kind == problems.ROLE and problem.server in self._unready:
             roles = self._unready[problem.server]
             return roles is None or problem.role in roles
@@ -151,7 +157,7 @@ class Survey:
         if ack is None:
             self._unreported.add(name)
             return
-        code = messages.own_code(ack)
+        code, self._reports[name] = messages.own_code(ack), (server, ack)
         if not self._observed.is_good(server):
             self._unready[name] = role_states.not_ready(ack)
             found = list(roles.problems_of(name))
@@ -262,10 +268,14 @@ class Survey:
                 is_down = group.state == group_states.NO_ACTIVE
                 instances = board.sets[key][0].instances if key in board.sets else ()
                 excused = [one.server in self._excused for one in instances]
+                severity = problems.CRITICAL if is_down else problems.WARNING
+                if not is_down and self._is_changing(one.server for one in instances):
+                    self._changing_groups.add(identifier)
+                    severity = problems.INFO
                 yield _Problem(
                     identifier,
                     problems.GROUP,
-                    problems.CRITICAL if is_down else problems.WARNING,
+                    severity,
                     f"the standby group {group.group} {'has no active instance' if is_down else 'is not protected'}",
                     group.reason,
                     f"tiercast describe {group.active}"
@@ -274,6 +284,19 @@ class Survey:
                     group.site,
                     silenced=any(excused) and (all(excused) or not is_down),
                 )
+
+    def _is_changing(self, servers: Iterable[names.ServerName]) -> bool:
+        """Return whether a revision is restarting one of these servers, and nothing is wrong with any of them."""
+        is_changing, now = False, self._ctx.clock.monotonic()
+        for name in servers:
+            server, ack = self._reports.get(name, (None, None))
+            if server is None or ack is None or any(role_states.of(one).is_problem for one in ack.roles):
+                return False
+            facts, progress = self._observed.facts[server], health.of_server(self._ctx, server).progress
+            is_starting = progress == conditions.CHANGING and ack.code not in messages.FETCHING
+            has_just_finished = facts.sync is convergence.Sync.CONVERGED and now - facts.since < GROUP_LAG_S
+            is_changing = is_changing or is_starting or has_just_finished
+        return is_changing
 
 
 def _current_ack(facts: convergence.Facts) -> messages.AckState | None:

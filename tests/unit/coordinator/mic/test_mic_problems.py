@@ -232,6 +232,24 @@ async def test_a_failed_job_and_a_group_without_protection_are_problems():
     assert await listed(chain) == {"site_offline/a": "critical"}
 
 
+async def test_a_standby_that_a_release_restarts_is_no_warning_unless_the_group_had_one_before():
+    chain = await branches.Chain().open()
+    back_up(chain)
+    await chain.run(20, tick_s=10)
+    board = chain.ctx.component(failover.Board)
+    instances = [types.SimpleNamespace(server=server) for server in ("a1", "a2")]
+    board.sets["shops"] = (types.SimpleNamespace(instances=instances),)
+    board.groups["shops"] = group_states.Group("shops", group_states.UNPROTECTED, "shopa2 is not synced", "a")
+    not_ready(chain, "a2", messages.NORMAL_START)
+    facts = chain.ctx.master.convergence.facts[chain.agents["a2"].id]
+    severities = []
+    for is_done in (False, True, False):  # whether the server has been ready with this revision
+        facts.done = is_done
+        chain.world.clock.now += 20
+        severities += [one.severity for one in tracking.current(chain.ctx) if one.id == "group/shops"]
+    assert severities == ["info", "warning", "warning"]
+
+
 async def test_a_stopped_rollout_is_a_problem_until_it_is_aborted():
     chain = await branches.Chain().open()
     back_up(chain)
