@@ -91,12 +91,20 @@ def _alerts(world):
 
 def _needless(world):
     """Return what a chain without faults has sent. The chain's operator does not always make backups."""
-    sent = {
-        one["labels"]["id"]: one["annotations"] for one in _alerts(world) if one["labels"]["id"] != "backup"
-    }
     if not problems.is_faultless(world.records):
         return []
-    return [f"{problem} was sent, although nothing has failed: {text}" for problem, text in sent.items()]
+    sent = {one["labels"]["id"]: one["annotations"] for one in _alerts(world)}
+    return [
+        f"{problem} was sent, although nothing has failed: {text}"
+        for problem, text in sent.items()
+        if problem != "backup" and not (problem.startswith("group/") and _is_handover_sent(world))
+    ]
+
+
+def _is_handover_sent(world):
+    receivers = (request.document.get("notify", {}).get("ops", {}) for request in world.records.accepted())
+    is_immediate = any(receiver.get("after") == "0s" for receiver in receivers)
+    return is_immediate and world.records.excuse("P4: even the handover in a standby group is sent")
 
 
 @registry.action(weight=0, seconds=(30,), heard=("yes", "no"))
