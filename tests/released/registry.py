@@ -30,6 +30,7 @@ from coordinator.domains import accounts, login_limits, sso
 from coordinator.hop import courier, ledger
 from coordinator.host import backup_archive, contexts, machine_record, settings
 from coordinator.mic.artifacts import catalogue
+from coordinator.mic.config import reverts
 from coordinator.mic.outbox import failures as outbox_failures
 from coordinator.mic.outbox import former_prefixes
 from coordinator.mic.outbox import senders as outbox_senders
@@ -195,6 +196,7 @@ _MSGPACK: dict[str, Any] = {
     "receipt": bundles.Receipt,
     "job order": orders.JobOrder,
     "value job reports": job_table.Jobs,
+    "value automatic reverts": tuple[reverts.Revert, ...],
     "value notice": outbox.Notice,
     "value open problem": problem_register.Entry,
     "value machine facts": machine_facts.Reading,

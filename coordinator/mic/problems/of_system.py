@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from coordinator import limits
 from coordinator.apitypes import problems
 from coordinator.mic.backup import export, losses
+from coordinator.mic.config import reverts
 from coordinator.mic.problems import of_sites, outbox
 from coordinator.mic.request import context
 from coordinator.mic.restarts import urgent_fixes
@@ -28,6 +29,7 @@ def found(ctx: context.RequestContext, store: port.StoreStatus | None) -> Iterat
     wall = ctx.clock.wall()
     for record in ctx.state.latest_rollout.unfinished:
         yield from () if record.is_replaced else _of_rollout(record)
+    yield from map(_of_revert, reverts.unsettled(ctx))
     yield from urgent_fixes.open_problems(ctx)
     if (until := _validity(ctx.deps.authority.ca_pem)[1]) < wall + of_sites.CERTIFICATE_S:
         yield _Problem(
@@ -69,6 +71,18 @@ def _of_rollout(record: rollout_record.Record | None) -> Iterator[_Problem]:
         f"the rollout of revision {record.first_version.revision} {state}",
         record.reason or "an operator must resume it",
         "tiercast rollout",
+    )
+
+
+def _of_revert(revert: reverts.Revert) -> _Problem:
+    return _Problem(
+        f"{problems.ROLLOUT}/{revert.revision}/reverted",
+        problems.ROLLOUT,
+        problems.CRITICAL,
+        f"revision {revert.revision} was reverted automatically; correct your document and apply it",
+        revert.reason,
+        "tiercast history",
+        since=revert.time,
     )
 
 

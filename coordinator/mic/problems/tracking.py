@@ -11,6 +11,7 @@ import msgspec
 
 from coordinator import errors
 from coordinator.apitypes import problems
+from coordinator.mic.config import reverts
 from coordinator.mic.problems import of_sites, of_system, register, saving
 from coordinator.mic.request import context
 from coordinator.store import port
@@ -77,6 +78,7 @@ async def reconcile(ctx: context.RequestContext) -> float:
         tracker.store_due = now + STORE_STATUS_S
         with anyio.move_on_after(STORE_WITHIN_S), contextlib.suppress(errors.TiercastError):
             tracker.store = await ctx.store.status()
+    await reverts.refresh(ctx)
     listed = [one for one in current(ctx) if one.severity != problems.INFO]
     if listed != tracker.announced:
         tracker.announced = listed

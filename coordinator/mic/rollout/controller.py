@@ -6,7 +6,7 @@ from coordinator import errors
 from coordinator.apitypes import base
 from coordinator.config.migration import kinds
 from coordinator.host import logs
-from coordinator.mic.config import prepare_status, returning, revision_traces
+from coordinator.mic.config import prepare_status, returning, reverts, revision_traces
 from coordinator.mic.migration import actions
 from coordinator.mic.request import context
 from coordinator.mic.request import rollout as history
@@ -110,6 +110,7 @@ async def _react(ctx: context.RequestContext, record: Record, reaction: decide.S
         txn.detail = message
         try:
             reverted = msgspec.structs.replace(record, reverted_automatically=True)
+            txn.operations.append(await reverts.noting(ctx, record, reason))
             await engine.revert_owed(txn, reverted, message, engine.FAILED)
         except (errors.RefusedError, errors.NotFoundError) as problem:
             reason = f"{reason}; the automatic revert is not possible: {problem.message}"
@@ -213,6 +214,7 @@ async def _apply_decision(
         case decide.Revert(reason, is_expired):
             txn.caller, txn.detail = context.Caller(AUTHOR, "", base.Verb.ROLLBACK, ""), reason
             record = msgspec.structs.replace(record, reverted_automatically=True)
+            txn.operations.append(await reverts.noting(ctx, record, reason))
             return await engine.revert(txn, record, reason, history.REVERTED if is_expired else engine.FAILED)
         case decide.Migrate(step):
             assert ctx.state.latest_rollout.documents is not None

@@ -24,6 +24,7 @@ from coordinator.mic.config import (
     receiver_warnings,
     renames,
     returning,
+    reverts,
     secret_pins,
     undone,
 )
@@ -158,9 +159,20 @@ async def _submit(
             )
         if not change.dry_run:
             await planning.pause(txn.state)
-            await txn.commit()
+            await (_commit_apply(txn) if change.kind is Kind.APPLY else txn.commit())
             idempotency.keep_response(ctx, caller, response)
         return response
+
+
+async def _commit_apply(txn: transaction.Transaction) -> None:
+    """Commit an apply. It settles the automatic reverts, even if the corrected document is the active one."""
+    settling = await reverts.settling(txn.ctx)
+    txn.operations += settling
+    if settling and txn.state is txn.ctx.state:  # a transaction that keeps the state would not be committed
+        txn.state, txn.detail = msgspec.structs.replace(txn.state), "settled the automatic revert"
+    await txn.commit()
+    if settling:
+        await reverts.refresh(txn.ctx)
 
 
 async def plan(ctx: context.RequestContext, caller: context.Caller, arguments: base.Plan) -> base.Planned:
@@ -349,6 +361,8 @@ async def _with_warnings(
             *await undone.warnings(ctx, document),
             *await receiver_warnings.of(ctx, document.document),
         )
+    if change_plan.verdict != "unchanged":
+        warnings += tuple(await reverts.warnings(ctx, document))
     warnings += tuple(backlogs.of_removal(ctx, document.document))
     return msgspec.structs.replace(change_plan, warnings=warnings)
 

@@ -8,6 +8,7 @@ import pytest
 from coordinator.apitypes import backups, base, holds
 from coordinator.cli.output import problem_text, status_summary
 from coordinator.mic.backup import export
+from coordinator.mic.config import reverts
 from coordinator.mic.problems import tracking
 from coordinator.mic.request import program_output
 from coordinator.mic.state import failover, job_table, machine_table
@@ -16,7 +17,7 @@ from coordinator.propagation.protocol import messages
 from coordinator.support import group_states, job_messages, machine_facts
 from nodeagent.servershell import acks
 from nodeagent.servershell.monitoring import status as agent_status
-from tests.support import branches
+from tests.support import branches, mic_world
 from tests.unit.coordinator.mic.test_mic_health import metric, status_of, waiting_chain
 
 pytestmark = pytest.mark.anyio
@@ -302,3 +303,47 @@ async def test_the_expiring_certificate_of_a_healthy_web_role_reaches_the_list()
     assert acks._is_trouble(web)
     report(chain, "c1", code=web.code, detail=f"ws1: {detail}", roles=(web,))
     assert await listed(chain) == {"certificate/c1/ws1": "warning"}
+
+
+async def reverted_chain():
+    chain = await branches.Chain().open()
+    back_up(chain)
+    await chain.change(
+        branches.document(branches.BROKEN), 30, stages=("1", "rest"), stage_s=1.0, auto_revert=True
+    )
+    await chain.run(30)
+    await tracking.reconcile(chain.ctx)
+    return chain
+
+
+@pytest.mark.parametrize("version", ["v1", "v2"])
+async def test_an_automatic_revert_is_a_problem_until_a_document_is_applied_even_the_active_one(version):
+    chain = await reverted_chain()
+    assert await listed(chain) == {"rollout/3/reverted": "critical"}
+    await chain.fail_over()
+    back_up(chain)
+    assert (await chain.apply(branches.document(version), dry_run=True))[0] == ""
+    await tracking.reconcile(chain.ctx)
+    await chain.run(30)
+    assert await listed(chain) == {"rollout/3/reverted": "critical"}
+    assert (await chain.apply(branches.document(version)))[0] == ""
+    assert await listed(chain) == {}
+
+
+async def test_a_plan_that_repeats_a_reverted_change_says_so_even_beside_other_changes():
+    def relabel(plain):
+        plain["sites"]["b"]["labels"]["floor"] = "2"
+        plain["templates"]["shop"]["params"]["environment"] = {"TAX": "19"}
+
+    async def warns(document):
+        code, planned = await chain.ask(
+            base.Verb.PLAN, base.Plan(source=base.Source(files=(mic_world.file(document),)))
+        )
+        assert code == "", planned
+        return f"warning {reverts.RULE}" in planned["text"]
+
+    chain = await reverted_chain()
+    await chain.change(branches.document("v2"), 30)
+    assert await warns(branches.document(branches.BROKEN))
+    assert await warns(branches.document(branches.BROKEN, change=relabel))
+    assert not await warns(branches.document("v3", change=relabel))
