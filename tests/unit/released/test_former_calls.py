@@ -39,6 +39,12 @@ def test_check_options_takes_a_request():
     assert check_options(change()) is None
     with pytest.raises(errors.UsageError):
         check_options(change(keep=-1))
+    with pytest.raises(errors.UsageError):
+        check_options(
+            request.ChangeRequest(
+                source=base.Source(), options=stages.Options(urgent=True), prepare_only=True
+            )
+        )
 
 
 def test_policy_of_combines_a_request_with_its_document():
