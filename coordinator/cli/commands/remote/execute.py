@@ -77,7 +77,9 @@ def execute(  # noqa: PLR0913 one parameter per option
         raise _too_many(targets, "--tty" if tty else "--raw")
     is_stream = len(targets) == 1 and (tty or raw or stdin)
     is_plain = form != "json" and bool(
-        is_stream or role or [target.server for target in targets] == [selector.server]
+        is_stream
+        or (role and len(targets) == 1)
+        or [target.server for target in targets] == [selector.server]
     )
     request = remote.Start(
         id=api.id, servers=(), command=command, role=role, terminal=terminal.describe(console) if tty else None,

@@ -200,3 +200,21 @@ async def test_a_private_file_is_sent_as_an_operation_that_an_older_server_rejec
         assert (await world.ask(mic, Verb.EXEC_PUT, put))[0] == ""
         assert await result(world, mic) == "failed"
         assert operation in [getattr(sent.frame, "verb", "") for sent in tree.sent]
+
+
+async def test_a_short_name_selects_the_role_of_each_site_but_only_together_with_a_selector():
+    async with running() as (world, mic, tree):
+        document = msgspec.to_builtins(mic.ctx.state.document)
+        for site, server in (("north", "n1"), ("central", "c1")):
+            document["roles"][f"{site}-till"] = {"type": "process", "params": {"command": ["till"]}}
+            document["structure"][site][server] += (f"{site}-till",)
+        document["sites"]["north"]["labels"][exec_policy.ROLES_LABEL] = "north-till"
+        assert (await world.apply(mic, msgspec.convert(document, model.Document)))[0] == ""
+        assert (await world.ask(mic, Verb.EXEC_TARGETS, remote.Select(role="till")))[0] == "not_found"
+        _, selected = await world.ask(mic, Verb.EXEC_TARGETS, remote.Select(role="till", site="*"))
+        assert [row["server"] for row in selected["servers"]] == ["c1", "n1"]
+        tree.answers[operations.EXEC_RUN.name] = ("", b"")
+        await world.ask(
+            mic, Verb.EXEC_START, remote.Start(id=ID, servers=("n1",), command=("id",), role="till")
+        )
+        assert await result(world, mic) == "failed"
