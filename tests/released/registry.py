@@ -46,6 +46,7 @@ from coordinator.mic.state import (
     join_tokens,
     moves,
     records,
+    removed_names,
     rollout_store,
     rollout_summaries,
     secret_index,
@@ -334,6 +335,7 @@ _JSON: dict[str, Any] = {
     "newest file of a role": data_watch.Note,
     "machine of a server": machine_record.Record,
     "time of a server": server_time.Record,
+    "removed roles and sites": removed_names.Removed,
     "planned stop of a role": instance_data.PlannedStop,
     "fingerprint of a data directory": instance_data.Fingerprint,
 }

@@ -22,8 +22,12 @@ Former = Mapping[names.SiteName, tuple[names.SiteName, ...]]
 class EarlierSite(msgspec.Struct, frozen=True):
     """A site in the last revision that had it."""
 
-    servers: frozenset[names.ServerName]
+    servers: tuple[names.ServerName, ...]
     former: tuple[names.SiteName, ...]
+
+    @classmethod
+    def of(cls, document: model.Document, site: names.SiteName) -> "EarlierSite":
+        return cls(tuple(sorted(document.structure.get(site, ()))), document.sites[site].former)
 
 
 class Found(msgspec.Struct, frozen=True):
@@ -97,8 +101,8 @@ def _evidence_against(
     (old, new), before, after = documents, names.SiteName(rename.old), names.SiteName(rename.new)
     if after in earlier:
         servers = earlier[after].servers
-        is_same = not servers.isdisjoint(new.document.structure[after])
-        return "" if is_same else f"{after} last had the servers {wording.listing(sorted(servers))}"
+        is_same = any(one in new.document.structure[after] for one in servers)
+        return "" if is_same else f"{after} last had the servers {wording.listing(servers)}"
     if foreign := sorted(one for one in _secrets(new, after) - _secrets(old, before) if one in secrets):
         return f"the machines of {before} would get {wording.listing(foreign)}, which was not stored for them"
     return ""
@@ -115,9 +119,9 @@ def _lost_servers(
     name: names.SiteName, new: model.Document, earlier: EarlierSite
 ) -> Iterator[identities.Doubt]:
     """A site that was renamed and then removed no longer generates the names under which its machines have joined."""
-    servers = new.structure.get(name, ())
-    for former in earlier.former if earlier.servers.isdisjoint(servers) else ():
-        kept = sorted(earlier.servers.intersection(one.replace(name, former, 1) for one in servers))
+    servers, last = new.structure.get(name, ()), set(earlier.servers)
+    for former in earlier.former if last.isdisjoint(servers) else ():
+        kept = sorted(last.intersection(one.replace(name, former, 1) for one in servers))
         if kept:
             yield identities.Doubt(
                 f"the site {name} last had the servers {wording.listing(kept)}, and would get new ones",

@@ -1,4 +1,4 @@
-"""Looks up the roles and sites that a change brings back in the stored revisions.
+"""Looks up the roles and sites that a change brings back, in the stored revisions and in `removed_names`.
 
 The names in each revision are cached, so a change that adds only new names decodes no document.
 """
@@ -12,7 +12,7 @@ from coordinator import names
 from coordinator.config import expansion, identities, model, standby
 from coordinator.config.changes import data_sets, returning_data, site_renames
 from coordinator.mic.request import context, rollout
-from coordinator.mic.state import keys, records
+from coordinator.mic.state import keys, records, removed_names
 
 SEARCHED_BYTES = 32 * 1024 * 1024  # all stored revisions, unless the system has thousands of servers
 _ENTRIES = msgspec.json.Decoder(dict[str, msgspec.Raw])
@@ -72,6 +72,9 @@ async def history(ctx: context.RequestContext, document: model.Document) -> iden
         last |= {name: one.identities.get(name, name) for name in added & one.roles if name not in last}
         for name, identity in one.identities.items():
             earlier.setdefault(name, set()).add(identity)
+    if unknown := added - last.keys():
+        removed = (await removed_names.load(ctx.store)).roles
+        last |= {name: removed[name] for name in unknown & removed.keys()}
     return identities.History(last, earlier)
 
 
@@ -83,10 +86,9 @@ async def sites(
     for revision, one in (await _revisions(ctx)).items():
         found = one.sites.intersection(added) - result.keys()
         if found and (document := await ctx.document(revision)) is not None:
-            for name in found:
-                servers = frozenset(document.structure.get(name, ()))
-                result[name] = site_renames.EarlierSite(servers, document.sites[name].former)
-    return result
+            result |= {name: site_renames.EarlierSite.of(document, name) for name in found}
+    removed = (await removed_names.load(ctx.store)).sites
+    return {name: removed[name] for name in added if name in removed} | result
 
 
 async def pasts(ctx: context.RequestContext, target: model.Document) -> tuple[returning_data.Past, ...]:

@@ -36,6 +36,7 @@ from coordinator.mic.state import (
     membership,
     migrations,
     records,
+    removed_names,
     rollout_record,
     rollout_store,
     rollout_summaries,
@@ -454,6 +455,7 @@ class Transaction:
         if after.holds is not before.holds:
             operations.append(commands.put(keys.HOLDS, msgspec.msgpack.encode(after.holds)))
         operations += await upkeep.on_activation(ctx, after)
+        operations += await removed_names.on_activation(ctx.store, before.expanded, after.expanded)
         if after.content.target is not None and after.content.target is not before.content.target:
             operations.append(commands.put(keys.TARGET, after.content.target.raw))
         operations += (

@@ -13,7 +13,7 @@ import msgspec
 
 from coordinator import errors, names
 from coordinator.domains import accounts, sso
-from coordinator.mic.state import chunks, join_tokens, rollout_store, secret_index
+from coordinator.mic.state import chunks, join_tokens, removed_names, rollout_store, secret_index
 from coordinator.mic.state import keys as state_keys
 from coordinator.mic.state import records as state_records
 from coordinator.propagation import mirror
@@ -33,6 +33,7 @@ _VALUES: tuple[tuple[bytes, Callable[[bytes], object]], ...] = (
     (state_keys.TRIES, state_records.TRIED.decode),
     (state_keys.ACTIVE, state_records.HOLDER.decode),
     (state_keys.LAST_ACTIVE, state_records.HOLDER.decode),
+    (state_keys.REMOVED_NAMES, removed_names.DECODER.decode),
     (state_keys.VOTES, failover_records.VOTE.decode),
     (state_keys.SEEN, state_records.SITE_SEEN.decode),
     (state_keys.AUDIT, state_records.AUDIT_ENTRY.decode),

@@ -57,6 +57,8 @@ KV_REQUESTS = b"/private/kv-requests/"
 
 ACTIVE = b"/private/active/"
 """The active instance of each standby group. Release 0.1.0 ignores these keys."""
+REMOVED_NAMES = b"/private/removed-names"
+"""What the removed roles and sites last were. Releases before 0.6.0 ignore this key."""
 LAST_ACTIVE = b"/private/last-active/"
 """The last active instance of each standby group that has been dissolved. Releases before 0.6.0 ignore these keys."""
 VOTES = b"/private/votes/"

@@ -5,6 +5,7 @@ import json
 import pytest
 
 from coordinator.apitypes import base
+from coordinator.mic.config import earlier_roles
 from coordinator.mic.state import keys, records
 from coordinator.store import commands
 from tests.support import builders, secret_world
@@ -170,3 +171,14 @@ async def test_a_group_that_returns_without_its_last_active_instance_gets_a_warn
     await operator.system.world.store.commit(commands.Txn((), (holder,), ()))
     answer = await operator.apply(roles={name: (server, INSTANCE)})
     assert ("db1 on n1" in str(answer["warnings"])) == warns
+
+
+async def test_removed_roles_and_sites_are_recognised_after_their_revisions_are_pruned(operator, monkeypatch):
+    await operator.apply({"b001": {}}, {"a": ("n1", DATABASE)})
+    await operator.apply({"harbour": {}}, {"b": ("n1", DATABASE)})
+    await operator.apply(allow_removals=2)
+    await operator.apply(roles={"c": ("n2", DATABASE)})
+    monkeypatch.setattr(earlier_roles, "SEARCHED_BYTES", 0)
+    assert "b001-{server}" in await operator.rejection({"harbour": {}})
+    await operator.apply(roles={"b": ("n1", DATABASE), "c": ("n2", DATABASE)})
+    assert operator.identity("b") == "a"
