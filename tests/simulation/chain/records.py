@@ -52,6 +52,8 @@ class Request(msgspec.Struct, eq=False, kw_only=True):
     confirmed_at: float = math.inf
     output: str = ""
     forecast: dict | None = None
+    release_id: str = ""
+    """The ID under which `tiercast rollout` has first listed the change."""
 
     def option(self, name):
         """Return the value of an option, or else its default from the document's `rollout` section."""

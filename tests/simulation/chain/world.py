@@ -34,10 +34,11 @@ class Result(msgspec.Struct):
 
 
 class Sight(msgspec.Struct):
-    """What the operator saw at the last `settle`. Both parts are empty if the coordinator did not respond."""
+    """What the operator saw at the last `settle`. The servers and the rollout are empty if the coordinator did not respond."""
 
     servers: list = []
     rollout: dict = {}
+    problems: list = []
 
 
 class World:

@@ -36,7 +36,7 @@ def settle(world, least, most):
         began_at = KERNEL.now
     world.sight.servers = servers(world) or []
     _check_active_document(world)
-    world.checker.rested(world.sight.rollout, KERNEL.now)
+    world.checker.rested(world.sight, KERNEL.now)
 
 
 def _check_active_document(world):
@@ -112,6 +112,7 @@ def servers(world):
             status.check_server(world.records, row, _programs(world, row["revision"], row["server"]), now)
     result = world.tiercast("status", "-o", "json")
     if not (result.status or result.errors):
+        world.sight.problems = result.json()["problems"]
         problems.check(world.records, result.json(), rows, KERNEL.now)
         if world.records.replicated_at:
             status.check_groups(world.records, result.json()["groups"], KERNEL.now)

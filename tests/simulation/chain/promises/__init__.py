@@ -46,10 +46,11 @@ class Checker:
         addresses.check(self._records, now)
         customers.check(self._records, now)
 
-    def rested(self, rollout, now):
-        """Judge what needs the output of the commands so far. `rollout` is the result of `tiercast rollout`."""
-        releases.check_blame(self._records, rollout)
-        releases.check_fixes(self._records, now)
+    def rested(self, sight, now):
+        """Judge what needs the output of the commands so far. `sight` is what the operator has just seen."""
+        releases.check_identity(self._records, sight.rollout, now)
+        releases.check_blame(self._records, sight.rollout)
+        releases.check_fixes(self._records, sight.problems, now)
         forecasts.check_stops(self._records)
 
     def finished(self, now):

@@ -60,6 +60,18 @@ def owed(records, now):
     return release if is_owed else None
 
 
+def check_identity(records, rollout, now):
+    """`tiercast rollout` lists a release once and under one ID, for as long as a server owes the release."""
+    if not rollout or not (release := owed(records, now)):
+        return
+    ids = [row["id"] for row in rollout["releases"] if row["revision"] == release.forecast["revision"]]
+    release.release_id = release.release_id or next(iter(ids), "")
+    if ids != [release.release_id]:
+        raise BrokenPromiseError(
+            "P12", f"release {release.number} ({release.release_id}) still waits, but is listed as {ids}"
+        )
+
+
 # --- pause and halt ---------------------------------------------------------------------------------------------------
 
 
@@ -202,8 +214,12 @@ def _lacks(run, fix, later):
     )
 
 
-def check_fixes(records, now):
+def check_fixes(records, problems, now):
+    """`problems` are the open problems of `tiercast status`."""
+    named = {problem["site"] for problem in problems if problem["kind"] == "urgent_fix"}
     for run, fix in missing_fixes(records, now, REACH_S):
+        if run.site in named and records.excuse("P12: a problem names the branch", run):
+            continue
         raise BrokenPromiseError("P12", f"{run} still lacks the urgent change {fix.number}")
 
 
