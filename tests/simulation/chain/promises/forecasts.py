@@ -197,12 +197,13 @@ def _is_reverted(records, entry, run):
 
 
 def _is_reverted_start(records, run):
-    """Return whether a change with an announced revert has added the program, and no later forecast has dropped the revert."""
+    """Return whether a change with an announced revert has started the program, and no later forecast has dropped the revert."""
     requests = [one for one in records.accepted() if one.forecast and one.at <= run.stopped_at]
     return any(
         _is_reverted(records, Entry(request, {}, run.role, run.server, run.site, False, math.inf), run)
         for before, request in itertools.pairwise(requests)
         if _place(request, run.role) == (run.site, run.server) != _place(before, run.role)
+        or any((one["role"], one["action"]) == (run.role, "start") for one in _programs(request))
     )
 
 

@@ -123,7 +123,7 @@ def _crashes_in_a_row(run):
 def is_faultless(records):
     """Return whether nothing has happened that the operator should be told about."""
     may_be_reverted = any("--confirm" in request.words for request in records.accepted())
-    return not (records.disturbances or records.broken_versions or may_be_reverted)
+    return not (records.disturbances or records.has_failing_programs() or may_be_reverted)
 
 
 def _disproof(records, problem, problems, now):
