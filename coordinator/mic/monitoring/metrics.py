@@ -12,7 +12,7 @@ from coordinator.apitypes import problems, views
 from coordinator.mic.backup import export
 from coordinator.mic.config import plan
 from coordinator.mic.jobs import listing
-from coordinator.mic.outbox import backlogs
+from coordinator.mic.outbox import backlogs, untaken
 from coordinator.mic.problems import tracking
 from coordinator.mic.programs import places
 from coordinator.mic.request import context, health, server_requests
@@ -70,6 +70,7 @@ async def metrics(
             *listing.metrics(ctx),
             _of_low_disks(ctx),
             *backlogs.metrics(ctx),
+            *untaken.metrics(ctx),
             *_of_store(ctx, store),
         )
     )
