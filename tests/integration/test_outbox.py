@@ -13,6 +13,7 @@ import tiercast
 from bench.demo import addresses
 from coordinator import limits
 from coordinator.cli import exits
+from coordinator.client import local_socket
 from coordinator.host import procfs
 from tests.integration import town
 from tests.support import loaded_commands
@@ -219,6 +220,8 @@ def test_a_send_waits_through_a_restart_of_the_agent_and_its_own_id_prevents_a_s
             True,
             True,
         )
+    waiting = {"write": "send", "key": repeated.result().key, "stored": True}
+    assert json.loads(local_socket.ask(local(world, "a2").path, waiting))["id"] == first
     at(world, "a2", "kv", "send", "logs/", "other", "--id", "till-1", code=exits.Exit.CONFLICT)
     assert client.take("logs/", lambda _entry: None) == 1
 
@@ -266,6 +269,8 @@ def test_an_offline_backlog_is_unknown_and_is_delivered_although_its_prefix_was_
     assert "since the last contact are not counted" in run(world, "describe", "a2").out
     assert "a2 is offline, and may hold" in str(world.run("plan", write_document(world, servers=["a1"])))
     assert "a2 is offline, and may hold" in world.run("server", "expel", "a2").talk
+    server_id = json.loads(run(world, "describe", "a2", "-o", "json").out)["server"]["id"]
+    assert "is offline, and may hold" in world.run("server", "expel", server_id).talk
     world.start("a2")
     town.until(lambda: client.get(sent.key), "the delivery", 120)
     town.until(lambda: not backlog(world, "a2").get("entries"), "the end of the backlog", 120)

@@ -491,7 +491,9 @@ async def describe(
     ctx: context.RequestContext, _caller: context.Caller, request: base.Describe
 ) -> base.Described:
     """Request the server's own status over its connection. Raises `NotFoundError` if there is no such server."""
-    name = names.ServerName(request.server)
+    by_id = ctx.state.content.admissions.get(names.ServerId(request.server))  # as in `server expel ID`
+    is_current = by_id is not None and by_id.content.state is not objects.AdmissionState.EXPELLED
+    name = by_id.content.name if by_id is not None and is_current else names.ServerName(request.server)
     summary, server = _find(ctx, name)
     speaks = ack.speaks if (ack := ctx.servers.ack(server)) else 0
     address, status = _address(ctx, name), await ctx.servers.try_call(operations.STATUS, server, None)
