@@ -7,6 +7,7 @@ Invariant: an outbox has at most one claim, so its entries are processed one at 
 with different prefixes.
 """
 
+import itertools
 from collections.abc import Sequence
 from typing import NamedTuple
 
@@ -157,8 +158,8 @@ async def _choose(
     ):
         items, owner = await _entries(space, outbox, wanted.done, wanted.limit), owners[outbox]
         siblings = {one for one, other in owners.items() if keys.is_same_outbox(owner, other)}
-        if items and owner.template not in keys.former:
-            for former, is_on_server in (await _former(ctx, keys, owner.server, wanted.prefix)).items():
+        if items:
+            for former, is_on_server in (await _former(ctx, keys, owner, wanted.prefix)).items():
                 siblings.add(former)
                 if is_on_server and not await _entries(space, former, wanted.done, 1):
                     items = []  # earlier entries have yet to arrive
@@ -172,12 +173,13 @@ async def _choose(
 
 
 async def _former(
-    ctx: context.RequestContext, keys: server_keys.ServerKeys, name: names.ServerName, prefix: bytes
+    ctx: context.RequestContext, keys: server_keys.ServerKeys, owner: upward_keys.Owner, prefix: bytes
 ) -> dict[bytes, bool]:
-    """Return a server's prefixes from earlier documents that begin with `prefix`. Each says whether the server still has
-    entries to deliver there. The record is read from the store, so that it is as new as the entries that were read.
+    """Return the prefixes within `prefix` that a server had before that of `owner`. Each says whether the server still
+    has entries to deliver there. The record is read from the store, so that it is as new as the entries that were read.
     """
-    templates = [one for one in keys.former if upward_keys.covers(prefix, one)]
+    earlier = itertools.takewhile(lambda one: one != owner.template, keys.former)
+    name, templates = owner.server, [one for one in earlier if upward_keys.covers(prefix, one)]
     member = membership.by_name(ctx.state.content).get(name) if templates else None
     if member is None or member.server_id not in ctx.master.convergence.asked:
         return {}
