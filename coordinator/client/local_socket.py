@@ -83,7 +83,9 @@ def send(place: str, prefix: str, value: bytes, wait_s: float, sender_id: str | 
     """Like `write`, for an outbox entry. The call waits through a restart of the server agent."""
     with converting_errors():
         line = runtimes.run(
-            agent.Sending(runtimes.BLOCKING, place, wait_s, agent.RESTART_S).send(prefix, value, sender_id)
+            agent.Sending(runtimes.BLOCKING, place, wait_s, agent.RESTART_S, keep=False).send(
+                prefix, value, sender_id
+            )
         )
     return msgspec.json.decode(line, type=kv.LocalWrite)
 

@@ -4,6 +4,7 @@ responses. The functions return those lines undecoded, because each client has i
 
 from __future__ import annotations
 
+import atexit
 import base64
 import contextlib
 import json
@@ -18,6 +19,7 @@ RESPONSE_S = 30.0
 RETRY_S = 0.5
 RESTART_S = 30.0  # how long `send` waits for a server agent that is not running
 _QUEUE_FULL_S, _RESEND_S = 0.01, 0.1
+_REUSE_S = 1.0  # the agent closes an idle connection after 5 s
 _ERRORS = {kind.code: kind for kind in exceptions.TiercastError.__subclasses__()}
 
 
@@ -53,12 +55,14 @@ class Exchange:
         self._socket: socket.socket | None = None
         self._received = bytearray()
         self.is_connected = False
+        self._answered_at = 0.0
 
     async def send(self, request: Mapping[str, object]) -> None:
         line = json.dumps(request, ensure_ascii=False, separators=(",", ":")).encode() + b"\n"
         try:
-            self._socket = socket.socket(socket.AF_UNIX)
-            await self._connect(self._socket)
+            if self._socket is None:
+                self._socket = socket.socket(socket.AF_UNIX)
+                await self._connect(self._socket)
             with contextlib.suppress(BrokenPipeError):  # a denial is sent before the request is read
                 await runtimes.send_all(self._runtime, self._socket, line, self._timeout_s)
         except OSError as error:
@@ -91,11 +95,45 @@ class Exchange:
             self._received += data
         line = bytes(self._received[:end])
         del self._received[:end]
+        self._answered_at = time.monotonic()
         return checked(line)
+
+    def is_reusable(self) -> bool:
+        """Return whether the last response is recent, and the agent has not closed the connection since."""
+        if self._socket is not None and time.monotonic() < self._answered_at + _REUSE_S:
+            try:
+                self._socket.recv(1)
+            except OSError as error:
+                return isinstance(error, BlockingIOError)
+        return False
 
     def close(self) -> None:
         if self._socket is not None:
             self._socket.close()
+
+
+_idle: dict[tuple[runtimes.Runtime, str], list[Exchange]] = {}
+"""The connections that are kept for the next `send`, because a new connection costs more than an entry."""
+
+
+def _close_idle() -> None:
+    while _idle:
+        for exchange in _idle.popitem()[1]:
+            exchange.close()
+
+
+atexit.register(_close_idle)
+os.register_at_fork(after_in_child=_close_idle)
+
+
+def _kept_exchange(runtime: runtimes.Runtime, place: str) -> Exchange:
+    with contextlib.suppress(KeyError, IndexError):
+        while True:
+            exchange = _idle[runtime, place].pop()
+            if exchange.is_reusable():
+                return exchange
+            exchange.close()
+    return Exchange(runtime, place, RESPONSE_S)
 
 
 async def ask(runtime: runtimes.Runtime, place: str, request: Mapping[str, object]) -> bytes:
@@ -133,7 +171,11 @@ async def write(runtime: runtimes.Runtime, place: str, request: Mapping[str, obj
 
     Raises `UnknownOutcomeError` if the agent has not responded. After any other `TiercastError`, nothing was written.
     """
-    with contextlib.closing(Exchange(runtime, place, RESPONSE_S + wait_s)) as exchange:
+    exchange = (
+        _kept_exchange(runtime, place) if "keep" in request else Exchange(runtime, place, RESPONSE_S + wait_s)
+    )
+    with contextlib.ExitStack() as closing:
+        closing.callback(exchange.close)
         try:
             await exchange.send(request)
             line = await exchange.line()
@@ -146,6 +188,9 @@ async def write(runtime: runtimes.Runtime, place: str, request: Mapping[str, obj
             ) from error
         with contextlib.suppress(exceptions.UnreachableError):  # the write is on disk in any case
             line = await exchange.line() if wait_s else line
+        if "keep" in request:
+            closing.pop_all()
+            _idle.setdefault((runtime, place), []).append(exchange)
     return line
 
 
@@ -156,7 +201,11 @@ def _is_printable(text: object) -> bool:
 class Sending:
     """Appends one outbox entry, exactly once even if the server agent restarts during the call."""
 
-    def __init__(self, runtime: runtimes.Runtime, place: str, wait_s: float, retry_s: float) -> None:
+    def __init__(
+        self, runtime: runtimes.Runtime, place: str, wait_s: float, retry_s: float, *, keep: bool = True
+    ) -> None:
+        """With `keep`, the connection stays open for the next entry."""
+        self._keep = {"keep": True} if keep and not wait_s else {}
         self._runtime, self._place, self._wait_s, self._retry_s = runtime, place, wait_s, retry_s
         self._wait_until = 0.0
 
@@ -164,9 +213,7 @@ class Sending:
         """Return the last confirmation. Raises the errors of `write`, and `ConflictError` if `sender_id` was used for
         another value.
         """
-        if sender_id is not None and not (
-            isinstance(sender_id, str) and sender_id and sender_id.isprintable()
-        ):
+        if sender_id is not None and not _is_printable(sender_id):
             raise exceptions.UsageError("the ID of an entry must be printable text, and must not be empty")
         request = write_request("send", prefix, value, self._wait_s)
         line = await self._append(
@@ -180,7 +227,12 @@ class Sending:
         while True:
             self._wait_until = time.monotonic() + self._wait_s
             try:
-                return await write(self._runtime, self._place, {**request, **origin}, self._wait_s)
+                return await write(
+                    self._runtime,
+                    self._place,
+                    {**request, **origin, **(self._keep if origin else {})},
+                    self._wait_s,
+                )
             except (exceptions.UnreachableError, exceptions.UnknownOutcomeError) as error:
                 doubt = error if isinstance(error, exceptions.UnknownOutcomeError) else doubt
                 has_server = os.access(os.path.dirname(self._place), os.F_OK)  # noqa: PTH120 the path is text
@@ -191,7 +243,7 @@ class Sending:
                     raise doubt from error
                 if "request" not in origin or not isinstance(error, exceptions.UsageError):
                     raise
-                origin = {}  # an agent of release 0.5.0 rejects the field
+                origin = {}  # an agent of release 0.5.0 rejects the new fields
                 continue
             await self._runtime.sleep(_RESEND_S)
 

@@ -142,8 +142,7 @@ class LocalWrites:
     async def wait(self, is_committed: Callable[[], bool], wait_s: float) -> bool:
         """Wait until the coordinator has committed a write, and return whether it has."""
         with anyio.move_on_after(wait_s):
-            while not is_committed():
-                await self._spool.changed.wait()
+            await self._spool.wait(is_committed)
         return is_committed()
 
     def _waiting(self) -> str:

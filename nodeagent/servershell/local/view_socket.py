@@ -71,6 +71,8 @@ class Asked(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Like `id`, but it is remembered only for a short time and not through a power cut, which makes it cheaper."""
     stored: bool = False
     """Whether `key` is that of an entry which is already stored, so that the request only waits for its commit."""
+    keep: bool = False
+    """Whether the client may send another request on this connection after a write without `wait_s`."""
 
 
 class Refused(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -163,9 +165,13 @@ class Window:
                 f"too many programs are connected to the server agent's local socket (limit {limits.LOCAL_WATCHERS})"
             )
         request = await _read_request(stream)
-        if request.write is not None:
+        while request.write is not None:
             await self._answer_write(stream, request, None if is_owner else uid)
-            return
+            if request.wait_s or not request.keep:
+                return
+            with anyio.fail_after(ASK_S):
+                beginning = await stream.receive()
+            request = await _read_request(stream, beginning)
         subject = request.get or request.watch
         assert subject is not None, "the request must have exactly one of `get` and `watch`"
         if subject == "keys":
@@ -261,9 +267,9 @@ async def _while_connected(stream: anyio.abc.SocketStream, follow: Callable[[], 
         tasks.cancel_scope.cancel()
 
 
-async def _read_request(stream: anyio.abc.SocketStream) -> Asked:
+async def _read_request(stream: anyio.abc.SocketStream, part: bytes = b"") -> Asked:
     """Read and validate the client's request. Raises `UsageError` if the request is malformed."""
-    data, part = bytearray(), b""
+    data = bytearray(part)
     try:
         with anyio.fail_after(ASK_S), contextlib.suppress(anyio.EndOfStream):  # the last newline is optional
             while b"\n" not in part and len(data) <= (WRITE_BYTES if b'"value"' in data else ASK_BYTES):

@@ -26,7 +26,7 @@ from coordinator import effects, limits
 from coordinator.host import disk, logs
 from coordinator.propagation.outbox import messages, records, sending
 from coordinator.support import backlog
-from nodeagent.servershell.outbox import sent_ids
+from nodeagent.servershell.outbox import files, sent_ids
 
 FILE_BYTES, FILE_ENTRIES = 1024 * 1024, 2000
 TEMPLATE, DELIVERED, DAMAGED = "prefix", "delivered", ".damaged"
@@ -184,17 +184,16 @@ class Log:
 
     def _extend(self, file: _File, entries: list[records.Entry]) -> None:
         data = b"".join(records.encode(file.first.run, entry) for entry in entries)
-        path = self._disk.root / file.first.id
         try:
             if file.size_bytes:
                 self._write(file, data)
             else:
-                self._disk.write(path.name, data)
+                self._disk.write(file.first.id, data)
                 self._files.append(file)
         except OSError:
             self._run = ""
             with contextlib.suppress(OSError):  # a rejected entry should not appear after a restart
-                os.truncate(path, file.size_bytes)
+                os.truncate(self._disk.root / file.first.id, file.size_bytes)
             raise
         if self._cached[:2] == (file.first, file.size_bytes):
             self._cached = file.first, file.size_bytes + len(data), self._cached[2] + entries
@@ -202,11 +201,7 @@ class Log:
         file.last = file.last._replace(number=file.last.number + len(entries))
 
     def _write(self, file: _File, data: bytes) -> None:
-        with (self._disk.root / file.first.id).open("r+b") as opened:
-            opened.seek(file.size_bytes)
-            opened.write(data)
-            opened.flush()
-            os.fdatasync(opened.fileno())
+        files.write_at(f"{self._disk.root}/{file.first.id}", file.size_bytes, data, is_durable=True)
 
     def _undelivered(self, position: messages.Position) -> Iterator[tuple[_File, int]]:
         """Yield each file that has undelivered entries after `position`, with the number that precedes the first one."""

@@ -6,7 +6,6 @@ records without entries, but only at the end of the file, where they are ignored
 
 import collections
 import hashlib
-import os
 import struct
 import zlib
 from collections.abc import Callable, Sequence
@@ -14,6 +13,7 @@ from typing import NamedTuple
 
 from coordinator.host import disk
 from coordinator.propagation.outbox import messages
+from nodeagent.servershell.outbox import files
 
 _ID_BYTES, _CHECKSUM_BYTES = 16, 4
 _FIELDS = struct.Struct(
@@ -69,12 +69,12 @@ class SentIds:
         if not self._size_bytes or self._size_bytes >= 2 * self._kept * _RECORD_BYTES:
             self._folder.write(self._name, b"".join(self._records.values()))
             self._size_bytes = len(self._records) * _RECORD_BYTES
-        with (self._folder.root / self._name).open("r+b") as file:
-            file.seek(self._size_bytes)
-            file.write(b"".join(records))
-            file.flush()
-            if self._is_durable:
-                os.fdatasync(file.fileno())
+        files.write_at(
+            f"{self._folder.root}/{self._name}",
+            self._size_bytes,
+            b"".join(records),
+            is_durable=self._is_durable,
+        )
         return records
 
     def keep(self, records: Sequence[bytes]) -> None:

@@ -9,14 +9,13 @@ from collections.abc import Callable
 from typing import NamedTuple, TypeVar
 
 import anyio
-import anyio.to_thread
 import msgspec
 
 from coordinator import effects, errors, limits
 from coordinator.config import upward_keys
 from coordinator.host import disk, logs
 from coordinator.propagation.outbox import messages, sending
-from coordinator.support import redaction, units
+from coordinator.support import disk_thread, redaction, units
 from nodeagent.servershell.outbox import log
 
 REPORTS = "reports"
@@ -58,13 +57,29 @@ class Spool:
         """The state of the reported keys that the store is known to hold."""
         self.changed = anyio.Event()
         """Is set and replaced after each write and each receipt."""
-        self._lock = anyio.Lock()
+        self.awaited = anyio.Event()
+        """Is set while a program waits for the coordinator."""
+        self._waiters = 0
+        self._lock = anyio.Lock(fast_acquire=True)
+        self._worker: disk_thread.Worker | None = None
         self._is_loaded = False
         self._waiting: dict[str, list[_Write]] = {}
 
     def notify(self) -> None:
         self.changed.set()
         self.changed = anyio.Event()
+
+    async def wait(self, is_committed: Callable[[], bool]) -> None:
+        """Wait until the receipts have made a condition true."""
+        self._waiters += 1
+        self.awaited.set()
+        try:
+            while not is_committed():
+                await self.changed.wait()
+        finally:
+            self._waiters -= 1
+            if not self._waiters:
+                self.awaited = anyio.Event()
 
     async def use(self, work: Callable[[], _T]) -> _T:
         """Call a function that uses the files. Raises `NoSpaceError` or `DamagedError` if the disk fails."""
@@ -77,14 +92,17 @@ class Spool:
                 self._load()
             return work()
 
+        self._worker = self._worker or disk_thread.Worker("outbox")
         try:
-            return await anyio.to_thread.run_sync(run)
+            with anyio.CancelScope(shield=True):
+                result = await self._worker.run(run)
         except OSError as error:
             kind = errors.NoSpaceError if errors.lacking(error) else errors.DamagedError
             raise kind(
                 f"the server cannot use its outbox in {self._root}: {redaction.reason(error)}",
                 hint="check the free space and the state of the server's disk",
             ) from error
+        return result
 
     async def load(self) -> None:
         """Read the directory, if it exists and has not been read yet. Raises the errors of `use`."""

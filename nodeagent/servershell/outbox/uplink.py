@@ -23,6 +23,7 @@ from coordinator.trust import authority, signing, statements
 from nodeagent.servershell.outbox import spool
 
 LINGER_S = 10.0  # further entries within this time need no new TLS handshake
+GATHER_S = 0.2  # after a batch that has emptied the outboxes; every batch costs two signatures and a commit
 RETRY_FIRST_S, RETRY_LIMIT_S = 0.2, 10.0
 BACKLOG_S = 10.0  # the least time between two batches that only tell the backlog
 
@@ -166,24 +167,30 @@ class Uplink:
         told, told_at = None, -BACKLOG_S
         while self._route is not None and self._route.is_covered_by(route):
             changed, now = self._spool.changed, self._ground.clock.monotonic()
-            batch = await self._spool.use(functools.partial(self._next_batch, session, told, now - told_at))
+            next_batch = functools.partial(self._next_batch, session, told, now - told_at)
+            batch = await self._spool.use(next_batch) if session.may_send else None
             if batch is not None:
                 told, told_at = batch.remaining, now
                 await parent.send(
                     statements.sign(route.identity(), messages.BATCH_KIND, messages.pack(batch))
                 )
+                if batch.entries is not None and not batch.remaining.entries:
+                    await self._gather()
                 continue
             with anyio.move_on_after(LINGER_S) as quiet:
                 await changed.wait()
             if quiet.cancelled_caught and not session.is_waiting and not self._has_work:
                 return
 
+    async def _gather(self) -> None:
+        """Let further entries accumulate for a moment, unless a program waits for a commit."""
+        with anyio.move_on_after(GATHER_S):
+            await self._spool.awaited.wait()
+
     def _next_batch(
         self, session: sending.Session, told: backlog.Backlog | None, since_told_s: float
     ) -> messages.Batch | None:
         """Return the next batch, or None if there is nothing to send now. The outboxes and reports take turns."""
-        if not session.may_send:
-            return None
         stored, now, entries, report = self._spool, self._ground.clock.monotonic(), None, None
         positions = {key: session.position(key) for key in stored.logs}
         self._turn += 1

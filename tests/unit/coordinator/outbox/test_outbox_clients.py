@@ -1,0 +1,85 @@
+"""A sender repeats a request only where that is safe, and a consumer tries a failed entry again later."""
+
+import contextlib
+import json
+import socket
+import threading
+
+import pytest
+
+from coordinator.client import taking
+from coordinator.client.portable import agent, exceptions, runtimes
+
+STORED = {"key": "/kv/sales/a1/1", "id": "1", "committed": False}
+UNKNOWN_FIELD = {"error": "unknown key", "code": "usage"}
+
+
+@pytest.fixture
+def scripted(tmp_path_factory):
+    """Return a function that starts an agent. For each connection, the agent has a list with the responses to each request."""
+    place, requests, threads = str(tmp_path_factory.mktemp("run") / "s"), [], []
+
+    def serve(connections):
+        for exchanges in connections:
+            with listener.accept()[0] as connection, connection.makefile("rb") as lines:
+                for responses in exchanges:
+                    requests.append(json.loads(lines.readline()))
+                    connection.sendall(b"".join(json.dumps(one).encode() + b"\n" for one in responses))
+
+    def start(*connections, wait_s=0.0):
+        threads.append(threading.Thread(target=serve, args=(connections,), daemon=True))
+        threads[-1].start()
+        sending = agent.Sending(runtimes.BLOCKING, place, wait_s, 60.0)
+        return lambda: json.loads(runtimes.run(sending.send("sales/", "sale"))), requests
+
+    with socket.socket(socket.AF_UNIX) as listener, contextlib.ExitStack() as stack:
+        stack.callback(agent._close_idle)
+        listener.bind(place)
+        listener.listen()
+        yield start
+        for thread in threads:
+            thread.join(60)
+
+
+def test_a_request_without_a_response_is_repeated_under_the_same_name_and_the_next_entry_has_another(
+    scripted, monkeypatch
+):
+    monkeypatch.setattr(agent, "_REUSE_S", 3600)
+    send, requests = scripted([[]], [[STORED], [STORED]])
+    assert [send(), send()] == [STORED, STORED]
+    assert requests[0] == requests[1]
+    assert requests[1]["request"] != requests[2]["request"]
+
+
+def test_a_request_to_an_agent_that_cannot_recognise_a_repetition_is_not_repeated(scripted):
+    send, requests = scripted([[UNKNOWN_FIELD]], [[]])
+    with pytest.raises(exceptions.UnknownOutcomeError):
+        send()
+    assert sorted(requests[1]) == ["encoding", "key", "value", "wait_s", "write"]
+
+
+def test_a_rejection_after_a_lost_response_leaves_the_outcome_unknown(scripted):
+    send, _requests = scripted([[]], [[{"error": "denied", "code": "not_allowed"}]])
+    with pytest.raises(exceptions.UnknownOutcomeError):
+        send()
+
+
+def test_the_wait_for_a_commit_continues_after_a_restart_without_sending_the_entry_again(scripted):
+    send, requests = scripted([[STORED]], [[STORED, STORED | {"committed": True}]], wait_s=600.0)
+    assert send()["committed"]
+    assert (requests[1]["key"], requests[1]["stored"], "value" in requests[1]) == (STORED["key"], True, False)
+
+
+@pytest.mark.parametrize("follow", [False, True])
+def test_only_a_following_consumer_tries_a_failed_entry_again_and_waits_longer_each_time(follow):
+    clock = [0.0]
+    consumer = taking.Consumer(None, "sales/", lambda: "token", follow=follow, now=lambda: clock[0])
+
+    def is_skipped(now):
+        clock[0] = now
+        return "skip" in json.loads(consumer.request(1, 10.0).body)
+
+    consumer.fail("sales/a1/1", "code 3")
+    assert [is_skipped(0.5), is_skipped(1.5)] == [True, not follow]
+    consumer.fail("sales/a1/1", "code 3")
+    assert [is_skipped(3.0), is_skipped(4.0)] == [True, not follow]
