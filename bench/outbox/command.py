@@ -17,7 +17,8 @@ from bench.propagation import cpu_load, programs
 LINE = model.Line(0.6, 256 * 125)
 SLOW_ENTRIES = 1000
 SYSTEMS = {"tiercast": ("", ours.drain), "etcd": ("etcd", peers.etcd), "nats": ("nats-server", peers.nats)}
-PARTS = ("drain", "line", "memory")
+FLOWS = {"tiercast": ours.flow, "nats": peers.nats_flow}
+PARTS = ("drain", "flow", "line", "memory")
 
 
 @click.command()
@@ -45,7 +46,8 @@ PARTS = ("drain", "line", "memory")
 def outbox(entries: int, branches: int, parts: Sequence[str], form: str) -> int:
     """Measure how fast branches deliver their backlogs, and compare that with etcd and NATS.
 
-    `drain` delivers all entries on loopback. `line` delivers 1,000 entries from one branch over 256 kbit/s with a round
+    `drain` delivers all entries on loopback, and then takes them. `flow` measures from the first `send` to the last
+    finished handler. `line` delivers 1,000 entries from one branch over 256 kbit/s with a round
     trip of 600 ms, and needs root. `memory` gives all entries to one branch.
     """
     if "line" in parts:
@@ -53,6 +55,7 @@ def outbox(entries: int, branches: int, parts: Sequence[str], form: str) -> int:
     each = entries // branches
     loads = {
         "drain": (workload.Load(branches, each, each), tuple(SYSTEMS)),
+        "flow": (workload.Load(branches, each, each, is_live=True), tuple(FLOWS)),
         "line": (workload.Load(1, SLOW_ENTRIES, SLOW_ENTRIES, is_slow=True), ("tiercast", "nats")),
         "memory": (
             workload.Load(1, entries, entries // 2),
@@ -89,13 +92,16 @@ async def _figures(system: str, load: workload.Load) -> list[measures.Measure]:
     case = f"{system}, {load.branches} x {load.entries} entries{f', {LINE}' if load.is_slow else ''}"
     showing.progress(case)
     watch = cpu_load.Watch()
-    drained = await drain(load)
+    drained = await (FLOWS[system] if load.is_live else drain)(load)
     figures = {"agent_peak_bytes": float(drained.agent_peak_bytes)} if drained.agent_peak_bytes else {}
     if load.is_slow:
         used = drained.entries * workload.ENTRY_BYTES / drained.took_s / LINE.bytes_per_s
         figures["line_without_values_percent"] = 100 * (1 - used)
     elif load.awaited == load.entries:
-        figures["drain_s"] = drained.took_s
+        figures["send_to_handler_s" if load.is_live else "drain_s"] = drained.took_s
+    for batch, rate in drained.takes_per_s.items():
+        figures[f"take_batch_{batch}_per_s"] = rate
+        figures[f"take_batch_{batch}_of_arrival_percent"] = 100 * rate * drained.took_s / drained.entries
     foreign = round(watch.beside_children(), 3)
     return [
         measures.Measure(bench="outbox", case=case, figure=figure, value=round(value, 3), foreign=foreign)

@@ -1,11 +1,14 @@
-"""Drains the outboxes of real servers. Each branch has one server with a relay."""
+"""Fills and drains the outboxes of real servers. Each branch has one server with a relay."""
 
 import asyncio
 import contextlib
+import itertools
 import json
 import os
 import time
 from collections.abc import AsyncIterator
+
+import msgspec
 
 import tiercast
 from bench.demo import addresses, cluster, observe, story
@@ -13,9 +16,11 @@ from bench.outbox import workload
 from coordinator import limits
 from coordinator.host import clock, procfs, settings
 from nodeagent.servershell.outbox import log
+from tiercast import aio
 
 OFFICE = addresses.Place("hq", "central", "127.0.70.1")
 TEMPLATE = "/kv/sales/{server}/"
+SINGLE_SHARE = 50  # one in this many entries is taken without batches
 
 
 def _document(branches: list[addresses.Place], *, is_slow: bool, has_outbox: bool) -> str:
@@ -38,8 +43,8 @@ def _apply(world: cluster.World, document: str, wait: str) -> None:
 
 def _prepare(world: cluster.World, branches: list[addresses.Place], load: workload.Load) -> list[list[str]]:
     """Start a system whose document lacks the outbox, so that the backlogs wait. Return each branch's keys."""
-    words = ("--name", OFFICE.name, "--address", OFFICE.address, "--site", OFFICE.site)
-    story.good(world.run("server", "init", *words, "--dir", str(world.directory(OFFICE.name))))
+    place = ("--name", OFFICE.name, "--address", OFFICE.address, "--site", OFFICE.site)
+    story.good(world.run("server", "init", *place, "--dir", str(world.directory(OFFICE.name))))
     world.start(OFFICE.name)
     os.environ["TIERCAST_CONTEXT_FILE"] = str(world.context_file)
     tiercast.Client(retry=story.READY_S).status()
@@ -48,7 +53,15 @@ def _prepare(world: cluster.World, branches: list[addresses.Place], load: worklo
     keys = []
     for branch in branches:
         identity = world.root / f"{branch.name}.identity"
-        story.good(world.run("server", "enroll", branch.name, "-o", str(identity)))
+        words, deadline = (
+            ("server", "enroll", branch.name, "-o", str(identity)),
+            time.monotonic() + story.READY_S,
+        )
+        while (
+            ran := world.run(*words)
+        ).code and time.monotonic() < deadline:  # the apply restarts the web role
+            time.sleep(workload.POLL_S)
+        story.good(ran)
         folder = settings.Layout(world.directory(branch.name)).outbox
         outbox = log.Log(folder, TEMPLATE, clock.SystemClock(), clock.SystemRandom())
         keys.append([f"sales/{branch.name}/{one.id}" for part in load.parts() for one in outbox.append(part)])
@@ -79,7 +92,32 @@ def _drain(world: cluster.World, branches: list[addresses.Place], load: workload
     ended = _await_keys(client, [of_branch[load.awaited - 1] for of_branch in keys])
     status = (procfs.PROC / str(world.shells[branches[0].name].pid) / "status").read_text()
     peak_bytes = int(status.partition("VmHWM:")[2].split()[0]) * 1024
-    return workload.Drained(load.branches * load.awaited - skipped, ended - began, peak_bytes)
+    drained = workload.Drained(load.branches * load.awaited - skipped, ended - began, peak_bytes)
+    if load.is_slow or load.awaited < load.entries:
+        return drained
+    singles = drained.entries // SINGLE_SHARE
+    rates = {
+        1: _take(client, singles, 1),
+        workload.BATCH: _take(client, drained.entries - singles, workload.BATCH),
+    }
+    return msgspec.structs.replace(drained, takes_per_s=rates)
+
+
+def _take(client: tiercast.Client, entries: int, batch: int) -> float:
+    """Return the rate at which a consumer processes and removes this many entries."""
+    numbers, began = itertools.count(1), time.monotonic()
+
+    def handle(_entry: object) -> None:
+        if next(numbers) == entries:
+            raise _EnoughError
+
+    with contextlib.suppress(_EnoughError):
+        client.take("sales/", handle, batch=batch)
+    return entries / (time.monotonic() - began)
+
+
+class _EnoughError(Exception):
+    """Ends a consumer, which would otherwise wait a moment for further entries."""
 
 
 @contextlib.asynccontextmanager
@@ -103,7 +141,29 @@ async def _line_end(address: str) -> AsyncIterator[None]:
 
 async def drain(load: workload.Load) -> workload.Drained:
     """Measure from the apply that lets the entries in or, on a slow line, from the arrival of the first entries."""
-    branches = [addresses.Place(f"a{n}", f"b{n}", f"127.0.70.{11 + n}") for n in range(load.branches)]
+    branches = _branches(load)
     async with _line_end(branches[0].address):
         with cluster.World({one.name: one for one in (OFFICE, *branches)}) as world:
             return await asyncio.to_thread(_drain, world, branches, load)
+
+
+def _branches(load: workload.Load) -> list[addresses.Place]:
+    return [addresses.Place(f"a{n}", f"b{n}", f"127.0.70.{11 + n}") for n in range(load.branches)]
+
+
+async def flow(load: workload.Load) -> workload.Drained:
+    """Measure from `send` to a finished handler."""
+    branches, handler = _branches(load), workload.Handler(load)
+
+    async def handle(entry: tiercast.Entry) -> None:
+        handler.handle(entry.data)
+
+    with cluster.World({one.name: one for one in (OFFICE, *branches)}) as world:
+        await asyncio.to_thread(_prepare, world, branches, msgspec.structs.replace(load, entries=0))
+        await asyncio.to_thread(_apply, world, _document(branches, is_slow=False, has_outbox=True), "all")
+        tills = [aio.Local(world.directory(one.name)) for one in branches]
+        with contextlib.closing(aio.Client(tiercast.Client(retry=story.READY_S))) as client:
+            consume = client.take("sales/", handle, follow=True, batch=workload.BATCH)
+            return await handler.time(
+                load, lambda branch, value: tills[branch].send("sales/", value), consume
+            )

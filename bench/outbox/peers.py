@@ -5,6 +5,7 @@ import contextlib
 import pathlib
 import tempfile
 import time
+from collections.abc import Callable
 from typing import Any
 
 import msgspec
@@ -48,9 +49,42 @@ async def _await_entries(client: nats_clients.Connection, api: str, entries: int
     return int(stored)
 
 
+class _Client(nats_clients.Connection):
+    """Publishes with confirmation, or consumes with an acknowledgement for each message."""
+
+    _confirmed: asyncio.Future[None] | None = None
+    _handle: Callable[[bytes], None]
+
+    async def publish(self, subject: str, value: bytes) -> None:
+        self._confirmed = asyncio.get_running_loop().create_future()
+        self.put(subject, value)
+        await self._confirmed
+
+    def was_put(self) -> None:
+        if self._confirmed is not None:
+            self._confirmed.set_result(None)
+
+    async def consume(self, handle: Callable[[bytes], None]) -> None:
+        """Have the server push messages, with at most one batch unacknowledged."""
+        self._handle = handle
+        config = {
+            "durable_name": "book",
+            "deliver_subject": f"{self._inbox}.watch",
+            "ack_policy": "explicit",
+            "max_ack_pending": workload.BATCH,
+        }
+        await _ask(
+            self, "$JS.API.CONSUMER.DURABLE.CREATE.SALES.book", {"stream_name": "SALES", "config": config}
+        )
+
+    def delivered(self, value: bytes, reply: bytes) -> None:
+        self._handle(value)
+        self.transport.write(b"PUB %s 0\r\n\r\n" % reply)
+
+
 async def _start_nats(
     stack: contextlib.AsyncExitStack, folder: pathlib.Path, name: str, leaf_nodes: str
-) -> nats_clients.Connection:
+) -> _Client:
     port, settings = crowd.free_port(), folder / f"{name}.conf"
     settings.write_text(
         f'listen: "127.0.0.1:{port}"\nserver_name: {name}\nleafnodes {{ {leaf_nodes} }}\n'
@@ -59,32 +93,57 @@ async def _start_nats(
     server = await programs.start(name, ("nats-server", "-c", str(settings)), folder)
     stack.push_async_callback(server.end)
     stack.callback(server.stop)
-    client = await crowd.reached(nats_clients.Connection, port)
+    client = await crowd.reached(_Client, port)
     stack.callback(client.transport.abort)
     return client
 
 
-async def nats(load: workload.Load) -> workload.Drained:
-    """Each branch is a leaf node with a JetStream stream, which a stream of the hub uses as a source."""
+async def _start_leaves(
+    stack: contextlib.AsyncExitStack, load: workload.Load
+) -> tuple[_Client, list[_Client]]:
+    """Start a hub, and for each branch a leaf node with a JetStream stream."""
+    folder = pathlib.Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="tiercast-bench-")))
+    port, address = crowd.free_port(), workload.BEHIND_LINE if load.is_slow else "127.0.0.1"
+    hub = await _start_nats(stack, folder, "hub", f'listen: "127.0.0.1:{port}", no_advertise: true')
+    remote, leaves = f'remotes: [{{url: "nats://{address}:{port}"}}]', []
+    for branch in range(load.branches):
+        leaves.append(await _start_nats(stack, folder, f"b{branch}", remote))
+        await _ask(
+            leaves[-1], "$JS.API.STREAM.CREATE.SALES", {"name": "SALES", "subjects": [f"sales.{branch}"]}
+        )
+    await asyncio.sleep(5.0 if load.is_slow else 1.0)  # for the last leaf node to connect
+    return hub, leaves
+
+
+async def _collect(hub: nats_clients.Connection, load: workload.Load) -> None:
+    """Create the hub's stream, which uses the streams of the branches as its sources."""
+    sources = [{"name": "SALES", "external": {"api": f"$JS.b{n}.API"}} for n in range(load.branches)]
+    await _ask(hub, "$JS.API.STREAM.CREATE.SALES", {"name": "SALES", "sources": sources})
+
+
+async def nats_flow(load: workload.Load) -> workload.Drained:
+    """Measure from a confirmed publication at a leaf node to a finished handler of a durable consumer at the hub."""
     async with contextlib.AsyncExitStack() as stack:
-        folder = pathlib.Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="tiercast-bench-")))
-        port, address = crowd.free_port(), workload.BEHIND_LINE if load.is_slow else "127.0.0.1"
-        hub = await _start_nats(stack, folder, "hub", f'listen: "127.0.0.1:{port}", no_advertise: true')
-        remote = f'remotes: [{{url: "nats://{address}:{port}"}}]'
-        for branch in range(load.branches):
-            leaf = await _start_nats(stack, folder, f"b{branch}", remote)
-            await _ask(
-                leaf, "$JS.API.STREAM.CREATE.SALES", {"name": "SALES", "subjects": [f"sales.{branch}"]}
-            )
+        (hub, leaves), handler = await _start_leaves(stack, load), workload.Handler(load)
+        await _collect(hub, load)
+        consume = hub.consume(handler.handle)
+        return await handler.time(
+            load, lambda branch, value: leaves[branch].publish(f"sales.{branch}", value), consume
+        )
+
+
+async def nats(load: workload.Load) -> workload.Drained:
+    """Measure from the moment at which the hub begins to collect the backlogs of the leaf nodes."""
+    async with contextlib.AsyncExitStack() as stack:
+        hub, leaves = await _start_leaves(stack, load)
+        for branch, leaf in enumerate(leaves):
             stored = 0
             for part in load.parts():
                 for value in part:
                     leaf.put(f"sales.{branch}", value)
                 stored = await _await_entries(leaf, "$JS.API", stored + len(part))
-        await asyncio.sleep(5.0 if load.is_slow else 1.0)  # for the last leaf node to connect
-        sources = [{"name": "SALES", "external": {"api": f"$JS.b{n}.API"}} for n in range(load.branches)]
         began, skipped, total = time.monotonic(), 0, load.branches * load.entries
-        await _ask(hub, "$JS.API.STREAM.CREATE.SALES", {"name": "SALES", "sources": sources})
+        await _collect(hub, load)
         if load.is_slow:
             skipped = await _await_entries(hub, "$JS.API", 1)
             began = time.monotonic()

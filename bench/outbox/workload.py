@@ -1,7 +1,9 @@
 """Describes what every system has to deliver."""
 
+import asyncio
 import os
-from collections.abc import Iterator
+import time
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping
 
 import msgspec
 
@@ -9,6 +11,8 @@ ENTRY_BYTES = 1024
 BEHIND_LINE = "198.18.0.1"
 """The address at which a branch reaches the head office over the emulated line."""
 POLL_S, LONGEST_S = 0.05, 900.0
+BATCH = 1000
+"""The entries that a consumer fetches at a time."""
 _PART_ENTRIES = 1000
 
 
@@ -19,6 +23,8 @@ class Load(msgspec.Struct, frozen=True):
     entries: int
     awaited: int
     is_slow: bool = False
+    is_live: bool = False
+    """Whether the entries are sent during the measurement."""
 
     def parts(self) -> Iterator[list[bytes]]:
         """Yield one branch's entries. They are random, so that compression does not help."""
@@ -30,3 +36,41 @@ class Drained(msgspec.Struct, frozen=True):
     entries: int
     took_s: float
     agent_peak_bytes: int = 0
+    takes_per_s: Mapping[int, float] = {}
+    """The rate at which a consumer has then taken the entries, by the size of its batches."""
+
+
+class Handler:
+    """Counts the entries that a consumer has finished."""
+
+    def __init__(self, load: Load) -> None:
+        self._left = load.branches * load.entries
+        self._is_done = asyncio.Event()
+
+    def handle(self, value: bytes) -> None:
+        assert len(value) == ENTRY_BYTES
+        self._left -= 1
+        if not self._left:
+            self._is_done.set()
+
+    async def time(
+        self,
+        load: Load,
+        send: Callable[[int, bytes], Awaitable[object]],
+        consume: Coroutine[None, None, object],
+    ) -> Drained:
+        """Measure from the first `send` until the last entry is handled. Each branch awaits one entry after the other."""
+        backlogs = [[value for part in load.parts() for value in part] for _ in range(load.branches)]
+
+        async def sell(branch: int) -> None:
+            for value in backlogs[branch]:
+                await send(branch, value)
+
+        async with asyncio.timeout(LONGEST_S), asyncio.TaskGroup() as tasks:
+            began, consumer = time.monotonic(), tasks.create_task(consume)
+            for branch in range(load.branches):
+                tasks.create_task(sell(branch))
+            await self._is_done.wait()
+            took_s = time.monotonic() - began
+            consumer.cancel()
+        return Drained(load.branches * load.entries, took_s)

@@ -58,21 +58,25 @@ class Connection(asyncio.Protocol):
                 start, size = end + 2, int(words[-1])
                 if len(self._buffer) < start + size + 2:
                     break
-                self._message(words[1].decode(), bytes(self._buffer[start : start + size]))
+                self._message(words[1].decode(), bytes(self._buffer[start : start + size]), words[-2])
                 end = start + size
             elif words[0] == b"PING":
                 self.transport.write(b"PONG\r\n")
             position = end + 2
         del self._buffer[:position]
 
-    def _message(self, subject: str, payload: bytes) -> None:
+    def _message(self, subject: str, payload: bytes, reply: bytes) -> None:
         if subject.endswith(".api"):
             if self.requests is not None and not self.requests.done():
                 self.requests.set_result(payload)
         elif subject.endswith(".put"):
             self.was_put()
         else:
-            self.changed(payload)
+            self.delivered(payload, reply)
+
+    def delivered(self, value: bytes, reply: bytes) -> None:  # noqa: ARG002 a watch acknowledges nothing
+        """Handle a message of a consumer. `reply` is the subject that acknowledges it."""
+        self.changed(value)
 
     def changed(self, value: bytes) -> None:
         """Handle a change of a watched key."""
