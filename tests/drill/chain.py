@@ -145,6 +145,14 @@ class Chain:
             self.record.violations.append(f"P7: `tiercast {' '.join(words)}` crashed: {done.stderr[-300:]}")
         return done
 
+    def begin(self, *words):
+        """Start `tiercast` at the operator's desk, and return its process."""
+        with (self.root / "commands.log").open("ab") as log:
+            return subprocess.Popen(
+                [*network.inside(network.HEAD_OFFICE), self.program, *words],
+                stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=self._environment, cwd=self.root,
+            )  # fmt: skip
+
     def must(self, *words, **how):
         done = self.run(*words, **how)
         if done.returncode:
@@ -280,12 +288,25 @@ class Chain:
             "--dir",
             self.root / server,
         ]
+        self._start_agent(server, command)
+        self.off.discard(server)
+
+    def kill_agent(self, server):
+        """Kill only the server agent, and start it again as a service manager would. The server must have no launcher."""
+        agent = self._agents[server]
+        with pathlib.Path(f"/proc/{agent.pid}/ns/mnt").open("rb") as mounts:
+            agent.kill()
+            agent.wait()
+            entered = ["nsenter", f"--mount=/proc/self/fd/{mounts.fileno()}"]
+            command = [*entered, self.program, "server", "run", "--dir", self.root / server]
+            self._start_agent(server, command, [mounts.fileno()])
+
+    def _start_agent(self, server, command, descriptors=()):
         with (self.root / f"{server}.log").open("ab") as log:
             self._agents[server] = subprocess.Popen(
                 [*network.inside(server), *command],
-                stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=self._environment,
+                stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=self._environment, pass_fds=descriptors,
             )  # fmt: skip
-        self.off.discard(server)
 
     def send_signal(self, server, number):
         """Signal every process of a machine, and return whether there was any."""
