@@ -269,8 +269,6 @@ def test_an_offline_backlog_is_unknown_and_is_delivered_although_its_prefix_was_
     assert "since the last contact are not counted" in run(world, "describe", "a2").out
     assert "a2 is offline, and may hold" in str(world.run("plan", write_document(world, servers=["a1"])))
     assert "a2 is offline, and may hold" in world.run("server", "expel", "a2").talk
-    server_id = json.loads(run(world, "describe", "a2", "-o", "json").out)["server"]["id"]
-    assert "is offline, and may hold" in world.run("server", "expel", server_id).talk
     world.start("a2")
     town.until(lambda: client.get(sent.key), "the delivery", 120)
     town.until(lambda: not backlog(world, "a2").get("entries"), "the end of the backlog", 120)

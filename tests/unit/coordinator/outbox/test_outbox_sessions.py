@@ -15,6 +15,7 @@ from coordinator.hop.outbox import pipe
 from coordinator.mic.keyspace import transactions
 from coordinator.mic.outbox import backlogs, former_prefixes, service, untaken
 from coordinator.mic.problems import of_sites
+from coordinator.mic.request import server_requests
 from coordinator.propagation.outbox import messages
 from coordinator.store import commands
 from coordinator.support import backlog, measurements
@@ -256,9 +257,15 @@ async def test_an_entry_counts_from_its_arrival_until_it_is_taken(monkeypatch):
         assert not list(untaken.found_problems(ctx))
 
 
-async def test_a_server_that_has_never_sent_has_an_unknown_backlog_if_it_cannot_be_asked():
+async def test_a_server_that_has_never_sent_has_an_unknown_backlog_if_it_cannot_be_asked(monkeypatch):
+    async def time_out(*_arguments):
+        return server_requests.Failure("timed_out")
+
     async with running() as system:
-        assert backlogs.unconfirmed(system.at.ctx, system.ids["n2"]) == backlog.Backlog(is_unknown=True)
+        monkeypatch.setattr(system.at.ctx.servers, "try_call", time_out)
+        for name_or_id in ("n2", system.ids["n2"]):
+            _code, described = await system.ask(base.Verb.DESCRIBE, base.Describe(server=name_or_id))
+            assert described["outbox"] == {"is_unknown": True}
 
 
 async def test_another_server_that_got_a_dead_machines_outbox_delivers_only_what_is_missing():
