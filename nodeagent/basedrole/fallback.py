@@ -1,14 +1,16 @@
 """Brings a role's earlier parameters up to date with the facts that are not settings. The module is pure.
 
 A role that falls back to its last good parameters must still use the current addresses of other roles, and must still
-ask for a lease if it has standbys now.
+ask for a lease if it has standbys now. It first tries the current versions of its secrets, because the other users of
+a password have switched to it.
 """
 
 from collections.abc import Mapping
+from typing import Any
 
 import msgspec
 
-from coordinator.config import leases, references
+from coordinator.config import leases, references, secret_references
 from nodeagent.basedrole import events
 
 _FAILOVER = ("standby", "synced", "promote", "position")
@@ -31,6 +33,36 @@ def updated(
         params=dict(references.filled(written, values)),
         written=written if values else None,
         references=values,
+    )
+
+
+def with_secrets(earlier: events.WantedRole, wanted: events.WantedRole) -> events.WantedRole:
+    """Return the parameters `earlier` with the version of each secret that `wanted` uses."""
+    pins = {name: pin for _key, name, pin in secret_references.entries(wanted.params) if pin}
+    if earlier.type not in references.PROGRAMS or not pins:
+        return earlier
+    return msgspec.structs.replace(
+        earlier,
+        params=_with_pins(earlier.params, pins),
+        written=earlier.written and _with_pins(earlier.written, pins),
+    )
+
+
+def keeps_data(wanted: events.WantedRole) -> bool:
+    """Return whether a program is declared to keep data."""
+    return wanted.params.get("stateful") is True or "standby" in wanted.params
+
+
+def _with_pins(params: dict[str, Any], pins: Mapping[str, str]) -> dict[str, object]:
+    renewed = {
+        key: {**params[secret_references.PARAMETER][key], secret_references.PIN: pins[name]}
+        for key, name, pin in secret_references.entries(params)
+        if pin and name in pins
+    }
+    return (
+        {**params, secret_references.PARAMETER: params[secret_references.PARAMETER] | renewed}
+        if renewed
+        else params
     )
 
 

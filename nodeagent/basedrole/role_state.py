@@ -13,7 +13,8 @@ A role falls back to its last *good* parameters. Parameters count as good in the
 - They are the first parameters of a role with artifacts or secrets, and the role has become healthy. Such a role
   must be able to start with them while the server waits for a later download.
 
-Earlier parameters always get the current addresses of other roles; see `fallback`.
+Earlier parameters always get the current addresses of other roles. If the wanted parameters have failed, the earlier
+ones are tried with the wanted versions of their secrets, and then with their own; see `fallback`.
 
 A role that must start while the server waits for a download uses the *latest* parameters with which it was healthy,
 even if they are not good yet. Otherwise, a power cut shortly after a release would bring back the release before.
@@ -230,12 +231,14 @@ class Slot:
     def tick(self, now: float) -> tuple[events.RoleOutput, ...]:
         """Handle the role's expired timers. There are three timers:
 
-        - The readiness timer marks the role as overdue.
+        - The readiness timer marks the role as overdue. A client with new secrets falls back instead.
         - The retry timer tries rejected or failed parameters again.
         - The stability timer records the running parameters as good, so that the role can later fall back to them.
         """
         if _due(self._ready_by, now):
             self._ready_by, self._overdue = None, True
+            if self.phase is Phase.UP and self._is_client_with_new_secrets():
+                return self._fall_back("ready_timeout", f"not healthy within {self._patience_s:g} s", now)
         if _due(self._retry_at, now):
             self._rejected, self._retry_at = (), None
             return self._steer(now)
@@ -333,7 +336,7 @@ class Slot:
                 if self.phase is Phase.STOPPING
                 else "the new parameters are running"
             )
-        which = "last good" if self.running == self.good else "previous"
+        which = "last good" if self.running in (self.good, self._with_new_secrets(self.good)) else "previous"
         return f"the {which} parameters are {'being stopped' if self.phase is Phase.STOPPING else 'running'}"
 
     def _steer(self, now: float) -> tuple[events.RoleOutput, ...]:
@@ -367,8 +370,17 @@ class Slot:
 
     def _stand_in(self) -> events.WantedRole | None:
         """Return what the running role uses for as long as the wanted parameters are rejected or lack a download."""
-        is_blocked = self._awaits or self.wanted in self._rejected
-        return self._updated(self.running) if self.running is not None and is_blocked else None
+        if self.running is None or not (self._awaits or self.wanted in self._rejected):
+            return None
+        running = self._updated(self.running)
+        return self._with_new_secrets(running) or running
+
+    def _with_new_secrets(self, earlier: events.WantedRole | None) -> events.WantedRole | None:
+        """Return earlier parameters with the wanted secrets, or None if those are the same, missing or rejected."""
+        if earlier is None or self.wanted is None or self._awaits:
+            return None
+        renewed = fallback.with_secrets(earlier, self.wanted)
+        return None if renewed in (earlier, self.wanted, *self._rejected) else renewed
 
     def _updated(self, earlier: events.WantedRole) -> events.WantedRole:
         return earlier if self.wanted is None else fallback.updated(earlier, self.wanted, self.addresses)
@@ -376,7 +388,8 @@ class Slot:
     def _from_down(self, now: float) -> tuple[events.RoleOutput, ...]:
         if self.wanted is None:
             return ()
-        for candidate in (self.wanted, self._latest if self._awaits else None, self.good):
+        first_fallback = self._latest if self._awaits else self._with_new_secrets(self.good)
+        for candidate in (self.wanted, first_fallback, self.good):
             if (
                 candidate is not None
                 and candidate.place == self.wanted.place
@@ -435,16 +448,33 @@ class Slot:
         self._report = report = event.report
         if report.code != role.EARLIER_RUN:
             self._earlier = None
-        may_fall_back = self.phase is Phase.UP and self.running == self.wanted and self._has_fallback()
-        if report.health is role.Health.FAILED and may_fall_back:
-            assert self.wanted is not None
-            self._reject(self.wanted, messages.Outcome.FAILED, report.code, report.detail)
-            outputs = self._stop("crash")
-            self._set_timers(now)
-            return outputs
+        is_untried = self.running in (self.wanted, self._with_new_secrets(self.good))
+        if (
+            report.health is role.Health.FAILED
+            and self.phase is Phase.UP
+            and is_untried
+            and self._has_fallback()
+        ):
+            return self._fall_back(report.code, report.detail, now)
         remembered = self._remember_healthy()
         self._set_timers(now)
         return remembered
+
+    def _fall_back(self, code: str, detail: str, now: float) -> tuple[events.RoleOutput, ...]:
+        assert self.running is not None
+        self._reject(self.running, messages.Outcome.FAILED, code, detail)
+        outputs = self._stop("crash")
+        self._set_timers(now)
+        return outputs
+
+    def _is_client_with_new_secrets(self) -> bool:
+        """Return whether the role refers to another role, and has got new secrets together with other changes. Once a
+        database has a new password, the replicas that have not restarted cannot stand in for such a role.
+        """
+        is_client = (
+            self.wanted is not None and self.wanted.references and not fallback.keeps_data(self.wanted)
+        )
+        return bool(is_client and self._has_fallback() and self._with_new_secrets(self.good))
 
     def _remember_healthy(self) -> tuple[events.RoleOutput, ...]:
         """If the role is healthy, store the parameters with which it can start during a later download."""

@@ -3,7 +3,7 @@
 import msgspec
 import pytest
 
-from coordinator import role
+from coordinator import limits, role
 from coordinator.config import references
 from nodeagent.basedrole import events
 from tests.unit.nodeagent.basedrole.test_basedrole_lifecycle import HEALTHY, ONE, Node, view, wanted
@@ -63,3 +63,34 @@ def test_a_program_that_cannot_take_its_new_parameters_is_restarted_with_the_new
 def test_parameters_from_before_the_group_was_formed_wait_for_a_lease():
     started = fail(node_with(program("good")), program("broken", standby=["follow"], lease="30s"))
     assert started == program("good", standby=["follow"], lease="0s")
+
+
+def client(release, password):
+    return program(release, "10.0.0.1", secrets={"db": {"from": "db/north", "pin": f"{password}-{'a' * 32}"}})
+
+
+def test_a_fallback_tries_the_new_password_and_then_the_old_one():
+    node = node_with(client("good", 1))
+    assert fail(node, client("broken", 2)) == client("good", 2)
+    assert node.feed(events.Reported(ONE, FAILED), events.RoleStopped(ONE))[-1].wanted == client("good", 1)
+
+
+def test_a_program_that_fails_with_only_a_new_password_returns_to_the_old_one():
+    assert fail(node_with(client("good", 1)), client("good", 2)) == client("good", 1)
+
+
+def test_a_program_that_rejects_its_new_parameters_still_gets_the_new_password():
+    node = node_with(client("good", 1))
+    node.feed(
+        events.Configured(view(2), (client("invalid", 2),)), events.RoleRefused(ONE, "check_failed", "")
+    )
+    assert node.done[-1].new == client("good", 2)
+
+
+@pytest.mark.parametrize(("password", "falls_back"), [(2, True), (1, False)])
+def test_a_client_that_never_becomes_ready_falls_back_if_its_password_has_changed_too(password, falls_back):
+    node = node_with(client("good", 1))
+    node.feed(events.Configured(view(2), (client("hanging", password),)), events.RoleRestartNeeded(ONE))
+    node.feed(events.RoleStopped(ONE), events.RoleStarted(ONE))
+    outputs = node.machine.handle(events.Tick(), limits.READY_TIMEOUT_S)
+    assert any(isinstance(one, events.Stop) for one in outputs) is falls_back
