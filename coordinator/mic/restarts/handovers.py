@@ -1,6 +1,6 @@
 """Adds the programs that follow a standby group to a forecast. The module is pure.
 
-If a change removes or moves the active instance of a group, another instance becomes active. The standbys and the
+If a change removes or moves the active instance of a group, or moves its data, another instance becomes active. The standbys and the
 programs that refer to the group then restart with its address, although their definitions have not changed. The
 standbys also restart if the active instance itself gets another address.
 """
@@ -13,6 +13,7 @@ from coordinator import names
 from coordinator.apitypes import forecast
 from coordinator.config import active_references, expansion, standby
 from coordinator.mic.restarts import projection
+from coordinator.propagation.failover import departures
 
 
 def followers(
@@ -26,7 +27,7 @@ def followers(
     """
     (running, final), by_name, seen = documents, {server.name: server for server in servers}, set()
     staying = {
-        (one.server, one.identity): one.address
+        (one.server, one.identity): one
         for one in final.roles.values()
         if "standby" in one.params and one.running
     }
@@ -38,7 +39,8 @@ def followers(
             )
             if current is None or "standby" not in (placed := current.roles[role]).params:
                 continue
-            address = staying.get((name, placed.identity))
+            after = staying.get((name, placed.identity))
+            address = None if after is None or departures.leaves_data(placed, after) else after.address
             if address == placed.address or (name, role) in standbys or (name, role) in seen:
                 continue
             seen.add((name, role))

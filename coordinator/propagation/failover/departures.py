@@ -2,9 +2,10 @@
 
 The *heirs* of a set are the instances that keep its data in the new revision. Which instance has the current copy can
 change until the last moment, so the server decides this itself, from the set's record, whatever has produced the
-revision. Two invariants follow:
+revision. Three invariants follow:
 
 - The lease holder is removed only after an heir has taken over.
+- The lease holder restarts with another `data_directory` only after a standby has taken over.
 - An instance starts to run without a lease only if it is the holder, and no standby can take over from it any more.
 """
 
@@ -36,7 +37,10 @@ def pending(
         return None
     for instance in (one for one in record.instances if one.server == server):
         before, after = standby.role_of(current, instance), standby.role_of(wanted, instance)
-        if (contest is not None and instance in contest.instances) or _part(before) == _part(after):
+        is_member = contest is not None and instance in contest.instances
+        if is_member and instance in {holder, record.successor} and leaves_data(before, after):
+            return Departure(tuple(one for one in heirs if one != holder))
+        if is_member or _part(before) == _part(after):
             continue
         if after is None and instance not in {holder, record.successor}:
             if (
@@ -49,6 +53,17 @@ def pending(
         if instance == holder and _part(after) == "plain" and not _is_irreplaceable(record):
             return Departure(heirs, is_last=True)
     return None
+
+
+def leaves_data(before: expansion.PlacedRole | None, after: expansion.PlacedRole | None) -> bool:
+    """Return whether an instance of a set restarts with another `data_directory`, in which it may have no data. If
+    nothing else changes, the program keeps running with its data.
+    """
+    if before is None or after is None or not (before.lease and after.lease):
+        return False
+    old, new = dict(before.params), dict(after.params)
+    folders = {old.pop("data_directory", None), new.pop("data_directory", None)}
+    return len(folders) > 1 and None not in folders and old != new
 
 
 def _part(placed: expansion.PlacedRole | None) -> str:
