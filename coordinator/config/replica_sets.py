@@ -14,7 +14,7 @@ from collections import Counter
 from collections.abc import Collection, Iterator, Mapping
 
 from coordinator import names
-from coordinator.config import active_references, expansion, model, standby, topology
+from coordinator.config import active_references, expansion, model, references, standby, topology
 from coordinator.support import units
 
 SYSTEM, SITE = "system", "site"
@@ -73,7 +73,7 @@ def is_rearranged(
     current: expansion.Expanded, wanted: expansion.Expanded, server: names.ServerName, sets: Collection[str]
 ) -> bool:
     """Return whether a server hands a role over, takes one over, or gets its first replica of one of the `sets`. Such a
-    server takes no turn, so its state before the change says nothing about its replicas.
+    server restarts before all turns, and its state before the change says nothing about its replicas.
     """
     before, after = (
         [role for role in one.by_server.get(server, ()) if role.running] for one in (current, wanted)
@@ -84,6 +84,35 @@ def is_rearranged(
         current.roles.get(role.name, role).server != wanted.roles.get(role.name, role).server
         for role in (*before, *after)
         if not role.contest
+    )
+
+
+def move_rank(current: expansion.Expanded, wanted: expansion.Expanded, server: names.ServerName) -> int:
+    """Return the position of a server among the servers between which roles move. A lower number restarts earlier.
+
+    A role that others depend on starts on its new server first. That is a role to which another role refers, or one of
+    several replicas. Any other role stops on its old server first, so that it never runs twice.
+    """
+    arriving, leaving = (
+        [
+            role
+            for role in here.by_server.get(server, ())
+            if role.running and not role.contest and there.roles.get(role.name, role).server != server
+        ]
+        for here, there in ((wanted, current), (current, wanted))
+    )
+    if any(_is_depended_on(wanted, role) for role in arriving):
+        return 0
+    return 2 if arriving or any(_is_depended_on(current, role) for role in leaving) else 1
+
+
+def _is_depended_on(expanded: expansion.Expanded, role: expansion.PlacedRole) -> bool:
+    name = name_of(expanded, role)
+    return any(
+        (other.site == role.site and name_of(expanded, other) == name)
+        or role.name in map(references.role_of, other.references)
+        for other in expanded.roles.values()
+        if other.running and other.name != role.name
     )
 
 
@@ -167,10 +196,17 @@ def standby_servers(
     """Return, for each server with an active instance, the servers that run the standbys of that instance."""
     by_active: dict[names.ServerName, set[names.ServerName]] = {}
     for contest in standby.contests(expanded).values():
-        servers = [instance.server for instance in contest.instances]
-        active = next((server for server in servers[1:] if server in promoted), servers[0])
-        by_active.setdefault(active, set()).update(server for server in servers if server != active)
+        active = active_server(contest, promoted)
+        by_active.setdefault(active, set()).update(
+            one.server for one in contest.instances if one.server != active
+        )
     return by_active
+
+
+def active_server(contest: standby.Contest, promoted: Collection[names.ServerName]) -> names.ServerName:
+    """Return the server that is assumed to run the active instance of a standby set; see `turns`."""
+    servers = [instance.server for instance in contest.instances]
+    return next((server for server in servers[1:] if server in promoted), servers[0])
 
 
 class Layout:

@@ -7,7 +7,7 @@ import msgspec
 
 from coordinator import errors
 from coordinator.apitypes import base, routes
-from coordinator.mic import installs
+from coordinator.mic import installs, last_revision
 from coordinator.mic.request import context, permissions, program_output
 from coordinator.mic.secrets import delivery
 from coordinator.mic.servers import expel, join, renew_certificate
@@ -65,6 +65,7 @@ PROVEN: Mapping[permissions.Proven, Verb] = {
     permissions.Proven.LEAVE: expel.leave,
     permissions.Proven.RENEW: renew_certificate.renew,
     permissions.Proven.SECRET: delivery.deliver,
+    permissions.Proven.SITE_REVISION: last_revision.deliver,
 }
 """The handlers of requests that authenticate themselves without a user's token. Each handler decodes the request
 body itself.

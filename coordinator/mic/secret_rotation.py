@@ -91,7 +91,7 @@ async def _new_versions(
             f"cannot rotate {wording.listing(upcoming)}, which only a prepared revision or a rollout in progress uses",
             hint="wait until the new revision is active, or abort its rollout with `tiercast rollout abort`",
         )
-    key, in_use = ctx.deps.authority.secret_keys()[0], {reference.pin for reference in live}
+    key, in_use = ctx.deps.authority.secret_keys()[0], await revisions.pins_to_keep(ctx)
     occasion = f"request {caller.name} {caller.request or ctx.deps.random.token(16)}"
     rotations = [
         await versions.with_value(

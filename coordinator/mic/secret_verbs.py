@@ -88,7 +88,7 @@ async def _new_version(
 ) -> versions.Rotation:
     stored = await records.load(ctx)
     secret = stored.get(arguments.name) or secret_index.Secret(arguments.name, 0, ())
-    in_use = {reference.pin for reference in await revisions.live_references(ctx)}
+    in_use = await revisions.pins_to_keep(ctx)
     rotation = await versions.with_value(ctx, caller.name, secret, arguments.value, active, in_use)
     versions.check_quota(stored, [rotation])
     return rotation
@@ -163,6 +163,12 @@ async def remove(
             raise errors.RefusedError(
                 f"the secret {name} is used by {wording.listing(roles)}",
                 hint="first apply a document in which no role uses the secret",
+            )
+        waiting = (await revisions.waiting_references(ctx)).items()
+        if servers := sorted({one for reference, used in waiting if reference.name == name for one in used}):
+            raise errors.RefusedError(
+                f"the secret {name} is still used on {wording.listing(servers)}",
+                hint="wait until those servers have started the active revision; see `tiercast status`",
             )
         if receiver := (await revisions.receivers_by_secret(ctx)).get(name):
             raise errors.RefusedError(

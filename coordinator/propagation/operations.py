@@ -204,6 +204,7 @@ INSTALL = Operation(join_messages.INSTALL, bytes, bytes, (Sender.RELAY,), 5, _CO
 LEAVE = Operation(join_messages.LEAVE, bytes, bytes, (Sender.PEER, *_UPWARD), 3, _COORDINATOR)
 RENEW = Operation(requests.RENEW, bytes, bytes, _UPWARD, 3, _COORDINATOR)
 SECRET = Operation(requests.SECRET, bytes, bytes, (Sender.PEER, *_UPWARD), 4, _COORDINATOR)
+SITE_REVISION = Operation("servers.revision", bytes, bytes, (Sender.PEER, *_UPWARD), 7, _COORDINATOR)
 KV_WRITE = Operation("kv.write", key_messages.Write, key_messages.Written, (Sender.RELAY,), 5, _COORDINATOR,
                      binary=True, timeout_s=limits.KV_FORWARDED_S)
 WS_CERTIFICATE = Operation("ws.certificate", bytes, bytes, (Sender.WEB_ROLE,), 1, _COORDINATOR)

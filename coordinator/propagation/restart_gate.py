@@ -1,7 +1,8 @@
 """Decides whether a server may restart its programs for a change. The module is pure.
 
 `may_restart` is the only implementation of these rules. The server agent, the site relay, the coordinator, the plan
-and the status differ only in what they know, which they pass as a `Situation`.
+and the status differ only in what they know, which they pass as a `Situation`. `situation` derives the facts that the
+signed target and the document supply, and a caller adds only what it observes itself.
 
 Invariants:
 
@@ -9,6 +10,7 @@ Invariants:
 - A restart never waits for a replica on its own server, so a set with too few replicas restarts one server at a time.
 - A restart waits for an offline replica of its own site, unless its plan has announced the shortfall or it reverts a
   change. It never waits for an offline replica of another site, which probably serves behind a broken line.
+- Once a server of a site uses a new version of a shared secret, no window, freeze or halt delays the other users.
 """
 
 import enum
@@ -20,12 +22,14 @@ from collections.abc import Iterable, Iterator, Sequence
 import msgspec
 
 from coordinator import names
-from coordinator.config import maintenance_windows, replica_sets, rollout_settings
+from coordinator.config import maintenance_windows, model, replica_sets, rollout_settings
 from coordinator.propagation.protocol import objects, restarts
 from coordinator.support import wording
 
 Reason = restarts.Reason
 LISTED = 3  # replicas of each kind in a shortfall, so that a set of thousands costs no more than a small one
+CLOCK = "the correct time"
+"""The subject of a wait for a window that cannot open, because the time is in doubt."""
 
 
 class Health(enum.StrEnum):
@@ -157,6 +161,14 @@ class Budget:
             if remaining < keep and (missing := self._missing(key, restart)):
                 yield Shortfall(*key, remaining, keep, missing)
 
+    def verdict(self, restart: Restart) -> Go | Wait:
+        """Return whether `keep` allows a restart. `may_restart` checks this last."""
+        shortfalls = tuple(self.shortfalls(restart))
+        for shortfall in shortfalls:
+            if awaited := [replica for replica in shortfall.missing if _is_awaited(replica, restart)]:
+                return Wait(Reason.KEEP, named(awaited), shortfall=shortfall)
+        return Go(shortfalls)
+
     def _missing(self, key: replica_sets.Key, restart: Restart) -> tuple[Replica, ...]:
         kinds = (self._down.get(key), self._offline.get((key[0], restart.site)), self._offline.get(key))
         others = ((one for one in kind or () if one.server != restart.server) for kind in kinds)
@@ -167,7 +179,7 @@ class Situation(msgspec.Struct, frozen=True, kw_only=True):
     """What the caller knows about a server and its replicas. No default delays a restart."""
 
     wall: float | None = None
-    """The Unix time. If it is None, the window and the freeze are not checked."""
+    """The Unix time. If it is None, the window is not checked, and a freeze has not ended."""
     zone: str = rollout_settings.UTC
     frozen_until: float = 0.0
     """The end of the freeze that applies to the restart; see `restarts.frozen_until`."""
@@ -177,40 +189,77 @@ class Situation(msgspec.Struct, frozen=True, kw_only=True):
     """An artifact or a secret of the revision that the server has not received yet."""
     is_halted: bool = False
     """Whether a rollout that is paused or has stopped holds the server back."""
+    is_queued: bool = False
+    """Whether the coordinator makes the server wait for replicas that its site cannot see."""
     ahead: str = ""
     """The servers whose turn comes first and has not ended."""
     busy: str = ""
     """The program that postpones the restart with `restart_when`."""
     budget: Budget | None = None
+    is_clock_doubtful: bool = False
+    """Whether `wall` may be wrong, in which case no window opens."""
+    partner: str = ""
+    """The server that must get ready for the new version of a shared secret, or must switch to it first."""
+    is_following: bool = False
+    """Whether another server of the site already uses the new version of a shared secret."""
+    is_past_deadline: bool = False
+    """Whether the restart reverts an unconfirmed revision, and has waited for the other replicas for long enough."""
+
+
+def situation(
+    window: objects.Window | None,
+    owed: objects.Conditions,
+    server: names.ServerId,
+    sites: Sequence[names.SiteName],
+    document: model.Document,
+    wall: float | None = None,
+) -> Situation:
+    """Return what the signed target and a document say about a server's restart. `sites` holds the name of the
+    server's site in `document`, and then any other name under which the site may be frozen.
+    """
+    window = window or objects.Window("")
+    return Situation(
+        wall=wall,
+        zone=rollout_settings.zone_name(document, sites[0]),
+        frozen_until=max(restarts.frozen_until(window, owed, site) for site in sites),
+        is_halted=window.hold.halts(server) and not restarts.passes(owed),
+    )
 
 
 def may_restart(restart: Restart, situation: Situation) -> Go | Wait:
     """Return whether a server may restart now or, if not, the first condition that is not met."""
-    owed = restart.conditions
-    if wait := _wait_for_time(owed, situation):
-        return wait
+    if situation.is_past_deadline:
+        return Go()
+    wait = next(waits(restart, situation), None)
+    return wait or (Go() if situation.budget is None else situation.budget.verdict(restart))
+
+
+def waits(restart: Restart, situation: Situation) -> Iterator[Wait]:
+    """Yield every condition that a restart does not meet, apart from those of the `budget`."""
+    owed, is_free = restart.conditions, situation.is_following
+    if not is_free and (wait := _wait_for_time(owed, situation)):
+        yield wait
     if situation.lacks:
-        return Wait(Reason.DOWNLOAD, situation.lacks)
-    if situation.is_halted and not restarts.passes(owed):
-        return Wait(Reason.ROLLOUT)
-    if situation.ahead:
-        return Wait(Reason.TURN, situation.ahead)
+        yield Wait(Reason.DOWNLOAD, situation.lacks)
+    if situation.is_halted and not (is_free or restarts.passes(owed)):
+        yield Wait(Reason.ROLLOUT)
+    if situation.is_queued:
+        yield Wait(Reason.KEEP)
+    if situation.ahead and not is_free:
+        yield Wait(Reason.TURN, situation.ahead)
     if situation.busy and not owed.forced:
-        return Wait(Reason.BUSY, situation.busy)
-    shortfalls = () if situation.budget is None else tuple(situation.budget.shortfalls(restart))
-    for shortfall in shortfalls:
-        if awaited := [replica for replica in shortfall.missing if _is_awaited(replica, restart)]:
-            return Wait(Reason.KEEP, named(awaited), shortfall=shortfall)
-    return Go(shortfalls)
+        yield Wait(Reason.BUSY, situation.busy)
+    if situation.partner:
+        yield Wait(Reason.SECRET, situation.partner)
 
 
 def _wait_for_time(owed: objects.Conditions, situation: Situation) -> Wait | None:
-    if situation.wall is None:
-        return None
-    if situation.wall < situation.frozen_until:
+    if situation.frozen_until and (situation.wall is None or situation.wall < situation.frozen_until):
         return Wait(Reason.FREEZE, until=situation.frozen_until)
-    if not owed.period or situation.is_overtime:
+    if situation.wall is None or not owed.period or situation.is_overtime:
         return None
+    if situation.is_clock_doubtful:
+        return Wait(Reason.WINDOW, CLOCK, math.inf)
     window, zone = maintenance_windows.Window.parse(owed.period), rollout_settings.zone_named(situation.zone)
     if zone is None:
         return Wait(Reason.WINDOW, until=math.inf)

@@ -50,6 +50,14 @@ class Piece(msgspec.Struct, frozen=True):
     problem: str = ""
 
 
+def signed(identity: authority.Identity, name: str, pin: str, offset: int) -> bytes:
+    """Return a server's signed request for the chunk at `offset`."""
+    wanted = Wanted(identity.server_id, certificates.public_pem(identity.key_pem), name, pin, offset)
+    key = certificates.private_key(identity.key_pem)
+    signature = key.sign(_statement(identity.cluster, wanted), ec.ECDSA(hashes.SHA256()))
+    return msgspec.msgpack.encode(Request(wanted, signature))
+
+
 def read(cluster: names.ClusterId, data: bytes) -> tuple[Wanted, str]:
     """Decode and verify a server's request for a secret. Return the request and the digest of the key that signed
     it. Raises `UnauthenticatedError` if the request cannot be decoded, contains an unsupported key, or has an
@@ -85,10 +93,7 @@ class Download:
 
     def request(self, identity: authority.Identity) -> bytes:
         """Return the signed request for the next chunk of the secret."""
-        wanted = self._wanted(identity)
-        key = certificates.private_key(identity.key_pem)
-        signature = key.sign(_statement(identity.cluster, wanted), ec.ECDSA(hashes.SHA256()))
-        return msgspec.msgpack.encode(Request(wanted, signature))
+        return signed(identity, self._name, self._pin, len(self._received))
 
     def take(self, identity: authority.Identity, response: bytes) -> bytes | None:
         """Process the coordinator's response to the last request. Return the secret's verified payload once it is

@@ -60,6 +60,7 @@ _OUTWARD = (
     events.Renew,
     events.Decided,
     events.AskPeers,
+    events.AskPartners,
 )
 _BOOT_DIGITS = 18  # of a counter that fits the 64 bits of the protocol
 _OWN = requests.Owner(None, 0)
@@ -441,7 +442,7 @@ class Shell:
             case events.Downloads():
                 self._downloads = event
                 return []
-            case events.Stocked() | events.PeersAsked() | events.WallClock() | events.Upgrading():
+            case _ if isinstance(event, events.RestartInput):
                 return self._restart_input(event, now)
             case events.Wake(name):
                 self.nodes[name].dormancy.end()
@@ -461,20 +462,23 @@ class Shell:
             case _:
                 return list(self.crew.heard(event, now))
 
-    def _restart_input(
-        self, event: events.Stocked | events.PeersAsked | events.WallClock | events.Upgrading, now: float
-    ) -> list[Output]:
+    def _restart_input(self, event: events.RestartInput, now: float) -> list[Output]:
         match event:
             case events.Stocked():
                 return self._route_outputs(self._scheduler.stocked(event), now)
             case events.PeersAsked():
                 return self._route_outputs(self._scheduler.peers_answered(event, now), now)
+            case events.PartnersAsked():
+                return self._route_outputs(self._scheduler.partners_answered(event, now), now)
+            case events.SiteLookedUp(revision):
+                self.running.adopt(revision)
+                return self._changed(now)
             case events.Upgrading():
                 return []  # only the ack changes
             case events.WallClock(wall, is_doubtful):
                 outputs = self._route_outputs(self._scheduler.check_line(now), now)
                 checked = self._scheduler.check_time(
-                    wall, now, self._verdict().roles, is_doubtful=is_doubtful
+                    wall, now, self._verdict().roles, is_doubtful=is_doubtful, reported=self.role_acks
                 )
                 return outputs + self._route_outputs(checked, now)
 
@@ -499,7 +503,7 @@ class Shell:
         """Start or stop worker processes to match the accepted document, one step at a time. When no unwanted
         process is running any more, send the configuration to the wanted ones.
         """
-        self.crew.waits = bool(self.running.lost) or self.running.deferral.is_undecided
+        self.crew.waits = self.running.is_undecided
         step = self.crew.steer(now)
         outputs: list[Output] = list(step.outputs)
         if step.settled and self.below.content is not self.running.content:
@@ -567,7 +571,9 @@ class Shell:
         return server_status.Status(
             server="" if own is None else own.name,
             site="" if own is None else own.site,
-            state="leaving" if state == "placed" and not (self.placed or self.running.lost) else state,
+            state="leaving"
+            if state == "placed" and not (self.placed or self.running.is_undecided)
+            else state,
             accepted=str(self.running.content.version),
             digest=self.running.content.digest,
             level=verdict.level.word,
@@ -632,7 +638,8 @@ class Shell:
     def _report_ack(self) -> tuple[Output, ...]:
         """Send the server's ack to the parent as soon as it changes."""
         is_unassigned = self._state is objects.AdmissionState.PARKED
-        if not self.crew.began or (self.content.target is None and not is_unassigned):
+        has_nothing = self.running.is_looking_up or (self.content.target is None and not is_unassigned)
+        if not self.crew.began or has_nothing:
             return ()
         verdict = self._verdict()
         if verdict == self._reported:

@@ -6,8 +6,9 @@ from typing import Literal
 import msgspec
 
 from coordinator import effects, names
+from coordinator.propagation import revision_package
 from coordinator.propagation.parent import restart_permits
-from coordinator.propagation.protocol import activity, effective
+from coordinator.propagation.protocol import activity, effective, rotation_progress
 
 
 class NodeAdopted(msgspec.Struct, frozen=True):
@@ -126,6 +127,18 @@ class PeersAsked(msgspec.Struct, frozen=True):
     request: restart_permits.Request
 
 
+class PartnersAsked(msgspec.Struct, frozen=True):
+    """The outcome of `AskPartners`: the progress of the servers that have responded."""
+
+    reports: Mapping[names.ServerName, rotation_progress.Progress]
+
+
+class SiteLookedUp(msgspec.Struct, frozen=True):
+    """The revision that the server's site still runs, or None if the server starts the wanted revision."""
+
+    revision: revision_package.Unpacked | None
+
+
 class WallClock(msgspec.Struct, frozen=True):
     """The outcome of `ReadClock`: the number of seconds since 1970, and whether that time is in doubt."""
 
@@ -133,6 +146,7 @@ class WallClock(msgspec.Struct, frozen=True):
     is_doubtful: bool = False
 
 
+RestartInput = Stocked | Upgrading | PeersAsked | PartnersAsked | SiteLookedUp | WallClock
 NodeInput = (
     NodeAdopted
     | NodeStarted
@@ -148,10 +162,7 @@ NodeInput = (
     | Due
     | Wake
     | Downloads
-    | Stocked
-    | Upgrading
-    | PeersAsked
-    | WallClock
+    | RestartInput
 )
 
 
@@ -217,6 +228,14 @@ class AskPeers(msgspec.Struct, frozen=True):
     peers: tuple[restart_permits.Peer, ...]
 
 
+class AskPartners(msgspec.Struct, frozen=True):
+    """An output that tells the caller to ask the servers at these addresses how far they are with a rotated secret, and
+    to respond with `PartnersAsked`.
+    """
+
+    addresses: Mapping[names.ServerName, str]
+
+
 class Keep(msgspec.Struct, frozen=True):
     """An output that tells the caller to record on disk which revision the server runs. The caller must finish this
     write before it carries out any later output.
@@ -259,5 +278,6 @@ NodeOutput = (
     | AllStopped
     | ReadClock
     | AskPeers
+    | AskPartners
     | Keep
 )

@@ -39,9 +39,24 @@ from coordinator.propagation.protocol import events as hop
 from coordinator.propagation.transfer import encoding
 from coordinator.support import machine_facts, measurements, redaction
 from coordinator.trust import authority, signing
-from nodeagent.servershell import certificate_renewal, core, events, idle_jobs, listeners, probation, upgrader
+from nodeagent.servershell import (
+    certificate_renewal,
+    core,
+    events,
+    idle_jobs,
+    listeners,
+    own_report,
+    probation,
+    upgrader,
+)
 from nodeagent.servershell.checks import port_check, prepare_check, rehearsal
-from nodeagent.servershell.downloads import imported_bundle, releases, secret_sync, server_needs
+from nodeagent.servershell.downloads import (
+    imported_bundle,
+    releases,
+    secret_sync,
+    server_needs,
+    site_revision,
+)
 from nodeagent.servershell.local import local_keys, local_view, local_writes, view_socket
 from nodeagent.servershell.monitoring import machine_probe, own_metrics, timed
 from nodeagent.servershell.requests import exec_requests, job_requests, programs, store_orders
@@ -183,6 +198,9 @@ class ServerShell:
         self._secrets = secret_sync.SecretSync(
             place.layout, place.ground, self.machine, needs, self._bundle.ask, self.driver.feed
         )
+        self._site_revision = site_revision.SiteRevision(
+            place.ground, self.machine, book, self._upward.ask, self.driver.feed
+        )
         self._failover = failover.Failover(place.layout, self.machine, place.ground, boot)
         self._set_up_streams()
         self._tasks: anyio.abc.TaskGroup
@@ -197,7 +215,9 @@ class ServerShell:
         assert place.ground.own is not None
         join_endpoint = enrollment.Door(self._presented_identity, join, place.ground.clock)
         self._voters = voter_links.Listener(place.ground.own, self._failover.respond_to_server)
-        replicas = peer_replicas.Listener(place.ground.own, lambda: self.machine.subscriber.ack)
+        replicas = peer_replicas.Listener(
+            place.ground.own, lambda: self.machine.subscriber.ack, own_report.OwnReport(self.machine)
+        )
         self._streams = streams.Router(
             {streams.JOIN: join_endpoint, streams.VOTES: self._voters, streams.REPLICAS: replicas}
         )
@@ -212,6 +232,7 @@ class ServerShell:
             self.machine.running.resume(began, procfs.boot_id())
         if (running_record := self._book.kept()) is not None:
             self.machine.running.restore(running_record, self._book.body)
+        self.machine.running.note_start()
 
     async def run(self, ready: Callable[[], None]) -> None:
         """Run the server agent until a stop request has stopped all worker processes, or until the task is
@@ -239,6 +260,7 @@ class ServerShell:
                 tasks.start_soon(self._probation.run, self.machine.subscriber, self._place.ground.clock)
                 tasks.start_soon(self._exec.run)
                 tasks.start_soon(self._secrets.run)
+                tasks.start_soon(self._site_revision.run)
                 tasks.start_soon(self._bundle.courier.run)
                 tasks.start_soon(self._releases.run)
                 tasks.start_soon(self._store_orders.keep)
@@ -507,6 +529,7 @@ class ServerShell:
                 self._releases.notify()
                 self._failover.notify()
                 self._secrets.notify()
+                self._site_revision.notify()
                 self._follow_mode()
                 node_folder.note_names(self._layout.state, self._planned())
             case events.Decided() | requests.Asked():
@@ -516,7 +539,7 @@ class ServerShell:
 
     def _perform_deferral_output(self, output: object) -> None:
         """Carry out one of the state machine's outputs for pending restarts. `ReadClock` reads the wall clock,
-        `AskPeers` asks other servers about their replicas, and `Keep` stores which revision the server is running.
+        `AskPeers` and `AskPartners` ask other servers of the site, and `Keep` stores which revision the server is running.
         """
         if isinstance(output, events.ReadClock):
             self._observe_time()
@@ -525,6 +548,9 @@ class ServerShell:
         if isinstance(output, events.AskPeers):
             self._tasks.start_soon(self._ask_peers, output)
             return
+        if isinstance(output, events.AskPartners):
+            self._tasks.start_soon(self._ask_partners, output)
+            return
         assert isinstance(output, events.Keep), f"unknown output {output!r}"
         try:
             self._book.keep(output.kept)
@@ -532,9 +558,17 @@ class ServerShell:
             _LOG.error("could not store which revision is running", reason=redaction.reason(problem))
 
     async def _ask_peers(self, asking: events.AskPeers) -> None:
-        reported = await peer_replicas.ask(self._place.ground, asking.peers)
+        reported = await peer_replicas.ask(
+            self._place.ground, asking.peers, counts_fallbacks=asking.request.counts_fallbacks
+        )
         self.driver.feed(
             events.PeersAsked(asking.number, msgspec.structs.replace(asking.request, reported=reported))
+        )
+
+    async def _ask_partners(self, asking: events.AskPartners) -> None:
+        own = self.machine.content.numbers.target
+        self.driver.feed(
+            events.PartnersAsked(await peer_replicas.progress(self._place.ground, asking.addresses, own))
         )
 
     def _store(self, output: events.RaiseBoot | events.TrialBegan) -> None:

@@ -51,7 +51,7 @@ from coordinator.mic.state import (
     rollout_summaries,
     secret_index,
 )
-from coordinator.propagation import bundles, holdings, interim, needs, stopwatch
+from coordinator.propagation import bundles, holdings, interim, needs, revision_package, stopwatch
 from coordinator.propagation.child import prepared_body
 from coordinator.propagation.failover import records as failover_records
 from coordinator.propagation.keys import messages as key_messages
@@ -315,6 +315,8 @@ _JSON: dict[str, Any] = {
     "metrics of a server": tuple[measurements.Family, ...],
     "restart permit request": restart_permits.Request,
     "report of replicas": peer_replicas.Report,
+    "package of a revision": revision_package.Package,
+    "piece of a revision's package": revision_package.Piece,
     "ports request": port_messages.Asked,
     "held ports": port_messages.Held,
     "log request": program_messages.LogRequest,

@@ -256,7 +256,15 @@ def test_a_scope_says_what_the_table_says(made: cluster.Cluster, scope: permissi
 # --- asking ---------------------------------------------------------------------------------------------------------
 
 UPWARDS = dict.fromkeys(
-    ("servers.enroll", "servers.join", "servers.leave", "servers.renew", "servers.secret"), "relayed"
+    (
+        "servers.enroll",
+        "servers.join",
+        "servers.leave",
+        "servers.renew",
+        "servers.secret",
+        "servers.revision",
+    ),
+    "relayed",
 )
 VERBS = (
     "status",
@@ -280,7 +288,7 @@ LOCALLY = {
     "retry": "answered",
     **UPWARDS,
 }
-PEERS = {"servers.leave": "relayed", "servers.secret": "relayed"}
+PEERS = {"servers.leave": "relayed", "servers.secret": "relayed", "servers.revision": "relayed"}
 ABOVE = {"status": "answered", "boot": "answered", "log": "asked", "exits": "asked", "restart": "signature"}
 """A restart is ordered by MIC's signature, which no relay has."""
 

@@ -14,6 +14,7 @@ from coordinator.config.artifact_references import Reference
 from coordinator.mic.artifacts import catalogue, uploads, usage
 from coordinator.mic.config import prepare_status
 from coordinator.mic.request import context
+from coordinator.mic.restarts import pending
 from coordinator.propagation.protocol import effective
 from coordinator.support import wording
 
@@ -171,6 +172,13 @@ async def _reason_in_use(ctx: context.RequestContext, reference: Reference) -> s
             return "the migration in progress uses it"
     if servers := sorted({use.server for use in await usage.uses(ctx) if reference in use.runs}):
         return f"it still runs on {wording.listing(servers, 3)}"
+    for revision, waiting in pending.still_running(
+        ctx
+    ).items():  # a server that awaits its new machine has no ack
+        layout, asked = await usage.layout(ctx, revision), ctx.master.convergence.asked
+        for name in sorted(asked[server].name for server in waiting if server in asked):
+            if any(reference in used for used in layout.get(name, {}).values()):
+                return f"{name} needs it until it has started the active revision"
     return ""
 
 

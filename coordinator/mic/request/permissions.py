@@ -14,6 +14,7 @@ from collections.abc import Mapping
 from coordinator import errors
 from coordinator.apitypes import base, routes
 from coordinator.domains import accounts, scopes
+from coordinator.propagation import operations
 from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import join_messages, messages
 
@@ -47,6 +48,7 @@ class Proven(enum.StrEnum):
     LEAVE = join_messages.LEAVE
     RENEW = requests.RENEW
     SECRET = requests.SECRET
+    SITE_REVISION = operations.SITE_REVISION.name
 
 
 _P = Proven
@@ -57,6 +59,7 @@ PROVEN: Mapping[Proven, frozenset[str]] = {
     _P.LEAVE: frozenset({messages.ChildKind.IC, messages.ChildKind.SHELL}),
     _P.RENEW: frozenset({messages.ChildKind.IC, messages.ChildKind.SHELL}),
     _P.SECRET: frozenset({messages.ChildKind.IC, messages.ChildKind.SHELL}),
+    _P.SITE_REVISION: frozenset({messages.ChildKind.IC, messages.ChildKind.SHELL}),
 }
 """For each operation that needs no token because it carries its own proof, the kinds of connection on which it is
 accepted.

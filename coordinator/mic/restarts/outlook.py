@@ -7,6 +7,7 @@ from coordinator import names
 from coordinator.config import maintenance_windows, rollout_settings
 from coordinator.mic.request import context
 from coordinator.mic.restarts import pending
+from coordinator.propagation import restart_gate
 from coordinator.propagation.protocol import messages, objects, restarts
 from coordinator.support import wording
 
@@ -29,7 +30,7 @@ def of_servers(
     asked, by_text = ctx.master.convergence.asked, dict[str, list[str]]()
     for server in servers if pending.exists(ctx) else ():
         if (restart := pending.restart_of(ctx, server)) is not None:
-            text = f"will start revision {restart.revision}{_when(ctx, restart, asked[server].site)}"
+            text = f"will start revision {restart.revision}{_when(ctx, restart, server)}"
             if not (is_delivered or ctx.master.convergence.facts[server].links):
                 text = _undelivered(ctx, server, restart) or text
             by_text.setdefault(text, []).append(asked[server].name)
@@ -42,44 +43,52 @@ def _undelivered(ctx: context.RequestContext, server: names.ServerId, restart: p
     """Describe the restart of an offline server whose last ack shows that it lacks the revision or its conditions.
     Return an empty string if the server has both, and will therefore restart without reconnecting.
     """
-    ack, site = ctx.master.convergence.facts[server].ack, ctx.master.convergence.asked[server].site
-    awaited, when = 0 if ack is None else restarts.awaited_revision(ack), _when(ctx, restart, site)
+    ack = ctx.master.convergence.facts[server].ack
+    awaited, when = 0 if ack is None else restarts.awaited_revision(ack), _when(ctx, restart, server)
     if ack is None or awaited != restart.revision:
         text = (
             f"had not received revision {restart.revision} when last seen; once it arrives, it starts{when}"
         )
         return text + (f"; until then, the waiting revision {awaited} keeps its schedule" if awaited else "")
-    is_frozen = bool(frozen_until(ctx, restart.conditions, site))
+    is_frozen = restarts.Reason.FREEZE in _reasons(ctx, restart, server)
     is_opened = ack.code == messages.WINDOW_CLOSED and not restart.conditions.period
     if is_opened or is_frozen != (restarts.wait_reason(ack) is restarts.Reason.FREEZE):
         return f"keeps its earlier schedule until it reconnects, and will then start revision {awaited}{when}"
     return ""
 
 
-def _when(ctx: context.RequestContext, restart: pending.Restart, site: names.SiteName) -> str:
-    owed, zone = restart.conditions, rollout_settings.zone_name(ctx.state.document, site)
+def _when(ctx: context.RequestContext, restart: pending.Restart, server: names.ServerId) -> str:
+    owed, situation = restart.conditions, _situation(ctx, restart, server)
     text = ""
-    if until := frozen_until(ctx, owed, site):
+    if until := situation.frozen_until:
         text += f" after the freeze (until {dt.datetime.fromtimestamp(until, dt.UTC):%Y-%m-%d %H:%M:%SZ})"
     if owed.period:
         text += f" {maintenance_windows.Window.parse(owed.period)}"
-        text += "" if zone == rollout_settings.UTC else f" ({zone})"
+        text += "" if situation.zone == rollout_settings.UTC else f" ({situation.zone})"
     elif not until:
         text += " without waiting for a window"
-    if _is_halted(ctx, owed):
+    if situation.is_halted:
         text += ", once the rollout continues"
     if owed.keep:
         text += ", one replica at a time" if owed.keep == 1 else f", keeping {owed.keep} replicas up"
     return text
 
 
-def _is_halted(ctx: context.RequestContext, owed: objects.Conditions) -> bool:
-    window = None if ctx.state.content.target is None else ctx.state.content.target.content.window
-    return (
-        window is not None
-        and window.hold.everyone
-        and not (window.hold.for_replicas or restarts.passes(owed))
-    )
+def _situation(
+    ctx: context.RequestContext, restart: pending.Restart, server: names.ServerId
+) -> restart_gate.Situation:
+    target, site = ctx.state.content.target, ctx.master.convergence.asked[server].site
+    window = None if target is None else target.content.window
+    return restart_gate.situation(window, restart.conditions, server, (site,), ctx.state.document)
+
+
+def _reasons(
+    ctx: context.RequestContext, restart: pending.Restart, server: names.ServerId
+) -> set[restarts.Reason]:
+    """Return why the gate delays a restart, apart from the window and the other replicas."""
+    entry = ctx.master.convergence.asked[server]
+    gated = restart_gate.Restart(entry.name, entry.site, restart.conditions)
+    return {wait.reason for wait in restart_gate.waits(gated, _situation(ctx, restart, server))}
 
 
 def frozen_until(ctx: context.RequestContext, owed: objects.Conditions, site: names.SiteName) -> float:
@@ -93,12 +102,12 @@ def waiting_for_windows(ctx: context.RequestContext, digests: Collection[str] = 
     """Return the servers, connected or not, that would restart if their windows opened now. A server that runs a
     document with one of the `digests` is left out.
     """
-    asked, facts = ctx.master.convergence.asked, ctx.master.convergence.facts
+    facts = ctx.master.convergence.facts
     return [
         server
         for server, restart in pending.owing(ctx).items()
         if restart.conditions.period
-        and not frozen_until(ctx, restart.conditions, asked[server].site)
+        and restarts.Reason.FREEZE not in _reasons(ctx, restart, server)
         and ((ack := facts[server].ack) is None or ack.digest not in digests)
     ]
 
@@ -111,7 +120,7 @@ def scheduled(ctx: context.RequestContext) -> int:
         is_counted = facts.links and server not in view.excused and not view.expected.is_ahead(server)
         if is_counted and facts.ack is not None and restarts.awaited_revision(facts.ack) == restart.revision:
             is_closed = owed.period and facts.ack.code == messages.WINDOW_CLOSED
-            count += bool(is_closed or frozen_until(ctx, owed, view.asked[server].site))
+            count += bool(is_closed) or restarts.Reason.FREEZE in _reasons(ctx, restart, server)
     return count
 
 
@@ -125,14 +134,14 @@ def left_waiting(ctx: context.RequestContext) -> int:
     """Return how many connected servers wait for a freeze to end, or wait for an earlier change while the active
     revision does not affect them.
     """
-    view, target = ctx.master.convergence, ctx.state.content.target
-    is_halted = bool(target and target.content.window and target.content.window.hold.everyone)
-    count = 0
+    view, count = ctx.master.convergence, 0
     for server, restart in pending.owing(ctx).items():
         if view.facts[server].links and view.defers(server) and not view.expected.is_ahead(server):
             is_earlier = ctx.state.version.revision not in restart.changes
-            is_delayed = is_earlier and bool(restart.conditions.period or is_halted)
-            count += is_delayed or bool(frozen_until(ctx, restart.conditions, view.asked[server].site))
+            reasons = _reasons(ctx, restart, server)
+            count += (
+                is_earlier and bool(restart.conditions.period or reasons)
+            ) or restarts.Reason.FREEZE in reasons
     return count
 
 
@@ -151,7 +160,6 @@ def interrupted(ctx: context.RequestContext) -> list[names.ServerName]:
         # A new coordinator knows only from the ack that the server was connected after the activation.
         was_connected = not facts.silent and (has_revision or facts.since >= view.activated)
         is_in_window = not owed.period or (has_revision and restarts.wait_reason(facts.ack) not in _NOT_DUE)
-        is_held = _is_halted(ctx, owed) or frozen_until(ctx, owed, view.asked[server].site)
-        if was_connected and is_in_window and not is_held:
+        if was_connected and is_in_window and not _reasons(ctx, restart, server):
             result.append(view.asked[server].name)
     return sorted(result)

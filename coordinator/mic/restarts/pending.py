@@ -122,9 +122,50 @@ def with_conditions(owed: Owed, **changes: object) -> Owed:
 
 
 def runs(ctx: context.RequestContext, server: names.ServerId) -> int:
-    """Return the revision that a server last reported as running, or 0 if that is unknown."""
-    oldest = ctx.master.convergence.facts[server].oldest
+    """Return the revision that a server last reported as running, or 0 if that is unknown. Until a new machine has
+    reported, the server that it replaces counts.
+    """
+    facts = ctx.master.convergence.facts[server]
+    oldest = (facts.ack is None and _inherited(ctx, server)) or facts.oldest
     return oldest.revision if oldest.generation == ctx.state.version.generation else 0
+
+
+def last_version(ctx: context.RequestContext, server: names.ServerId) -> names.Version | None:
+    """Return the version that a server, or the machine that it has replaced, last reported as running."""
+    facts = ctx.master.convergence.facts.get(server)
+    if facts is None or facts.ack is None:
+        return _inherited(ctx, server)
+    return None if facts.oldest == names.NO_VERSION else facts.oldest
+
+
+class _Predecessors:
+    """Caches the last version of the revoked servers by name."""
+
+    def __init__(self) -> None:
+        self.admissions: object = None
+        self.versions: dict[names.ServerName, names.Version | None] = {}
+
+
+def _inherited(ctx: context.RequestContext, server: names.ServerId) -> names.Version | None:
+    """Return the last version of the revoked server whose name `server` has taken over."""
+    cache, admissions = ctx.component(_Predecessors), ctx.state.content.admissions
+    if cache.admissions is not admissions:
+        revoked = (
+            one.content for one in admissions.values() if one.content.state is objects.AdmissionState.EXPELLED
+        )
+        cache.admissions = admissions
+        cache.versions = {one.name: one.last_ran for one in sorted(revoked, key=lambda one: one.serial)}
+    entry = ctx.master.convergence.asked.get(server)
+    return None if entry is None else cache.versions.get(entry.name)
+
+
+def still_running(ctx: context.RequestContext) -> dict[int, set[names.ServerId]]:
+    """Return the earlier revisions that servers keep running while they wait for a change, each with its servers."""
+    result: dict[int, set[names.ServerId]] = {}
+    for server in owing(ctx):
+        if (revision := runs(ctx, server)) in ctx.state.records:
+            result.setdefault(revision, set()).add(server)
+    return result
 
 
 def exists(ctx: context.RequestContext) -> bool:

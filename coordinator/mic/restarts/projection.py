@@ -211,7 +211,8 @@ class Instructions:
     ) -> None:
         self.target, self._active, self._former, self._wall = target, active, former, wall
         self._changes = pending.by_server(target, active)
-        self._timings: dict[tuple[names.SiteName, objects.Conditions, int], Timing] = {}
+        self._hold = objects.Hold() if target.window is None else target.window.hold
+        self._timings: dict[tuple[names.SiteName, objects.Conditions, int, bool], Timing] = {}
 
     def revision(self, server: Server) -> int:
         """Return the revision that the server must run."""
@@ -241,22 +242,17 @@ class Instructions:
         """Return when the server switches to the revision `wanted`, which has this document."""
         if (owed := self.conditions(server, wanted)[0]) is None:
             return _IMMEDIATELY
-        key = server.site, owed, wanted
+        key = server.site, owed, wanted, self._hold.halts(server.id)
         if key not in self._timings:
             self._timings[key] = self.timing_of(server, owed, document)
         return self._timings[key]
 
     def timing_of(self, server: Server, owed: objects.Conditions, document: model.Document) -> Timing:
         """Follow the gate's answers from one wait to the next, as the server will."""
-        window, site = self.target.window or objects.Window(""), server.site
+        site = server.site
         owed = msgspec.structs.replace(owed, period=restarts.period(owed, site, document, self._active))
         known = next((one for one in (document, self._active) if site in one.sites), self._former)
-        situation = restart_gate.Situation(
-            wall=self._wall,
-            zone=rollout_settings.zone_name(known, site),
-            frozen_until=restarts.frozen_until(window, owed, site),
-            is_halted=window.hold.everyone and not window.hold.for_replicas,
-        )
+        situation = restart_gate.situation(self.target.window, owed, server.id, (site,), known, self._wall)
         restart, when, at = restart_gate.Restart(server.name, site, owed), str(forecast.NOW), 0.0
         while isinstance(wait := restart_gate.may_restart(restart, situation), restart_gate.Wait):
             when = wait.reason.value if when == forecast.NOW or not wait.until else when

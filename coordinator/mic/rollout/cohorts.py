@@ -36,6 +36,8 @@ class Member(msgspec.Struct, frozen=True):
     """Whether the change affects an active instance on this server. If so, the servers of the standbys should be
     updated first.
     """
+    is_bound: bool = False
+    """Whether the server shares a rotated secret, and enters its stage with all such servers of its site."""
 
 
 class Layout(msgspec.Struct, frozen=True):
@@ -48,7 +50,9 @@ class Layout(msgspec.Struct, frozen=True):
 
 
 _Unit = tuple[Member, ...]
-"""The servers that enter a stage together: one server, or with `--by site` all servers of one site."""
+"""The servers that enter a stage together: one server, the users of a rotated secret at one site, or with `--by site`
+all servers of one site.
+"""
 
 
 def divide(layout: Layout, members: Collection[Member], version: names.Version) -> tuple[records.Cohort, ...]:
@@ -118,7 +122,7 @@ def _units(members: Collection[Member], version: names.Version, *, by_site: bool
     ordered = sorted(members, key=lambda member: _position(version, member.id))
     grouped: dict[str, list[Member]] = {}
     for member in ordered:
-        grouped.setdefault(member.site if by_site else member.id, []).append(member)
+        grouped.setdefault(member.site if by_site or member.is_bound else member.id, []).append(member)
     units = [tuple(sorted(group, key=lambda member: member.active)) for group in grouped.values()]
     return sorted(units, key=lambda unit: any(member.last for member in unit))
 

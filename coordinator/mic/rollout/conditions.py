@@ -8,6 +8,7 @@ import msgspec
 
 from coordinator import features, names
 from coordinator.config import (
+    core_params,
     maintenance_windows,
     model,
     references,
@@ -17,12 +18,13 @@ from coordinator.config.changes import diff
 from coordinator.mic.config import known_versions
 from coordinator.mic.holds import freezes
 from coordinator.mic.request import context
-from coordinator.mic.restarts import pending
+from coordinator.mic.restarts import pending, rotations
 from coordinator.mic.rollout import windows
 from coordinator.mic.state import membership
 from coordinator.mic.state import state as mic_state
 from coordinator.mic.state.rollout_record import Policy
 from coordinator.propagation import role_states
+from coordinator.propagation.failover import departures
 from coordinator.propagation.protocol import objects, restarts
 
 
@@ -119,14 +121,16 @@ def _entries(
     """Return the entries for the servers that a change affects. A server is left out if it has no conditions."""
     policy, kind = change.policy, kind_of(change.policy)
     postponing = () if policy.forced else postponing_servers(ctx, change.difference)
-    if not (policy.window or policy.keep or policy.skip_frozen or postponing or earlier):
+    relocating = _relocating_data(ctx, change.difference)
+    if not (policy.window or policy.keep or policy.skip_frozen or postponing or relocating or earlier):
         return ()
     servers = _affected(ctx, change)
-    in_turn = _restarting_in_turn(ctx, change, servers, is_active=is_active)
+    sharing = rotations.sharing(ctx, change.difference, has_stages=bool(policy.stages))
+    in_turn = _restarting_in_turn(ctx, change, servers, sharing, is_active=is_active)
     simultaneous = changed_servers(freezes.indivisible(ctx, change.difference))
     moves = [one for one in change.difference.roles if one.action is diff.Action.MOVE and not policy.kind]
-    bound = simultaneous | _depending_on_moves(ctx, change.difference, moves)
-    neighbours = _at_sites_of(ctx, moves)  # they may look the role up, so they cannot start hours apart
+    bound = simultaneous | _following_moves(ctx, change.difference, moves)
+    coordinators = _with_changed_coordinator(ctx, change.difference)
     frozen = freezes.frozen_sites(ctx) if policy.skip_frozen else ()
     overriding = frozenset[names.ServerName]().union(*(owed.servers for owed in earlier))
     result, overdue = {}, kind == restarts.REVERT and policy.forced
@@ -134,32 +138,65 @@ def _entries(
     periods = {site: _period(ctx, change, site, is_active=is_active) for site in sites}
     for server in servers:
         entry = ctx.master.convergence.asked[server]
-        together = entry.name in bound or (policy.forced and not policy.keep)
-        keep = policy.keep if server in in_turn and not together else 0
-        together, period = together or entry.name in neighbours, periods[entry.site]
+        is_at_once = entry.name in coordinators or (policy.forced and not policy.keep)
+        keep, keep_per = (policy.keep if server in in_turn and not is_at_once else 0), policy.keep_per
+        if entry.name in bound and not is_at_once and (owed := pending.restart_of(ctx, server)):
+            # `together` replaces the `keep` of earlier changes, which a move must not lower.
+            keep, keep_per = max(
+                (keep, keep_per), (owed.conditions.keep, owed.conditions.keep_per), key=lambda one: one[0]
+            )
+        keep = max(keep, 1) if entry.name in relocating else keep
         if (
-            period
+            periods[entry.site]
             or keep
             or entry.site in frozen
             or (entry.name in postponing and entry.name not in simultaneous)
             or (entry.name in overriding and kind != restarts.PLANNED)
         ):
-            forced = policy.forced or change.is_opened or entry.name in simultaneous
             result[entry.name] = objects.Conditions(
-                period, keep, policy.keep_per, kind, together, forced, overdue, server in change.last_replicas
+                periods[entry.site],
+                keep,
+                keep_per,
+                kind,
+                together=is_at_once or entry.name in bound,
+                forced=policy.forced or change.is_opened or entry.name in simultaneous,
+                overdue=overdue,
+                ignores_offline=server in change.last_replicas,
+                rotates=entry.name in sharing,
             )
-    return pending.grouped(change.revision, result)
+    return pending.grouped(change.revision, rotations.with_partners(ctx, result, earlier))
 
 
-def _depending_on_moves(
+def _relocating_data(ctx: context.RequestContext, difference: diff.Difference) -> set[names.ServerName]:
+    """Return the servers whose instance of a standby group gets another `data_directory`. They always take turns, because
+    an instance must keep the data while another one copies it.
+    """
+    roles = ctx.state.expanded.roles
+    changes = (one for one in difference.roles if departures.leaves_data(roles.get(one.role), one.placed))
+    return {change.new.server for change in changes if change.new}
+
+
+def _with_changed_coordinator(
+    ctx: context.RequestContext, difference: diff.Difference
+) -> set[names.ServerName]:
+    """Return the servers that take no turns, because all coordinators must run the same revision."""
+    roles = ctx.state.expanded.roles
+    changes = (one for one in difference.roles if (one.placed or roles[one.role]).type == core_params.MIC)
+    return changed_servers(diff.Difference(roles=tuple(changes)))
+
+
+def _following_moves(
     ctx: context.RequestContext, difference: diff.Difference, moves: Sequence[diff.RoleChange]
 ) -> set[names.ServerName]:
-    """Return the servers that must follow a moved role immediately: those that refer to it, and all servers of its
-    sites unless the role is a plain program that stays at its site.
+    """Return the servers that cannot start hours before or after a move: those that refer to a moved role, and all
+    servers of its sites, which may look the role up.
     """
     if not moves:
         return set()
-    moved = {change.role for change in moves}
+    moved, sites = (
+        {one.role for one in moves},
+        {spot.site for one in moves for spot in (one.old, one.new) if spot},
+    )
     referring = {
         change.new.server
         for change in difference.roles
@@ -167,27 +204,19 @@ def _depending_on_moves(
         and change.placed
         and not moved.isdisjoint(map(references.role_of, change.placed.references))
     }
-    return referring | _at_sites_of(ctx, [move for move in moves if not _is_local_program(move)])
-
-
-def _is_local_program(move: diff.RoleChange) -> bool:
-    role, sites = move.placed, {spot.site for spot in (move.old, move.new) if spot}
-    return role is not None and role.type == "process" and not role.contest and len(sites) == 1
-
-
-def _at_sites_of(ctx: context.RequestContext, moves: Sequence[diff.RoleChange]) -> set[names.ServerName]:
-    sites = {spot.site for move in moves for spot in (move.old, move.new) if spot}
-    return {entry.name for entry in ctx.master.convergence.asked.values() if entry.site in sites}
+    return referring | {entry.name for entry in ctx.master.convergence.asked.values() if entry.site in sites}
 
 
 def _affected(ctx: context.RequestContext, change: Change) -> list[names.ServerId]:
-    """Return the enrolled servers that run a role, that the change affects, and that have not started the change."""
+    """Return the servers that run a role, that the change affects, and that have not started the change. A server that
+    is not enrolled counts only if it replaces another machine.
+    """
     changed, running = changed_servers(change.difference), ctx.state.expanded.by_server
     return [
         server
         for server, entry in ctx.master.convergence.asked.items()
         if entry.name in changed
-        and membership.enrolled(server)
+        and (membership.enrolled(server) or pending.last_version(ctx, server))
         and (running.get(entry.name) or change.policy.skip_frozen or pending.restart_of(ctx, server))
         and pending.runs(ctx, server) < change.revision
     ]
@@ -209,11 +238,16 @@ def postponing_servers(ctx: context.RequestContext, difference: diff.Difference)
 
 
 def _restarting_in_turn(
-    ctx: context.RequestContext, change: Change, servers: Sequence[names.ServerId], *, is_active: bool
+    ctx: context.RequestContext,
+    change: Change,
+    servers: Sequence[names.ServerId],
+    sharing: Collection[names.ServerName],
+    *,
+    is_active: bool,
 ) -> Collection[names.ServerId]:
     """Return the servers that must enforce `keep` themselves. In a staged rollout without a window, the coordinator
     enforces it for the sites whose affected servers are all connected and belong to a stage. It does not wait for a
-    server in maintenance, which may serve nevertheless.
+    server in maintenance, which may serve nevertheless, and it releases the servers in `sharing` together.
     """
     policy, view = change.policy, ctx.master.convergence
     if policy.window or policy.kind:
@@ -223,6 +257,7 @@ def _restarting_in_turn(
     if not change.is_gradual:
         return frozenset(servers if is_active else ())
     sites = {view.asked[one].site for one in servers if one in view.excused and _is_serving(ctx, one)}
+    sites |= {view.asked[one].site for one in servers if view.asked[one].name in sharing}
     if is_active:
         sites |= {
             view.asked[one].site for one in servers if not view.facts[one].links or view.keeps_newer(one)

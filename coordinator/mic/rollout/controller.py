@@ -18,6 +18,7 @@ from coordinator.mic.rollout import (
     owed_releases,
     recovered_pause,
     request,
+    successors,
     transaction,
 )
 from coordinator.mic.state import rollout_progress, rollout_record
@@ -42,6 +43,7 @@ class _Action:
 async def reconcile(ctx: context.RequestContext) -> float | None:
     """Take the next action of the rollout in progress, and return the seconds until the next attempt."""
     await recovered_pause.restore(ctx)
+    await successors.take_places(ctx)
     is_owed = await _delay_restarts(ctx)
     is_owed |= await _offer_urgent_fix(ctx)
     await _watch_owed_releases(ctx)

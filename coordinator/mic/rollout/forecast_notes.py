@@ -9,7 +9,7 @@ from coordinator.apitypes import forecast
 from coordinator.config import expansion, model, replica_sets, topology
 from coordinator.host import durations
 from coordinator.mic.request import context
-from coordinator.mic.restarts import projection
+from coordinator.mic.restarts import projection, rotations
 from coordinator.mic.rollout import replicas, request, strategy
 from coordinator.mic.state import rollout_record
 from coordinator.mic.state import state as mic_state
@@ -18,7 +18,7 @@ from coordinator.propagation.protocol import objects, restarts
 from coordinator.support import wording
 
 LAST_REPLICA, KEEP, BUSY, OLDER_AGENT = "last_replica", "keep", "busy", "older_agent"
-STAGES, ROLLOUT, REVERT = "stages", "rollout", "revert"
+STAGES, ROLLOUT, REVERT, SECRET = "stages", "rollout", "revert", "secret"
 
 
 def of(
@@ -34,8 +34,7 @@ def of(
         one for one in moved if one.server.online and one.stopped and one.server.site in documents[1].sites
     ]
     yield from dict.fromkeys(note for document in documents for note in _replicas(ctx, stopping, document))
-    if proposal is not None and proposal.policy.keep:
-        yield from _beside_moves(ctx.state.expanded, moved)
+    yield from _following_rotations(ctx, moved)
     if proposal is not None:
         omitted = strategy.migration_warnings(ctx, proposal.policy, proposal.migration_steps)
         yield from (forecast.Note(STAGES, message) for message in omitted)
@@ -74,7 +73,7 @@ def _replicas(
     for one, own in stops:
         name = one.server.name
         restart = restart_gate.Restart(name, one.server.site, one.conditions, own)
-        verdict = restart_gate.may_restart(restart, restart_gate.Situation(budget=budget))
+        verdict = budget.verdict(restart)
         if isinstance(verdict, restart_gate.Wait):
             yield forecast.Note(
                 KEEP, f"{name} does not restart until {verdict.subject} is ready (--keep)", (name,)
@@ -85,20 +84,15 @@ def _replicas(
             yield forecast.Note(LAST_REPLICA, f"the restart of {name} {shortfall}", (name,))
 
 
-def _beside_moves(active: expansion.Expanded, found: Sequence[projection.Restart]) -> Iterator[forecast.Note]:
-    """Name the servers whose replicas stop together despite `keep`, because they must follow a role that moves."""
-    started = {program.role for one in found for program in one.programs if program.action == forecast.START}
-    moving = sorted(started.intersection(role for one in found for role in one.stopped))
-    together: dict[tuple[str, str, int], list[projection.Restart]] = {}
-    for one in found if moving else ():
-        roles = () if one.timing.keep else filter(None, map(active.roles.get, one.stopped))
-        for name in {replica_sets.name_of(active, role) for role in roles}:
-            together.setdefault((one.server.site, name, one.timing.step), []).append(one)
+def _following_rotations(
+    ctx: context.RequestContext, found: Sequence[projection.Restart]
+) -> Iterator[forecast.Note]:
+    """Name the servers that the change does not affect, and that restart earlier because of a waiting rotation."""
+    bound = rotations.started_by(ctx, {one.server.name for one in found if one.is_changed})
     yield from _note(
-        LAST_REPLICA,
-        f"keep does not apply to the servers that must follow the move of {wording.listing(moving)}, so apply "
-        "the move separately unless their replicas may stop together",
-        (one for group in together.values() if len(group) > 1 for one in group),
+        SECRET,
+        "the change starts a waiting rotation of a secret, so the other servers that use the secret restart too",
+        (one for one in found if one.server.name in bound and not one.is_changed),
     )
 
 

@@ -9,6 +9,7 @@ from coordinator.config import expansion, model, replica_sets, topology
 from coordinator.config.changes import diff
 from coordinator.mic.config import document_source, kept_source
 from coordinator.mic.request import context, health
+from coordinator.mic.restarts import rotations
 from coordinator.mic.state import membership, rollout_record
 from coordinator.propagation import convergence, restart_gate, role_states
 from coordinator.propagation.protocol import objects
@@ -25,15 +26,19 @@ def restarts(
     """Map each server to the replica sets of the roles that the change restarts or stops on that server.
 
     In `tiercast/1`, all roles of one type that have no template are replicas of each other, as in release 0.2.0.
+
+    The servers that share a rotated secret are left out. They get the revision together, and take turns on their own.
     """
     by_type = not kept_source.has_second_schema(ctx, document.texts)
     admissions, expanded = membership.by_name(ctx.state.content), ctx.state.expanded
     by_server: dict[names.ServerId, tuple[str, ...]] = {}
+    sharing = rotations.sharing(ctx, difference)
     for change in difference.roles:
         if (
             change.action in {diff.Action.RESTART, diff.Action.STOP}
             and change.old is not None
             and change.old.server in admissions
+            and change.old.server not in sharing
         ):
             server = admissions[change.old.server].server_id
             role = expanded.roles[change.role]

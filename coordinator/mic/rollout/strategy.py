@@ -17,6 +17,7 @@ from coordinator.config.migration import steps as migration_steps
 from coordinator.mic.config import document_source, known_versions
 from coordinator.mic.holds import freezes
 from coordinator.mic.request import context
+from coordinator.mic.restarts import rotations
 from coordinator.mic.rollout import cohorts, conditions, replicas, windows
 from coordinator.mic.state import failover, membership, records, rollout_record
 from coordinator.mic.state import state as mic_state
@@ -67,7 +68,7 @@ def with_steps(
     is_upgrade = record.migration is None and _is_upgrade(ctx, document.document)
     if policy.is_plain and not needs_download and not is_upgrade:
         return msgspec.structs.replace(record, steps=(last,))
-    members = _without_frozen(ctx, policy, affected(ctx, document.document, difference))
+    members = _without_frozen(ctx, policy, affected(ctx, document.document, difference, policy))
     active, is_migration, obstacle = ctx.state.document, bool(record.migration), "it affects no server"
     if members:
         obstacle = _obstacle_to_stages(active, document.document, difference, is_migration=is_migration)
@@ -263,12 +264,20 @@ def _obstacle_to_stages(
 
 
 def affected(
-    ctx: context.RequestContext, document: model.Document, difference: diff.Difference
+    ctx: context.RequestContext,
+    document: model.Document,
+    difference: diff.Difference,
+    policy: rollout_record.Policy | None = None,
 ) -> list[cohorts.Member]:
     """Return the enrolled servers that the change affects, for assignment to stages. Servers that run release 0.1.0
     are left out, because they cannot run a revision before it is active.
+
+    Unless the `policy` waits for the document's windows, the servers that must follow a waiting rotation count too.
     """
-    changed = conditions.changed_servers(difference)
+    changed, bound = conditions.changed_servers(difference), rotations.sharing(ctx, difference)
+    if policy is not None and not policy.from_document:
+        bound |= rotations.started_by(ctx, changed)
+    changed |= bound
     changed -= set(known_versions.lacking(ctx, features.STAGES, changed))
     convergence = ctx.master.convergence
     coordinators = {role.server for role in ctx.state.expanded.by_type.get(core_params.MIC, ())}
@@ -284,6 +293,7 @@ def affected(
                 document if entry.name in document.servers else ctx.state.document, entry.name, entry.site
             ),
             active=entry.name in active,
+            is_bound=entry.name in bound,
         )
         for server, entry in convergence.asked.items()
         if entry.name in changed and not entry.leaving and membership.enrolled(server)

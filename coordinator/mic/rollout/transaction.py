@@ -17,6 +17,7 @@ from coordinator.mic.config import document_source, kept_source, plan, revision_
 from coordinator.mic.members import prepare as store_members
 from coordinator.mic.request import change_events, context, idempotency
 from coordinator.mic.request import rollout as history
+from coordinator.mic.restarts import pending
 from coordinator.mic.rollout import (
     decide,
     faults,
@@ -250,7 +251,8 @@ class Transaction:
         self.set_owed(await owed_releases.after_activation(ctx, self.state))
         self._hold_for_owed()
         pruned, self.state = state.prune(
-            self.state, frozenset((*await plan.held(ctx), *self._needed_revisions()))
+            self.state,
+            frozenset((*await plan.held(ctx), *pending.still_running(ctx), *self._needed_revisions())),
         )
         member_changes = await store_members.decision(ctx, expanded)
         self.operations += (*admissions.puts(tuple(seated)), *pruned, *member_changes)

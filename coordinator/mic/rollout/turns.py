@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterable, Mapping
 import msgspec
 
 from coordinator import limits, names
-from coordinator.config import expansion, replica_sets, rollout_settings, topology
+from coordinator.config import expansion, replica_sets, topology
 from coordinator.mic.config import plan
 from coordinator.mic.request import context
 from coordinator.mic.restarts import pending
@@ -106,17 +106,11 @@ class _Round:
         self.remarks: dict[names.ServerId, str] = {}
 
     def _is_open(self, server: names.ServerId, wall: float | None = None) -> bool:
-        """Return whether neither a freeze, a halted rollout nor, at the time `wall`, a window delays a server."""
-        entry, owed, hold = self._view.asked[server], self._owing[server].conditions, self._window.hold
-        situation = restart_gate.Situation(
-            wall=wall,
-            zone=rollout_settings.zone_name(self._state.document, entry.site),
-            is_halted=(hold.everyone or server in hold.servers) and not hold.for_replicas,
-        )
+        """Return whether no freeze, halted rollout, shared secret or, at the time `wall`, window delays a server."""
+        entry, owed, document = self._view.asked[server], self._owing[server].conditions, self._state.document
+        situation = restart_gate.situation(self._window, owed, server, (entry.site,), document, wall)
         verdict = restart_gate.may_restart(restart_gate.Restart(entry.name, entry.site, owed), situation)
-        return isinstance(verdict, restart_gate.Go) and not restarts.frozen_until(
-            self._window, owed, entry.site
-        )
+        return isinstance(verdict, restart_gate.Go) and self._reasons[server] is not _Reason.SECRET
 
     def _is_due(self, server: names.ServerId) -> bool:
         """Return whether a server waits for nothing but other replicas. Only the server knows if its window is open."""
@@ -171,7 +165,7 @@ class _Round:
                 return restart_gate.Go()
             system_wide = msgspec.structs.replace(restart.conditions, keep_per=replica_sets.SYSTEM)
             restart = msgspec.structs.replace(restart, conditions=system_wide)
-        return restart_gate.may_restart(restart, restart_gate.Situation(budget=self._budget))
+        return self._budget.verdict(restart)
 
     def _must_wait(self, server: names.ServerId) -> bool:
         match self._verdict(server):

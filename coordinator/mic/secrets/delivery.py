@@ -3,7 +3,7 @@
 Invariants:
 
 - A server receives a version of a secret only if a revision specifies that version for one of the server's roles.
-  That revision must already have been sent to the servers.
+  That revision must already have been sent to the servers, and must be current or still run at the server's site.
 - Each delivery is recorded in the store before the secret is sent, so the list that `known_to` returns is always
   complete.
 """
@@ -71,12 +71,13 @@ async def deliver(ctx: context.RequestContext, caller: context.Caller, body: byt
     server has signed the request.
     """
     wanted, signer = secret_transfer.read(ctx.deps.cluster, body)
-    server = _authenticate(ctx, wanted.server_id, signer)
+    server = authenticate(ctx, wanted.server_id, signer)
     copies.check(ctx, caller, wanted.server_id)
     reference = secret_references.Reference(wanted.name, wanted.pin)
     documents = await revisions.distributed(ctx)
-    if server.state is not objects.AdmissionState.PLACED or not any(
-        reference in secret_references.of_server(document, server.name) for document in documents
+    if server.state is not objects.AdmissionState.PLACED or not (
+        any(reference in secret_references.of_server(document, server.name) for document in documents)
+        or reference in await revisions.used_at_site(ctx, server)
     ):
         return secret_transfer.Piece(
             problem="no role of this server uses this version of the secret in the current revision"
@@ -86,7 +87,7 @@ async def deliver(ctx: context.RequestContext, caller: context.Caller, body: byt
         return secret_transfer.Piece(
             problem="the coordinator has lost the value of the secret; set it with `tiercast secret put`"
         )
-    _authenticate(ctx, wanted.server_id, signer)  # it may have been revoked in the meantime
+    authenticate(ctx, wanted.server_id, signer)  # it may have been revoked in the meantime
     return secret_transfer.respond(wanted, payload)
 
 
@@ -103,7 +104,10 @@ async def release(
     return payload
 
 
-def _authenticate(ctx: context.RequestContext, server_id: names.ServerId, signer: str) -> objects.Admission:
+def authenticate(ctx: context.RequestContext, server_id: names.ServerId, signer: str) -> objects.Admission:
+    """Return the membership record of the server that has signed a request. Raises `UnauthenticatedError` if the
+    server is unknown or revoked, or has another key.
+    """
     content = ctx.state.content
     signed = content.admissions.get(server_id)
     if (

@@ -26,8 +26,9 @@ async def collect(
     responses, warnings = dict[str, bytes](), list[str]()
     documents = await revisions.distributed(ctx)
     for server_id, name in servers.items():
+        earlier = await revisions.used_at_site(ctx, ctx.state.content.admissions[server_id].content)
         needed = sorted(
-            {reference for document in documents for reference in secret_references.of_server(document, name)}
+            earlier.union(*(secret_references.of_server(document, name) for document in documents))
         )
         public_pem = await _public_key(ctx, server_id) if needed else b""
         if needed and not public_pem:

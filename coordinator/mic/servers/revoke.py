@@ -9,6 +9,7 @@ import msgspec
 from coordinator import names
 from coordinator.apitypes import base
 from coordinator.mic.request import context
+from coordinator.mic.restarts import pending
 from coordinator.mic.servers import admissions
 from coordinator.mic.state import keys, membership
 from coordinator.propagation import mirror
@@ -45,7 +46,8 @@ def change(
     signed: list[mirror.AnySigned] = [trust(ctx, msgspec.structs.replace(body, revoked=revoked))]
     admission = content.admissions.get(server)
     if admission is not None:
-        expelled = membership.expelled(admission.content)
+        last_ran = pending.last_version(ctx, server)
+        expelled = msgspec.structs.replace(membership.expelled(admission.content), last_ran=last_ran)
         signed += admissions.signed(ctx, membership.numbered(content, (expelled,)))
     new_state = msgspec.structs.replace(ctx.state, content=content.take_all(tuple(signed)))
     return context.Change(puts(signed), new_state, caller=caller, detail=detail, publish=True)

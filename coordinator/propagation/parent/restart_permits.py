@@ -51,6 +51,8 @@ class Request(msgspec.Struct, frozen=True, array_like=True):
     """Whether the server also waits for replicas that are offline."""
     rearranged: tuple[names.ServerName, ...] = ()
     """The servers whose replicas count only once they run the revision; see `replica_sets.is_rearranged`."""
+    counts_fallbacks: bool = False
+    """Whether a replica that has failed with the change counts as ready if it serves with earlier parameters."""
 
     def verdict(
         self,
@@ -131,7 +133,7 @@ class Permits:
         others = []
         for replica in other_replicas(expanded, server, request):
             row = rows(replica.server)
-            health = self._health(replica, row, now)
+            health = self._health(replica, row, request, now)
             if is_unsure and health is _Health.OFFLINE:
                 health = _Health.DOWN  # its server may be restarting behind another relay
             if health is _Health.READY and replica.server in request.rearranged and _is_behind(row, request):
@@ -148,7 +150,7 @@ class Permits:
         return ""
 
     def _health(
-        self, replica: restart_gate.Replica, row: messages.Row | None, now: float
+        self, replica: restart_gate.Replica, row: messages.Row | None, request: Request, now: float
     ) -> restart_gate.Health:
         if row is None or row.ack is None:
             assert self._first_request_at is not None
@@ -165,7 +167,7 @@ class Permits:
                 return _Health.RESTARTING
         if not row.linked:
             return _Health.OFFLINE
-        down = role_states.not_ready(row.ack)
+        down = role_states.not_ready(row.ack, is_untouched=request.counts_fallbacks)
         return _Health.DOWN if down is None or replica.role in down else _Health.READY
 
 
@@ -179,9 +181,11 @@ def _is_behind(row: messages.Row | None, request: Request) -> bool:
 
 
 def _is_about_to_start(row: messages.Row | None) -> bool:
-    """Return whether a server is going to use its turn. A busy program or a halted rollout passes the turn on."""
+    """Return whether a server is going to use its turn. A busy program, a halted rollout or the wait for a shared
+    secret passes the turn on.
+    """
     reason = None if row is None or row.ack is None or not row.linked else restarts.wait_reason(row.ack)
-    return reason not in {None, _Reason.BUSY, _Reason.ROLLOUT}
+    return reason not in {None, _Reason.BUSY, _Reason.ROLLOUT, _Reason.SECRET}
 
 
 def _is_idle(ack: messages.AckState) -> bool:

@@ -88,6 +88,15 @@ class Hold(msgspec.Struct, frozen=True, array_like=True):
     relies on its site relay's permit instead.
     """
 
+    @property
+    def is_halt(self) -> bool:
+        """Whether a rollout that is paused or has stopped holds any server back."""
+        return (self.everyone or bool(self.servers)) and not self.for_replicas
+
+    def halts(self, server: names.ServerId) -> bool:
+        """Return whether a rollout that is paused or has stopped holds this server back."""
+        return (self.everyone or server in self.servers) and not self.for_replicas
+
 
 class Conditions(msgspec.Struct, frozen=True, array_like=True):
     """The conditions under which a server may restart its roles for a change. `restarts` interprets them."""
@@ -105,6 +114,8 @@ class Conditions(msgspec.Struct, frozen=True, array_like=True):
     """Whether the change reverts a revision that was not confirmed in time, which limits the wait for other replicas."""
     ignores_offline: bool = False
     """Whether the plan has announced that the server restarts although other replicas of its site are offline."""
+    rotates: bool = False
+    """Whether the change rotates a secret that the server shares with other servers of its site."""
 
 
 class Pending(msgspec.Struct, frozen=True, array_like=True):
@@ -300,6 +311,8 @@ class Admission(msgspec.Struct, frozen=True, array_like=True):
     """The serial number of this server's last record in an earlier generation. After a recovery, it shows which of
     two servers received a name later.
     """
+    last_ran: names.Version | None = None
+    """The revision that a revoked server last reported as running. The machine that replaces the server starts it."""
 
     def names_key(self, digest: str) -> bool:
         """Return whether the public key with this digest may authenticate as this server. If the membership record

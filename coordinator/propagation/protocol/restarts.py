@@ -44,6 +44,8 @@ class Reason(enum.StrEnum):
     """The rollout is paused, or has stopped after a failure."""
     TURN = "turn"
     BUSY = "busy"
+    SECRET = "secret"  # noqa: S105 not a password
+    """Another server of the site must get ready for the new version of a shared secret, or must switch to it first."""
     KEEP = "keep"
     DATA = "data"
     """The revision would drop the only current copy of a program's data. The server checks this after the gate."""
@@ -77,6 +79,7 @@ def _followed_by(older: objects.Conditions, newer: objects.Conditions) -> object
         newer.forced,
         newer.overdue and not older.period,
         newer.ignores_offline or older.ignores_offline,
+        newer.rotates or older.rotates,
     )
 
 

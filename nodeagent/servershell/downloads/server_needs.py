@@ -39,7 +39,7 @@ class Tracker:
             return needs.Needs(
                 kept=frozenset(digest for ack in shell.role_acks for digest in needs.running_artifacts(ack))
             )
-        if own is None or target is None:
+        if own is None or target is None or shell.running.is_looking_up:
             return None
         keys = [(digest, own.name) for digest in needs.revisions(target.content, running)]
         found = {key: self._items.get(key) or self._read_document(*key) for key in keys}

@@ -8,7 +8,7 @@ Delays are measured with the monotonic clock.
 import datetime as dt
 import enum
 import math
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 
 import msgspec
 
@@ -17,7 +17,7 @@ from coordinator.config import maintenance_windows, rollout_settings
 from coordinator.propagation import restart_gate
 from coordinator.propagation.parent import restart_permits
 from coordinator.propagation.protocol import messages, objects
-from nodeagent.servershell.restarts import planning, postponement
+from nodeagent.servershell.restarts import planning, postponement, rotation
 
 READ_S = 1.0
 ASK_S = 2.0  # between requests for a permit
@@ -27,7 +27,6 @@ PERMIT_S = restart_permits.UNUSED_S / 2  # the relay may soon give an unused per
 GRACE_S = 600.0  # a server that was held for another replica still follows that replica just after the window closes
 
 _Reason = restart_gate.Reason
-_CLOCK = "the correct time"
 _CLEARANCE = f"the coordinator reports that enough other replicas are ready, or has been silent for {limits.STALE_S:.0f} s"
 
 
@@ -55,7 +54,9 @@ _STATES = {
     _Reason.WINDOW: State.CLOSED,
     _Reason.DOWNLOAD: State.CLOSED,
     _Reason.ROLLOUT: State.HELD,
+    _Reason.KEEP: State.HELD,
     _Reason.TURN: State.AWAITING_TURN,
+    _Reason.SECRET: State.AWAITING_TURN,
     _Reason.BUSY: State.ASKING_PROGRAMS,
 }
 
@@ -72,10 +73,12 @@ class Deferral:
         """When the wall clock must be read next, or None if nothing is waiting."""
         self._wall, self._is_doubtful = 0.0, False
         self._failed: Collection[names.RoleName] = ()
+        self._unready: Collection[names.RoleName] = ()
         self._open_until = -math.inf
         self._turns_began: float | None = None
         self._due_by = math.inf
         self._postponement = postponement.Postponement()
+        self._partners = rotation.Partners()
         self._questions = self._requests = 0
         self._ask_at = -math.inf
         """When to ask for a permit next. It is infinite during a request."""
@@ -108,6 +111,7 @@ class Deferral:
             self._open_until, self._is_late = -math.inf, False
         if wanted is None:
             self._postponement = postponement.Postponement()
+        self._partners.follow(None if wanted is None else wanted.rotation)
         self._give_up_turn()
         self.schedule, self.wait = wanted, None
         self.state, self.deadline = (State.IDLE, None) if wanted is None else (State.UNCHECKED, now)
@@ -129,19 +133,25 @@ class Deferral:
         return True
 
     def read(
-        self, wall: float, now: float, failed: Collection[names.RoleName] = (), *, is_doubtful: bool = False
+        self,
+        wall: float,
+        now: float,
+        failed: Collection[names.RoleName] = (),
+        *,
+        is_doubtful: bool = False,
+        unready: Collection[names.RoleName] = (),
     ) -> None:
         """Check the conditions of the restart. `wall` is the wall-clock time, `now` is the monotonic time, and
-        `failed` holds the roles that have failed on this server. If `is_doubtful` is set, the time may be wrong,
-        so no window opens.
+        `failed` holds the roles that have failed on this server. `unready` adds those that are starting or degraded.
+        If `is_doubtful` is set, the time may be wrong, so no window opens.
 
         Once the servers have begun to restart one after another, they continue even if the window closes. However,
         if a server gets no restart permit within `GRACE_S` of its turn, it waits for the next window.
         """
         if self.schedule is None:
             return
-        self._wall, self._failed, self._is_doubtful = wall, failed, is_doubtful
-        if self.schedule.lacks or wall < self.schedule.frozen_until:
+        self._wall, self._failed, self._unready, self._is_doubtful = wall, failed, unready, is_doubtful
+        if self.schedule.lacks or (wall < self.schedule.frozen_until and not self._partners.has_switched):
             self._open_until, self._turns_began = -math.inf, None
         elif self._is_in_window(self.schedule):
             self._open_until = now + GRACE_S
@@ -155,9 +165,9 @@ class Deferral:
             self.deadline = (now // limits.HEARTBEAT_S + 1) * limits.HEARTBEAT_S
 
     def _is_in_window(self, waiting: planning.Schedule) -> bool:
-        if self._is_doubtful and waiting.period:
-            return False
-        situation = restart_gate.Situation(wall=self._wall, zone=waiting.zone)
+        situation = restart_gate.Situation(
+            wall=self._wall, zone=waiting.zone, is_clock_doubtful=self._is_doubtful
+        )
         return isinstance(restart_gate.may_restart(_restart(waiting), situation), restart_gate.Go)
 
     def _turn_at(self, turn_s: float) -> float:
@@ -167,7 +177,7 @@ class Deferral:
         return self._turns_began + self.schedule.turn * turn_s
 
     def _has_turn(self, waiting: planning.Schedule, now: float) -> bool:
-        if waiting.is_cleared or not waiting.turn:
+        if waiting.is_cleared or not waiting.turn or self._are_down(waiting.repairs):
             return True
         turn_s = TURN_S if waiting.needs_clearance else QUICK_TURN_S
         return self._turns_began is not None and now >= self._turn_at(turn_s)
@@ -178,36 +188,57 @@ class Deferral:
 
     # --- transitions ---------------------------------------------------------------------------------------------------
 
-    def _advance(self, waiting: planning.Schedule, now: float) -> None:
-        if self.is_due:
-            return
-        have_agreed = self._postponement.is_over(waiting.checks, self._failed)
-        situation = restart_gate.Situation(
+    @property
+    def _down(self) -> Collection[names.RoleName]:
+        """The roles of this server that `keep` does not protect."""
+        return {*self._failed, *self._unready, *self._partners.stranded}
+
+    def _are_down(self, roles: Iterable[names.RoleName]) -> bool:
+        listed = set(roles)
+        return bool(listed) and listed.issubset(self._down)
+
+    def _situation(
+        self, waiting: planning.Schedule, now: float, *, have_agreed: bool
+    ) -> restart_gate.Situation:
+        """Add what this server observes to the facts of the signed target."""
+        partners = self._partners
+        return restart_gate.Situation(
             wall=self._wall,
             zone=waiting.zone,
             frozen_until=waiting.frozen_until,
-            is_overtime=now < max(self._open_until, self._turn_at(TURN_S) + GRACE_S),
+            is_clock_doubtful=self._is_doubtful,
+            is_overtime=partners.is_invited or now < max(self._open_until, self._turn_at(TURN_S) + GRACE_S),
             lacks=waiting.lacks,
-            is_halted=waiting.is_held,
+            is_halted=waiting.is_held and not waiting.is_queued,
+            is_queued=waiting.is_queued and not (partners.is_impaired or self._are_down(waiting.repairs)),
             ahead="" if self._has_turn(waiting, now) else "the replicas that restart earlier",
             busy=self._postponement.remark,
+            partner=partners.awaited(now) if have_agreed else "",
+            is_following=partners.has_switched,
+            is_past_deadline=now >= self._due_by,
         )
+
+    def _advance(self, waiting: planning.Schedule, now: float) -> None:
+        if self.is_due:
+            return
+        if waiting.is_overdue:
+            self._due_by = min(self._due_by, now + TURN_S)
+        if self.wait is not None and self.wait.reason is _Reason.SECRET and not self._partners.awaited(now):
+            self._postponement.start_again()  # the programs may have agreed long ago
+        have_agreed = self._postponement.is_over(waiting.checks, {*self._failed, *self._partners.outdated})
+        situation = self._situation(waiting, now, have_agreed=have_agreed)
         verdict = restart_gate.may_restart(_restart(waiting), situation)
-        if self._is_doubtful and waiting.period and not situation.is_overtime:
-            verdict = restart_gate.Wait(_Reason.WINDOW, _CLOCK, math.inf)
         if isinstance(verdict, restart_gate.Wait):
-            self.state = _STATES[verdict.reason]
-            is_queued = self.state is State.HELD and waiting.is_queued
-            self.wait = restart_gate.Wait(_Reason.KEEP) if is_queued else verdict
+            self.state, self.wait = _STATES[verdict.reason], verdict
+        elif situation.is_past_deadline:
+            self.state = State.DUE
         else:
-            self.state = State.AWAITING_PERMIT if waiting.permit else State.DUE
-            self.state = self.state if have_agreed else State.ASKING_PROGRAMS
+            granted = State.AWAITING_PERMIT if waiting.permit else State.DUE
+            self.state = granted if have_agreed else State.ASKING_PROGRAMS
             self.wait = self._wait_for_permit(waiting, now)
         if self.state is State.CLOSED:
             self._is_late = False
             self._give_up_turn()
-        elif self._cannot_wait(waiting, now):
-            self.state = State.DUE
         elif self.state is not State.HELD and self._turns_began is None:
             self._turns_began = now
 
@@ -218,12 +249,6 @@ class Deferral:
             return restart_gate.Wait(_Reason.TURN if is_expected else _Reason.KEEP, self._denial)
         is_silent = self._silent_since < math.inf
         return restart_gate.Wait(_Reason.TURN, "a response from the site relay" if is_silent else "")
-
-    def _cannot_wait(self, waiting: planning.Schedule, now: float) -> bool:
-        """Return whether the revision repairs a failed role, or reverts a change whose deadline has long passed."""
-        if waiting.is_overdue:
-            self._due_by = min(self._due_by, now + TURN_S)
-        return now >= self._due_by or any(role in self._failed for role in waiting.repairs)
 
     # --- busy programs -------------------------------------------------------------------------------------------------
 
@@ -247,6 +272,31 @@ class Deferral:
             self._open_until, self._turns_began = -math.inf, None
         self._advance(self.schedule, now)
 
+    # --- shared secrets ------------------------------------------------------------------------------------------------
+
+    def next_partners(self, now: float) -> Mapping[names.ServerName, str]:
+        """If it is time to ask the servers that share a rotated secret for their progress, return their addresses."""
+        return {} if self.is_due else self._partners.next_poll(now, is_closed=self.state is State.CLOSED)
+
+    def partners_answered(self, reports: Mapping[names.ServerName, rotation.Progress], now: float) -> None:
+        """Handle the progress of the servers that share a rotated secret. Servers that are offline are missing."""
+        self._partners.take(reports, now)
+        if self.schedule is not None and not self.is_undecided:
+            self._advance(self.schedule, now)
+
+    def progress(self, base: rotation.Progress) -> rotation.Progress:
+        """Add to this server's report why its revision is waiting."""
+        waiting, reason = self.schedule, None if self.wait is None else self.wait.reason
+        if waiting is None or self.is_due:
+            return base
+        return msgspec.structs.replace(
+            base,
+            reason="" if reason is None else reason.value,
+            lacks=waiting.lacks,
+            may_be_busy=not self._postponement.has_agreed(waiting.checks, self._failed),
+            invites=reason is _Reason.SECRET and self._is_in_window(waiting),
+        )
+
     # --- the permit ----------------------------------------------------------------------------------------------------
 
     def next_request(self, now: float) -> tuple[int, restart_permits.Request] | None:
@@ -260,8 +310,17 @@ class Deferral:
         ):
             return None
         self._ask_at, self._requests = math.inf, self._requests + 1
-        return self._requests, msgspec.structs.replace(
-            waiting.permit, has_waited=self._has_waited(waiting, now)
+        return self._requests, self._request(waiting, now)
+
+    def _request(self, waiting: planning.Schedule, now: float) -> restart_permits.Request:
+        """Return the request for the replicas that serve. A server that follows a new secret takes no turn."""
+        assert waiting.permit is not None
+        down, is_following = self._down, self._partners.has_switched
+        return msgspec.structs.replace(
+            waiting.permit,
+            restarts=tuple(one for one in waiting.permit.restarts if one[0] not in down),
+            has_waited=is_following or self._has_waited(waiting, now),
+            counts_fallbacks=is_following,
         )
 
     def asks_peers(self, now: float) -> bool:
@@ -269,7 +328,8 @@ class Deferral:
         waiting = self.schedule
         if waiting is None or not waiting.peers:
             return False
-        return (waiting.is_cut_off and len(waiting.relays) != 1) or now >= self._silent_since + TURN_S
+        is_alone = waiting.is_cut_off or not waiting.relays or self._partners.has_switched
+        return (is_alone and len(waiting.relays) != 1) or now >= self._silent_since + TURN_S
 
     def answered(
         self,
@@ -312,12 +372,12 @@ class Deferral:
         self, waiting: planning.Schedule, now: float, reported: Mapping[names.RoleName, bool] | None
     ) -> str | None:
         assert waiting.permit is not None
-        if waiting.is_overdue:
+        if waiting.is_overdue or self._are_down(role for role, _ in waiting.permit.restarts):
             return ""
         if (waiting.relays and now < self._silent_since + TURN_S) or (waiting.peers and reported is None):
             return None
         others = [restart_permits.as_reported(replica, reported or {}) for replica in waiting.replicas]
-        return waiting.permit.verdict(names.ServerName(waiting.server), others, self._failed)
+        return waiting.permit.verdict(names.ServerName(waiting.server), others, self._down)
 
     # --- the report ----------------------------------------------------------------------------------------------------
 
@@ -354,6 +414,8 @@ def _describe(wait: restart_gate.Wait, waiting: planning.Schedule) -> str:
             return f"waiting for the download of {wait.subject} to start {revision}"
         case _Reason.BUSY:
             return f"{wait.subject}, which delays {revision}"
+        case _Reason.SECRET:
+            return _describe_turn(revision, wait.subject)
         case _Reason.KEEP:
             awaited = f"{wait.subject} is ready" if wait.subject else _CLEARANCE
             override = f"`tiercast rollout skip --on {waiting.server}` while the site is online"
@@ -372,7 +434,7 @@ def _describe_turn(revision: str, cause: str) -> str:
 
 
 def _describe_window(wait: restart_gate.Wait, waiting: planning.Schedule) -> str:
-    if wait.subject == _CLOCK:
+    if wait.subject == restart_gate.CLOCK:
         return (
             f"revision {waiting.revision} waits for its window, but the coordinator's or this server's clock is wrong; "
             "set the clock, connect the server, or run `tiercast server open-window`"

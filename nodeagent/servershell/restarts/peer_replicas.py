@@ -1,24 +1,32 @@
-"""Asks the other servers of a site about their replicas, over the service `streams.REPLICAS`.
+"""Asks the other servers of a site what they run, over the service `streams.REPLICAS`.
 
 A site relay sees only the servers that are connected to it, and the coordinator normally watches the others. While a
 site with several relays is offline, a server therefore asks its peers itself and passes their responses to its relay.
 A server that cannot reach any relay decides from those responses alone.
+
+The same report tells the users of a rotated secret how far each of them is (`rotation`), and tells a new server which
+revision its site runs (`joining`). After the report, a new server can request that revision.
 """
 
 import contextlib
 import socket
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from typing import Protocol, TypeVar
 
 import anyio
 import msgspec
 
 from coordinator import errors, limits, names
 from coordinator.hop import driver, link, streams
-from coordinator.propagation import role_states
+from coordinator.propagation import revision_package, role_states
 from coordinator.propagation.parent import restart_permits
-from coordinator.propagation.protocol import messages
+from coordinator.propagation.protocol import messages, restarts
+from coordinator.trust import peers as peers_
+from nodeagent.servershell.restarts import rotation
 
 RESPONSE_S = 3.0  # a server on the same network that takes longer counts as offline
+PIECE_BYTES = streams.REPLICAS.message_bytes // 2
+_Key = TypeVar("_Key")
 _PROBLEMS = (OSError, EOFError, errors.TiercastError, msgspec.DecodeError)
 
 
@@ -29,54 +37,121 @@ class Report(msgspec.Struct, frozen=True, array_like=True):
     """The roles that are not ready, or None if no role is known to be ready."""
     is_due: bool
     """Whether the server waits only for its turn or for other replicas."""
+    serving: frozenset[names.RoleName] = frozenset()
+    """The roles that serve with earlier parameters."""
+    version: names.Version = names.NO_VERSION
+    """The revision that the server runs. Agents before protocol 7 omit all fields from `serving` on."""
+    is_waiting: bool = False
+    """Whether the server waits to start a newer revision."""
+    target: names.Serial = names.NO_SERIAL
+    progress: rotation.Progress | None = None
 
 
 _REPORT = msgspec.msgpack.Decoder(Report)
 
 
+class Agent(Protocol):
+    """What the server agent tells its peers besides its ack."""
+
+    def describe(self, report: Report) -> Report:
+        """Return a report with the fields from `target` on."""
+
+    async def package(self, peer: peers_.PeerIdentity, admission: bytes) -> bytes:
+        """Return the running revision as a `revision_package`. Raises `NotAllowedError` if the peer may not have it."""
+
+
 class Listener:
     """Sends this server's report to each server of the system that asks for it."""
 
-    def __init__(self, own: link.Own, ack: Callable[[], messages.AckState | None]) -> None:
-        self._own, self._ack = own, ack
+    def __init__(
+        self, own: link.Own, ack: Callable[[], messages.AckState | None], agent: Agent | None = None
+    ) -> None:
+        self._own, self._ack, self._agent = own, ack, agent
 
     async def attend(self, connected: socket.socket, until: float) -> None:
         """Serve one connection. The handshake must be complete by `until`, a time on the event loop's clock."""
         with contextlib.suppress(*_PROBLEMS):
             stream = await streams.accept(connected, until, self._own, streams.REPLICAS)
             with contextlib.closing(stream):
-                ack = self._ack()
-                is_due = ack is not None and ack.code in {messages.TURN_PENDING, messages.REPLICAS_DOWN}
+                report = _of_ack(self._ack())
                 await stream.send(
-                    msgspec.msgpack.encode(
-                        Report(None if ack is None else role_states.not_ready(ack), is_due)
-                    )
+                    msgspec.msgpack.encode(self._agent.describe(report) if self._agent else report)
                 )
+                if self._agent is not None:
+                    package = await self._agent.package(stream.peer, await stream.receive())
+                    for offset in range(
+                        0, len(package) + PIECE_BYTES, PIECE_BYTES
+                    ):  # the last piece is empty
+                        await stream.send(package[offset : offset + PIECE_BYTES])
+                    await stream.receive()  # the client closes first, so that it gets the whole response
 
 
-async def ask(env: driver.DriverEnv, peers: Sequence[restart_permits.Peer]) -> dict[names.RoleName, bool]:
-    """Return whether each replica is up and stays up. The replicas of a server that does not respond are left out."""
-    result: dict[names.RoleName, bool] = {}
+def _of_ack(ack: messages.AckState | None) -> Report:
+    if ack is None:
+        return Report(None, is_due=False)
+    is_due = ack.code in {messages.TURN_PENDING, messages.REPLICAS_DOWN}
+    return Report(
+        role_states.not_ready(ack),
+        is_due and restarts.wait_reason(ack) is not restarts.Reason.SECRET,
+        frozenset(role.role for role in ack.roles if role.serves),
+        ack.version,
+        ack.code in messages.DEFERRING,
+    )
+
+
+async def reports(env: driver.DriverEnv, addresses: Mapping[_Key, str]) -> dict[_Key, Report]:
+    """Return the report of each server that responds."""
+    result: dict[_Key, Report] = {}
+
+    async def ask_one(key: _Key) -> None:
+        with contextlib.suppress(*_PROBLEMS), contextlib.closing(await _dial(env, addresses[key])) as stream:
+            result[key] = _REPORT.decode(await stream.receive())
+
     with anyio.move_on_after(RESPONSE_S):
         async with anyio.create_task_group() as tasks:
-            for peer in peers:
-                tasks.start_soon(_ask_one, env, peer, result)
+            for key in addresses:
+                tasks.start_soon(ask_one, key)
     return result
 
 
-async def _ask_one(
-    env: driver.DriverEnv, peer: restart_permits.Peer, result: dict[names.RoleName, bool]
-) -> None:
-    assert env.own is not None
-    with contextlib.suppress(*_PROBLEMS):
-        stream = await streams.dial(
-            peer.address, limits.PORT_SHELL, env.own, env.local_address, streams.REPLICAS
-        )
-        with contextlib.closing(stream):
-            report = _REPORT.decode(await stream.receive())
-        down = (
-            peer.roles
-            if report.not_ready is None or (report.is_due and peer.goes_first)
-            else report.not_ready
-        )
+async def ask(
+    env: driver.DriverEnv, peers: Sequence[restart_permits.Peer], *, counts_fallbacks: bool = False
+) -> dict[names.RoleName, bool]:
+    """Return whether each replica is up and stays up. The replicas of a server that does not respond are left out."""
+    result: dict[names.RoleName, bool] = {}
+    for peer, report in (await reports(env, {peer: peer.address for peer in peers})).items():
+        if report.not_ready is None or (report.is_due and peer.goes_first):
+            down = frozenset(peer.roles)
+        else:
+            down = report.not_ready - report.serving if counts_fallbacks else report.not_ready
         result.update((role, role not in down) for role in peer.roles)
+    return result
+
+
+async def progress(
+    env: driver.DriverEnv, addresses: Mapping[names.ServerName, str], own: names.Serial
+) -> dict[names.ServerName, rotation.Progress]:
+    """Return how far each partner is with a rotation. `own` is this server's target. Older agents are left out."""
+    return {
+        name: msgspec.structs.replace(report.progress, is_behind=report.target < own)
+        for name, report in (await reports(env, addresses)).items()
+        if report.progress is not None
+    }
+
+
+async def fetch_package(env: driver.DriverEnv, address: str, admission: bytes) -> bytes | None:
+    """Return the revision that a server runs as a `revision_package`, or None if the server does not supply it."""
+    with contextlib.suppress(*_PROBLEMS), contextlib.closing(await _dial(env, address)) as stream:
+        await stream.receive()
+        await stream.send(admission)
+        package = bytearray()
+        while len(package) <= revision_package.PACKAGE_BYTES:
+            if not (piece := await stream.receive()):
+                return bytes(package)
+            package += piece
+    return None
+
+
+async def _dial(env: driver.DriverEnv, address: str) -> streams.Stream:
+    assert env.own is not None
+    return await streams.dial(address, limits.PORT_SHELL, env.own, env.local_address, streams.REPLICAS)

@@ -7,11 +7,12 @@ from collections.abc import Callable, Container, Mapping
 import msgspec
 
 from coordinator import names
-from coordinator.config import expansion, release_labels, replica_sets, rollout_settings, standby, topology
+from coordinator.config import expansion, release_labels, replica_sets, standby, topology
 from coordinator.propagation import needs, restart_gate
 from coordinator.propagation.parent import restart_permits
 from coordinator.propagation.protocol import objects, restarts
 from nodeagent.servershell.restarts import postponement
+from nodeagent.servershell.restarts import rotation as rotations
 
 AWAITED_SERVERS = 32  # of the latest turns before its own, so that a request stays small at a large site
 
@@ -37,7 +38,7 @@ class Schedule(msgspec.Struct, frozen=True):
     """An artifact or a secret of the revision that has not arrived yet."""
     frozen_until: float = 0.0
     repairs: tuple[names.RoleName, ...] = ()
-    """The roles that an urgent change or a revert replaces. If one of them has failed, the server skips its turn."""
+    """The roles that the revision replaces. If none of them serves, the server skips its turn."""
     is_overdue: bool = False
     """Whether the running revision was not confirmed in time, in which case the server waits only briefly."""
     checks: postponement.Checks = ()
@@ -52,6 +53,8 @@ class Schedule(msgspec.Struct, frozen=True):
     """Whether the coordinator has confirmed that the turn of this server has come."""
     needs_clearance: bool = False
     """Whether the earlier turns take place where the site relay cannot see them."""
+    rotation: rotations.Rotation | None = None
+    """The secrets that the server must switch together with other servers of its site."""
 
 
 class Switch(msgspec.Struct, frozen=True):
@@ -87,7 +90,7 @@ def schedule(
     stock: Container[str] | None = None,
 ) -> Schedule | None:
     """Return when this server may make a switch that has the conditions `owed`. Return None if the server may switch
-    immediately, because it runs no role or none of its roles changes.
+    immediately, because none of its roles changes, or because it runs no role and shares no rotated secret.
 
     `is_cut_off` means that the server has lost contact with the coordinator. `stock` holds the digests of the stored
     artifacts and the pins of the stored secrets.
@@ -95,11 +98,13 @@ def schedule(
     own, pointer, current, wanted = switch.own, switch.pointer, switch.current, switch.wanted
     nodes = topology.nodes(current, own.name)
     # After a rename of the site, the membership record can arrive before the target that renames the freeze.
-    sites = {own.site, topology.places(wanted.document).get(own.name, own.site)}
-    frozen_until = max(restarts.frozen_until(window, owed, site) for site in sites)
-    if not (nodes or frozen_until) or not affects(current, wanted, own.name):
-        return None
+    sites = own.site, topology.places(wanted.document).get(own.name, own.site)
     document = wanted.document if own.site in wanted.document.sites else current.document
+    facts = restart_gate.situation(window, owed, own.server_id, sites, document)
+    shared = rotations.of(current, wanted, own.name, window.promoted, binds_replicas=owed.rotates)
+    rotation = None if owed.overdue else shared
+    if not (nodes or facts.frozen_until or rotation) or not affects(current, wanted, own.name):
+        return None
     changing = replica_sets.changing(current, wanted, own.name)
     keep = 0 if own.server_id in window.exempt else owed.keep
     is_queued = bool(keep) and own.server_id in window.queued and not is_cut_off
@@ -107,17 +112,20 @@ def schedule(
     planned = Schedule(
         pointer.revision,
         owed.period,
-        rollout_settings.zone_name(document, own.site),
-        is_held=is_queued or _is_held(window.hold, owed, switch, is_cut_off=is_cut_off),
+        facts.zone,
+        is_held=facts.is_halted
+        or is_queued
+        or _is_held_for_replicas(window.hold, owed, own, is_cut_off=is_cut_off),
         server=own.name,
-        is_queued=is_queued,
+        is_queued=is_queued and not facts.is_halted,
         lacks=next(needs.items(wanted, own.name).lacking(stock), "")
         if needs_stock and stock is not None
         else "",
-        frozen_until=frozen_until,
-        repairs=tuple(role for role, _ in changing) if restarts.passes(owed) else (),
+        frozen_until=facts.frozen_until,
+        repairs=tuple(role for role, _ in changing),
         is_overdue=owed.overdue,
         checks=() if owed.forced else postponement.checks(current, (role for role, _ in changing)),
+        rotation=rotation,
     )
     return _in_turn(planned, window, owed, switch, is_cut_off=is_cut_off) if keep else planned
 
@@ -136,24 +144,29 @@ def _in_turn(
     turns = replica_sets.turns(whole, owed.keep, owed.keep_per, window.promoted)
     turn = turns.get(server, 0)
     earlier = tuple(sorted((one for one in others if turns[one] < turn), key=lambda one: (turns[one], one)))
+    rearranged, is_rearranged = _rearranged(switch, others, sets)
+    if is_rearranged:  # these servers go before all turns
+        earlier = rearranged
     needs_clearance = bool(owed.period and turn) and not replica_sets.Layout(whole, window.promoted).is_local(
         server, sets, owed.keep, owed.keep_per
     )
-    rearranged = _rearranged(switch, others, sets)
+    local_turn = (
+        len(earlier) if is_rearranged else len({turns[other] for other in earlier}) + bool(rearranged)
+    )
     relays = tuple((relay.address, relay.port) for relay in topology.ics(switch.current, server))
     planned = msgspec.structs.replace(
         planned,
-        turn=turn if needs_clearance else len({turns[other] for other in earlier}) + bool(rearranged),
+        turn=turn if needs_clearance else local_turn,
         needs_clearance=needs_clearance,
         is_cleared=switch.own.server_id in (window.cleared or ()) and not is_cut_off,
     )
-    if not (relays or is_cut_off) or (permit := _permit(owed, switch, changing)) is None:
+    if not (relays or is_cut_off or planned.rotation) or (permit := _permit(owed, switch, changing)) is None:
         return planned
     # A relay cannot tell an offline replica from one behind another relay. An older coordinator does not say which it is.
     is_uncertain = planned.is_cleared or (window.cleared is None and not is_cut_off)
     permit = msgspec.structs.replace(
         permit,
-        after=earlier[-AWAITED_SERVERS:] if owed.period else (),
+        after=earlier[-AWAITED_SERVERS:] if owed.period or is_rearranged else (),
         awaits_offline=restarts.awaits_offline(owed) and not is_uncertain,
         rearranged=rearranged[:AWAITED_SERVERS],
     )
@@ -170,11 +183,14 @@ def _in_turn(
 
 def _rearranged(
     switch: Switch, others: set[names.ServerName], sets: set[str]
-) -> tuple[names.ServerName, ...]:
-    """Return the servers that precede all turns. Two such servers never wait for each other."""
+) -> tuple[tuple[names.ServerName, ...], bool]:
+    """Return the servers that precede this one because roles move, and whether roles move to or from this one."""
     own, current, wanted = switch.own.name, switch.current, switch.wanted
-    found = {one for one in (own, *others) if replica_sets.is_rearranged(current, wanted, one, sets)}
-    return () if own in found else tuple(sorted(found))
+    found = sorted(
+        (one for one in (own, *others) if replica_sets.is_rearranged(current, wanted, one, sets)),
+        key=lambda one: (replica_sets.move_rank(current, wanted, one), one),
+    )
+    return (tuple(found[: found.index(own)]), True) if own in found else (tuple(found), False)
 
 
 def _peers(
@@ -193,10 +209,17 @@ def _peers(
     )
 
 
-def _is_held(hold: objects.Hold, owed: objects.Conditions, switch: Switch, *, is_cut_off: bool) -> bool:
-    server = switch.own.server_id
-    is_outdated = is_cut_off and hold.for_replicas
-    return (hold.everyone or server in hold.servers) and not (is_outdated or restarts.passes(owed))
+def _is_held_for_replicas(
+    hold: objects.Hold, owed: objects.Conditions, own: objects.Admission, *, is_cut_off: bool
+) -> bool:
+    """Return whether the hold stands in for the queue, which agents of release 0.3.0 cannot read."""
+    is_listed = hold.for_replicas and (hold.everyone or own.server_id in hold.servers)
+    return is_listed and not (is_cut_off or restarts.passes(owed))
+
+
+def _has_seconds(expanded: expansion.Expanded, role: names.RoleName) -> bool:
+    """Return whether a role has a second instance under its own name. Otherwise, the role has merely moved."""
+    return any(second.name == role for second in expanded.seconds)
 
 
 def _permit(
@@ -206,7 +229,14 @@ def _permit(
     permit is needed, for example because the restarting roles have no other replica at the site.
     """
     own, wanted = switch.own, switch.wanted
-    shared = tuple(item for item in changing if any(replica_sets.others_at_site(wanted, own.name, item[1])))
+    shared = tuple(
+        (role, name)
+        for role, name in changing
+        if any(
+            other != role or _has_seconds(wanted, role)
+            for _, other in replica_sets.others_at_site(wanted, own.name, name)
+        )
+    )
     if not shared:
         return None
     keep = replica_sets.to_keep(("", own.site), owed.keep, owed.keep_per)

@@ -36,6 +36,7 @@ class Postponement:
         """The role whose response is outstanding, with its limit."""
         self._ask_at = -math.inf
         self._postponed_at: float | None = None
+        self._has_agreed = False
 
     def start_again(self) -> None:
         """Forget the responses, because the restart has not followed them. The used time stays."""
@@ -54,8 +55,12 @@ class Postponement:
         self._agreed.update(role for role, _ in wanted if role in failed)
         if self._remaining(wanted):
             return False
-        self.remark = ""
+        self.remark, self._has_agreed = "", True
         return True
+
+    def has_agreed(self, wanted: Checks, failed: Container[names.RoleName]) -> bool:
+        """Return whether the programs have agreed in their last round, even if they are being asked again."""
+        return self._has_agreed or all(role in failed for role, _ in wanted)
 
     def next_question(self, wanted: Checks, now: float) -> names.RoleName | None:
         """Return the role to ask now, if any."""
@@ -76,7 +81,7 @@ class Postponement:
         if self._postponed_at is not None:
             self._used_s[role] = self._used_s.get(role, 0.0) + now - self._postponed_at
         self._agreed.clear()
-        self._postponed_at, self._ask_at = now, now + AGAIN_S
+        self._postponed_at, self._ask_at, self._has_agreed = now, now + AGAIN_S, False
         if not self.remark.startswith(f"{role} "):  # every new text is an ack that crosses the site's line
             cause = reason[: limits.DETAIL_CHARACTERS // 3]
             self.remark = (

@@ -8,6 +8,9 @@ If the target sets conditions for the restart, `deferral` decides when that revi
 processes keep their current configuration. A server and its worker processes always run the same revision. A revision
 that is due still waits while it would endanger data (`data_guard`).
 
+A server that has no record of what it ran starts nothing while its site may be waiting for a change. It first looks up
+the revision that its site runs (`downloads.site_revision`), and then waits like the other servers.
+
 An unconfirmed revision starts only when the server holds the artifacts and secrets of the revision to which it would
 revert. The unconfirmed revision may cut the server off, so the server cannot fetch them later.
 """
@@ -18,11 +21,11 @@ from collections.abc import Callable
 import msgspec
 
 from coordinator import errors, names
-from coordinator.config import expansion, model
-from coordinator.propagation import mirror, needs, site_reader
+from coordinator.config import expansion, model, secret_references
+from coordinator.propagation import mirror, needs, revision_package, site_reader
 from coordinator.propagation.child import intake, prepared_body
 from coordinator.propagation.protocol import effective, messages, objects, restarts
-from nodeagent.servershell.restarts import data_guard, deferral, planning, trial
+from nodeagent.servershell.restarts import data_guard, deferral, joining, planning, rotation, trial
 
 
 class Running:
@@ -50,6 +53,9 @@ class Running:
         self.opened: tuple[int, int] | None = None
         """The generation and the revision for which a local user has overridden the maintenance window."""
         self._kept: effective.Kept | None = None
+        self._is_lost = False
+        self.is_looking_up = False
+        """Whether the server waits for `adopt`."""
         self._whole: tuple[bytes, expansion.Expanded] | None = None
         """The whole document of a revision that waits for replicas at other sites, encoded and expanded."""
         self.content: mirror.Content = accepted.content
@@ -76,6 +82,11 @@ class Running:
             if is_lost
             else ""
         )
+
+    @property
+    def is_undecided(self) -> bool:
+        """Whether it is still unknown which revision the server runs, so that no worker process may start or stop."""
+        return bool(self.lost) or self.is_looking_up or self.deferral.is_undecided
 
     def resume(self, began: effective.Began, machine: str) -> None:
         """Resume the auto-revert timer of an unconfirmed revision after a restart of the server agent. `began` is
@@ -104,6 +115,19 @@ class Running:
             self._intake.shelf.add(content.digest, body)
             self.content, self._kept, self._intake.in_use = content, kept, content.digest
 
+    def note_start(self) -> None:
+        """Note that the server agent has restored all it can. Without a record of the running revision, the server
+        will look up the revision of its site.
+        """
+        self._is_lost = self._kept is None
+
+    def adopt(self, site: revision_package.Unpacked | None) -> None:
+        """End the lookup with the revision that the site runs, or with None to start the wanted revision."""
+        self._is_lost = self.is_looking_up = False
+        if site is not None:
+            self._intake.shelf.add(site.content.digest, site.body)
+            self.content, self._intake.in_use = site.content, site.content.digest
+
     def to_keep(self) -> effective.Kept | None:
         """Return a record of the running revision for the caller to store, or None if nothing needs to be stored.
         After a restart, the server agent uses the record to keep running that revision until the maintenance window
@@ -116,7 +140,7 @@ class Running:
         """
         accepted, content = self._intake.content.target, self.content
         newest = self._intake.storing_target or (None if accepted is None else accepted.content)
-        if newest is None or content.target is None or content.record is None:
+        if newest is None or content.target is None or content.record is None or self._is_lost:
             return None
         is_kept = self._kept is not None and self._kept.under >= newest.serial
         if not (_may_wait(newest) or self._has_data or is_kept):
@@ -135,7 +159,10 @@ class Running:
         """
         accepted, self.refused = self._intake.content, None
         timer_starts = accepted.target is not None and self.trial.follow(accepted.target.content, now)
-        wanted, current = self._wanted(own), self.content
+        wanted, current = self.wanted(own), self.content
+        if self._must_look_up(own, wanted):
+            self.content = msgspec.structs.replace(accepted, target=None, record=None, runs=None)
+            return timer_starts
         self.lacks_to_revert = self._missing_for_revert(own, wanted)
         if self.data_guard.has_lost_patience(now):
             self.deferral.follow(None, now)
@@ -168,7 +195,25 @@ class Running:
             self._whole = None
         return timer_starts
 
-    def _wanted(self, own: objects.Admission | None) -> mirror.Content:
+    def _must_look_up(self, own: objects.Admission | None, wanted: mirror.Content) -> bool:
+        is_placed = own is not None and own.state is objects.AdmissionState.PLACED
+        if self._is_lost and own is not None and is_placed and wanted.target is not None:
+            body = self._intake.shelf.get(wanted.target.content.active.digest)
+            self._is_lost = body is not None and joining.may_wait(wanted.target.content, body, own)
+        self.is_looking_up = self._is_lost and is_placed and wanted.target is not None
+        return self.is_looking_up
+
+    def wanted_pins(self, own: objects.Admission) -> tuple[str, ...]:
+        """Return the versions of the secrets in the revision that this server should run."""
+        body = self._intake.shelf.get(self.wanted(own).digest)
+        expanded = None if body is None else site_reader.read(body, own.name, own.site)
+        return (
+            ()
+            if expanded is None
+            else tuple(sorted(one.pin for one in secret_references.of_server(expanded, own.name)))
+        )
+
+    def wanted(self, own: objects.Admission | None) -> mirror.Content:
         """Return the configuration that this server should run, ignoring any maintenance window. During a staged
         rollout or after an auto-revert, this may not be the configuration of the active revision.
         """
@@ -249,7 +294,14 @@ class Running:
         )
         if not planning.affects(old, new, own.name):
             return None
-        if (owed := self._conditions(target, own, active_body, wanted.version)) is None:
+        owed = self._conditions(target, own.name, active_body, wanted.version)
+        if owed is None and (shared := rotation.of(old, new, own.name)) is not None:
+            # A server that has joined its site since the rotation was applied has no conditions of its own.
+            of_partners = (
+                self._conditions(target, one, active_body, wanted.version) for one in shared.partners
+            )
+            owed = next((one for one in of_partners if one is not None and one.rotates), None)
+        if owed is None:
             return None
         period = restarts.period(owed, own.site, new.document, active.document)
         if self.opened == (target.generation, wanted.version.revision):
@@ -271,7 +323,7 @@ class Running:
     def _conditions(
         self,
         target: objects.Target,
-        own: objects.Admission,
+        server: names.ServerName,
         active_body: bytes,
         wanted: names.Version,
     ) -> objects.Conditions | None:
@@ -282,7 +334,7 @@ class Running:
             return None
         since = runs.revision if runs.generation == wanted.generation else 0
         servers = site_reader.server_names(active_body)
-        return restarts.conditions(target.window, servers, own.name, since, wanted.revision)
+        return restarts.conditions(target.window, servers, server, since, wanted.revision)
 
     def _refusal(
         self, target: objects.Target, pointer: objects.Pointer

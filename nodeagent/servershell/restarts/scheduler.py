@@ -22,7 +22,7 @@ class Reconsider(msgspec.Struct, frozen=True):
     """Tells the agent to choose again which revision the server runs."""
 
 
-Output = requests.Output | events.AskPeers | Reconsider
+Output = requests.Output | events.AskPeers | events.AskPartners | Reconsider
 
 
 class Scheduler:
@@ -48,11 +48,20 @@ class Scheduler:
         return [] if self._running.is_cut_off == was_cut_off else [Reconsider()]
 
     def check_time(
-        self, wall: float, now: float, roles: Iterable[messages.RoleAck], *, is_doubtful: bool = False
+        self,
+        wall: float,
+        now: float,
+        roles: Iterable[messages.RoleAck],
+        *,
+        is_doubtful: bool = False,
+        reported: Iterable[messages.RoleAck] = (),
     ) -> list[Output]:
-        """Check whether the waiting revision may start. `roles` are the roles that the server's ack lists."""
+        """Check whether the waiting revision may start. `roles` are the roles that the server's ack lists, and
+        `reported` are the latest reports of all roles.
+        """
         failed = {ack.role for ack in roles if not ack.serves and ack.outcome is not messages.Outcome.OK}
-        self._deferral.read(wall, now, failed, is_doubtful=is_doubtful)
+        unready = {ack.role for ack in reported if not ack.serves and ack.level is not messages.Level.READY}
+        self._deferral.read(wall, now, failed, is_doubtful=is_doubtful, unready=unready)
         return self._advance(now)
 
     def stocked(self, event: events.Stocked) -> list[Output]:
@@ -82,7 +91,14 @@ class Scheduler:
     def _advance(self, now: float) -> list[Output]:
         if self._deferral.is_due:
             return [Reconsider()]
-        return self._ask_program(now) + self._ask_for_permit(now)
+        partners = self._deferral.next_partners(now)
+        polls = [events.AskPartners(partners)] if partners else []
+        return [*polls, *self._ask_program(now), *self._ask_for_permit(now)]
+
+    def partners_answered(self, event: events.PartnersAsked, now: float) -> list[Output]:
+        """Handle the progress of the servers that share a rotated secret."""
+        self._deferral.partners_answered(event.reports, now)
+        return self._advance(now)
 
     def _ask_program(self, now: float) -> list[Output]:
         """Ask a program with `restart_when` whether it postpones the restart."""

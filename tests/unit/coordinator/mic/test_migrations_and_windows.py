@@ -49,7 +49,7 @@ async def test_an_abort_holds_the_servers_until_its_first_step_back(monkeypatch)
     assert chain.versions() == "v1 v1 v1 v1 v1 v1"
 
 
-async def test_only_the_site_of_a_moved_role_restarts_together():
+async def test_the_servers_between_which_a_role_moves_take_turns():
     def with_cache(server):
         def change(plain):
             plain["roles"]["cache"] = {"type": "process", "params": {"command": ["/bin/cache"]}}
@@ -59,11 +59,9 @@ async def test_only_the_site_of_a_moved_role_restarts_together():
 
     chain = await at_noon(document(change=with_cache("a1")))
     response = await chain.change(document("v2", change=with_cache("a2")), 10, window=NIGHT)
-    assert [(note["kind"], note["servers"]) for note in response["forecast"]["notes"]] == [
-        ("last_replica", ["a1", "a2"])
-    ]
+    assert {group["keep"] for group in response["forecast"]["restarts"]} == {1}
     await chain.at_utc(21, 0)
-    assert (await chain.dark_sites(90), chain.versions()) == ({"a"}, "v2 v2 v2 v2 v1 v1")
+    assert (await chain.dark_sites(90), chain.versions()) == (set(), "v2 v2 v2 v2 v1 v1")
 
 
 async def test_strand_accepts_a_server_that_only_an_older_document_lists():

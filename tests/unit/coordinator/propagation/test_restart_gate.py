@@ -34,6 +34,7 @@ def test_the_first_condition_that_is_not_met_is_the_reason():
         "is_halted": True,
         "ahead": "a2",
         "busy": "till",
+        "partner": "a2",
         "budget": budget(a1="ready", a2="down"),
     }
     reasons = []

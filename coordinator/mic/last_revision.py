@@ -1,0 +1,81 @@
+"""Sends a replaced or wiped server the revision that it ran before, if it still waits for a later change.
+
+The server needs a signed target for its worker processes, but the store keeps only the newest one. The coordinator
+therefore signs a target with the sequence number 0. That is older than every real target, so it can replace none.
+"""
+
+import anyio
+import anyio.to_thread
+import msgspec
+
+from coordinator import names
+from coordinator.mic.config import kept_source
+from coordinator.mic.request import context, copies
+from coordinator.mic.restarts import pending
+from coordinator.mic.rollout import successors
+from coordinator.mic.secrets import delivery
+from coordinator.propagation import mirror, revision_package, signed_revision
+from coordinator.propagation.protocol import objects
+from coordinator.trust import secret_transfer
+
+PACKAGES_KEPT = 2  # machines are rarely replaced at the same time
+
+
+class _Packages:
+    """Caches the packages by revision, so that all pieces of a download belong to one package."""
+
+    def __init__(self) -> None:
+        self.lock = anyio.Lock()
+        self.by_revision: dict[tuple[int, names.Serial], bytes] = {}
+
+
+async def deliver(ctx: context.RequestContext, caller: context.Caller, body: bytes) -> revision_package.Piece:
+    """Respond to a server's request for its last revision. Raises `UnauthenticatedError` unless a current server has
+    signed the request.
+    """
+    wanted, signer = secret_transfer.read(ctx.deps.cluster, body)
+    server = delivery.authenticate(ctx, wanted.server_id, signer)
+    copies.check(ctx, caller, server.server_id)
+    is_placed = server.state is objects.AdmissionState.PLACED and wanted.name == revision_package.REQUEST
+    if is_placed and server.server_id in successors.replaced_canaries(ctx).values():
+        return revision_package.Piece(is_pending=True)
+    if not is_placed or pending.restart_of(ctx, server.server_id) is None:
+        return revision_package.Piece()
+    revision, start = pending.runs(ctx, server.server_id), max(0, wanted.offset)
+    if (package := await _package(ctx, revision)) is None:
+        return revision_package.Piece()
+    return revision_package.Piece(
+        revision, len(package), package[start : start + revision_package.PIECE_BYTES]
+    )
+
+
+async def _package(ctx: context.RequestContext, revision: int) -> bytes | None:
+    cache, key = ctx.component(_Packages), (revision, ctx.state.content.numbers.trust)
+    async with cache.lock:
+        if key not in cache.by_revision:
+            record, body = ctx.state.records.get(revision), await ctx.body(revision)
+            if record is None or body is None:
+                return None
+            package = await anyio.to_thread.run_sync(revision_package.pack, await _signed(ctx, record), body)
+            cache.by_revision = dict([*cache.by_revision.items(), (key, package)][-PACKAGES_KEPT:])
+        return cache.by_revision[key]
+
+
+async def _signed(ctx: context.RequestContext, record: objects.Record) -> mirror.Content:
+    is_second_schema = kept_source.has_second_schema(ctx, await kept_source.of_revision(ctx, record.revision))
+    content = ctx.state.content
+    assert content.target is not None
+    target = msgspec.structs.replace(
+        content.target.content,
+        generation=record.generation,
+        seq=0,
+        active=objects.Pointer(record.revision, record.digest),
+        prepared=None,
+        early=None,
+        unconfirmed=None,
+        window=None,
+        second_schema=(record.revision,) if is_second_schema else (),
+        recovered=(),
+    )
+    signed = mirror.SignedRecord(ctx.sign(objects.Kind.RECORD, record), record)
+    return mirror.Content(content.trust, signed_revision.sign_target(ctx.signer, target, signed), signed)

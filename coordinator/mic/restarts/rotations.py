@@ -1,0 +1,78 @@
+"""Binds the servers of a site that share a rotated secret, so that no change starts the rotation on only some of them.
+
+The server agents enforce this too (`servershell.restarts.rotation`). The coordinator gives the bound servers the same
+conditions in advance, so that the forecast, the stages and the status include them.
+"""
+
+from collections.abc import Collection, Iterable, Mapping
+
+import msgspec
+
+from coordinator import names
+from coordinator.config import expansion, secret_references, shared_secrets
+from coordinator.config.changes import diff
+from coordinator.mic.request import context
+from coordinator.mic.restarts import pending
+from coordinator.propagation.protocol import objects, restarts
+
+
+def sharing(
+    ctx: context.RequestContext, difference: diff.Difference, *, has_stages: bool = True
+) -> set[names.ServerName]:
+    """Return the servers on which a change rotates a secret that another server of the same site uses too. In a rollout
+    with stages, a secret counts only if it `connects_programs`.
+    """
+    users: dict[tuple[names.SiteName, str], list[expansion.PlacedRole]] = {}
+    active, rotated = ctx.state.expanded, set[tuple[names.SiteName, str]]()
+    for change in difference.roles:
+        role, before = change.placed, active.roles.get(change.role)
+        if role is None or role.site is None or secret_references.PARAMETER not in role.params:
+            continue
+        old = secret_references.of_params({} if before is None else before.params)
+        seconds = [one for one in active.seconds if one.name == role.name] if role.lease else []
+        for reference in secret_references.of_params(role.params) - old:
+            users.setdefault((role.site, reference.name), []).extend((role, *seconds))
+            if any(one.name == reference.name for one in old):
+                rotated.add((role.site, reference.name))
+    bound = (
+        users[key]
+        for key in rotated
+        if not has_stages or shared_secrets.connects_programs(users[key], active)
+    )
+    servers = ({role.server for role in roles if role.server} for roles in bound)
+    return {server for group in servers if len(group) > 1 for server in group}
+
+
+def _waiting(ctx: context.RequestContext, changes: Iterable[pending.Owed]) -> list[set[names.ServerName]]:
+    """Return the servers that still owe a rotation, grouped by site."""
+    owing = pending.outstanding(ctx, [owed for owed in changes if owed.change.conditions.rotates])
+    servers = frozenset[names.ServerName]().union(*(owed.servers for owed in owing))
+    by_site: dict[names.SiteName, set[names.ServerName]] = {}
+    for entry in ctx.master.convergence.asked.values() if servers else ():
+        if entry.name in servers:
+            by_site.setdefault(entry.site, set()).add(entry.name)
+    return list(by_site.values())
+
+
+def started_by(ctx: context.RequestContext, changed: Collection[names.ServerName]) -> set[names.ServerName]:
+    """Return all servers that must start a waiting rotation if the servers in `changed` restart."""
+    groups = _waiting(ctx, pending.of(ctx, ctx.state))
+    return {server for group in groups if not group.isdisjoint(changed) for server in group}
+
+
+def with_partners(
+    ctx: context.RequestContext,
+    conditions: Mapping[names.ServerName, objects.Conditions],
+    earlier: Iterable[pending.Owed],
+) -> dict[names.ServerName, objects.Conditions]:
+    """Extend the conditions of a change to the servers that owe the same rotation as a server whose window the change
+    sets or overrides.
+    """
+    result = dict(conditions)
+    for group in _waiting(ctx, earlier):
+        leading = (conditions[server] for server in sorted(group & conditions.keys()))
+        if (own := next(filter(restarts.decides_window, leading), None)) is not None:
+            # Unless the change restarts everything at once, the partners keep the `keep` that they owe.
+            shared = msgspec.structs.replace(own, together=own.together and own.forced and not own.keep)
+            result |= dict.fromkeys(group - conditions.keys(), shared)
+    return result

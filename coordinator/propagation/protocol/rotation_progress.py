@@ -1,0 +1,27 @@
+"""The report with which the servers of a site that share a secret coordinate its rotation."""
+
+from collections.abc import Mapping
+
+import msgspec
+
+from coordinator import names
+
+
+class Progress(msgspec.Struct, frozen=True, array_like=True):
+    """What a server tells the other users of its secrets."""
+
+    running: Mapping[names.RoleName, tuple[str, ...]] = {}
+    """The pins of the secrets with which each role is running."""
+    wanted: tuple[str, ...] = ()
+    """The pins in the revision that the server should run."""
+    has_failed: bool = False
+    """Whether a role has failed with the revision that the server runs."""
+    is_behind: bool = False
+    """Whether the server has an older target than the server that has asked. That server sets the field."""
+    reason: str = ""
+    """Why the wanted revision has not started (`restarts.Reason`), or an empty string."""
+    lacks: str = ""
+    may_be_busy: bool = False
+    """Whether a program with `restart_when` has yet to agree to the restart."""
+    invites: bool = False
+    """Whether the server waits only for its partners. They then treat their own windows as open."""

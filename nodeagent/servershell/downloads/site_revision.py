@@ -1,0 +1,162 @@
+"""Fetches the revision that the site still runs for a server that has no record of its own (see `restarts.joining`).
+
+The server takes the newest revision on which a peer is waiting, or that the coordinator last saw on this server. If a
+peer has already started the wanted revision, or if nobody responds, the server starts the wanted revision.
+"""
+
+from collections.abc import Awaitable, Callable, Mapping
+from typing import NoReturn
+
+import anyio
+import anyio.to_thread
+import msgspec
+
+from coordinator import errors, names
+from coordinator.hop import credentials, driver, ledger
+from coordinator.host import logs
+from coordinator.propagation import operations, revision_package, site_reader
+from coordinator.propagation.protocol import join_messages, objects
+from coordinator.support import redaction
+from coordinator.trust import secret_transfer
+from nodeagent.servershell import core, events
+from nodeagent.servershell.restarts import joining, peer_replicas
+
+PATIENCE_S = 30.0  # the other servers may be booting too
+RETRY_S = 2.0
+
+_LOG = logs.Log("servershell")
+
+Ask = Callable[[str, bytes], Awaitable[tuple[str, bytes]]]
+
+
+class SiteRevision:
+    """Looks up the revision of the site whenever the server agent needs it."""
+
+    def __init__(
+        self,
+        env: driver.DriverEnv,
+        machine: core.Shell,
+        book: ledger.Ledger,
+        ask: Ask,
+        feed: Callable[[events.SiteLookedUp], None],
+    ) -> None:
+        self._env, self._machine, self._book, self._ask, self._feed = env, machine, book, ask, feed
+        self._wake = anyio.Event()
+
+    def notify(self) -> None:
+        """Wake the task, because the server may have received its first target."""
+        self._wake.set()
+
+    async def run(self) -> None:
+        """Respond to each lookup until the task is cancelled."""
+        while True:
+            self._wake = anyio.Event()
+            if self._machine.running.is_looking_up:
+                self._feed(events.SiteLookedUp(await self._stored(await self._look_up())))
+            else:
+                await self._wake.wait()
+
+    async def _look_up(self) -> revision_package.Unpacked | None:
+        until = self._env.clock.monotonic() + PATIENCE_S
+        while self._machine.running.is_looking_up and (own := self._machine.admission) is not None:
+            try:
+                return await self._attempt(own)
+            except errors.UnreachableError as problem:
+                if self._env.clock.monotonic() >= until:
+                    _LOG.warning(
+                        "starting the wanted revision, which may be newer than the site's",
+                        reason=problem.message,
+                    )
+                    break
+            await anyio.sleep(RETRY_S)
+        return None
+
+    async def _attempt(self, own: objects.Admission) -> revision_package.Unpacked | None:
+        """Return the revision of the site, or None if the server starts the wanted one. Raises `UnreachableError` if
+        the revision is unknown.
+        """
+        content = self._machine.running.wanted(own)
+        body = self._machine.intake.shelf.get(content.digest)
+        assert body is not None
+        wanted = site_reader.read(body, own.name, own.site)
+        addresses = joining.peers(wanted, own)
+        reports = await peer_replicas.reports(self._env, addresses)
+        waiting = {
+            name: one.version
+            for name, one in reports.items()
+            if one.is_waiting and one.version < content.version
+        }
+        finished = [name for name, one in reports.items() if one.version >= content.version]
+        try:
+            found = await self._from_coordinator(max(waiting.values(), default=names.NO_VERSION))
+        except errors.UnreachableError:
+            if not waiting and (not addresses or len(finished) < len(addresses)):
+                raise
+            found = None
+        if found is None and waiting:
+            found = await self._from_peers(
+                {name: addresses[name] for name in sorted(waiting, key=waiting.__getitem__, reverse=True)}
+            )
+        if found is None or found.content.version >= content.version:
+            return None
+        earlier = site_reader.read(found.body, own.name, own.site)
+        return None if joining.has_switched(earlier, wanted, finished) else found
+
+    async def _from_peers(self, addresses: Mapping[names.ServerName, str]) -> revision_package.Unpacked:
+        admission = self._machine.content.admissions[self._machine.me.server_id].raw
+        for address in addresses.values():
+            package = await peer_replicas.fetch_package(self._env, address, admission)
+            if package is not None and (found := self._unpack(package)) is not None:
+                return found
+        return await self._from_coordinator(names.NO_VERSION) or _fail(
+            "no server of the site has supplied its revision"
+        )
+
+    async def _from_coordinator(self, newer_than: names.Version) -> revision_package.Unpacked | None:
+        """Return the revision that the coordinator last saw on this server, if that is newer than `newer_than`."""
+        first, generation = await self._piece(0), self._machine.content.version.generation
+        if first.is_pending:
+            _fail("the coordinator has yet to put this server into the stage of the one that it replaces")
+        if not first.revision or names.Version(generation, first.revision) <= newer_than:
+            return None
+        package = first.data
+        while len(package) < min(first.size_bytes, revision_package.PACKAGE_BYTES):
+            package += (await self._piece(len(package))).data or _fail(
+                "the coordinator's response is incomplete"
+            )
+        return self._unpack(package) or _fail("the coordinator's response is invalid")
+
+    async def _piece(self, offset: int) -> revision_package.Piece:
+        own = self._env.own
+        if not isinstance(own, credentials.Credentials):
+            return revision_package.Piece()
+        signed = secret_transfer.signed(own.identity, revision_package.REQUEST, "", offset)
+        request = msgspec.msgpack.encode(join_messages.Carried("", signed, self._machine.me.claim()))
+        code, response = await self._ask(operations.SITE_REVISION.name, request)
+        if code in {errors.NotAllowedError.code, errors.NotFoundError.code}:
+            return revision_package.Piece()  # the coordinator or the relay runs an older release
+        try:
+            return (
+                _fail(f"the coordinator has not responded ({code})")
+                if code
+                else msgspec.json.decode(response, type=revision_package.Piece)
+            )
+        except msgspec.DecodeError:
+            _fail("the coordinator's response cannot be read")
+
+    def _unpack(self, package: bytes) -> revision_package.Unpacked | None:
+        return revision_package.unpack(package, self._machine.content, self._machine.intake.keyring)
+
+    async def _stored(self, found: revision_package.Unpacked | None) -> revision_package.Unpacked | None:
+        """Store the document, so that the server still has it after a reboot."""
+        if found is not None:
+            _LOG.info("starting the revision of the site", revision=str(found.content.version))
+            try:
+                await anyio.to_thread.run_sync(self._book.add_body, found.content.digest, found.body)
+            except OSError as problem:
+                _LOG.error("could not store the revision of the site", reason=redaction.reason(problem))
+        return found
+
+
+def _fail(message: str) -> NoReturn:
+    raise errors.UnreachableError(message)

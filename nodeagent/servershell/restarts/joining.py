@@ -1,0 +1,49 @@
+"""Decides which revision a server starts if it has no record of what it ran, as after a replacement. The module is pure.
+
+The target cannot name the revision that a site runs, because a site also changes its revision while it is offline.
+The server therefore asks the other servers of its site and the coordinator.
+"""
+
+from collections.abc import Iterable
+
+from coordinator import names
+from coordinator.config import expansion, topology
+from coordinator.propagation import site_reader
+from coordinator.propagation.protocol import effective, objects, restarts
+from nodeagent.servershell.restarts import planning
+
+PEERS = 16  # so that a large site does not ask every pair of servers
+
+
+def peers(expanded: expansion.Expanded, own: objects.Admission) -> dict[names.ServerName, str]:
+    """Return the addresses of the other servers of a site."""
+    others = sorted(set(topology.servers_of(expanded.document, own.site)) - {own.name})[:PEERS]
+    places = ((name, topology.place(expanded.document, name)) for name in others)
+    return {name: place.control_address for name, place in places if place is not None}
+
+
+def may_wait(target: objects.Target, active_body: bytes, own: objects.Admission) -> bool:
+    """Return whether a window, a freeze or a rollout may keep a server's site on another revision than the active one."""
+    if target.early is not None:
+        return True
+    if (window := target.window) is None or not window.pending:
+        return False
+    servers, wanted = (
+        site_reader.server_names(active_body),
+        effective.running(target, own.server_id, own.site),
+    )
+    site = (own.name, *peers(site_reader.read(active_body, own.name, own.site), own))
+    owed = (restarts.conditions(window, servers, name, 0, wanted.revision) for name in site)
+    return any(
+        one.period or restarts.frozen_until(window, one, own.site) or window.hold.is_halt
+        for one in filter(None, owed)
+    )
+
+
+def has_switched(
+    earlier: expansion.Expanded, wanted: expansion.Expanded, finished: Iterable[names.ServerName]
+) -> bool:
+    """Return whether the site has begun to leave the `earlier` document. `finished` are the servers that run the
+    wanted revision. A server whose roles are the same in both documents proves nothing.
+    """
+    return any(planning.affects(earlier, wanted, server) for server in finished)

@@ -1,0 +1,200 @@
+"""Keeps the servers of a site that share a secret on one version of it. The module is pure.
+
+A server whose waiting revision rotates such a secret asks the other users, its *partners*, for their progress. The
+coordinator is not involved, so these rules also hold at a site that is offline:
+
+- The first server switches only when every partner that responds can follow: the partner has its downloads, and its
+  programs do not postpone the restart.
+- The server of a provider, such as the database, switches before the servers of its clients.
+- As soon as one partner uses the new version, the others follow, whatever their window, freeze or rollout says. They
+  still restart one at a time.
+"""
+
+import math
+from collections.abc import Collection, Iterator, Mapping
+
+import msgspec
+
+from coordinator import limits, names
+from coordinator.config import expansion, shared_secrets, topology
+from coordinator.propagation.protocol import restarts, rotation_progress
+
+OPEN_POLL_S = 1.0
+CLOSED_POLL_S = 8.0  # the wait for a window may last for days
+PATIENCE_S = 2.5 * CLOSED_POLL_S  # for a partner that is held up by something else, possibly by this server
+PARTNERS = 8  # besides the providers, so that a large site does not ask every pair of servers
+
+Progress = rotation_progress.Progress
+_Reason = restarts.Reason
+_PASSING = frozenset({"", _Reason.DOWNLOAD, _Reason.TURN, _Reason.BUSY, _Reason.SECRET})
+"""The waits of a partner that end without the help of an operator or of this server."""
+
+
+class Secret(msgspec.Struct, frozen=True):
+    """The new version of one shared secret."""
+
+    name: str
+    pin: str
+    providers: tuple[tuple[names.ServerName, names.RoleName], ...]
+    """The providers on other servers."""
+    users: tuple[tuple[names.ServerName, names.RoleName], ...]
+    """All users on the partners' servers."""
+    clients: tuple[names.RoleName, ...]
+    """The users on this server."""
+
+
+class Rotation(msgspec.Struct, frozen=True):
+    """The shared secrets that one switch of a server rotates."""
+
+    secrets: tuple[Secret, ...]
+    partners: Mapping[names.ServerName, str]
+    """The address of each partner."""
+    is_provider: bool
+    """Whether this server runs a provider. Such a server waits for no other provider, so two cannot block each other."""
+
+
+def of(
+    current: expansion.Expanded,
+    wanted: expansion.Expanded,
+    server: names.ServerName,
+    promoted: Collection[names.ServerName] = (),
+    *,
+    binds_replicas: bool = True,
+) -> Rotation | None:
+    """Return the shared secrets that a server's switch from one document to another rotates, or None if there are none.
+    Without `binds_replicas`, a secret counts only if it connects programs.
+    """
+    secrets, partners, is_provider = list[Secret](), dict[names.ServerName, str](), False
+    for shared in shared_secrets.rotated(current, wanted, server):
+        if not (binds_replicas or shared_secrets.connects_programs(shared.users, wanted)):
+            continue
+        providers = shared_secrets.providers(shared, current, wanted, promoted)
+        is_provider = is_provider or any(role.server == server for role in providers)
+        first = {role.server for role in providers if role.server} - {server}
+        asked = first.union(sorted(shared.servers - first - {server})[:PARTNERS])
+        for name in sorted(asked):
+            # The partner listens at the address of the revision that it runs.
+            place = topology.place(current.document, name) or topology.place(wanted.document, name)
+            assert place is not None
+            partners[name] = place.control_address
+        secrets.append(
+            Secret(
+                *shared.reference,
+                tuple((role.server, role.name) for role in providers if role.server in first),
+                tuple((role.server, role.name) for role in shared.users if role.server in asked),
+                tuple(role.name for role in shared.users if role.server == server and role not in providers),
+            )
+        )
+    return Rotation(tuple(secrets), partners, is_provider) if secrets else None
+
+
+class Partners:
+    """Tracks the progress of the partners of one rotation."""
+
+    def __init__(self) -> None:
+        self._rotation: Rotation | None = None
+        self._reports: Mapping[names.ServerName, Progress] | None = None
+        self._polled_at = -math.inf
+        """When the last responses arrived. It is infinite during a request."""
+        self._held_since: dict[names.ServerName, float] = {}
+
+    def follow(self, rotation: Rotation | None) -> None:
+        """Track another rotation, or none."""
+        if rotation != self._rotation:
+            self._rotation, self._reports, self._held_since = rotation, None, {}
+            self._polled_at = self._polled_at if self._polled_at == math.inf else -math.inf
+
+    def next_poll(self, now: float, *, is_closed: bool) -> Mapping[names.ServerName, str]:
+        """If it is time to ask the partners, return their addresses."""
+        if self._rotation is None or now < self._polled_at + (CLOSED_POLL_S if is_closed else OPEN_POLL_S):
+            return {}
+        self._polled_at = math.inf
+        return self._rotation.partners
+
+    def take(self, reports: Mapping[names.ServerName, Progress], now: float) -> None:
+        """Record the responses of the partners."""
+        self._reports, self._polled_at = reports, now
+        self._held_since = {
+            name: self._held_since.get(name, now)
+            for name, report in reports.items()
+            if report.reason not in _PASSING or report.is_behind
+        }
+
+    def _secrets(self) -> tuple[Secret, ...]:
+        return () if self._rotation is None else self._rotation.secrets
+
+    def _uses(self, secret: Secret, roles: Collection[tuple[names.ServerName, names.RoleName]]) -> bool:
+        """Return whether one of these roles is running with the new version of a secret."""
+        reports = self._reports or {}
+        return any(
+            name in reports and secret.pin in reports[name].running.get(role, ()) for name, role in roles
+        )
+
+    @property
+    def has_switched(self) -> bool:
+        """Whether a partner already uses a new version, so that this server must follow."""
+        return any(self._uses(secret, self._leaders(secret)) for secret in self._secrets())
+
+    def _leaders(self, secret: Secret) -> Collection[tuple[names.ServerName, names.RoleName]]:
+        """Return the roles whose switch this server follows. A client follows its provider, if that responds."""
+        assert self._rotation is not None
+        has_provider = any(name in (self._reports or ()) for name, _ in secret.providers)
+        return secret.providers if has_provider and not self._rotation.is_provider else secret.users
+
+    @property
+    def is_invited(self) -> bool:
+        """Whether a partner would start the rotation now, and waits for this server."""
+        pins = {secret.pin for secret in self._secrets()}
+        return any(one.invites and not pins.isdisjoint(one.wanted) for one in (self._reports or {}).values())
+
+    @property
+    def is_impaired(self) -> bool:
+        """Whether a partner has switched, and a partner is offline or has failed with the revision."""
+        if self._rotation is None or self._reports is None or not self.has_switched:
+            return False
+        have_failed = (report.has_failed and not report.reason for report in self._reports.values())
+        return any(have_failed) or not self._reports.keys() >= self._rotation.partners.keys()
+
+    @property
+    def outdated(self) -> frozenset[names.RoleName]:
+        """The roles of this server whose provider no longer accepts their version of a secret."""
+        return frozenset(
+            role for one in self._secrets() if self._uses(one, one.providers) for role in one.clients
+        )
+
+    @property
+    def stranded(self) -> frozenset[names.RoleName]:
+        """The `outdated` roles, if the wait for another replica may never end. They count as down."""
+        return self.outdated if self.is_impaired else frozenset()
+
+    def awaited(self, now: float) -> str:
+        """Describe the partner for which this server must wait, or return an empty string."""
+        if self._rotation is None or self.has_switched:
+            return ""
+        if self._reports is None:
+            return f"asking the other users of the secret {self._rotation.secrets[0].name}"
+        return next(self._obstacles(self._rotation, self._reports, now), "")[: limits.DETAIL_CHARACTERS // 2]
+
+    def _obstacles(
+        self, rotation: Rotation, reports: Mapping[names.ServerName, Progress], now: float
+    ) -> Iterator[str]:
+        for secret in rotation.secrets:
+            providers = () if rotation.is_provider else {name for name, _ in secret.providers}
+            for name in dict.fromkeys(name for name, _ in secret.users if name in reports):
+                report, partner = reports[name], f"{name}, which shares the secret {secret.name},"
+                is_expected = now < self._held_since.get(name, math.inf) + PATIENCE_S
+                if secret.pin not in report.wanted:
+                    if report.is_behind and is_expected:
+                        yield f"{partner} has not received the revision"
+                elif report.lacks:
+                    yield f"{partner} is downloading {report.lacks}"
+                elif report.may_be_busy and is_expected:
+                    yield f"{partner} has a program that may postpone its restart"
+                elif name in providers and is_expected and not _has_lost(report, name, secret):
+                    yield f"{partner} must switch first"
+
+
+def _has_lost(report: Progress, server: names.ServerName, secret: Secret) -> bool:
+    """Return whether a partner has switched, and its providers run with no version of the secret."""
+    roles = (role for name, role in secret.providers if name == server)
+    return report.has_failed and not report.reason and not any(map(report.running.get, roles))

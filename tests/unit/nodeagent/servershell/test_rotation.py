@@ -1,0 +1,114 @@
+"""The servers of a site that share a secret switch to its new version together."""
+
+import pytest
+from msgspec.structs import replace
+
+from coordinator.config import expansion
+from coordinator.propagation.parent import restart_permits
+from coordinator.propagation.protocol import restarts
+from nodeagent.servershell.restarts import deferral, planning, rotation
+from tests.support import branches
+
+OLD, NEW = (f"{number}-{'a' * 32}" for number in (1, 2))
+NOON, NIGHT = 12 * 3600.0, 23 * 3600.0
+WAITING = rotation.Progress({"dba1": (OLD,), "shopa1": (OLD,)}, (NEW,), reason="turn")
+SWITCHED = rotation.Progress({"dba1": (NEW,), "shopa1": (NEW,)}, (NEW,))
+
+
+def document(pin, *, has_standby=False, tuning="0"):
+    """The shops of site a use a database on a1."""
+
+    def change(plain):
+        secrets = {"db": {"from": "db/a", "pin": pin}}
+        for number in (1, 2):
+            plain["roles"][f"shopa{number}"]["params"] = {
+                "secrets": secrets,
+                "environment": {"DB": "{address:dba1}"},
+            }
+        for number in (1, 2) if has_standby else (1,):
+            role = {"type": "process", "params": {"command": ["/bin/db", tuning], "secrets": secrets}}
+            if has_standby:
+                role |= {"group": "db", "order": number}
+                role["params"] |= {"standby": ["/bin/db"], "synced": ["/bin/true"]}
+            plain["roles"][f"dba{number}"] = role
+            plain["structure"]["a"][f"a{number}"].append(f"dba{number}")
+
+    return expansion.expand(branches.document(change=change))
+
+
+def waiting(server, report, wall, **changes):
+    """Return the wait of a server whose only partner has sent `report`, or is offline if that is None."""
+    shared, machine = rotation.of(document(OLD), document(NEW), server), deferral.Deferral()
+    machine.follow(planning.Schedule(5, "22:00-05:00", "UTC", rotation=shared, **changes), 0.0)
+    machine.read(wall, 0.0)
+    machine.partners_answered(dict.fromkeys(machine.next_partners(0.0), report) if report else {}, 0.0)
+    return machine
+
+
+def test_only_a_secret_that_several_servers_of_a_site_use_binds_them():
+    assert rotation.of(document(OLD), document(NEW), "a2").partners.keys() == {"a1"}
+    assert rotation.of(document(OLD), document(NEW), "b1") is None
+    assert rotation.of(document(OLD), document(OLD, tuning="1"), "a1") is None
+
+
+@pytest.mark.parametrize(
+    ("tuning", "promoted", "first"), [("0", (), ["a1"]), ("0", ("a2",), ["a2"]), ("1", (), ["a1", "a2"])]
+)
+def test_the_active_instance_goes_first_unless_its_settings_change_too(tuning, promoted, first):
+    old, new = document(OLD, has_standby=True), document(NEW, has_standby=True, tuning=tuning)
+    assert [one for one in ("a1", "a2") if rotation.of(old, new, one, promoted).is_provider] == first
+
+
+@pytest.mark.parametrize(
+    "delay", [{}, {"is_held": True}, {"frozen_until": NIGHT}], ids=["window", "pause", "freeze"]
+)
+def test_a_client_follows_its_database_whatever_delays_it(delay):
+    assert not waiting("a2", WAITING, NOON, **delay).is_due
+    assert waiting("a2", SWITCHED, NOON, **delay).is_due
+
+
+@pytest.mark.parametrize(
+    ("report", "is_due"),
+    [
+        (WAITING, False),
+        (replace(WAITING, wanted=(OLD,), is_behind=True), False),
+        (replace(SWITCHED, running={"dba1": (OLD,), "shopa1": (NEW,)}, has_failed=True), False),
+        (replace(SWITCHED, running={}, has_failed=True), True),
+        (None, True),
+    ],
+    ids=["waiting", "behind", "fallen back", "down", "offline"],
+)
+def test_a_client_waits_for_a_database_that_still_has_the_old_password(report, is_due):
+    assert waiting("a2", report, NIGHT).is_due is is_due
+
+
+def test_a_client_does_not_wait_long_for_a_database_that_waits_for_the_client():
+    machine = waiting("a2", replace(WAITING, reason="keep"), NIGHT)
+    assert machine.wait.reason is restarts.Reason.SECRET
+    machine.read(NIGHT, rotation.PATIENCE_S)
+    assert machine.is_due
+
+
+@pytest.mark.parametrize("obstacle", [{"lacks": "the secret db/a"}, {"may_be_busy": True}])
+def test_the_database_waits_until_its_clients_can_follow(obstacle):
+    client = rotation.Progress({"shopa2": (OLD,)}, (NEW,), reason="turn")
+    assert waiting("a1", client, NIGHT).is_due
+    assert "a2, which shares the secret db/a" in waiting("a1", replace(client, **obstacle), NIGHT).remark[1]
+
+
+def test_a_client_that_may_start_opens_the_window_of_its_database():
+    report = waiting("a2", replace(WAITING, reason="window"), NIGHT).progress(
+        rotation.Progress(wanted=(NEW,))
+    )
+    assert waiting("a1", report, NOON).is_due
+
+
+@pytest.mark.parametrize(("has_failed", "protected"), [(False, 1), (True, 0)])
+def test_a_follower_takes_its_turn_unless_its_replica_is_useless_and_the_other_has_failed(
+    has_failed, protected
+):
+    permit = restart_permits.Request(5, "", 1, (("shopa2", "shop"),))
+    _, request = waiting("a2", replace(SWITCHED, has_failed=has_failed), NOON, permit=permit).next_request(
+        0.0
+    )
+    assert (len(request.restarts), request.counts_fallbacks) == (protected, True)
