@@ -47,6 +47,7 @@ class Branch:
     password: str = "password-1"
     printer_driver: int = 0
     """The version of a program that runs only on b, or 0 if the branch has no such program."""
+    job_server: str = "a"
     more_roles: dict = dataclasses.field(default_factory=dict)
     """Roles with `run_on` that a step has added."""
 
@@ -67,10 +68,11 @@ class Branch:
         roles = {"shop1": {"like": "shop"}, "shop2": {"like": "shop"}, "report": {"like": "report"}}
         roles["db1"] = {"like": "single-redis", "params": {"stop": timing["stop"]}}
         structure = {
-            "a": ["shop1", "db1", "report"],
+            "a": ["shop1", "db1"],
             "b": ["shop2"],
             **{name: [] for name in "cde"[: self.size - 2]},
         }
+        structure[self.job_server].append("report")
         if self.standby_order:
             roles["db1"] = {"like": "redis", "group": "db", "order": 2, "params": timing}
             roles["db2"] = {**roles["db1"], "order": self.standby_order}

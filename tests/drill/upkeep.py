@@ -77,8 +77,6 @@ def replace_machine(chain, server):
     faults.power_cut(chain, server)
     shutil.rmtree(chain.root / server)
     (chain.record.journals / server).unlink(missing_ok=True)
-    for window in chain.record.sites[name].closed_windows:  # a server without roles does not wait
-        window.close()
     chain.must("server", "expel", server, "--yes", "-m", "drill")
     chain.join(server)
     chain.record.unreachable.pop(server)

@@ -130,7 +130,9 @@ def connect(document, chain):
     for site in document["sites"]:
         databases = roles_like(document, "db", site)
         for role in databases if chain.directory else ():
-            document["roles"][role].setdefault("params", {})["directory"] = f"{DISKS}/{placed[role][1]}"
+            params, disk = document["roles"][role].setdefault("params", {}), f"{DISKS}/{placed[role][1]}"
+            if not params.get("directory", "").startswith(f"{disk}/"):
+                params["directory"] = disk
         for role in roles_like(document, "shop", site) if chain.clients else ():
             environment = document["roles"][role].setdefault("params", {}).setdefault("environment", {})
             references = [f"{{address:{one}}}" for one in databases]

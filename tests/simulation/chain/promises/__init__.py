@@ -52,9 +52,11 @@ class Checker:
         releases.check_blame(self._records, sight.rollout)
         releases.check_fixes(self._records, sight.problems, now)
         forecasts.check_stops(self._records)
+        customers.check_stops(self._records)
 
     def finished(self, now):
         forecasts.check(self._records, now)
+        customers.check_stops(self._records)
 
     def everything_serves(self, now):
         return not service.missing(self._records, self._records.accepted()[-1], now)

@@ -215,9 +215,12 @@ def _is_due(records, entry, run):
     if entry.group["at"] - EARLY_S <= run.stopped_wall:
         return True
     since, now = entry.request.at, run.stopped_at
-    if any(
-        server == run.server and run.started_at - CAUSE_S <= at <= now for server, at in records.overrides
-    ):
+    is_rotating = any(
+        one.kind == "rotate" and run.settings.get("password", math.inf) < one.number
+        for one in records.accepted()
+    )
+    servers = {one.server for one in records.runs if one.site == run.site} if is_rotating else {run.server}
+    if any(server in servers and run.started_at - CAUSE_S <= at <= now for server, at in records.overrides):
         return records.excuse("P8: `server open-window`", run)
     if any(
         one.site in {"", run.site} and one.began_at <= since <= one.ended_at <= now for one in records.freezes

@@ -30,8 +30,8 @@ def check_start(records, run):
 
 def _holds(records, freeze, request, run, moment):
     """A freeze holds every later change, and an earlier one that waits for its window once the server knows of it."""
-    if records.disturbed(request.at, server=run.server, only={"ledger"}):
-        return not records.excuse("P2: the server has lost its ledger")
+    if windows.cannot_ask_its_site(records, run.server, moment) or windows.follows_password(records, run):
+        return False
     if request.at >= freeze.began_at:
         return True
     if not windows.window_of(request, run.site):

@@ -15,6 +15,7 @@ RELAY_SILENT_S = 75.0
 OFFLINE_S = 15.0  # until a relay or the coordinator has noticed a fault
 GIVE_UP_S = 300
 CHECK_S = 2.0
+LOOKUP_S = 45.0  # for which a server without files asks for the revision of its site
 DAYS = ("Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun")
 
 
@@ -32,7 +33,9 @@ def check_start(records, run):
     records = records.before(stopped.stopped_at)
     questions = [(records, run.role, *change) for change in changes.changed(run)]
     for question in questions:
-        if not _is_in_time(stopped, *question):
+        if not any(
+            _is_in_time(one, *question) for one in _starters(records, stopped, run)
+        ) and not follows_password(records, run):
             raise BrokenPromiseError(
                 "P2",
                 f"{run.role} was restarted for {question[2]} {question[4]} at {_local(records, stopped):%a %H:%M}, outside its window",
@@ -41,9 +44,6 @@ def check_start(records, run):
         return
     _check_sale(records, stopped)
     if run.program == "shop" and all(_must_keep(*question) for question in questions):
-        if any(_waives_keep(one, run.server) for question in questions for one in changes.asking(*question)):
-            records.excuse("P2: the plan has warned that keep does not apply to a move")
-            return
         if _is_kept_per_system(records, stopped):
             records.excuse("P2: `--keep-per system`", stopped)
         else:
@@ -52,6 +52,53 @@ def check_start(records, run):
 
 
 # --- windows --------------------------------------------------------------------------------------------------------
+
+
+def _starters(records, stopped, run):
+    """Yield the stop as it would be on each server that can start it. All users of a password switch together."""
+    yield stopped
+    if run.settings.get("password") != stopped.settings.get("password"):
+        servers = {one.server for one in records.runs if one.site == run.site and "password" in one.settings}
+        yield from (msgspec.structs.replace(stopped, server=one) for one in sorted(servers - {run.server}))
+
+
+def follows_password(records, run):
+    """Return whether a program gets a new password with which another server of its site has already started."""
+    old, new = (one.settings.get("password", 0) for one in (run.previous, run))
+    others = (one for one in records.runs if one.site == run.site and one.server != run.server)
+    is_following = old < new and any(
+        one.settings.get("password") == new and one.started_at <= run.started_at for one in others
+    )
+    return is_following and records.excuse("P2: follows the other users of a secret")
+
+
+def cannot_ask_its_site(records, server, now):
+    """Return whether a server has lost its files, and has started while its peers and the coordinator may have been silent."""
+    losses = records.disturbed(0, server=server, only={"ledger", "wipe"})
+    if not losses or any(
+        one.server == server and losses[-1].began_at < one.started_at < now - LOOKUP_S for one in records.runs
+    ):
+        return False
+    site, since = losses[-1].site, now - LOOKUP_S
+    silence = [
+        *records.disturbed(since, site="hq"),
+        *records.disturbed(since, site=site, only={"line"}),
+        *records.disturbed(since, server=server, only={"cut"}),
+    ]
+    silence += records.disturbed(
+        0, site="hq", only={"wipe"}
+    )  # a restored coordinator does not know what a site ran
+    peers = [
+        one
+        for one in records.runs
+        if one.site == site and one.server != server and one.serves(since) and one.serves(now)
+    ]
+    has_peer = peers and not records.disturbed(since, site=site, only={"cut", "pause", "agent"})
+    return (
+        bool(silence)
+        and not has_peer
+        and records.excuse("P2: if neither its site nor the coordinator can tell")
+    )
 
 
 def _is_in_time(stopped, records, role, setting, old, new):
@@ -65,8 +112,8 @@ def _is_in_time(stopped, records, role, setting, old, new):
     )
     if not asking or not window_of(asking[0], stopped.site):
         return True
-    if records.disturbed(asking[0].at, server=stopped.server, only={"ledger"}):
-        return records.excuse("P2: the server has lost its ledger")
+    if cannot_ask_its_site(records, stopped.server, stopped.stopped_at):
+        return True
     if any(
         server == stopped.server and asking[0].at <= at <= stopped.stopped_at
         for server, at in records.overrides
@@ -231,13 +278,6 @@ def _must_keep(records, role, setting, old, new):
 
 def _is_kept_per_system(records, stopped):
     return any(one.option("keep-per") == "system" for one in changes.from_running(records, stopped))
-
-
-def _waives_keep(request, server):
-    notes = request.forecast["notes"] if request.forecast else ()
-    return any(
-        note["message"].startswith("keep does not apply") and server in note["servers"] for note in notes
-    )
 
 
 def _replaces(request, earlier):
