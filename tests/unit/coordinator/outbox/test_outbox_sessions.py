@@ -258,8 +258,8 @@ async def test_an_entry_counts_from_its_arrival_until_it_is_taken(monkeypatch):
 
 
 async def test_a_server_that_has_never_sent_has_an_unknown_backlog_if_it_cannot_be_asked(monkeypatch):
-    async def time_out(*_arguments):
-        return server_requests.Failure("timed_out")
+    async def time_out(operation, *_arguments):
+        return server_requests.Failure(operation, "timed_out")
 
     async with running() as system:
         monkeypatch.setattr(system.at.ctx.servers, "try_call", time_out)
