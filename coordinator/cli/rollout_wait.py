@@ -96,9 +96,9 @@ class Waiter:
         ):
             self._view = view
             self._report(view, clock.monotonic() - started)
-            gives_up = (
-                level is not Level.SCHEDULED and not self._for_window and rollouts.waits_for_windows(view)
-            )
+            is_paused = view.change is not None and view.change.state == stages.PAUSED
+            is_scheduled = level is not Level.SCHEDULED and rollouts.waits_for_windows(view)
+            gives_up = not self._for_window and (is_paused or is_scheduled)
             if gives_up or self._is_complete(view, level):
                 return
 

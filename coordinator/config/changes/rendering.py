@@ -129,6 +129,8 @@ def _same_fate(
 
 
 def _offline(servers: Sequence[transition.AbsentServer]) -> str:
+    if servers[0].outcome == "not enrolled yet":
+        return f"not installed yet: {wording.listing(server.name for server in servers)}"
     if len(servers) == 1:
         return f"offline {servers[0].name}: {servers[0].told}"
     listed = wording.listing(server.name for server in servers)

@@ -108,10 +108,13 @@ async def _owed_to_steer(ctx: context.RequestContext, current: Record, request: 
     listed = {one.id for one in await release_views.unfinished(ctx)}
     owed = [one for one in ctx.state.latest_rollout.owed if one.id in listed or one.id == current.id]
     allowed, result = _TRANSITIONS[request.action]
+    if result is not None and (request.revision or ctx.state.latest_rollout.in_progress is None):
+        allowed = {
+            *allowed,
+            result,
+        }  # a repeated request succeeds, unless that would hide the current rollout's error
     if request.action != "abort" or request.revision:
-        return [
-            one for one in owed if _has_revision(one, request.revision) and one.state in {*allowed, result}
-        ]
+        return [one for one in owed if _has_revision(one, request.revision) and one.state in allowed]
     others = [one for one in owed if one.id != current.id]
     if others and await _is_ambiguous(ctx, current, others):
         choices = (

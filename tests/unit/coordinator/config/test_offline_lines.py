@@ -10,5 +10,5 @@ def test_many_offline_servers_with_the_same_fate_share_one_line():
     )
     single, many, _summary = rendering.render_plan(plan).splitlines()
     assert single == "offline n1: will catch up"
-    assert many.startswith("97 offline servers (b000, b001")
-    assert rendering.render_plan(plan, full=True).count("not enrolled yet") == 97
+    assert many == "not installed yet: b000, b001, b002, b003, b004 and 92 more"
+    assert rendering.render_plan(plan, full=True).count("not installed yet") == 97

@@ -164,6 +164,13 @@ async def test_an_abort_must_name_its_subject_if_the_last_change_is_complete(cha
     assert (code, "--revision 3" in problem["hint"]) == ("conflict", True)
 
 
+async def test_an_owed_release_does_not_hide_that_a_stopped_rollout_cannot_be_resumed(chain):
+    await without_branches(chain, "d", document("v2"))
+    await chain.change(document("v2", change=with_shops(a=BROKEN)), 20, stages=("1", "rest"))
+    assert await releases(chain) == [(3, "running"), (4, "stopped")]
+    assert (await chain.steer("resume"))[0] == "conflict"
+
+
 async def test_a_freeze_names_the_offline_sites(chain):
     await chain.set_line("d", is_up=False)
     for site, unreached in (("", ["d"]), ("a", [])):

@@ -166,7 +166,7 @@ def test_a_server_never_heard_of_may_have_whatever_was_issued_since_it_was_place
 async def test_a_server_that_is_not_enrolled_has_nothing_and_is_told_as_such(world: mic_world.World) -> None:
     served, tree = await open_mic(world)
     _, told = await world.apply(served, system(NORTH), dry_run=True)
-    assert "offline n1: not enrolled yet" in told["plan_text"]
+    assert "not installed yet: n1" in told["plan_text"]
     for document in (system(NORTH), system(), system(CENTRAL)):
         assert await refused_by(world, served, tree, document) == ""
 
