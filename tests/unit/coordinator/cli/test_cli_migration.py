@@ -88,6 +88,22 @@ def test_a_person_is_asked_for_the_steps(driven: terminal.Terminal) -> None:
     assert driven.system.request(Verb.APPLY).strand == ("n1",)
 
 
+@pytest.mark.parametrize(("needs", "offers_strand"), [((), True), (("n1",), False)])
+def test_strand_is_not_suggested_if_data_depends_on_the_server(driven, needs, offers_strand) -> None:
+    step = msgspec.structs.replace(PLANNED.steps[0], waits_for=("n1",), action="", needs=needs)
+    driven.system.answers[Verb.PLAN] = msgspec.structs.replace(PLANNED, steps=(step,))
+    done = driven.run("apply", "system.yaml", "--yes")
+    assert (done.exit, "--strand" in done.talk) == (4, offers_strand)
+
+
+def test_the_question_names_an_inferred_rename_and_the_line_that_would_state_it(driven) -> None:
+    rename = {"kind": "site", "old": "b001", "new": "harbour", "line": "former: [b001]"}
+    plan = msgspec.Raw(json.dumps({"renames": [rename]}).encode())
+    driven.system.answers[Verb.PLAN] = msgspec.structs.replace(PLANNED, plan=plan)
+    done = driven.run("apply", "system.yaml", typed="n\n")
+    assert "and rename site b001 to harbour (`former: [b001]` would state it)?" in done.talk + done.out
+
+
 def test_a_plan_with_steps_can_be_saved_and_applied(driven: terminal.Terminal) -> None:
     done = driven.run("plan", "system.yaml", "--out", "change.plan", "--detailed-exitcode")
     assert done.exit == 2
