@@ -51,6 +51,7 @@ async def describe(
     if visible_sites is not None and topology.places(ctx.state.document).get(name) not in visible_sites:
         raise errors.NotFoundError(f"server {name[:64]} does not exist")
     described = await views_status.describe(ctx, caller, request)
+    name = names.ServerName(described.server.server)  # the request may give the ID
     table, replace = ctx.component(job_table.Table), msgspec.structs.replace
 
     def with_failed_runs(roles: tuple[base.RoleView, ...]) -> tuple[base.RoleView, ...]:
