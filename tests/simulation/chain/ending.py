@@ -69,6 +69,12 @@ def _end_rollout(world):
     changes.abort(world)
     if "cannot be aborted, because the recovery" in world.records.requests[-1].output:
         changes.steer(world, "resume")  # as the error suggests
+    result = world.tiercast("rollout", "-o", "json")
+    states = {row["state"] for row in result.json()["releases"]} if result.output else ()
+    if "paused" in states:  # an abort ends only one of several releases
+        changes.steer(world, "resume")
+    if "stopped" in states and not world.records.broken_versions:
+        changes.steer(world, "retry")
 
 
 def _await_convergence(world):
