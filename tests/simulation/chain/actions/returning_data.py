@@ -3,6 +3,7 @@
 import os
 
 from tests.simulation.chain import document, registry
+from tests.simulation.chain.actions import branches
 from tests.simulation.chain.records import BrokenPromiseError
 
 
@@ -44,10 +45,12 @@ def bring_database_back(world, server, options):
 
 
 @registry.fault(weight=1, needs=registry.has_databases, site=registry.database_site)
-def copy_data_with_tar(world, site):
-    """After a power failure, the data of a site's databases is replaced with a copy whose times are whole seconds."""
-    for server in (one for one in world.servers_of(site) if one.machine.is_on):
-        server.power_off()
-        world.disturb("power", server, 3, server.power_on)
-        for file in (*server.directory.glob("state/*/data"), *server.data_disk.glob("data")):
-            os.utime(file, (int(file.stat().st_mtime),) * 2)
+def copy_data_with_zip(world, site):
+    """The operator stops a site's databases, standbys first, and replaces their data with a copy whose times are cut to
+    even seconds.
+    """
+    instances = sorted(world.databases.running(site), key=lambda one: not one.follows)
+    for instance in instances:
+        branches.stop_server(world, instance.process.run.server, 30)
+        if not instance.process.is_alive and instance.file.exists():
+            os.utime(instance.file, (instance.file.stat().st_mtime // 2 * 2,) * 2)
