@@ -1,9 +1,11 @@
 """Works out which of the operator's requests can have caused a change of a program's settings."""
 
+import math
 import re
 
 MIGRATION_ID = r"\bm\d+-[0-9a-f]+"
 UNDO_OPTIONS = ("confirm", "auto-revert", "replace", "withdraw")
+CRASH_LOOP_RUN_S = 61.0  # a minute, as the supervisor measures it
 
 
 def changed(run):
@@ -74,4 +76,13 @@ def is_migration(request):
 
 def has_failed(records, run):
     is_broken = run.is_jammed or run.settings.get("version") in records.broken_versions
-    return is_broken or run.ready_at > run.ended_at < run.stopped_at
+    return is_broken or run.ready_at > run.ended_at < run.stopped_at or _ends_crash_loop(run)
+
+
+def _ends_crash_loop(run):
+    """Return whether a run is the third in a row that has crashed, with less than a minute for the last two."""
+    for longest_s in (CRASH_LOOP_RUN_S, CRASH_LOOP_RUN_S, math.inf):
+        if run is None or run.stopped_at <= run.ended_at or run.ended_at - run.started_at >= longest_s:
+            return False
+        run = run.previous
+    return True
