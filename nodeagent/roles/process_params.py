@@ -60,8 +60,8 @@ class Stop(role.Params, frozen=True, forbid_unknown_fields=True, kw_only=True):
 
     signal: str = "SIGTERM"
     timeout: Duration = f"{limits.STOP_TIMEOUT_S:g}s"
-    scope: Literal["all", "main"] = "all"
-    """With `all`, child processes get the signal one second after the main process. With `main`, they get it only
+    scope: Literal["all", "main"] | None = None
+    """By default and with `all`, child processes get the signal one second after the main process. With `main`, they get it only
     after the main process has exited.
     """
 

@@ -33,7 +33,7 @@ class ProcessTree:
         self._directory = pathlib.Path(context.node_directory)
         self._signal = process_params.signal_number(stop.signal)
         self._timeout_s = durations.seconds(stop.timeout)
-        self._signals_children = stop.scope == "all"
+        self._signals_children = stop.scope != "main"
         self._signalled: set[effects.ProcessId] = set()
         self._stop_began_at: float | None = None
         self._signalling = anyio.CancelScope()
