@@ -56,8 +56,12 @@ def _last_restart(records, site, now):
         for run in records.runs
         if run.site == site and run.program in {"shop", "db"} and not changes.has_failed(records, run)
     ]
-    moments = [at for run in runs for at in (run.ready_at, run.activated_at, run.ended_at) if at <= now]
-    return max(moments, default=math.inf)
+    moments = [
+        at
+        for run in runs
+        for at in (run.started_at, run.ready_at, run.activated_at, run.stopped_at, run.ended_at)
+    ]
+    return max((at for at in moments if at <= now), default=math.inf)
 
 
 def _is_disturbed(records, shop, now):
