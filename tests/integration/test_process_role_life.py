@@ -473,14 +473,16 @@ async def test_each_end_of_a_program_is_noted_with_its_reason_and_its_last_words
 
 FORKS = """
 import os, signal, time
-signal.signal(signal.SIGTERM, lambda *_: print("asked to stop", flush=True))
+signal.signal(signal.SIGTERM, lambda *_: os.write(1, b"asked to stop\\n"))
 if os.fork() == 0:
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
     print("job begins", flush=True)
     while not os.path.exists("gate"):
         time.sleep(0.01)
     os._exit(0)
-print("job ends with", os.waitstatus_to_exitcode(os.wait()[1]), flush=True)
+while not (ended := os.waitpid(-1, os.WNOHANG))[0]:  # a blocking call could delay the signal's handler
+    time.sleep(0.01)
+os.write(1, b"job ends with %d\\n" % os.waitstatus_to_exitcode(ended[1]))
 """
 
 
