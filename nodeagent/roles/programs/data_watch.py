@@ -22,8 +22,10 @@ SETTLED_S = 60.0
 """After this time, the kernel has written a file's modification time to the disk."""
 EMPTIED_S = 0.001
 """The setback of files that disappeared while the program was running."""
-_PRECISIONS_NS = (100, 10**3, 10**6, 10**7, 10**9, 2 * 10**9)
+_PRECISIONS_NS = (10**6, 10**7, 10**9, 2 * 10**9)
 """The precisions to which tar, zip, scp and some file systems cut the time of a file that they copy."""
+_ROUNDING_NS = 1000
+"""Other tools keep microseconds or, like Python's tarfile, round the time to a floating-point number."""
 
 
 class Note(msgspec.Struct, frozen=True):
@@ -112,4 +114,4 @@ class DataWatch:
 def _lag_ns(modified_ns: int, expected_ns: int) -> int:
     """Return how much older a file is than expected. A time that has only lost precision is not older."""
     is_cut = any(modified_ns == expected_ns - expected_ns % step for step in _PRECISIONS_NS)
-    return 0 if is_cut else max(expected_ns - modified_ns, 0)
+    return 0 if is_cut or expected_ns - modified_ns < _ROUNDING_NS else expected_ns - modified_ns

@@ -457,8 +457,14 @@ def test_a_power_cut_may_undo_the_latest_write_but_copies_no_file(
 
 @pytest.mark.parametrize(
     ("copied_ns", "expected_s"),
-    [(1001_123456000, 0), (1001_000000000, 0), (1000_000000000, 0), (1001_100000000, math.inf)],
-    ids=["microseconds", "tar", "zip", "older file"],
+    [
+        (1001_123456738, 0),
+        (1001_123456000, 0),
+        (1001_000000000, 0),
+        (1000_000000000, 0),
+        (1001_100000000, math.inf),
+    ],
+    ids=["floating point", "microseconds", "tar", "zip", "older file"],
 )
 def test_a_copy_that_cuts_the_times_of_files_is_not_an_old_image(apart, copied_ns, expected_s):
     file, data = apart.node / "dump", instance_data.Data(apart.node, "")
