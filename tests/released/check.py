@@ -16,7 +16,17 @@ import tempfile
 import time
 from typing import Any
 
-from tests.released import check_0_1, check_0_2, check_0_3, check_0_4, etcd, fixture, releases, system
+from tests.released import (
+    check_0_1,
+    check_0_2,
+    check_0_3,
+    check_0_4,
+    check_0_5,
+    etcd,
+    fixture,
+    releases,
+    system,
+)
 
 SHOWN = 12
 PARTS = {
@@ -24,6 +34,7 @@ PARTS = {
     releases.V0_2.commit: check_0_2.parts,
     releases.V0_3.commit: check_0_3.parts,
     releases.V0_4.commit: check_0_4.parts,
+    releases.V0_5.commit: check_0_5.parts,
 }
 
 
