@@ -129,8 +129,7 @@ def _awaited(ctx: context.RequestContext, server: names.ServerId) -> str:
         if not window.is_open(ctx.clock.wall(), rollout_settings.timezone(ctx.state.document, site)):
             return str(window)
     hold = objects.Hold() if target is None or target.content.window is None else target.content.window.hold
-    is_halted = (hold.everyone or server in hold.servers) and not hold.for_replicas
-    return "once the rollout continues" if is_halted and not restarts.passes(owed) else ""
+    return "once the rollout continues" if hold.halts(server) and not restarts.passes(owed) else ""
 
 
 def _old_relay(ctx: context.RequestContext, server: names.ServerId) -> names.LinkId | None:
