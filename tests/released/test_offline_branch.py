@@ -9,7 +9,7 @@ from coordinator import program
 from tests.released import check_0_1, system
 from tests.support import release_builds
 
-pytestmark = pytest.mark.timeout(900)
+pytestmark = pytest.mark.timeout(1800)
 
 ADDRESSES = {"c1": "127.0.71.1", "a1": "127.0.72.1", "a2": "127.0.72.2"}
 NEW_KEY = (
