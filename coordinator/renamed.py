@@ -524,6 +524,7 @@ ATTRIBUTES: dict[str, str] = {
     "coordinator.mic.rollout.request:policy_of_0_2": f"{_FORMER_CALLS}policy_of_0_2",
     "coordinator.mic.rollout.conditions:with_site_windows": f"{_FORMER_CALLS}with_site_windows",
     "coordinator.mic.rollout.conditions:for_undo": f"{_FORMER_CALLS}for_undo",
+    "coordinator.mic.rollout.replicas:already_failing": "coordinator.mic.rollout.faults:already_failing",
     "coordinator.mic.config.apply:RuledOutError": "coordinator.mic.rollout.request:RuledOutError",
     "coordinator.mic.state.migrations:Migration": "coordinator.mic.state.records:Migration",
     "coordinator.hop.driver:Ground": "coordinator.hop.driver:DriverEnv",

@@ -34,8 +34,7 @@ def postponed(ctx: context.RequestContext, state: mic_state.State) -> dict[names
             for one in changes
             if entry.name in one.servers and restarts.applying(one.change, runs, wanted)
         ]
-        is_halted = not hold.for_replicas and (hold.everyone or server in hold.servers)
-        if (fix := _fix(own, is_halted=is_halted)) and not _has_same_document(state, runs, fix):
+        if (fix := _fix(own, is_halted=hold.halts(server))) and not _has_same_document(state, runs, fix):
             result[server] = fix
     return result
 

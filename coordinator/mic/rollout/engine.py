@@ -42,7 +42,7 @@ async def begin(txn: transaction.Transaction, record: Record, revision: transact
     """Start rolling out a revision by distributing it to the servers. If the rollout has no preconditions,
     activate the revision immediately.
     """
-    failing = faults.before_change(txn.ctx.master.convergence, revision.difference)
+    failing = faults.already_failing(txn.ctx, revision.difference)
     record = msgspec.structs.replace(record, already_failing=failing)
     if not record.is_staged:
         return await _activate(txn, record, revision)

@@ -41,11 +41,11 @@ def failing(view: convergence.Convergence) -> Iterator[tuple[names.ServerId, mes
             yield from ((server, role) for role in ack.roles if role.outcome is not _OK)
 
 
-def before_change(view: convergence.Convergence, difference: diff.Difference) -> tuple[names.RoleName, ...]:
+def already_failing(ctx: context.RequestContext, difference: diff.Difference) -> tuple[names.RoleName, ...]:
     """Return the roles that are failing before any server has started a change. A changed role that has fallen back
     to earlier parameters is not among them, because its program works.
     """
-    roles = [role for _, role in failing(view)]
+    roles = [role for _, role in failing(ctx.master.convergence)]
     changed = {change.role for change in difference.roles} if roles else ()
     return tuple(sorted({role.role for role in roles if not (role.serves and role.role in changed)}))
 

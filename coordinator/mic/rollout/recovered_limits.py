@@ -48,7 +48,8 @@ def all_holds(
 def is_halted(target: objects.Target) -> bool:
     """Return whether a target holds servers back from its active revision, because the rollout is paused or has stopped."""
     hold = objects.Hold() if target.window is None else target.window.hold
-    return (hold.everyone or bool(hold.servers)) and not hold.for_replicas and target.prepared is None
+    is_staged = target.prepared is not None and target.prepared.revision > target.active.revision
+    return hold.is_halt and not is_staged
 
 
 def window(target: objects.Target) -> objects.Window | None:

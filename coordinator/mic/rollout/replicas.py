@@ -47,13 +47,6 @@ def restarts(
     return by_server
 
 
-def already_failing(ctx: context.RequestContext, difference: diff.Difference) -> tuple[names.RoleName, ...]:
-    """Return the roles that are failing now and that the change does not touch."""
-    facts = ctx.master.convergence.facts.values()
-    failing = {role for server in facts for role in down(server) or ()}
-    return tuple(sorted(failing - {change.role for change in difference.roles}))
-
-
 def down(facts: convergence.Facts, *, is_untouched: bool = False) -> frozenset[names.RoleName] | None:
     """Return the roles of a server that are not ready. Return None if no role of the server is known to be ready.
 

@@ -103,7 +103,6 @@ def with_steps(
         released_offline=(),
         promoted=windows.promoted(ctx) if policy.window else (),
         restarts=left_over | (replicas.restarts(ctx, document, difference) if is_gradual else {}),
-        already_failing=replicas.already_failing(ctx, difference),
     )
 
 

@@ -246,7 +246,7 @@ class Transaction:
         self._rename_holds(identities.renamed_sites(before.expanded, expanded))
         await self._mark_never_run()
         entry = self._history_entry(rollout, content.version, record.digest)
-        failing = faults.before_change(ctx.master.convergence, revision.difference)[:FAILING_ROLES]
+        failing = faults.already_failing(ctx, revision.difference)[:FAILING_ROLES]
         self.add_to_history(msgspec.structs.replace(entry, already_failing=failing))
         self.set_owed(await owed_releases.after_activation(ctx, self.state))
         self._hold_for_owed()
