@@ -187,6 +187,7 @@ async def test_a_hotfix_and_its_rollback_leave_the_other_branches_waiting(anyio_
         )
         await page.get_by_role("button", name="Apply").click()
         await mic_world.until(lambda: state().version.revision == number + 1)
+        chain.report("b002")  # a rollback never starts a release early that no server has tried
         await person.go(f"revision/{number}")
         await page.get_by_text("Preview the changes").click()
         await expect(page.get_by_text("This also starts waiting changes at 2 other sites")).to_be_visible()

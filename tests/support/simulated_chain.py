@@ -77,12 +77,12 @@ class Chain:
             self.tree.connect(server)
         self.report()
 
-    def report(self):
-        """Let every connected server acknowledge the revision that it is told to run."""
+    def report(self, site=""):
+        """Let every connected server, or those of one site, acknowledge the revision that it is told to run."""
         state = self.mic.ctx.state
         target, sites = state.content.target.content, topology.places(state.document)
         for name, server in self.ids.items():
-            if server not in self.tree.links:
+            if server not in self.tree.links or site not in {"", sites[name]}:
                 continue
             pointer = effective.running(target, server, sites[name])
             role = self.crashing.get(name)
