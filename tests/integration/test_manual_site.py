@@ -26,7 +26,7 @@ async def test_the_web_role_serves_the_manual_with_a_working_search(tmp_path, mo
             page.get_by_label("Search the manual"),
             page.locator("#mkdocs-search-results article"),
         )
-        for query in ("--wait", "schema: tiercast/2"):
+        for query in ("--wait", "schema: tiercast/2", "cancel a release"):
             await search.press_sequentially(query)
             await expect(results.first).to_contain_text(query, ignore_case=True, timeout=120_000)
             await search.clear()
@@ -42,6 +42,7 @@ def test_no_diagram_or_numbered_step_stays_source_text(tmp_path):
     site.build(tmp_path)
     for path in tmp_path.rglob("*.html"):
         html = path.read_text()
+        assert "language-mermaid" not in html, path.name
         prose = re.sub(r"<pre.*?</pre>", "", html, flags=re.DOTALL)
         assert re.findall(r"^(?:<p>)? *\d\. .*|```", prose, re.MULTILINE) == [], path.name
 
