@@ -414,7 +414,7 @@ def _restart(record: Record, server: Server) -> restart_gate.Restart:
 
 def _short_of(record: Record, budget: restart_gate.Budget, server: Server) -> restart_gate.Wait | None:
     """Return the replicas for which a server must wait, or None if it may restart."""
-    verdict = restart_gate.may_restart(_restart(record, server), restart_gate.Situation(budget=budget))
+    verdict = budget.verdict(_restart(record, server))
     return verdict if isinstance(verdict, restart_gate.Wait) else None
 
 
