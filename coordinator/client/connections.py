@@ -219,5 +219,5 @@ def reason(error: Exception) -> str:
     if isinstance(error, TimeoutError):
         return "timed out"
     if isinstance(error, http_messages.NotHttpError):
-        return str(error)
+        return "the response is not HTTP"
     return redaction.reason(error).lower()

@@ -17,8 +17,7 @@ _WITHOUT_BODY = (204, 304)
 
 
 class NotHttpError(OSError):
-    def __init__(self) -> None:
-        super().__init__("the response is not HTTP")
+    """The peer's response is malformed."""
 
 
 def request(method: str, target: str, headers: Mapping[str, str], body: bytes) -> bytes:
