@@ -12,6 +12,8 @@ from tests.simulation.chain.records import BrokenPromiseError
 SWITCH_S = 20.0  # from the end of one turn to the start of the next
 DOWN_S = 70.0  # a lease, or the longest pause between two starts of a program that has crashed
 NOTICED_S = 2.0  # until the readiness check of a starting program passes
+LOSSES = frozenset({"wipe", "image", "expel"})
+"""After these faults, a site may wait for the operator."""
 HARMLESS = frozenset({"line", "clock", "replication"})
 """The faults that keep no server of a site from switching with the others."""
 
@@ -79,12 +81,19 @@ def _check_open(records, site, now):
     if not last or changes.has_failed(records, last[-1]) or not _is_always_wanted(records, site, program):
         return
     faults = [one for place in (site, "hq") for one in records.disturbed(now - DOWN_S, site=place)]
-    faults += records.disturbed(0, site=site, only={"wipe", "image", "expel"})[-1:]
+    faults += records.disturbed(_recovered_at(records, site, program), site=site, only=LOSSES)
     if faults:
         records.excuse("P10: a fault can close a branch", faults[-1])
         return
     problem = "no shop reaches the database" if shops else "no shop is open"
     raise BrokenPromiseError("P10", f"{problem} at {site}, although nothing has restarted for {DOWN_S:.0f} s")
+
+
+def _recovered_at(records, site, program):
+    """Return when a program has last begun to work at a site."""
+    runs = [run for run in records.runs if (run.site, run.program) == (site, program)]
+    moments = (run.activated_at if program == "db" else run.ready_at for run in runs)
+    return max((at for at in moments if at < math.inf), default=0.0)
 
 
 def _is_always_wanted(records, site, program):

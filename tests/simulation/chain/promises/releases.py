@@ -48,6 +48,8 @@ def owed(records, now):
     release = _release_of(records, int(records.accepted()[-1].document["variables"]["version"]))
     if release is None or records.broken_versions or records.disturbed(0, ignoring={"line"}):
         return None
+    if any(map(changes.is_migration, (release, *_later(records, release)))):
+        return None  # the steps of a migration have their own controls
     is_owed = any(
         run.program == "shop"
         and run.serves(now)
@@ -189,7 +191,7 @@ def missing_fixes(records, now, calm_s=0.0):
     """Yield each program that lacks an urgent change, with the change, if nothing has delayed it for `calm_s`."""
     requests = records.accepted()
     is_delayed = records.broken_versions or records.sales or records.freezes or records.steerings
-    if is_delayed or not all(map(changes.is_plain, requests)):
+    if is_delayed or not all(map(changes.is_plain, requests)) or any(map(changes.is_migration, requests)):
         return
     latest = {run.role: run for run in records.runs if run.program in {"shop", "printer"}}
     for fix in (one for one in requests if _is_urgent(one) and one.at + calm_s <= now):
