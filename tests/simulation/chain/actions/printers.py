@@ -1,6 +1,6 @@
 """The printers of a branch fail on their own, and the operator repairs them with a new driver."""
 
-from tests.simulation.chain import programs, records, registry
+from tests.simulation.chain import document, programs, records, registry
 from tests.simulation.chain.actions import hotfixes
 from tests.simulation.linux.kernel import KERNEL
 
@@ -29,11 +29,21 @@ def jam_printers(world, site):
     jam = records.Jam(site, max(process.run.settings["driver"] for process in printers), KERNEL.now)
     world.records.jams.append(jam)
     world.effects += 1
-    world.at_end(lambda: setattr(jam, "ended_at", KERNEL.now))
+    world.at_end(lambda: _end_jam(world, jam))
     for process in printers:
         process.run.is_jammed = True
         KERNEL.end(process, 1)
     world.wait(CRASH_LOOP_S)
+
+
+def _end_jam(world, jam):
+    """A printer that has fallen back stays failed until its next change, so the last document has a new driver."""
+    jam.ended_at = KERNEL.now
+    if jam.site in world.document["sites"]:
+        driver = str(world.number)
+        world.document = document.edited(
+            world.document, lambda wanted: wanted["sites"][jam.site]["variables"].update(driver=driver)
+        )
 
 
 @registry.action(weight=8, when=_is_jammed, often=registry.has_windows, site=registry.site)
