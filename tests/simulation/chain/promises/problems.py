@@ -131,7 +131,9 @@ def _disproof(records, problem, problems, now):
     site = problem["site"]
     if problem["kind"] == "role" and problem["role"].startswith("shop") and is_faultless(records):
         return "nothing has failed"
-    if problem["kind"] != "site_offline" and any(one["id"] == f"site_offline/{site}" for one in problems):
+    if problem["kind"] not in {"site_offline", "urgent_fix"} and any(
+        one["id"] == f"site_offline/{site}" for one in problems
+    ):
         return "its site is offline, which is one problem"
     if problem["kind"] == "role" and problem["severity"] == "critical":
         runs = [run for run in records.running() if (run.role, run.program) == (problem["role"], "shop")]
