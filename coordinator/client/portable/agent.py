@@ -41,8 +41,9 @@ def unreachable(place: str, error: OSError) -> exceptions.TiercastError:
             f"this user may not open the server agent's socket {place}",
             hint="run as root or as the server agent's user; to let a role's program read keys, add their prefixes to the role's `keys` parameter",
         )
+    cause = os.strerror(error.errno).lower() if error.errno else "the socket's path is not usable"
     return exceptions.UnreachableError(
-        f"cannot reach the server agent at {place} ({(error.strerror or str(error)).lower()})",
+        f"cannot reach the server agent at {place} ({'timed out' if isinstance(error, TimeoutError) else cause})",
         hint="check that --dir names the server's directory; if the server is not running, start it with `tiercast server run`",
     )
 
