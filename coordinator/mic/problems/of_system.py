@@ -75,12 +75,13 @@ def _of_rollout(record: rollout_record.Record | None) -> Iterator[_Problem]:
 
 
 def _of_revert(revert: reverts.Revert) -> _Problem:
+    reverted = f"revision {revert.revision} was reverted automatically"
     return _Problem(
         f"{problems.ROLLOUT}/{revert.revision}/reverted",
         problems.ROLLOUT,
         problems.CRITICAL,
-        f"revision {revert.revision} was reverted automatically; correct your document and apply it",
-        revert.reason,
+        f"{reverted}; correct your document and apply it",
+        revert.reason.removeprefix(f"{reverted}: "),
         "tiercast history",
         since=revert.time,
     )

@@ -330,6 +330,12 @@ async def test_an_automatic_revert_is_a_problem_until_a_document_is_applied_even
     assert await listed(chain) == {}
 
 
+async def test_the_cause_of_an_automatic_revert_does_not_repeat_the_summary():
+    (problem,) = (await status_of(await reverted_chain())).problems
+    assert problem.summary.startswith("revision 3 was reverted automatically")
+    assert ("reverted" in problem.cause, "failed" in problem.cause) == (False, True)
+
+
 async def test_a_plan_that_repeats_a_reverted_change_says_so_even_beside_other_changes():
     def relabel(plain):
         plain["sites"]["b"]["labels"]["floor"] = "2"
