@@ -28,6 +28,8 @@ class Waiter:
         """The wall-clock time at which the rollout started, once the coordinator has reported it."""
         self.sentence = ""
         """The last known progress of the release at the sites."""
+        self.is_aborted = False
+        """Whether an operator or an automatic revert has undone the rollout."""
         self._any_kind = any_kind
 
     def wait(
@@ -61,6 +63,7 @@ class Waiter:
                     return exits.Exit.OK, view.rollout
             elif view.state in _HALTED or (only_windows and not for_window):
                 self._explain(view)
+                self.is_aborted = view.state == "aborted"
                 return _HALTED.get(view.state, exits.Exit.TIMED_OUT), ""
             self._poller.report(stages_text.progress(view))
             last = view

@@ -224,7 +224,8 @@ class Change:
         code, rollout = waiter.wait(choice.timeout, for_window=_has_timeout(), level=choice.level)
         if not rollout:
             scheduled = f"scheduled: revision {revision}; its rollout continues in the maintenance windows"
-            incomplete = f"the rollout of revision {revision} is not complete"
+            state = "was aborted" if waiter.is_aborted else "is not complete"
+            incomplete = f"the rollout of revision {revision} {state}"
             self._print(answer.body, b"null", scheduled if code is exits.Exit.OK else incomplete)
             if waiter.sentence:
                 self._console.message(waiter.sentence)

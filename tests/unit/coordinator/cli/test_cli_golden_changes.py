@@ -156,6 +156,12 @@ def test_a_command_prints_what_it_always_printed(name: str, driven: terminal.Ter
     assert shown == golden.read_bytes().decode()
 
 
+def test_apply_does_not_describe_an_aborted_rollout_as_unfinished(driven: terminal.Terminal) -> None:
+    staged(msgspec.structs.replace(STOPPED, state="aborted"))(driven)
+    done = driven.run("apply", "system.yaml", "--stages", "1,rest", "--yes")
+    assert (done.out, done.exit) == ("the rollout of revision 43 was aborted\n", 5)
+
+
 def test_no_golden_file_is_left_over() -> None:
     assert {path.stem for path in GOLDEN.glob("*.txt")} == set(CASES)
 
