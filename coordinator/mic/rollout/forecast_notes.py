@@ -132,7 +132,7 @@ def _rollout(after: mic_state.State, proposal: request.Proposal) -> Iterator[str
     policy, record, running = proposal.policy, after.latest_rollout.in_progress, proposal.running
     if proposal.staged is not None and record is not None and running is not None:
         yield (
-            f"the staged rollout of revision {running.version.revision} continues as revision "
+            f"the staged rollout of revision {running.first_version.revision} continues as revision "
             f"{record.version.revision}, and includes this change"
         )
     elif proposal.migration_steps and policy.stages:
@@ -146,11 +146,10 @@ def _rollout(after: mic_state.State, proposal: request.Proposal) -> Iterator[str
 
 
 def _reverts(record: rollout_record.Record) -> Iterator[str]:
-    policy, reverted = (
-        record.policy,
-        f"{'the migration' if record.migration else f'revision {record.version.revision}'} is reverted, and its programs restart again or stop,",
-    )
+    policy = record.policy
+    subject = "the migration" if record.migration else f"revision {record.first_version.revision}"
+    reverted = f"{subject} is reverted, and its programs restart again or stop"
     if policy.auto_revert:
-        yield f"{reverted} if a server fails before it has been healthy for {durations.written(policy.healthy_s)}"
+        yield f"if a server fails before it has been healthy for {durations.written(policy.healthy_s)}, {reverted}"
     if record.awaits_confirmation:
-        yield f"{reverted} unless it is confirmed within {durations.written(policy.confirm_s)} of its start"
+        yield f"unless you confirm within {durations.written(policy.confirm_s)} of its start, {reverted}"

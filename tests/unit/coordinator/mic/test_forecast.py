@@ -91,6 +91,14 @@ async def test_now_counts_the_other_sites_and_offers_urgent(waiting):
     assert "takes along the waiting revision 3 (new prices)" in urgent["text"]
 
 
+async def test_a_staged_release_keeps_its_first_number_when_changes_pass_it(chain):
+    await chain.change(document("v2"), 10, stages=("site:d", "rest"), stage_s=1.0, auto_revert=True, **NIGHT)
+    await chain.change(document("v2", change=with_shops(a="fix")), 20, urgent=True)
+    text = (await plan(chain, document("v2", change=with_shops(a="fix", b="fix")), urgent=True))["text"]
+    assert "the staged rollout of revision 3 continues as revision 7, and includes this change" in text
+    assert "if a server fails before it has been healthy for 1.0 s, revision 3 is reverted" in text
+
+
 async def test_a_plain_rollback_of_a_hotfix_counts_the_other_sites(waiting):
     await waiting.change(hotfix(), 20, urgent=True)
     assert (await plan(waiting, 3, rollback=True))["forecast"]["early"] == {
