@@ -204,13 +204,14 @@ def _stage(ctx: context.RequestContext, record: Record, index: int, state: State
         if runs and observation.is_released(ctx, record, server) and _is_updated(observed, record, server)
     ]
     online = sum(bool(observed.facts[server].links) and server not in observed.excused for server in servers)
+    total = len(servers if state is State.DONE else step.servers)  # a removed server is not offline
     return stages.Stage(
         step.stage,
         stage_state,
-        len(step.servers),
+        total,
         len(released),
         sum(observed.facts[server].sync is convergence.Sync.CONVERGED for server in released),
-        len(step.servers) - online,
+        total - online,
         tuple(observed.asked[server].name for server in servers[:STAGE_NAMES]),
     )
 
