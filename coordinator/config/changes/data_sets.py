@@ -210,10 +210,11 @@ def _shared_identities(new: expansion.Expanded) -> Iterator[_Obstacle]:
     for placed in expansion.programs(new) if expansion.has_parameter(new, expansion.IDENTITY) else ():
         if (other := owners.setdefault(placed.identity, placed)) is not placed:
             message = f"{other.name} and {placed.name} would both have the identity {placed.identity}"
-            steps = (
-                "keep `identity` only in the role that has the data, or give the other role an unused `identity`",
+            step = (
+                "keep `identity` only in the role that has the data, or give the other role an unused `identity`;"
+                ' in a template, include `{site}` in the value, or write `identity: "{role}"` for a new program'
             )
-            yield _Obstacle("D15", f"identity {placed.identity}", message, steps, lifted=False)
+            yield _Obstacle("D15", f"identity {placed.identity}", message, (step,), lifted=False)
 
 
 def _combined(old: _Copies, new: _Copies) -> Iterator[_Obstacle]:

@@ -169,6 +169,14 @@ def test_a_rename_is_rejected_if_it_changes_a_path(params):
     assert rules(active, after(active, path, site("b001", "harbour"))) == ["D15"]
 
 
+def test_an_identity_that_a_site_template_repeats_is_rejected_with_the_placeholder_to_use():
+    active = after(None, SHOP_ALONE)
+    refusals = plan(active, after(active, SHOP_ALONE, role(identity="sales"))).refusals
+    (refusal,) = [one for one in refusals if "would both have the identity sales" in one.message]
+    assert 'identity: "{role}"' in refusal.steps[0]
+    assert not rules(active, after(active, SHOP_ALONE, role(identity="{role}")))
+
+
 def test_an_older_server_keeps_a_stateful_role_from_being_renamed_and_gets_no_identity_for_other_roles():
     active = after(None)
     target = after(active, site("b001", "harbour"), older={"b001-b"})
