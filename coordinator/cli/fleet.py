@@ -103,12 +103,14 @@ def is_pattern(word: str) -> bool:
 
 def copies(client: api_client.Client, word: str, selector: selection.Selector) -> list[Target]:
     """Return the selected roles that were generated from the role that the document calls `word`, such as `b001-shop`
-    for `shop`. The result is empty if a selected role has exactly this name.
+    for `shop` or, if there is none, `b001-shop-1`. The result is empty if a selected role has exactly this name.
     """
     rows = () if is_pattern(word) else _roles(client, selector)
     if any(row.role == word for row in rows):
         return []
-    generated = (row for row in rows if role_copies.is_copy(word, row.role, row.server, row.site))
+    generated = [row for row in rows if role_copies.is_copy(word, row.role, row.server, row.site)] or [
+        row for row in rows if role_copies.is_numbered_copy(word, row.role, row.server, row.site)
+    ]
     return [Target(row.role, row.server, row.site, row.state, row.type) for row in generated]
 
 

@@ -6,3 +6,9 @@ def is_copy(short_name: str, name: str, server: str, site: str) -> bool:
     return any(
         name in {f"{place}-{short_name}", f"{short_name}-{place}"} for place in (site, server) if place
     )
+
+
+def is_numbered_copy(short_name: str, name: str, server: str, site: str) -> bool:
+    """Return whether `name` is `short_name`, or a copy of it, followed by a number such as `count` appends."""
+    stem, _, number = name.rpartition("-")
+    return number.isdecimal() and (stem == short_name or is_copy(short_name, stem, server, site))

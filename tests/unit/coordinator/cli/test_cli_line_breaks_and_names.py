@@ -85,6 +85,25 @@ def test_a_short_name_selects_its_copies_for_a_restart(driven):
     assert driven.run("restart", "sho", "--dry-run").exit != 0
 
 
+@pytest.mark.parametrize(
+    ("word", "selected"),
+    [
+        ("worker", ["north-worker-1", "north-worker-2", "worker-1"]),
+        ("north-worker", ["north-worker-1", "north-worker-2"]),
+        ("shop", ["north-shop"]),
+        ("work", []),
+    ],
+)
+def test_the_name_of_a_role_with_a_count_selects_its_numbered_copies(driven, word, selected):
+    roles = ("north-worker-1", "north-worker-2", "worker-1", "worker-old", "north-shop", "north-shop-2")
+    rows = tuple(views.RoleRow(name, "process", "", "n1", "north", "ready") for name in roles)
+    driven.system.answers[Verb.ROLES] = views.RolesView(fake_mic.STATUS.version, 3, {}, rows, "")
+    driven.system.answers[Verb.ROLE] = MISSING
+    done = driven.run("restart", word, "--dry-run")
+    assert [line.split()[1] for line in done.out.splitlines()[1:]] == selected
+    assert (done.exit == 0) == bool(selected)
+
+
 def test_a_short_name_selects_the_logs_of_its_copies(driven):
     with_shops(driven)
     driven.system.answers[Verb.LOG] = [MISSING, fake_mic_programs.GOOD[Verb.LOG]]
