@@ -21,6 +21,7 @@ import msgspec
 from coordinator import errors
 from coordinator.apitypes import base, programs, views
 from coordinator.cli import completion, exits, options, session
+from coordinator.cli.output import condition_text
 from coordinator.client import api_client
 from coordinator.config import findings, model, selection
 from coordinator.host import durations, own_packages
@@ -277,15 +278,25 @@ class Offline:
         self._roles.setdefault(target.server, []).append(target.role)
 
     def report(self, console: session.Session, action: str = "skipped") -> None:
-        """List the offline servers and their skipped roles on stderr."""
+        """List the offline servers and their skipped roles on stderr. If many servers are not installed yet, they
+        share one line.
+        """
         if not self._roles:
             return
         console.message(f"{action} {wording.count(len(self._roles), 'offline server')}:")
-        lines = (
-            f"  {server} ({self._states.get(server, 'offline, does not respond')}): {wording.listing(roles)}"
+        lines = {
+            server: f"  {server} ({self._states.get(server, 'offline, does not respond')}): {wording.listing(roles)}"
             for server, roles in self._roles.items()
-        )
-        console.message(wording.listing(lines, SERVERS_LISTED, separator="\n"))
+        }
+        not_installed = [
+            server for server in lines if self._states.get(server) == condition_text.NOT_INSTALLED
+        ]
+        if len(not_installed) > wording.NAMES_LISTED:
+            console.message(f"  {condition_text.NOT_INSTALLED}: {wording.listing(not_installed)}")
+            for server in not_installed:
+                del lines[server]
+        if lines:
+            console.message(wording.listing(lines.values(), SERVERS_LISTED, separator="\n"))
 
     def finish(self, console: session.Session, total: int) -> exits.Exit:
         """Print the roles that were skipped, and return the exit code: 0 if no role was skipped, 8 if all `total`
@@ -302,5 +313,5 @@ def _offline_state(server: base.ServerView) -> str:
     if server.sync == "maintenance":
         return "in maintenance"
     if not server.revision:
-        return "not installed"
+        return condition_text.NOT_INSTALLED
     return "offline" if server.since_s is None else f"offline for {durations.written(server.since_s)}"

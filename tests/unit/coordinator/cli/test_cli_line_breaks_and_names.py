@@ -6,7 +6,7 @@ import pytest
 from click import shell_completion
 
 from coordinator.apitypes import base, jobs, views
-from coordinator.cli import file_completion, line_breaks, main, session
+from coordinator.cli import file_completion, fleet, line_breaks, main, session
 from coordinator.host import transfer_rate
 from coordinator.support import job_messages, states
 from tests.support import fake_mic, fake_mic_programs, terminal
@@ -102,6 +102,21 @@ def test_the_name_of_a_role_with_a_count_selects_its_numbered_copies(driven, wor
     done = driven.run("restart", word, "--dry-run")
     assert [line.split()[1] for line in done.out.splitlines()[1:]] == selected
     assert (done.exit == 0) == bool(selected)
+
+
+def test_many_servers_that_are_not_installed_do_not_hide_an_offline_server(driven, monkeypatch):
+    servers = [
+        fake_mic.server(f"b{n}", "north", "absent", linked=False, revision="r42" if n == 7 else "")
+        for n in range(8)
+    ]
+    monkeypatch.setattr(fleet, "servers", lambda *_: servers)
+    rows = tuple(views.RoleRow(f"b{n}-shop", "process", "", f"b{n}", "north", "ready") for n in range(8))
+    driven.system.answers[Verb.ROLES] = views.RolesView(fake_mic.STATUS.version, 3, {}, rows, "")
+    assert driven.run("restart", "*shop", "--dry-run").talk.splitlines() == [
+        "skipped 8 offline servers:",
+        "  not installed: b0, b1, b2, b3, b4 and 2 more",
+        "  b7 (offline): b7-shop",
+    ]
 
 
 def test_a_short_name_selects_the_logs_of_its_copies(driven):
