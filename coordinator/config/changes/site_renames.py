@@ -87,7 +87,7 @@ def doubt(rename: identities.Rename, evidence: str) -> identities.Doubt:
         f"the site {rename.new} has the addresses of the removed site {rename.old}, but {evidence}",
         (
             f"if {rename.old} is renamed, add `{rename.line}` to {rename.new}",
-            f"if {rename.old} is closed, add `former: []` to {rename.new}",
+            f"if {rename.old} is closed, add `new: true` to {rename.new}",
         ),
     )
 
@@ -127,7 +127,7 @@ def _lost_servers(
                 f"the site {name} last had the servers {wording.listing(kept)}, and would get new ones",
                 (
                     f'to use the same machines, add `names: {{server: "{former}-{{server}}"}}` to {name}',
-                    f"to join new machines, set `former: []` for {name}",
+                    f"to join new machines, add `new: true` to {name}",
                 ),
             )
 

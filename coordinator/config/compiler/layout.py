@@ -381,7 +381,7 @@ class _Builder:
         }
         site = self._layout.sites[name] = Site(name, blueprint, labels, _scopes(blueprint.layers))
         site.type, site.domains = blueprint.field("type"), blueprint.field("domains")
-        site.former = self._document.sites[names.SiteName(name)].former or ()
+        site.former = self._document.sites[names.SiteName(name)].former
         entries = {
             key: entry for _path, layer in reversed(blueprint.layers) for key, entry in layer.servers.items()
         }

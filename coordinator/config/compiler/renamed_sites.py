@@ -24,12 +24,12 @@ def with_former_names(document: source.SourceDocument, system: running.System) -
     if not any(site.like or site.servers for site in document.sites.values()):
         return document
     old = system.known
-    stated = {name for site in document.sites.values() for name in site.former or ()}
+    stated = {name for site in document.sites.values() for name in site.former}
     removed = sorted(old.sites.keys() - document.sites.keys() - stated)
     added = {name: site for name, site in document.sites.items() if name not in old.sites}
     if not removed or not added:
         return document
-    unstated = {name: site for name, site in added.items() if site.former is None}
+    unstated = {name: site for name, site in added.items() if not (site.former or site.new)}
     sources = _by_addresses(
         old, removed, _addresses(msgspec.structs.replace(document, sites=unstated), system)
     )
@@ -38,7 +38,7 @@ def with_former_names(document: source.SourceDocument, system: running.System) -
             sources[name] = [one for one in removed if not set(site.former).isdisjoint(old.sites[one].former)]
     counts = collections.Counter(one for found in sources.values() for one in found)
     renamed = {
-        name: msgspec.structs.replace(added[name], former=(*(added[name].former or ()), found[0]))
+        name: msgspec.structs.replace(added[name], former=(*added[name].former, found[0]))
         for name, found in sources.items()
         if len(found) == 1 == counts[found[0]]
     }

@@ -237,11 +237,11 @@ class SourceSite(SiteTemplate, frozen=True):
     """A site in a `tiercast/2` document."""
 
     former: Annotated[
-        tuple[names.SiteName, ...] | None,
-        described(
-            "The site's previous names, which state a rename. An empty list states that the site is new."
-        ),
-    ] = None
+        tuple[names.SiteName, ...], described("The site's previous names, which state a rename.")
+    ] = ()
+    new: Annotated[
+        bool, described("States that the site is not a renamed one, so that no rename is inferred.")
+    ] = False
 
 
 class SourceDomain(model.Domain, frozen=True):

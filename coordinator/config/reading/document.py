@@ -164,7 +164,7 @@ def traced(
 def _former(written: object) -> dict[names.SiteName, tuple[names.SiteName, ...]] | None:
     if not isinstance(written, source.SourceDocument):
         return None
-    return {name: site.former for name, site in written.sites.items() if site.former is not None}
+    return {name: site.former for name, site in written.sites.items() if site.former or site.new}
 
 
 @contextlib.contextmanager

@@ -53,7 +53,7 @@ KEYS = {
         "bandwidth": ("2Mbit",),
         **_all(OMITTED, "window labels"),
         **_all(STEP, "like type domains timezone network names variables servers roles uplink"),
-        **_all(UNUSED, "heartbeat exec structure former"),
+        **_all(UNUSED, "heartbeat exec structure former new"),
     },
     "Server": {
         "labels": ({"rack": "a"},),

@@ -99,8 +99,9 @@ async def test_a_confirmed_removal_is_never_a_rename(operator):
     assert "identity: db" in await operator.rejection(
         {"b001": {}}, {"sales": ("n1", DATABASE)}, allow_removals=1
     )
-    assert "former: []" in await operator.rejection({"b002": {}}, allow_removals=2)
-    await operator.apply({"b002": {"former": []}}, allow_removals=2)
+    assert "new: true" in await operator.rejection({"b002": {}}, allow_removals=2)
+    assert "new: true" in await operator.rejection({"b002": {"former": []}}, allow_removals=2)
+    await operator.apply({"b002": {"new": True}}, allow_removals=2)
     assert operator.servers("b002") == ["b002-a"]
     assert "b001-a" in await operator.rejection({"b001": {}}), "the earlier file would get other machines"
 
