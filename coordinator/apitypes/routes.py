@@ -686,6 +686,7 @@ class PageRoute(msgspec.Struct, frozen=True):
 PAGES = {
     ("GET", "/metrics/servers"): PageRoute(_VIEWER, "List the servers as scrape targets for Prometheus' `http_sd_configs`."),
     ("GET", "/pages/{name}"): PageRoute(_ANYONE, "Get a file of the web UI.", codes=("not_found",)),
+    ("GET", "/docs"): PageRoute(_ANYONE, "Redirect to the manual.", 308),
     ("GET", "/docs/{page}"): PageRoute(_ANYONE, "Get a page of the manual, if Tiercast was installed from a release.", codes=("not_found",)),
     ("GET", sso.CALLBACK): PageRoute(_ANYONE, "Get the web UI. The identity provider redirects the browser to this path, and the web UI then finishes the login."),
     ("GET", "/session"): PageRoute(_VIEWER, "Get the session's account, and the anti-forgery token that the web UI must send with every request that changes something."),

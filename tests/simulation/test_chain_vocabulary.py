@@ -38,7 +38,10 @@ def test_the_generator_knows_every_key_of_the_document():
 
 def test_a_new_key_and_a_new_section_are_noticed():
     described = {
-        "$defs": {"SourceSite": {"properties": {"like": {}, "unlisted": {}}}, "New": {"properties": {"a": {}}}}
+        "$defs": {
+            "SourceSite": {"properties": {"like": {}, "unlisted": {}}},
+            "New": {"properties": {"a": {}}},
+        }
     }
     assert unknown_keys(described) == ["New.a", "Site.unlisted"]
 

@@ -20,6 +20,7 @@ def chain(tmp_path):
     made.record.sites["north"] = record.Site([(0.0, "1")], [(0.0, "word")])
     made.clients["north"] = witnesses.Client("north", branch.pair)
     made.writers["north"] = witnesses.Writer("north", branch.pair)
+    made.customers["north"] = witnesses.Customer(made.clients["north"], made.writers["north"])
     start(made, "1")
     assert broken(made) == []
     return made
@@ -32,6 +33,14 @@ def start(chain, release):
 
 def broken(chain):
     return [violation[:2] for violation in promises.check(chain)]
+
+
+def test_a_shop_must_not_lack_the_password_of_its_database(chain):
+    rejection = record.Period(SERVER)
+    chain.customers["north"].rejections.append(rejection)
+    assert broken(chain) == []
+    rejection.start -= 2 * promises.NOTICE_S
+    assert [violation[:3] for violation in promises.check(chain)] == ["P10"]
 
 
 def test_a_lost_write_is_excused_only_shortly_before_a_failure(chain):

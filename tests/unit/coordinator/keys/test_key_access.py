@@ -29,7 +29,11 @@ def relay(**params):
 
 def warnings(old, new):
     live = [transition.Live(None, source_documents.compiled(*old))]
-    plan = transition.plan(live, source_documents.compiled(*new), source_documents.CATALOGUE)
+    read = source_documents.check(*new)
+    assert {finding.rule for finding in read.findings} <= {
+        "S18"
+    }  # the warning about keys that match no prefix
+    plan = transition.plan(live, read.document, source_documents.CATALOGUE)
     return [warning.message for warning in plan.warnings if warning.rule == "keys"]
 
 
