@@ -29,7 +29,11 @@ PEERS = {
     "tree-c": "Bare tree in C",
 }
 BRANCHES = "branches"
-HEADLINE = ("one_ms", "all_ms", "release_ms")
+HEADLINE = (
+    *("idle_branch_cpu_us", "idle_branch_memory_bytes", "idle_office_cpu_us", "idle_office_memory_bytes"),
+    *("one_cpu_us", "all_cpu_us", "release_cpu_us", "release_ms", "release_needed_ms"),
+)
+"""The figures that carry over to branches with their own processors."""
 MEMORY = {
     "agent_bytes": "The server agent",
     "worker_bytes": "Each worker process",

@@ -66,8 +66,8 @@ def test_every_block_is_rendered_and_each_ratio_comes_from_one_run(tmp_path):
     pages = [pathlib.Path(shutil.copy(ROOT / name, tmp_path)) for name in ("README.md", "docs/bench.md")]
     assert headline.update(tmp_path, pages) == []
     readme, manual = (page.read_text() for page in pages)
-    assert "| A change everywhere: time | 4.0 s | 50.0 s | 0.08 |" in readme
-    assert "| A change everywhere: CPU time of all machines | 6.0 s | - | - |" in manual
+    assert "| A change everywhere: time | 4.0 s | 50.0 s | 0.08 |" in manual
+    assert "| A change everywhere: CPU time of all machines | 6.0 s | - | - |" in readme
     assert "| The product's agents, mutual TLS | 58 ms | 2.9 |" in manual
     assert "| Minimal agents, no TLS | 44 ms | 1.1 |" in manual
     assert "777 ms" in manual
