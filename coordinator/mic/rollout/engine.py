@@ -372,9 +372,7 @@ async def revert(txn: transaction.Transaction, record: Record, reason: str, outc
         revision = transaction.Revision(document, change_plan.difference, reason)
         undone = record.own_revision
         await activate_alone(txn, revision, policy, undone=_separate_entry(ctx, record))
-        if unconfirmed is None and (
-            waiting := await withdrawn.by(ctx, undone, change_plan.difference.affected_servers)
-        ):
+        if waiting := await withdrawn.by(ctx, undone, change_plan.difference.affected_servers):
             txn.set_window(conditions.with_changes(txn.state, withdrawn.restored(ctx, txn.state, waiting)))
         issued -= 1
     txn.announce(record, State.ABORTED, reason)

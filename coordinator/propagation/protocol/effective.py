@@ -57,6 +57,10 @@ class Kept(msgspec.Struct, frozen=True, array_like=True):
     """The signed target and revision record that the server's worker processes are currently using."""
     runs: objects.Pointer | None
     """The revision that the server runs, if it is not the active revision of the target in `signed`."""
+    roles_from: int = 0
+    """The revision whose roles the server still runs, if it has since taken only revisions that change none of them and
+    that may be taken back. Otherwise, it is 0.
+    """
 
 
 def running(

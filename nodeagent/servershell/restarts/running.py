@@ -53,6 +53,8 @@ class Running:
         self.opened: tuple[int, int] | None = None
         """The generation and the revision for which a local user has overridden the maintenance window."""
         self._kept: effective.Kept | None = None
+        self._roles_from = 0
+        """See `Kept.roles_from`."""
         self._is_lost = False
         self.is_looking_up = False
         """Whether the server waits for `adopt`."""
@@ -114,6 +116,7 @@ class Running:
         if body is not None and kept.under >= accepted.target.content.serial:
             self._intake.shelf.add(content.digest, body)
             self.content, self._kept, self._intake.in_use = content, kept, content.digest
+            self._roles_from = kept.roles_from
 
     def note_start(self) -> None:
         """Note that the server agent has restored all it can. Without a record of the running revision, the server
@@ -145,10 +148,8 @@ class Running:
         is_kept = self._kept is not None and self._kept.under >= newest.serial
         if not (_may_wait(newest) or self._has_data or is_kept):
             return None
-        before, self._kept = (
-            self._kept,
-            effective.Kept(newest.serial, (content.record.raw, content.target.raw), content.runs),
-        )
+        before, signed = self._kept, (content.record.raw, content.target.raw)
+        self._kept = effective.Kept(newest.serial, signed, content.runs, self._roles_from)
         return None if self._kept == before else self._kept
 
     def choose(self, own: objects.Admission | None, now: float) -> bool:
@@ -184,6 +185,7 @@ class Running:
             and not self.deferral.renews_permit(now)
         ):
             self.deferral.follow(None, now)
+            self._roles_from = self._origin_of_roles(own, wanted)
             self.content = wanted
         else:
             self.content = msgspec.structs.replace(
@@ -194,6 +196,21 @@ class Running:
         if self.deferral.schedule is None:
             self._whole = None
         return timer_starts
+
+    def _origin_of_roles(self, own: objects.Admission | None, wanted: mirror.Content) -> int:
+        """Return `Kept.roles_from` for the time after the switch to `wanted`."""
+        runs, target = self.content.version, None if wanted.target is None else wanted.target.content
+        if own is None or target is None or runs.generation != target.generation:
+            return 0
+        if target.unconfirmed is None and wanted.runs is None:
+            return 0
+        if wanted.version == runs:
+            return self._roles_from
+        old_body, new_body = map(self._intake.shelf.get, (self.content.digest, wanted.digest))
+        if target.window is None or old_body is None or new_body is None:
+            return 0
+        old, new = (site_reader.read(body, own.name, own.site) for body in (old_body, new_body))
+        return 0 if planning.affects(old, new, own.name) else self._roles_from or runs.revision
 
     def _must_look_up(self, own: objects.Admission | None, wanted: mirror.Content) -> bool:
         is_placed = own is not None and own.state is objects.AdmissionState.PLACED
@@ -328,6 +345,12 @@ class Running:
         wanted: names.Version,
     ) -> objects.Conditions | None:
         runs, unconfirmed = self.content.version, target.unconfirmed
+        if self._roles_from and wanted < runs and target.window is not None:
+            # The revision that is taken back may have withdrawn a change for which the server was waiting.
+            servers = site_reader.server_names(active_body)
+            owed = restarts.conditions(target.window, servers, server, self._roles_from, wanted.revision)
+            if owed is not None:
+                return owed
         if unconfirmed is not None and self.trial.expired and wanted < runs:
             return None if self.trial.restarted else restarts.overdue(unconfirmed)
         if target.window is None:
