@@ -9,8 +9,9 @@ from collections.abc import Collection, Iterable, Mapping
 import msgspec
 
 from coordinator import names
-from coordinator.config import expansion, secret_references, shared_secrets
+from coordinator.config import artifact_references, expansion, secret_references, shared_secrets
 from coordinator.config.changes import diff
+from coordinator.mic.artifacts import usage
 from coordinator.mic.request import context
 from coordinator.mic.restarts import pending
 from coordinator.propagation.protocol import objects, restarts
@@ -41,6 +42,37 @@ def sharing(
     )
     servers = ({role.server for role in roles if role.server} for roles in bound)
     return {server for group in servers if len(group) > 1 for server in group}
+
+
+def awaiting_downloads(ctx: context.RequestContext, difference: diff.Difference) -> set[names.ServerName]:
+    """Return the servers that share a rotated secret at a site where one of them has to download something first. They
+    must wait for each other even if the change has no other conditions.
+    """
+    if not (servers := sharing(ctx, difference, has_stages=False)):
+        return set()
+    view, roles, fetching = ctx.master.convergence, ctx.state.expanded.roles, set[names.ServerName | None]()
+    for change in difference.roles:
+        if (role := change.placed) is not None:
+            before = roles.get(change.role)
+            stored = () if before is None else artifact_references.of(before.type, before.params)
+            if set(artifact_references.of(role.type, role.params)).difference(stored):
+                fetching.add(role.server)
+    entries = {server: entry for server, entry in view.asked.items() if entry.name in servers}
+    sites = {
+        entry.site
+        for server, entry in entries.items()
+        if entry.name in fetching or _may_be_downloading(ctx, server)
+    }
+    return {entry.name for entry in entries.values() if entry.site in sites}
+
+
+def _may_be_downloading(ctx: context.RequestContext, server: names.ServerId) -> bool:
+    """Return whether a server reports a download, or uses artifacts and has not reported on the active revision."""
+    view = ctx.master.convergence
+    if usage.is_downloading(view.facts[server]):
+        return True
+    is_unknown = not view.facts[server].links or pending.runs(ctx, server) < ctx.state.version.revision
+    return is_unknown and bool(artifact_references.on_server(ctx.state.expanded, view.asked[server].name))
 
 
 def _waiting(ctx: context.RequestContext, changes: Iterable[pending.Owed]) -> list[set[names.ServerName]]:

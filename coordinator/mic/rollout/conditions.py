@@ -122,7 +122,16 @@ def _entries(
     policy, kind = change.policy, kind_of(change.policy)
     postponing = () if policy.forced else postponing_servers(ctx, change.difference)
     relocating = _relocating_data(ctx, change.difference)
-    if not (policy.window or policy.keep or policy.skip_frozen or postponing or relocating or earlier):
+    downloading = rotations.awaiting_downloads(ctx, change.difference)
+    if not (
+        policy.window
+        or policy.keep
+        or policy.skip_frozen
+        or postponing
+        or relocating
+        or downloading
+        or earlier
+    ):
         return ()
     servers = _affected(ctx, change)
     sharing = rotations.sharing(ctx, change.difference, has_stages=bool(policy.stages))
@@ -150,6 +159,7 @@ def _entries(
             periods[entry.site]
             or keep
             or entry.site in frozen
+            or (entry.name in downloading and entry.name not in simultaneous)
             or (entry.name in postponing and entry.name not in simultaneous)
             or (entry.name in overriding and kind != restarts.PLANNED)
         ):
