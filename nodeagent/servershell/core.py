@@ -29,7 +29,7 @@ from coordinator.propagation.transfer import encoding
 from coordinator.support import group_states
 from nodeagent.servershell import acks, events, placement, routing
 from nodeagent.servershell.monitoring import status
-from nodeagent.servershell.restarts import running, scheduler
+from nodeagent.servershell.restarts import joining, running, scheduler
 from nodeagent.servershell.upgrades import upgrade
 from nodeagent.servershell.workers import node, node_set, worker_excerpts
 
@@ -470,8 +470,8 @@ class Shell:
                 return self._route_outputs(self._scheduler.peers_answered(event, now), now)
             case events.PartnersAsked():
                 return self._route_outputs(self._scheduler.partners_answered(event, now), now)
-            case events.SiteLookedUp(revision):
-                self.running.adopt(revision)
+            case events.SiteLookedUp(revision, has_timed_out):
+                self.running.adopt(revision, is_guess=has_timed_out)
                 return self._changed(now)
             case events.Upgrading():
                 return []  # only the ack changes
@@ -614,6 +614,8 @@ class Shell:
         )
         remark = acks.remark(self.intake.distrust, self._papers, stale=since is not None)
         code, detail = (verdict.code, verdict.detail) if verdict.code else remark
+        if not code and self.running.is_guess and verdict.outcome is messages.Outcome.OK:
+            code, detail = messages.SITE_REVISION_UNKNOWN, joining.describe_guess(content.version.revision)
         own_code = code
         if revert_reason := self.running.reverted:
             if code in {messages.ARTIFACT_PENDING, role_contract.SECRET_MISSING}:

@@ -137,6 +137,7 @@ class SiteLookedUp(msgspec.Struct, frozen=True):
     """The revision that the server's site still runs, or None if the server starts the wanted revision."""
 
     revision: revision_package.Unpacked | None
+    has_timed_out: bool = False
 
 
 class WallClock(msgspec.Struct, frozen=True):

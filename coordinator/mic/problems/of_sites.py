@@ -208,6 +208,8 @@ class Survey:
             return severity, f"{name} cannot run its revision", ack.detail or ack.code or str(ack.outcome)
         if facts.sync in {convergence.Sync.STALE, convergence.Sync.REVERTED}:
             return problems.WARNING, f"{name} does not run the active revision", observed.reason(server)
+        if code == messages.SITE_REVISION_UNKNOWN:
+            return problems.WARNING, f"{name} may have started a release before its site", ack.detail
         if cause := self._remarks(server, of_copies=False) or (ack.detail if code in _OF_SERVERS else ""):
             return problems.WARNING, f"{name} needs attention", cause
         if (

@@ -61,6 +61,8 @@ class Kept(msgspec.Struct, frozen=True, array_like=True):
     """The revision whose roles the server still runs, if it has since taken only revisions that change none of them and
     that may be taken back. Otherwise, it is 0.
     """
+    is_guess: bool = False
+    """Whether the server has started this revision without knowing which revision its site runs."""
 
 
 def running(

@@ -79,6 +79,8 @@ REVERTED = "reverted"
 """The ack code of a server that reverted to the previous revision because the active one was not confirmed in
 time.
 """
+SITE_REVISION_UNKNOWN = "site_revision_unknown"
+"""The ack code of a server that has started the wanted revision because nobody told it which revision its site runs."""
 EXPIRED = "certificate_expired"
 """The ack code of a server whose certificate has expired and has not been renewed yet."""
 ARTIFACT_PENDING = "artifact_pending"

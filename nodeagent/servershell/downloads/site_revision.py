@@ -1,7 +1,8 @@
 """Fetches the revision that the site still runs for a server that has no record of its own (see `restarts.joining`).
 
 The server takes the newest revision on which a peer is waiting, or that the coordinator last saw on this server. If a
-peer has already started the wanted revision, or if nobody responds, the server starts the wanted revision.
+peer has already started the wanted revision, or if nobody responds, the server starts the wanted revision. In the
+latter case, its ack carries a warning.
 """
 
 from collections.abc import Awaitable, Callable, Mapping
@@ -52,24 +53,24 @@ class SiteRevision:
         while True:
             self._wake = anyio.Event()
             if self._machine.running.is_looking_up:
-                self._feed(events.SiteLookedUp(await self._stored(await self._look_up())))
+                self._feed(await self._look_up())
             else:
                 await self._wake.wait()
 
-    async def _look_up(self) -> revision_package.Unpacked | None:
+    async def _look_up(self) -> events.SiteLookedUp:
         until = self._env.clock.monotonic() + PATIENCE_S
         while self._machine.running.is_looking_up and (own := self._machine.admission) is not None:
             try:
-                return await self._attempt(own)
+                return events.SiteLookedUp(await self._stored(await self._attempt(own)))
             except errors.UnreachableError as problem:
                 if self._env.clock.monotonic() >= until:
                     _LOG.warning(
                         "starting the wanted revision, which may be newer than the site's",
                         reason=problem.message,
                     )
-                    break
+                    return events.SiteLookedUp(None, has_timed_out=True)
             await anyio.sleep(RETRY_S)
-        return None
+        return events.SiteLookedUp(None)
 
     async def _attempt(self, own: objects.Admission) -> revision_package.Unpacked | None:
         """Return the revision of the site, or None if the server starts the wanted one. Raises `UnreachableError` if

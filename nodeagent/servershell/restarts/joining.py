@@ -47,3 +47,11 @@ def has_switched(
     wanted revision. A server whose roles are the same in both documents proves nothing.
     """
     return any(planning.affects(earlier, wanted, server) for server in finished)
+
+
+def describe_guess(revision: int) -> str:
+    """Return the warning of a server that has started a revision without a response from its site."""
+    return (
+        f"it started revision {revision} regardless of windows and freezes, because neither its site nor the coordinator "
+        "said which revision the site runs; check its programs (this warning ends with its next revision)"
+    )

@@ -55,6 +55,8 @@ class Running:
         self._kept: effective.Kept | None = None
         self._roles_from = 0
         """See `Kept.roles_from`."""
+        self.is_guess = False
+        """See `Kept.is_guess`."""
         self._is_lost = False
         self.is_looking_up = False
         """Whether the server waits for `adopt`."""
@@ -116,7 +118,7 @@ class Running:
         if body is not None and kept.under >= accepted.target.content.serial:
             self._intake.shelf.add(content.digest, body)
             self.content, self._kept, self._intake.in_use = content, kept, content.digest
-            self._roles_from = kept.roles_from
+            self._roles_from, self.is_guess = kept.roles_from, kept.is_guess
 
     def note_start(self) -> None:
         """Note that the server agent has restored all it can. Without a record of the running revision, the server
@@ -124,8 +126,11 @@ class Running:
         """
         self._is_lost = self._kept is None
 
-    def adopt(self, site: revision_package.Unpacked | None) -> None:
-        """End the lookup with the revision that the site runs, or with None to start the wanted revision."""
+    def adopt(self, site: revision_package.Unpacked | None, *, is_guess: bool = False) -> None:
+        """End the lookup with the revision that the site runs, or with None to start the wanted revision. `is_guess`
+        means that nobody has responded.
+        """
+        self.is_guess = is_guess
         self._is_lost = self.is_looking_up = False
         if site is not None:
             self._intake.shelf.add(site.content.digest, site.body)
@@ -149,7 +154,7 @@ class Running:
         if not (_may_wait(newest) or self._has_data or is_kept):
             return None
         before, signed = self._kept, (content.record.raw, content.target.raw)
-        self._kept = effective.Kept(newest.serial, signed, content.runs, self._roles_from)
+        self._kept = effective.Kept(newest.serial, signed, content.runs, self._roles_from, self.is_guess)
         return None if self._kept == before else self._kept
 
     def choose(self, own: objects.Admission | None, now: float) -> bool:
@@ -186,6 +191,7 @@ class Running:
         ):
             self.deferral.follow(None, now)
             self._roles_from = self._origin_of_roles(own, wanted)
+            self.is_guess = self.is_guess and (current.target is None or current.version == wanted.version)
             self.content = wanted
         else:
             self.content = msgspec.structs.replace(

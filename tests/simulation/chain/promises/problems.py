@@ -151,6 +151,12 @@ def _is_remembered(records, problem, now):
     return is_recent and records.excuse("P4: slower crashes are forgotten after ten minutes")
 
 
+def _is_ahead(records, problem):
+    is_warned = problem["summary"].endswith("may have started a release before its site")
+    has_lost_files = records.disturbed(0, server=problem["server"], only={"ledger", "wipe"})
+    return is_warned and has_lost_files and records.excuse("P2: until the server's next revision")
+
+
 def left_over(records, status, now):
     """Return the problems that remain although the faults are over and every server has converged. The state of a job
     or of a group has a check of its own, and the chain's operator does not always make backups.
@@ -162,4 +168,5 @@ def left_over(records, status, now):
         if problem["id"] not in {*explained, "backup"}
         and not (problem["kind"] == "job" and problem["role"] in status["failed_jobs"])
         and not _is_remembered(records, problem, now)
+        and not _is_ahead(records, problem)
     ]
