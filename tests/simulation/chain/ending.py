@@ -79,7 +79,8 @@ def _end_rollout(world):
 
 def _await_convergence(world):
     """Once its window has opened, every server runs the active revision without a further command."""
-    if world.records.broken_versions or world.records.disturbed(0, only={"upgrade"}):
+    is_broken = world.records.broken_versions or any(map(_has_jammed_driver_again, world.records.runs))
+    if is_broken or world.records.disturbed(0, only={"upgrade"}):
         return  # a failed replica rightly holds the others back
     until, opened = KERNEL.now + SETTLE_S, set()
     while found := _unexplained(_explained(world) - {"held"}, rows := looking.servers(world)):
@@ -93,6 +94,11 @@ def _await_convergence(world):
                 until = KERNEL.now + TURNS_S
                 break
         world.wait(4 * PAUSE_S if opened else PAUSE_S)
+
+
+def _has_jammed_driver_again(run):
+    """Return whether a change has taken a repaired printer back to the driver with which it fails."""
+    return run.is_jammed and run.previous and run.settings["driver"] < run.previous.settings["driver"]
 
 
 def _is_rolling_out(world):
