@@ -9,6 +9,7 @@ import msgspec
 from coordinator import features, names
 from coordinator.config import (
     core_params,
+    expansion,
     maintenance_windows,
     model,
     references,
@@ -189,10 +190,29 @@ def _relocating_data(ctx: context.RequestContext, difference: diff.Difference) -
 def _with_changed_coordinator(
     ctx: context.RequestContext, difference: diff.Difference
 ) -> set[names.ServerName]:
-    """Return the servers that take no turns, because all coordinators must run the same revision."""
+    """Return the servers that take no turns, because their coordinator changes. A server on which a program restarts too
+    takes its turn, unless a coordinator gets another endpoint, which all coordinators must learn together.
+    """
     roles = ctx.state.expanded.roles
-    changes = (one for one in difference.roles if (one.placed or roles[one.role]).type == core_params.MIC)
-    return changed_servers(diff.Difference(roles=tuple(changes)))
+    changes = [one for one in difference.roles if (one.placed or roles[one.role]).type == core_params.MIC]
+    servers = changed_servers(diff.Difference(roles=tuple(changes)))
+    if not servers or not all(_keeps_endpoint(roles.get(one.role), one.placed) for one in changes):
+        return servers
+    return servers - {
+        one.old.server
+        for one in difference.roles
+        if one.old and one.action is diff.Action.RESTART and roles[one.role].type not in model.CORE_TYPES
+    }
+
+
+def _keeps_endpoint(old: expansion.PlacedRole | None, new: expansion.PlacedRole | None) -> bool:
+    if old is None or new is None:
+        return False
+    return (old.server, old.address, old.params.get("port")) == (
+        new.server,
+        new.address,
+        new.params.get("port"),
+    )
 
 
 def _following_moves(

@@ -110,3 +110,26 @@ def await_rotation(world):
 
     if not world.wait_for(ROTATION_S, has_finished_or_is_held, pause_s=8.0):
         raise BrokenPromiseError("P7", f"the rotation does not finish: {_unfinished_rotation(world)}")
+
+
+@registry.action(weight=0)
+def open_shops_at_head_office(world):
+    def edit(wanted):
+        for server in wanted["structure"]["hq"]:
+            document.place(wanted, f"shop-{server}", server, {"like": "shop"})
+
+    world.apply(edit, "--now", must=True)
+
+
+@registry.action(weight=0, options=registry.options)
+def release_with_coordinators(world, options):
+    """One change restarts the shops and all coordinators."""
+    number = world.number
+
+    def edit(wanted):
+        wanted["variables"].update(version=str(number))
+        for role in wanted["roles"].values():
+            if role.get("type") == "mic":
+                role["params"] = {"etcd_certificates": False}
+
+    world.apply(edit, options, must=True)
