@@ -87,8 +87,7 @@ async def server(tmp_path):
     scripted.client = aio.Client(tiercast.Client(**scripted.settings))
     yield scripted
     scripted.client.close()
-    for transport in scripted.transports:
-        transport.abort()
+    await until(lambda: not runner.server.connections)
     await runner.cleanup()
 
 
