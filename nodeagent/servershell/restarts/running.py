@@ -21,7 +21,7 @@ from collections.abc import Callable
 import msgspec
 
 from coordinator import errors, names
-from coordinator.config import expansion, model, secret_references
+from coordinator.config import expansion, model, release_labels, secret_references
 from coordinator.propagation import mirror, needs, revision_package, site_reader
 from coordinator.propagation.child import intake, prepared_body
 from coordinator.propagation.protocol import effective, messages, objects, restarts
@@ -53,6 +53,7 @@ class Running:
         self.opened: tuple[int, int] | None = None
         """The generation and the revision for which a local user has overridden the maintenance window."""
         self._kept: effective.Kept | None = None
+        self._is_upgrade_staged = False
         self._roles_from = 0
         """See `Kept.roles_from`."""
         self.is_guess = False
@@ -292,10 +293,14 @@ class Running:
 
     def _awaits_document(self, own: objects.Admission | None) -> bool:
         """Return whether this server is a canary whose rollout has got a new revision that has not arrived yet. The
-        server must not return to the active revision in the meantime.
+        server must not start the active revision in the meantime, even if it is still waiting to start the staged one.
         """
         target = self._intake.content.target
-        if own is None or target is None or self.content.runs is None or self.refused or self.trial.expired:
+        if own is None or target is None or self.content.target is None or self.refused or self.trial.expired:
+            return False
+        # An urgent change takes a waiting release along, but never an upgrade of Tiercast.
+        is_current = self.content.digest == target.content.active.digest
+        if self.content.runs is None and (is_current or self._is_upgrade_staged):
             return False
         prepared = target.content.prepared
         is_early = effective.is_early(target.content, self._server, own.site)
@@ -315,6 +320,10 @@ class Running:
         old, active, new = (
             site_reader.read(body, own.name, own.site) for body in (old_body, active_body, new_body)
         )
+        if wanted.runs is not None:
+            self._is_upgrade_staged = release_labels.current(active.document) != release_labels.current(
+                new.document
+            )
         if not planning.affects(old, new, own.name):
             return None
         owed = self._conditions(target, own.name, active_body, wanted.version)
