@@ -4,6 +4,7 @@ A key name that starts with `/` is absolute. Any other key name is relative to `
 byte. A newline is added after a value only on a terminal or between several values.
 """
 
+import itertools
 import pathlib
 from collections.abc import Iterator
 from typing import Any
@@ -90,11 +91,12 @@ def get(  # noqa: PLR0913 one for each option
     else:
         kv_published.reject_revision(rev)
         pages = iter([kv_published.page(socket, key, limit, prefix=prefix, keys_only=keys_only)])
+    first = next(pages)  # its response tells the console the system's compatibility mode
     reporters: dict[str, apitypes_kv.Reporter] = {}
     sizes: list[int] = []
 
     def noted() -> kv_listing.Pages:
-        for page, body in pages:
+        for page, body in itertools.chain([first], pages):
             reporters.update((one.server, one) for one in page.reporters or ())
             sizes.append(len(page.items))
             yield page, body
