@@ -29,7 +29,7 @@ from tests.released import (
     upgrade_notes,
 )
 
-GROWING = ("findings", "errors")
+GROWING = ("findings", "errors", "notes")
 """Lists that may get further entries, such as new warnings."""
 
 

@@ -28,6 +28,7 @@ VOLATILE = frozenset(
     index digest base_digest id rollout request_id traceparent trace issued started begun until since_s age_s elapsed_s
     converged_after_ms size_bytes program reason detail hint text plan_text message changed title waiting_for programs warnings
     now os kernel uptime_s cpus load memory_bytes memory_available_bytes disks received clock_offset_s clock_error_s
+    since certificate_until
     """.split()  # noqa: SIM905 as above
 )
 """These fields hold times, random values, measurements of the machine, the version of the program or prose."""
