@@ -65,7 +65,9 @@ def test_one_crash_makes_one_message_and_its_end_one_more(webhook):
         (world.root / "url").write_text(f"http://127.0.0.1:{webhook.server_port}/T0KEN\n")
         assert world.run("secret", "put", "hook", "--from-file", str(world.root / "url")).code == 0
         assert world.run("notify", "test", "ops").code == 0
-        assert webhook.messages.pop()["commonLabels"]["kind"] == "test"
+        tests = [(one["status"], one["commonLabels"]["kind"]) for one in webhook.messages]
+        assert tests == [("firing", "test"), ("resolved", "test")]
+        webhook.messages.clear()
 
         assert world.run("apply", document(world, "two"), "--yes", "--wait", "none").code == 0
         towns.until(

@@ -11,7 +11,7 @@ from coordinator import role
 from coordinator.config import standby, topology
 from coordinator.mic.backup import memberships
 from coordinator.mic.request import rollout
-from coordinator.mic.restarts import pending
+from coordinator.mic.restarts import pending, rotations
 from coordinator.mic.rollout import decide, policy, situation, strategy, submit
 from coordinator.propagation import expected, needs, role_states
 from coordinator.propagation.child import freshness, intake
@@ -21,7 +21,7 @@ from coordinator.propagation.protocol import objects, restarts
 from coordinator.runtime import server_state
 from coordinator.runtime.store import recovery
 from coordinator.support import group_states
-from nodeagent.basedrole import follower, role_state
+from nodeagent.basedrole import fallback, follower, role_state
 from nodeagent.roles import process_params
 from nodeagent.roles.jobs import job_role
 from nodeagent.servershell.downloads import secret_needs
@@ -127,6 +127,8 @@ def unsynced_standby_counts_as_protection():
     "wait seconds=35"
 )
 def rotation_of_the_group_password_stalls():
+    """The instances of a group enter a stage together, which would hide the bug."""
+    replace(rotations, "sharing", returning(frozenset()))
     replace(placements, "awaits_secret", returning(False))
 
 
@@ -188,7 +190,8 @@ def slow_download_outlasts_the_window():
 
 
 @bug(
-    "branch name=b1; release options='--window 22:00-05:00'; wait seconds=5; cut_power server=b1a; wait seconds=10"
+    "branch name=b1; release options='--window 22:00-05:00'; wait seconds=5; cut_line site=b1; cut_power server=b1a;"
+    "wait seconds=50"
 )
 def agent_forgets_its_revision():
     replace(running.Running, "restore", returning(None))
@@ -264,6 +267,8 @@ def frozen_site_restarts():
     "cut_line site=b1; cut_power server=b1a; wait seconds=30; expect_shops site=b1 versions=0"
 )
 def fallback_loses_its_secret():
+    """A fallback tries the new secret first, which would hide the loss of the old one."""
+    replace(fallback, "with_secrets", lambda earlier, _wanted: earlier)
     decide_needs = secret_needs.Needs.decide
     replace(
         secret_needs.Needs,
