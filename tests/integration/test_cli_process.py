@@ -19,7 +19,7 @@ import pytest
 from aiohttp import web
 
 from coordinator import errors, names
-from coordinator.api.http import server
+from coordinator.api.http import connections, server
 from coordinator.apitypes import base
 from coordinator.client import api_client, https
 from coordinator.host import clock, contexts, metrics
@@ -176,6 +176,16 @@ async def test_who_restarts_is_waited_for_and_asked_once(tmp_path: pathlib.Path,
             for runner in runners:
                 await runner.cleanup()
     assert (len(clock.slept), len(asked.mic.calls)) == (3, 1)
+
+
+async def test_a_server_that_stops_closes_a_connection_that_its_client_has_kept(tmp_path):
+    asked, clock = System(tmp_path), terminal.Clock()
+    runner = await asked.start()
+    caller = asked.asked_by(clock, clock.sleep)
+    await anyio.to_thread.run_sync(caller.call, api_client.Ask(path=f"{api_client.CFG}/status"))
+    (guest,) = runner.app[connections.GUESTS]._all.values()
+    await runner.cleanup()
+    assert guest.lost.is_set()
 
 
 async def test_patience_with_nobody_ends_and_says_so(tmp_path: pathlib.Path) -> None:

@@ -68,6 +68,11 @@ class Guest(asyncio.Protocol):
         else:
             connection_limit.hang_up(self._connected)
 
+    def stop_reading(self) -> None:
+        """End a closing connection once its data is sent, without waiting for the client to confirm the end of TLS."""
+        with contextlib.suppress(OSError):
+            self._connected.shutdown(socket.SHUT_RD)
+
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = typing.cast("asyncio.Transport", transport)
         self.inner.connection_made(transport)
@@ -144,6 +149,18 @@ class Guests:
         finally:
             if guest.inner in self._all:
                 guest.ticket = self._idle.enter(guest.source, functools.partial(self._evict, guest))
+
+    async def finish_closing(self, _app: web.Application) -> None:
+        """Wait until the connections of a stopped server are closed. A client does not read from a connection that it
+        keeps for later requests.
+        """
+        closing = [guest for guest in self._all.values() if guest.connected]
+        for guest in closing:
+            guest.stop_reading()
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(SHUTDOWN_S):
+                for guest in closing:
+                    await guest.lost.wait()
 
     def begun(self, protocol: web.RequestHandler) -> None:
         """Record that the connection has sent a request."""

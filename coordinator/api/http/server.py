@@ -88,6 +88,7 @@ def application(  # noqa: PLR0913 what the process gives the HTTP side, each by 
     front = _Front(forwarder, random, request_log.Observed(meters), guests)
     app = web.Application(middlewares=[front.guard], client_max_size=limits.HTTP_BODY_BYTES)
     app[connections.GUESTS] = guests
+    app.on_cleanup.append(guests.finish_closing)
     app.on_response_prepare.append(_add_security_headers)
     for route in routes.ROUTES:
         if not admin and route.path.startswith(routes.ADMIN) and not route.path.startswith(routes.KV):
