@@ -102,7 +102,7 @@ def _announces_revert(request):
 
 def _may_revert(records, request):
     """Return whether a forecast has announced a revert, and the condition of that revert may have been met."""
-    needs_confirmation = any("confirmed" in note["message"] for note in request.forecast["notes"])
+    needs_confirmation = any("you confirm" in note["message"] for note in request.forecast["notes"])
     restarted = {program["role"] for program in _programs(request)}
     is_jammed = any(run.is_jammed and run.role in restarted for run in records.runs)
     return _announces_revert(request) and bool(
