@@ -109,6 +109,7 @@ IN_DOCUMENTS: Final = (
     *keys(4, "Rollout.by", "Rollout.keep_per", "Rollout.window", "Rollout.auto_revert"),
     *parameters(5, "process", "restart_when", readers=_SERVED),
     *parameters(5, "job", "restart_when"),
+    *keys(7, "Document.applications", "Application.templates", "Application.rollout", "Application.window"),
 
     # Secrets and artifacts
     *parameters(4, "process", "secrets", readers=_SERVED | Reader.RELAY),

@@ -167,6 +167,23 @@ class OldWorker(msgspec.Struct, frozen=True, array_like=True, gc=False):
     program: str = ""
 
 
+class ApplicationAck(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The part of a server's ack that describes some of its applications. The fields are those of `AckState`."""
+
+    applications: tuple[str, ...]
+    """The names of the applications, or an empty tuple for all that no other part names, including `default`."""
+    version: names.Version
+    digest: names.Digest
+    level: Level
+    outcome: Outcome
+    code: str = ""
+    detail: str = ""
+    roles: tuple[RoleAck, ...] = ()
+    awaited_revision: int = 0
+    wait_reason: str = ""
+    masked_code: str | None = None
+
+
 class AckState(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The content of a server's acknowledgement (ack): the server's complete state for one revision. An ack
     describes a state, not an event, so it replaces every ack with a lower `epoch`.
@@ -210,6 +227,10 @@ class AckState(msgspec.Struct, frozen=True, array_like=True, gc=False):
     masked_code: str | None = None
     """The code that a waiting server would report if `code` did not name the wait. Agents and relays before protocol 7
     omit the field, so read it with `own_code`.
+    """
+    applications: tuple[ApplicationAck, ...] = ()
+    """The state of each application, unless all are in the same state. The other fields then summarise these parts;
+    see `by_application`.
     """
 
 

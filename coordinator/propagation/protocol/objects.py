@@ -8,11 +8,11 @@ the same serial number, they are in conflict.
 """
 
 import enum
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 
 import msgspec
 
-from coordinator import names
+from coordinator import limits, names
 
 
 class Kind(enum.StrEnum):
@@ -97,6 +97,15 @@ class Hold(msgspec.Struct, frozen=True, array_like=True):
         """Return whether a rollout that is paused or has stopped holds this server back."""
         return (self.everyone or server in self.servers) and not self.for_replicas
 
+    def joined(self, halt: "Hold") -> "Hold":
+        """Return a hold that also holds the servers of `halt`."""
+        if halt == Hold():
+            return self
+        servers = sorted({*self.servers, *halt.servers})
+        if self.everyone or halt.everyone or len(servers) > limits.EARLY_SERVERS:
+            return Hold(everyone=True)
+        return Hold(servers=tuple(servers))
+
 
 class Conditions(msgspec.Struct, frozen=True, array_like=True):
     """The conditions under which a server may restart its roles for a change. `restarts` interprets them."""
@@ -129,6 +138,8 @@ class Pending(msgspec.Struct, frozen=True, array_like=True):
     """The servers that owe the change, as a compressed bitmap over the sorted servers of the active document."""
     others: tuple[names.ServerName, ...] = ()
     """The servers that owe the change and that the active document does not list."""
+    application: str = ""
+    """The application whose roles wait for the change, or an empty string for all roles."""
 
 
 class Freeze(msgspec.Struct, frozen=True, array_like=True):
@@ -173,6 +184,17 @@ class Window(msgspec.Struct, frozen=True, array_like=True):
     """
 
 
+class Application(msgspec.Struct, frozen=True, array_like=True):
+    """The part of a target that concerns one application. `by_application.target_of` interprets it."""
+
+    name: str
+    early: Early | None = None
+    window: Window | None = None
+    """The application's settings, without its pending changes. Those are listed in `Target.window`."""
+    joint_hold: Hold = Hold()
+    """The servers that a joint release of several applications holds back."""
+
+
 class Target(msgspec.Struct, frozen=True, array_like=True):
     """The object that says which revision is active and which revision is prepared. The active coordinator signs
     it.
@@ -206,6 +228,10 @@ class Target(msgspec.Struct, frozen=True, array_like=True):
     freezes: tuple[Freeze, ...] | None = None
     """All freezes, so that a recovery finds those that its backup lacks. The value is None if no coordinator of release
     0.5.0 or later has recorded them. Servers follow `Window.frozen` instead.
+    """
+    applications: tuple[Application, ...] = ()
+    """All applications, including `default`, if the document declares any. Servers then ignore `early`, and all fields
+    of `window` except `pending`, which describe a joint release for the coordinator.
     """
 
     @property
@@ -313,6 +339,8 @@ class Admission(msgspec.Struct, frozen=True, array_like=True):
     """
     last_ran: names.Version | None = None
     """The revision that a revoked server last reported as running. The machine that replaces the server starts it."""
+    applications_ran: Mapping[str, names.Version] = {}
+    """The applications that ran another revision than `last_ran`."""
 
     def names_key(self, digest: str) -> bool:
         """Return whether the public key with this digest may authenticate as this server. If the membership record

@@ -100,13 +100,14 @@ def states(shared: messages.AckState, own: bytes) -> list[messages.AckState]:
         awaited,
         reason,
         masked,
+        applications,
     ) = msgspec.structs.astuple(shared)
     target, trust = holds.target, holds.trust
     return [
         state(
             version, digest, level, outcome, epoch(boot, seq), code, detail, roles,
             numbers(target, trust, serial(generation, admission)), issuer, program, speaks, workers, platform,
-            awaited, reason, masked,
+            awaited, reason, masked, applications,
         )
         for boot, seq, generation, admission in OWN.iter_unpack(own)
     ]  # fmt: skip
