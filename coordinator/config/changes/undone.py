@@ -7,11 +7,13 @@ A path is reported only if both of these conditions hold:
 - The new document has an older value. That value may be from just before the change, or from a still older revision
   (see `holding`).
 
-The functions are pure and work on the canonical encoding of documents.
+The compiler moves a value between a template and its roles, depending on how many roles share the value. Roles are
+therefore compared with the values that they inherit. The functions are pure and work on the canonical encoding of
+documents.
 """
 
 import functools
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 import msgspec
@@ -105,6 +107,52 @@ def holding(older: bytes, active: bytes, target: bytes, wanted: Iterable[Place])
     return frozenset(paths)
 
 
+def confirmed(
+    found: Sequence[Place], bodies: tuple[bytes, bytes, bytes, bytes], renamed_roles: Collection[str]
+) -> tuple[Place, ...]:
+    """Return those of the undone paths that are not a side effect of a removal, of a rename or of the compiler.
+
+    `bodies` holds the same four documents as for `places`, but they must be whole. `renamed_roles` holds the names
+    that roles have in the active document and lose in the new one.
+    """
+    before, after, active, target = map(_Values, bodies)
+    added = ((name, key) for name in _LARGE for key in after.entries(name) if key not in before.entries(name))
+    # An outdated copy has none of the entries that the earlier change has added.
+    knows_change = any(
+        key in target.entries(name) or (name == "roles" and key in renamed_roles) for name, key in added
+    )
+
+    def is_undone(place: Place) -> bool:
+        if place[0] == "templates" and len(place) > 2:
+            return _reaches_a_role(place, active, target)
+        if place[0] in _LARGE and len(place) > 1 and place[1] not in target.entries(place[0]):
+            return not (knows_change or place[1] in before.entries(place[0]))
+        return not (knows_change and place[0] == "structure")
+
+    return tuple(filter(is_undone, found))
+
+
+def _reaches_a_role(place: Place, active: "_Values", target: "_Values") -> bool:
+    """Return whether a role inherits a template's value in both documents, or else whether the template is unused."""
+    is_used = False
+    for role in active.entries("roles").keys() & target.entries("roles").keys():
+        if target.own(("roles", role, "like")) == place[1]:
+            is_used, own = True, ("roles", role, *place[2:])
+            if _is_inherited(active.own(own), active.own(place), target.own(place)) and _is_inherited(
+                target.own(own), active.own(place), target.own(place)
+            ):
+                return True
+    return not is_used
+
+
+def _is_inherited(own: object, old: object, new: object) -> bool:
+    """Return whether a role with the value `own` notices that its template's value changes from `old` to `new`."""
+    if not isinstance(own, dict):
+        return own is None and old != new
+    old, new = (one if isinstance(one, dict) else {} for one in (old, new))
+    return any(_is_inherited(own.get(key), old.get(key), new.get(key)) for key in {*old, *new})
+
+
 def touches(before: bytes, after: bytes, wanted: Iterable[Place]) -> bool:
     """Return whether the change from `before` to `after` affects one of the paths in `wanted`."""
     old, new = _Values(before), _Values(after)
@@ -130,7 +178,14 @@ class _Values:
         return self._entries[name]
 
     def at(self, place: Place) -> object:
-        """Return the value at a path, or None if there is none."""
+        """Return the value at a path, or None if there is none. A role inherits from its template."""
+        value = self.own(place)
+        if value is None and place[0] == "roles" and len(place) > 2:
+            like = self.own((*place[:2], "like"))
+            return self.own(("templates", like, *place[2:])) if isinstance(like, str) else None
+        return value
+
+    def own(self, place: Place) -> object:
         if len(place) == 1:
             return _plain(self.section(place[0]))
         value = self._plain(bytes(self.entries(place[0]).get(place[1], b"null")))
@@ -161,13 +216,39 @@ def _in_section(name: str, bodies: _Bodies) -> Iterator[tuple[Place, bool]]:
     if all(raw is None or bytes(raw).startswith(b"{") for raw in raws):
         entries = tuple({} if raw is None else _SECTIONS.decode(raw) for raw in raws)
         known: dict[tuple[bytes, ...], list[tuple[Place, bool]]] = {}  # many roles are equal
+        templates = [_plain(body.get("templates")) or {} for body in bodies] if name == "roles" else []
         for key in _names(entries):
             versions = tuple(bytes(entry.get(key, b"null")) for entry in entries)
             if versions not in known:
-                known[versions] = list(_reverted_paths((), list(map(msgspec.json.decode, versions))))
+                values = list(map(msgspec.json.decode, versions))
+                values = _as_inherited(values, templates) if templates else values
+                known[versions] = list(_reverted_paths((), values))
             yield from (((name, key, *below), is_reverted) for below, is_reverted in known[versions])
     else:
         yield from _reverted_paths((name,), [_plain(raw) for raw in raws])
+
+
+def _as_inherited(roles: list[Any], templates: list[Any]) -> list[Any]:
+    """Complete the versions of a role with the inherited values of the settings that any version has itself."""
+    inherited = [role and known.get(role.get("like")) for role, known in zip(roles, templates, strict=True)]
+    return [role and filled for role, filled in zip(roles, _filled(roles, inherited), strict=True)]
+
+
+def _filled(own: list[Any], inherited: list[Any]) -> list[Any]:
+    maps = [one for one in own if isinstance(one, dict)]
+    if not maps or any(one is not None and not isinstance(one, dict) for one in own):
+        return [fallback if one is None else one for one, fallback in zip(own, inherited, strict=True)]
+    columns = {
+        key: _filled(
+            *([one.get(key) if isinstance(one, dict) else None for one in side] for side in (own, inherited))
+        )
+        for key in set().union(*maps)
+    }
+    result = []
+    for index, one in enumerate(own):
+        values = {key: column[index] for key, column in columns.items() if column[index] is not None}
+        result.append(values or one)
+    return result
 
 
 def _plain(raw: msgspec.Raw | None) -> object:

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 
 from coordinator import names
 from coordinator.config import release_labels
-from coordinator.config.changes import transition, undone
+from coordinator.config.changes import diff, renames, transition, undone
 from coordinator.mic.config import document_source, kept_source, plan
 from coordinator.mic.request import context
 from coordinator.mic.request import rollout as request_rollout
@@ -34,18 +34,36 @@ class _Narrowed:
 
 
 async def warnings(
-    ctx: context.RequestContext, document: document_source.Prepared
+    ctx: context.RequestContext, document: document_source.Prepared, difference: diff.Difference | None = None
 ) -> tuple[transition.Warned, ...]:
-    """Return one warning for each recent revision whose changes the new document would partly or wholly undo."""
+    """Return one warning for each recent revision whose changes the new document would partly or wholly undo.
+    `difference` shows which roles the new document renames.
+    """
     if release_labels.current(document.document) != release_labels.current(ctx.state.document):
         return ()  # an upgrade or its rollback starts from the active document, never from an outdated copy
     inputs = (ctx.state.version, document.digest)
-    return await plan.once(ctx, RULE, inputs, functools.partial(_warnings, ctx, document))
+    return await plan.once(ctx, RULE, inputs, functools.partial(_warnings, ctx, document, difference))
 
 
 async def _warnings(
-    ctx: context.RequestContext, document: document_source.Prepared
+    ctx: context.RequestContext, document: document_source.Prepared, difference: diff.Difference | None
 ) -> tuple[transition.Warned, ...]:
+    found = {number: one.undone for number, one in (await _search(ctx, document)).items() if one.undone}
+    roles = renames.merged(difference).roles if found and difference else ()
+    renamed, result = set(map(renames.former_name, roles)), []
+    for number, places in found.items():
+        before, after = await ctx.body(request_rollout.parent(ctx, number)), await ctx.body(number)
+        if before is None or after is None:
+            continue  # pruned during the search
+        bodies = (before, after, ctx.state.body, document.body)
+        if confirmed := await plan.beside(
+            plan.larger(ctx, document), undone.confirmed, places, bodies, renamed
+        ):
+            result.append(_build_warning(ctx, number, confirmed))
+    return tuple(result)
+
+
+async def _search(ctx: context.RequestContext, document: document_source.Prepared) -> dict[int, undone.Found]:
     by_revision: dict[int, undone.Found] = {}
     number, larger = ctx.state.version.revision, plan.larger(ctx, document)
     digest = ctx.state.content.digest
@@ -70,11 +88,7 @@ async def _warnings(
         ):
             break
         number, after = parent, before
-    return tuple(
-        _build_warning(ctx, number, changes.undone)
-        for number, changes in by_revision.items()
-        if changes.undone
-    )
+    return by_revision
 
 
 async def _keeps_files(ctx: context.RequestContext, number: int, parent: int) -> bool:
@@ -113,6 +127,9 @@ def _build_warning(
     record = ctx.state.records[number]
     suffix = f" ({record.message})" if record.message else ""
     listed = wording.listing(map(undone.told, places), NAMED)
-    return transition.Warned(
-        RULE, f"the change of revision {number} by {record.author}{suffix} would be undone: {listed}"
-    )
+    subject = f"the change of revision {number} by {record.author}{suffix}"
+    if (
+        record.author == context.COORDINATOR
+    ):  # its message is a failure's cause, or describes a migration's step
+        subject = f"the automatic change of revision {number}"
+    return transition.Warned(RULE, f"{subject} would be undone: {listed}")

@@ -78,6 +78,10 @@ class Dependencies(msgspec.Struct, frozen=True):
     """Returns whether this machine has an IP address."""
 
 
+COORDINATOR = "MIC"
+"""The name under which the coordinator reverts changes and continues rollouts on its own."""
+
+
 class Caller(msgspec.Struct, frozen=True):
     """The caller of a request."""
 

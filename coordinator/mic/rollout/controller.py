@@ -28,7 +28,7 @@ from coordinator.propagation.protocol import objects
 POLL_S = 0.5  # timers and the reports of single servers do not wake the loop
 TURNS_POLL_S = 1.0  # a server that reconnects waits longer than this for its turn
 ACTION_POLL_S = 0.1  # most actions of a migration end soon after they begin
-AUTHOR = "MIC"
+AUTHOR = context.COORDINATOR
 """The author of revisions and audit entries that the coordinator creates on its own."""
 
 _LOG = logs.Log("mic")

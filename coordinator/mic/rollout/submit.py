@@ -358,7 +358,7 @@ async def _with_warnings(
     warnings = change_plan.warnings
     if change_plan.verdict != "unchanged" and not (change.is_rollback or change.source.revision):
         warnings += (
-            *await undone.warnings(ctx, document),
+            *await undone.warnings(ctx, document, change_plan.difference),
             *await receiver_warnings.of(ctx, document.document),
         )
     if change_plan.verdict != "unchanged":
