@@ -202,9 +202,16 @@ def _is_reverted_start(records, run):
     return any(
         _is_reverted(records, Entry(request, {}, run.role, run.server, run.site, False, math.inf), run)
         for before, request in itertools.pairwise(requests)
-        if _place(request, run.role) == (run.site, run.server) != _place(before, run.role)
+        if _is_added(run, before, request)
         or any((one["role"], one["action"]) == (run.role, "start") for one in _programs(request))
     )
+
+
+def _is_added(run, before, request):
+    """Return whether a request has put a program on its server. The request before it may never have become active."""
+    is_first_run = run.previous is None and request.at <= run.started_at
+    place = (run.site, run.server)
+    return _place(request, run.role) == place and (is_first_run or _place(before, run.role) != place)
 
 
 def _place(request, role):
