@@ -377,6 +377,8 @@ class NextRevision(msgspec.Struct, frozen=True):
     """Why the rollout stopped, or what it is waiting for."""
     blocking: tuple[Blocking, ...] = ()
     absent: tuple[Blocking, ...] = ()
+    first_revision: int = 0
+    """The revision with which the rollout began, if a later change has moved it to `version`."""
 
 
 class Status(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

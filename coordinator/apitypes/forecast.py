@@ -79,6 +79,8 @@ class Restarts(msgspec.Struct, frozen=True, kw_only=True):
     """How many replicas stay up. With 0, the replicas restart together."""
     offline: bool = False
     """Whether the servers are offline. They learn of this change only when they reconnect."""
+    not_installed: bool = False
+    """Whether the servers have never connected. They are `offline` too."""
     waiting_revisions: tuple[int, ...] = ()
     """The earlier changes that start with these restarts."""
     sites: tuple[str, ...] = ()

@@ -108,7 +108,8 @@ def _when(group: forecast.Restarts) -> str:
         f"in stage {group.stage}" if group.stage else "",
         "once the rollout continues" if group.when == forecast.ROLLOUT else "",
     )
-    text = " ".join(filter(None, parts)) or ("on reconnecting" if group.offline else "now")
+    earliest = "on joining" if group.not_installed else "on reconnecting" if group.offline else "now"
+    text = " ".join(filter(None, parts)) or earliest
     is_exact = group.when in {forecast.WINDOW, forecast.FREEZE} and not group.offline
     return f"{'earliest' if group.local_time and not is_exact else 'next'} restart {text}"
 
@@ -118,7 +119,8 @@ def _where(group: forecast.Restarts, *, by_site: bool, full: bool) -> str:
         places, total = [one.server for one in group.servers], group.server_count
     else:
         places, total = [f"site {site}" if group.stage else site for site in group.sites], len(group.sites)
-    return wording.listing(places, total if full else NAMES, total=total) + (" (offline)" * group.offline)
+    absence = " (not installed)" if group.not_installed else " (offline)" * group.offline
+    return wording.listing(places, total if full else NAMES, total=total) + absence
 
 
 def _programs(group: forecast.Restarts, *, full: bool) -> str:

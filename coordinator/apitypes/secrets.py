@@ -150,3 +150,5 @@ class Known(msgspec.Struct, frozen=True):
     """The highest version that the server has received."""
     is_current: bool
     """Whether the server may know the secret's current value, in which case the secret should be rotated."""
+    in_use: bool = True
+    """Whether a role of the active revision, or of the rollout in progress, uses the secret."""

@@ -92,6 +92,8 @@ class Stage(msgspec.Struct, frozen=True):
     """The number of the stage's servers that are offline or in maintenance."""
     named: tuple[str, ...]
     """The names of the first few servers of the stage."""
+    not_installed: int = 0
+    """The number of the stage's servers that have never connected. They do not count as `absent`."""
 
 
 class Trial(msgspec.Struct, frozen=True):

@@ -22,7 +22,8 @@ function stageList({ stages, stage: current, state }) {
   return h("ol", { class: "stages" }, stages.map((stage, index) => h("li", { "aria-current": IN_PROGRESS.has(state) && index + 1 === current && "step" },
     h("strong", {}, `Stage ${index + 1}${/^\d+$/.test(stage.stage) ? "" : `: ${stage.stage}`} `), badge(stage.state),
     bar(`${stage.ready} of ${stage.servers} ready`, segments(stage)),
-    `${stage.ready} of ${stage.servers} ready`, stage.absent > 0 && `, ${stage.absent} offline`, h("small", {}, listing(stage.named, stage.servers, 3)))));
+    `${stage.ready} of ${stage.servers} ready`, stage.absent > 0 && `, ${stage.absent} offline`, stage.not_installed > 0 && `, ${stage.not_installed} not installed`,
+    h("small", {}, listing(stage.named, stage.servers, 3)))));
 }
 
 function preparedDetails({ counts, servers, relays = [] }) {

@@ -49,11 +49,11 @@ export function earlyWarning(forecast) {
   return banner("warn", `This also starts ${early(forecast.early)} ahead of their maintenance window`, [listing(sites), instead && `To leave them waiting, ${remedy}.`].filter(Boolean));
 }
 
-function when({ when: wait, local_time: time, stage, step, offline }) {
+function when({ when: wait, local_time: time, stage, step, offline, not_installed: isPlanned }) {
   const isExact = ["window", "freeze"].includes(wait) && !offline;
   const parts = [wait === "freeze" && "after the freeze", step && `in step ${step}`, stage && `in stage ${stage}`,
     wait === "rollout" && "once the rollout continues", time && (isExact ? time : `not before ${time}`)];
-  return parts.filter(Boolean).join(", ") || (offline ? "on reconnecting" : "now");
+  return parts.filter(Boolean).join(", ") || (isPlanned ? "on joining" : offline ? "on reconnecting" : "now");
 }
 
 function programs({ servers, server_count: serverCount, program_count: total }) {
@@ -86,7 +86,7 @@ export function forecastDetails(forecast) {
   return [
     h("h3", {}, "Restarts"),
     table("Restarts", ["When", "Sites", "Programs", "How", "Why"], restarts.map((group) => [
-      when(group), [listing(group.sites), group.offline && h("small", {}, " (offline)")], programs(group), how(group), why(group, messages),
+      when(group), [listing(group.sites), group.offline && h("small", {}, group.not_installed ? " (not installed)" : " (offline)")], programs(group), how(group), why(group, messages),
     ])),
     notes.slice(0, NOTES).map(({ kind, message }) => (WARNINGS.has(kind) ? banner("warn", withCode(message)) : h("p", { class: "quiet" }, withCode(message)))),
     notes.length > NOTES && h("p", { class: "quiet" }, `The page omits ${count(notes.length - NOTES, "more note")}.`),

@@ -268,11 +268,12 @@ def expel(name: str, reason: str, form: str, *, yes: bool) -> int:
         if membership.secrets:
             console.message("the removed server has received these secrets:")
         for secret in membership.secrets:
-            advice = (
-                f"rotate it with `tiercast secret put {secret.name}`"
-                if secret.is_current
-                else "no longer current"
-            )
+            if not secret.is_current:
+                advice = "no longer current"
+            elif secret.in_use:
+                advice = f"rotate it with `tiercast secret put {secret.name}`"
+            else:
+                advice = f"no role uses it; remove it with `tiercast secret rm {secret.name}`"
             console.message(f"  {secret.name}, up to version {secret.version}: {advice}")
     return exits.Exit.OK
 

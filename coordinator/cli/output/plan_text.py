@@ -48,7 +48,8 @@ def offer_instead(console: session.Session, predicted: forecast.Forecast | None)
 
 def _hint(console: session.Session, left_out: int, whole: str) -> None:
     if left_out and whole:
-        console.message(f"{left_out:,} not listed individually; to see everything, run: {whole}")
+        changes = "1 change is" if left_out == 1 else f"{left_out:,} changes are"
+        console.message(f"{changes} not listed individually; to see everything, run: {whole}")
 
 
 def _painted(line: str) -> str:

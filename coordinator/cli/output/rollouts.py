@@ -82,6 +82,11 @@ def _took_ms(view: base.RolloutView) -> float:
     return next(known, view.elapsed_s * 1000)
 
 
+def revision_of(current: int, first: int) -> str:
+    """Name a rollout by its first revision, which stays the same if a later change moves the rollout to another."""
+    return f"revision {first} (now in revision {current})" if first else f"revision {current}"
+
+
 def numbers(view: base.RolloutView | base.NextRevision) -> str:
     """Return the counts of a rollout, such as `5/6 servers ready, 1 offline`."""
     not_installed = view.not_installed if isinstance(view, base.RolloutView) else 0

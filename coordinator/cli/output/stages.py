@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 from coordinator.apitypes import stages
 from coordinator.cli import session
-from coordinator.cli.output import printing, releases
+from coordinator.cli.output import printing, releases, rollouts
 from coordinator.support import wording
 
 HEAD = ("STAGE", "STATE", "SERVERS", "UPDATED", "READY", "OFFLINE", "NAMES")
@@ -14,9 +14,7 @@ _ABOUT_SERVERS = frozenset({"servers", "reconnect", "pilot", "recovery", "turn",
 
 def headline(view: stages.StagesView) -> str:
     """Return a line such as `running: rollout of revision 43 by ann (new prices), stage 2 of 3`."""
-    subject = f"rollout of revision {view.version.revision}"
-    if view.first_revision:
-        subject = f"rollout of revision {view.first_revision} (now in revision {view.version.revision})"
+    subject = f"rollout of {rollouts.revision_of(view.version.revision, view.first_revision)}"
     position = (
         f", stage {view.stage} of {len(view.stages)}" if len(view.stages) > 1 and view.state != "done" else ""
     )
@@ -83,6 +81,8 @@ def _details(view: stages.StagesView) -> Iterator[str]:
     if reason := _reason(view):
         yield reason
     yield from _downloads(view)
+    if planned := sum(stage.not_installed for stage in view.stages):
+        yield f"not installed yet: {wording.count(planned, 'server')}"
     if view.state not in IN_PROGRESS or view.outcome:
         return
     if not view.rollout and view.migration is None:

@@ -20,6 +20,7 @@ SITES_SHOWN = 20  # with more sites, the converged ones become one line
 NAMED = 10  # servers listed below the sites
 SITE_HEAD = ("SITE", *condition_text.HEAD, "READY", "OTHERS")
 SERVER_HEAD = ("SERVER", "STATE", "SITE", "FOR", "REASON")
+STARTING = "starting"
 _OFFLINE_STATES = frozenset({"pending", "unknown", "maintenance"})
 
 
@@ -81,10 +82,17 @@ def _severity_rank(site: base.SiteView) -> int:
     return states.severity(site.sync)
 
 
+def _is_unchanging(site: base.SiteView) -> bool:
+    """Return whether no server of a site is applying a revision, although a program may be starting again."""
+    return site.progress in {conditions.CURRENT, conditions.SCHEDULED}
+
+
 def _site_row(site: base.SiteView) -> tuple[str, ...]:
     others = collections.Counter(site.counts)
     others.subtract({"converged": others["converged"], "held": site.waiting, "unknown": site.not_installed})
     others[condition_text.NOT_INSTALLED] = site.not_installed
+    if _is_unchanging(site):
+        others[STARTING] = others.pop("applying", 0)
     return (
         site.site,
         *condition_text.cells(site),
@@ -98,10 +106,11 @@ def server_rows(view: base.StatusView) -> list[tuple[str, str, str, str, str]]:
     warning, or if it is offline while the rest of its site is reachable, unless a problem already explains its state.
     """
     explained = problem_text.explained_servers(view)
+    unchanging = {site.site for site in view.sites if _is_unchanging(site)}
     late = [
         (
             blocking.server,
-            _state_of(blocking),
+            STARTING if blocking.sync == "applying" and blocking.site in unchanging else _state_of(blocking),
             blocking.site,
             durations.written(blocking.since_s),
             blocking.reason,
@@ -159,7 +168,8 @@ def remarks(view: base.StatusView, *, every: bool) -> Iterator[str]:
         yield f"Tiercast versions: {wording.listing(version_counts)}; see `tiercast servers -o wide`"
     if view.staged:
         hint = "; see `tiercast rollout`" if view.rollout else ""  # a limited account may not run it
-        yield f"staged rollout of revision {view.staged}{_stages(view.next_revision)}{hint}"
+        first = view.next_revision.first_revision if view.next_revision else 0
+        yield f"staged rollout of {rollouts.revision_of(view.staged, first)}{_stages(view.next_revision)}{hint}"
     if view.migration:
         yield "a migration is in progress; see `tiercast migration`"
     if view.trial:

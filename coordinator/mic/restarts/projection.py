@@ -42,6 +42,7 @@ class Server(msgspec.Struct, frozen=True, gc=False):
     protocol: int
     fallbacks: tuple[names.RoleName, ...] = ()
     """The roles that run with earlier parameters. A change back to those parameters does not restart them."""
+    is_installed: bool = True
 
 
 class Timing(msgspec.Struct, frozen=True, gc=False):

@@ -14,7 +14,7 @@ from coordinator.apitypes import forecast
 from coordinator.config import expansion, model, topology
 from coordinator.config.changes import diff
 from coordinator.mic.config import document_source, plan
-from coordinator.mic.request import context
+from coordinator.mic.request import context, health
 from coordinator.mic.request import rollout as history
 from coordinator.mic.restarts import handovers, pending, projection, urgent_fixes
 from coordinator.mic.rollout import (
@@ -140,6 +140,7 @@ def _servers(ctx: context.RequestContext) -> Iterator[projection.Server]:
                 view.defers(server),
                 messages.PROTOCOL if facts.ack is None else facts.ack.speaks,
                 () if facts.ack is None else tuple(one.role for one in facts.ack.roles if one.serves),
+                health.is_installed(ctx, server),
             )
 
 
@@ -157,7 +158,15 @@ def _joining(
     for name, site in topology.places(after.document).items():
         if name not in enrolled:
             server = projection.Server(
-                names.ServerId(""), name, site, False, active, active, False, messages.PROTOCOL
+                names.ServerId(""),
+                name,
+                site,
+                False,
+                active,
+                active,
+                False,
+                messages.PROTOCOL,
+                is_installed=False,
             )
             window = "" if record.ignores_window else conditions.window_of(ctx, record.policy, wanted, site)
             yield server, objects.Conditions(window, record.policy.keep, record.policy.keep_per)
@@ -304,14 +313,15 @@ def _of_active_roles(ctx: context.RequestContext, difference: diff.Difference) -
 
 def _grouped(found: Iterable[projection.Restart]) -> tuple[tuple[forecast.Restarts, ...], int]:
     """Group the restarts, earliest first. Also return the number of servers that the groups do not list."""
-    alike: dict[tuple[projection.Timing, str, bool], list[projection.Restart]] = {}
+    alike: dict[tuple[projection.Timing, str, bool, bool], list[projection.Restart]] = {}
     for restart in sorted(found, key=lambda one: (one.server.site, one.server.name)):
-        alike.setdefault((restart.timing, restart.cause, not restart.server.online), []).append(restart)
+        presence = (not restart.server.online, not restart.server.is_installed)
+        alike.setdefault((restart.timing, restart.cause, *presence), []).append(restart)
     groups, room, left_out = [], limits.FORECAST_PROGRAMS, 0
-    for timing, cause, offline in sorted(
-        alike, key=lambda key: (key[0].order, key[2], _CAUSES.index(key[1]))
+    for timing, cause, offline, not_installed in sorted(
+        alike, key=lambda key: (key[0].order, *key[2:], _CAUSES.index(key[1]))
     ):
-        members, listed = alike[timing, cause, offline], list[forecast.Server]()
+        members, listed = alike[timing, cause, offline, not_installed], list[forecast.Server]()
         by_server: dict[projection.Server, projection.Programs] = {}
         for one in members:
             by_server[one.server] = (*by_server.get(one.server, ()), *one.programs)
@@ -331,6 +341,7 @@ def _grouped(found: Iterable[projection.Restart]) -> tuple[tuple[forecast.Restar
                 step=timing.step,
                 keep=timing.keep,
                 offline=offline,
+                not_installed=not_installed,
                 waiting_revisions=tuple(sorted({n for one in members for n in one.waiting_revisions})),
                 sites=tuple(dict.fromkeys(one.server.site for one in members)),
                 server_count=len(by_server),

@@ -7,7 +7,7 @@ from coordinator.apitypes import base, migration, prepare, stages
 from coordinator.mic.artifacts import usage
 from coordinator.mic.config import prepare_status
 from coordinator.mic.migration import outdated
-from coordinator.mic.request import context, long_poll
+from coordinator.mic.request import context, health, long_poll
 from coordinator.mic.request import rollout as history
 from coordinator.mic.restarts import pending
 from coordinator.mic.rollout import cohorts, observation, release_views
@@ -168,7 +168,14 @@ def view(ctx: context.RequestContext, record: Record, *, any_kind: bool) -> stag
 
 def _waiting(ctx: context.RequestContext, record: Record) -> rollout_progress.Waiting:
     if record.state is State.RUNNING:
-        return ctx.rollout_progress.waiting
+        waiting = (
+            ctx.rollout_progress.waiting
+        )  # from the servers' last reports, which may predate `resume --now`
+        return (
+            msgspec.structs.replace(waiting, hint="")
+            if waiting.code == "window" and record.ignores_window
+            else waiting
+        )
     if _outcome(ctx, record) != convergence.RolloutState.RUNNING:
         return rollout_progress.Waiting()
     # A rollout ends without its offline servers, which may then return and wait for their window.
@@ -180,12 +187,14 @@ def _waiting(ctx: context.RequestContext, record: Record) -> rollout_progress.Wa
         and (facts := view.facts[server]).links
         and facts.ack is not None
         and facts.ack.code == messages.WINDOW_CLOSED
+        and (restart := pending.restart_of(ctx, server)) is not None
+        and restart.conditions.period
     ]
     if not sites:
         return rollout_progress.Waiting()
     text = f"waiting for the maintenance window of {wording.listing(dict.fromkeys(sites), 3)}"
     return rollout_progress.Waiting(
-        "window", text, "to restart the waiting servers now, apply the document again with --now"
+        "window", text, "to restart the waiting servers now, run `tiercast rollout resume --now`"
     )
 
 
@@ -205,14 +214,16 @@ def _stage(ctx: context.RequestContext, record: Record, index: int, state: State
     ]
     online = sum(bool(observed.facts[server].links) and server not in observed.excused for server in servers)
     total = len(servers if state is State.DONE else step.servers)  # a removed server is not offline
+    planned = sum(not health.is_installed(ctx, server) for server in servers)
     return stages.Stage(
         step.stage,
         stage_state,
         total,
         len(released),
         sum(observed.facts[server].sync is convergence.Sync.CONVERGED for server in released),
-        total - online,
+        total - online - planned,
         tuple(observed.asked[server].name for server in servers[:STAGE_NAMES]),
+        planned,
     )
 
 

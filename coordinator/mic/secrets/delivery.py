@@ -133,11 +133,12 @@ async def known_to(ctx: context.RequestContext, server_id: names.ServerId) -> tu
     prefix = _prefix(server_id)
     items = (await ctx.store.scan(prefix)).items
     stored, pins = await records.load(ctx) if items else {}, revisions.active_pins(ctx)
-    known = []
+    used, known = {reference.name for reference in await revisions.live_references(ctx)}, []
     for item in items:
         name, version = item.key.removeprefix(prefix).decode(), int(item.value)
         current = pins[name].version if name in pins else stored[name].current if name in stored else None
-        known.append(secrets.Known(name, version, is_current=current is not None and version >= current))
+        is_current = current is not None and version >= current
+        known.append(secrets.Known(name, version, is_current=is_current, in_use=name in used))
     return tuple(known)
 
 

@@ -35,7 +35,7 @@ async def of(ctx: context.RequestContext, name: names.ServerName) -> tuple[base.
 
 def _view(role: expansion.PlacedRole, ack: messages.AckState) -> base.RoleView:
     """Return the view of one role. An ack lists only the roles with problems, so an unlisted role is healthy if
-    the server was ready.
+    the server was ready or has listed all of them.
     """
     revision = str(ack.version)
     problem = next((reported for reported in ack.roles if reported.role == role.name), None)
@@ -52,6 +52,7 @@ def _view(role: expansion.PlacedRole, ack: messages.AckState) -> base.RoleView:
             refused=state is role_states.State.REFUSED,
         )
     # An ack that was restored from the store reports a problem without naming the roles.
-    unnamed_problem = bool(ack.code) and not ack.roles
-    health = "healthy" if ack.level is messages.Level.READY and not unnamed_problem else "unknown"
+    unnamed_problem = ack.outcome is not messages.Outcome.OK and not ack.roles
+    is_ready = ack.level is messages.Level.READY or role_states.lists_all_problems(ack)
+    health = "healthy" if is_ready and not unnamed_problem else "unknown"
     return base.RoleView(role.name, role.type, health, ack.level.word, revision, "", "")

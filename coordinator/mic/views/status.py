@@ -240,6 +240,7 @@ def _next_revision(ctx: context.RequestContext) -> base.NextRevision | None:
         reason=rollout_reason(ctx, record),
         blocking=blocking,
         absent=absent,
+        first_revision=record.first_revision,
     )
 
 

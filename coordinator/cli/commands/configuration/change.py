@@ -1,5 +1,6 @@
 """Sends a change to the coordinator, waits for its rollout and prints the result."""
 
+import contextlib
 from collections.abc import Callable
 from typing import Any
 
@@ -143,7 +144,7 @@ class Change:
             if f"warning {warning}" not in f"{page}\n{self._seen}":
                 self._console.message(f"warning: {warning}")
         if page:
-            plan_text.tell(self._console, page, applied.left_out, self._whole)
+            plan_text.tell(self._console, page, applied.left_out, self._whole_of(applied))
         if self._choice.dry_run:
             plan_text.offer_instead(self._console, applied.forecast)
         if not self._confirm_s or applied.unchanged or self._choice.dry_run:
@@ -156,6 +157,23 @@ class Change:
         if code == exits.Exit.OK and self._choice.level is not rollout_wait.Level.NONE:
             self._console.message("to keep the change, run `tiercast rollout confirm`")
         return code
+
+    def _whole_of(self, applied: base.Applied) -> str:
+        """Return the command that shows all of an accepted change. `SINCE` is wrong until the revision is active."""
+        is_active = not (applied.staged or applied.migration)
+        if is_active or self._choice.dry_run or self._whole != SINCE or not applied.left_out:
+            return self._whole
+        revision = applied.version.revision
+        with contextlib.suppress(
+            errors.TiercastError
+        ):  # the change has been made, so a hint must not fail it
+            ask = api_client.Ask(path=f"{api_client.CFG}/revisions?limit=5", patient=False)
+            for one in self._client.call(ask).as_(base.HistoryView).revisions:
+                if one.version.revision == revision and one.parent:
+                    if applied.migration:
+                        return f"tiercast diff {one.parent} --full, once the migration is complete"
+                    return f"tiercast diff {one.parent} {revision} --full"
+        return ""
 
     def _wait_for_change(self, answer: api_client.Answer, applied: base.Applied) -> int:
         """Wait for the migration, staged rollout or plain rollout that the change has started, and return the exit

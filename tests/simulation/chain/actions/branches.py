@@ -32,6 +32,14 @@ def open_branch(world, servers, private, databases, options, release):
             world.open(branch)
 
 
+@registry.action(weight=0)
+def plan_branch(world):
+    """Add a branch whose machine is installed only at the end."""
+    branch = shapes.Branch(NEW_BRANCH)
+    world.apply(lambda wanted: document.add_branch(wanted, branch), must=True)
+    world.at_end(lambda: world.open(branch))
+
+
 @registry.action(
     weight=4,
     needs=lambda draw: len(draw.branches) > 1,

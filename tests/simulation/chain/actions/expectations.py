@@ -22,10 +22,10 @@ def expect_status(world, server, sync, reason):
         raise BrokenPromiseError("story", f"{server} is {row['sync']} ({row['reason']})")
 
 
-@registry.action(weight=0, text=("",))
-def expect_output(world, text):
+@registry.action(weight=0, text=("",), absent=("",))
+def expect_output(world, text, absent):
     """Check the output of the last command that has changed the revision."""
-    if text not in (output := world.records.requests[-1].output):
+    if text not in (output := world.records.requests[-1].output) or (absent and absent in output):
         raise BrokenPromiseError("story", f"the last command printed:\n{output}")
 
 
@@ -37,3 +37,19 @@ def expect_summary(world, server, text, absent):
     )
     if text not in result.output or (absent and absent in result.output):
         raise BrokenPromiseError("story", f"the status on {server} is:\n{result.output}")
+
+
+@registry.action(weight=0, command=("status",), text=("",), absent=("",))
+def expect_command(world, command, text, absent):
+    """Run a command that restarts nothing, and check what it prints."""
+    result = world.tiercast(*command.split(), must=True)
+    if text not in (output := result.output + result.errors) or (absent and absent in output):
+        raise BrokenPromiseError("story", f"`tiercast {command}` printed:\n{output}")
+
+
+@registry.action(weight=0, server=registry.server)
+def begin_restart(world, server):
+    """Restart a shop, and do not wait until it is ready."""
+    world.disturb("handover", world.servers[server], 10)
+    world.start(("restart", f"shop-{server}"), world.desk)
+    world.wait(0.9)
