@@ -32,6 +32,7 @@ schema: tiercast/2
 general: {master_domain: acme}
 domains: {acme: {fqdn: acme.example}, branch: {fqdn: branch.acme.example}}
 variables: {version: "<version>"}
+exec: {user: root, upload: true}
 templates:
   shop:
     type: process

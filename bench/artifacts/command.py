@@ -79,5 +79,5 @@ async def _figures(
                     yield run.line_bytes(update[0], folder / "old", folder / "new")
         if run is not None:
             showing.progress("measuring a throttled link and the downtime")
-            for figure in (*run.throttled(), *run.downtime()):
+            for figure in (*run.throttled(), *run.shared(), *run.downtime()):
                 yield figure

@@ -2,6 +2,7 @@
 the memory.
 """
 
+import os
 import pathlib
 import re
 import statistics
@@ -14,6 +15,7 @@ from bench.demo import cleanup, story
 
 KBIT_PER_S, THROTTLED_BYTES = 256, 1_000_000
 SWITCHES = 9
+SHARED_S = 20.0
 LARGE_S = 3600.0
 _UNTHROTTLED_KBIT_PER_S = 10_000_000
 _PEAK = re.compile(r"VmHWM:\s+([0-9]+) kB")
@@ -75,6 +77,36 @@ class Run:
         system.await_version(str(self._version))
         system.throttle(_UNTHROTTLED_KBIT_PER_S)
         yield _measure(case, "line_not_used_percent", 100 - 100 * bytes_per_s / (KBIT_PER_S * 125))
+
+    def shared(self) -> Iterator[measures.Measure]:
+        """Measure a fast link with a `bandwidth` limit while it carries a release and an upload: the rate with all
+        headers, and how much longer a remote command takes than on the idle link.
+        """
+        system, case = self._system, f"a release and a copy within {KBIT_PER_S} kbit/s"
+        world, limit = system.world, f"{KBIT_PER_S}kbit"
+        system.apply(system.document(str(self._version), bandwidth=limit), "--wait", "all")
+        idle_s = statistics.median(self._command_s() for _ in range(3))
+        self._upload(self._build(THROTTLED_BYTES))
+        (world.root / "copy").write_bytes(os.urandom(THROTTLED_BYTES))
+        words = ("cp", str(world.root / "copy"), "shop2:")
+        copy = world.begin(*words)
+        system.apply(system.document(str(self._version), bandwidth=limit), "--wait", "none")
+        system.until(system.relay_partial_bytes, "the download begins")
+        began, before, busy_s = time.monotonic(), system.line_bytes(), []
+        while time.monotonic() < began + SHARED_S:
+            busy_s.append(self._command_s())
+            time.sleep(2)
+        kbit_per_s = (system.line_bytes() - before) / 125 / (time.monotonic() - began)
+        copy.wait(LARGE_S)
+        story.good(world.ended(copy, words, began))
+        system.await_version(str(self._version))
+        yield _measure(case, "line_kbit_per_s", kbit_per_s)
+        yield _measure(case, "added_to_a_command_ms", 1000 * (statistics.median(busy_s) - idle_s))
+
+    def _command_s(self) -> float:
+        began = time.monotonic()
+        self._system.run("exec", "--on", "n2", "--", "true")
+        return time.monotonic() - began
 
     def downtime(self) -> Iterator[measures.Measure]:
         """Measure the application's downtime when it switches to a new release, and compare it with the downtime of

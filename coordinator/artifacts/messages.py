@@ -144,3 +144,4 @@ class InstallPermit(msgspec.Struct, frozen=True):
     script: bytes
     bytes_per_s: float | None = None
     """The bandwidth limit of the machine's site."""
+    site: str = ""

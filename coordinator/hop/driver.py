@@ -477,6 +477,10 @@ class Driver:
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
+    def transports(self, links: Iterable[names.LinkId]) -> list[asyncio.BaseTransport]:
+        """Return the transports of those connections that are still open."""
+        return [self._links[link_id].transport for link_id in links if link_id in self._links]
+
     @property
     def traffic(self) -> link.Counters:
         """Return the frame and byte counts of all connections, open and closed."""

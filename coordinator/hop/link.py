@@ -243,6 +243,10 @@ class Link(asyncio.Protocol):
         return f"Link({self.id})"
 
     @property
+    def transport(self) -> asyncio.BaseTransport:
+        return self._transport
+
+    @property
     def unsent_bytes(self) -> int:
         """Return the number of bytes that were written but not yet passed to the kernel."""
         return self._transport.get_write_buffer_size() if self.open else 0

@@ -84,6 +84,7 @@ async def permit(ctx: context.RequestContext, _caller: context.Caller, body: byt
         )
     place = topology.place(ctx.state.document, token.server)
     limit = None if place is None else bandwidth.bytes_per_s(ctx.state.document, place.site)
+    script = await _script(ctx, reference, converts=token.converts)
     return messages.InstallPermit(
-        reference.name, reference.digest, await _script(ctx, reference, converts=token.converts), limit
+        reference.name, reference.digest, script, limit, place.site if place else ""
     )

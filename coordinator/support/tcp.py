@@ -20,6 +20,7 @@ RETRY_S: Final = 0.1  # out of descriptors or memory, until a connection is clos
 DELIVERY_PAUSE_S: Final = 0.02  # between two calls of `has_unsent`, for which the kernel has no event
 _LAST_DATA_RECV: Final = struct.Struct("52xI")  # milliseconds, in `struct tcp_info` of Linux
 _ROUND_TRIP: Final = struct.Struct("68xI")  # microseconds, in the same structure
+_TRANSFERRED: Final = struct.Struct("120xQQ")  # the acknowledged and the received bytes, likewise
 
 
 async def connect(host: str, port: int, local_address: str | None = None) -> socket.socket:
@@ -172,3 +173,13 @@ async def race(
 def _discard(attempt: asyncio.Future[socket.socket]) -> None:
     if not attempt.cancelled() and attempt.exception() is None:
         attempt.result().close()
+
+
+def transferred_bytes(connected: socket.socket) -> tuple[int, int]:
+    """Return how many bytes a TCP connection has delivered to its peer, and how many it has received."""
+    try:
+        tcp_info = connected.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TRANSFERRED.size)
+    except OSError:  # the connection has just closed
+        return 0, 0
+    delivered, received = _TRANSFERRED.unpack(tcp_info.ljust(_TRANSFERRED.size, b"\0"))
+    return delivered, received

@@ -184,7 +184,7 @@ class SiteTemplate(_Struct, frozen=True):
     bandwidth: Annotated[
         str | None,
         described(
-            "The maximum bandwidth for artifact transfers to the site, and for `tiercast cp` and `exec` from it, such as `256kbit` or `2Mbit`. The default is no limit."
+            "The maximum bandwidth for all transfers to and from the site together, in each direction, such as `256kbit` or `2Mbit`. The default is no limit."
         ),
     ] = None
     uplink: Annotated[

@@ -21,11 +21,11 @@ import msgspec
 
 from coordinator import errors, limits
 from coordinator.artifacts import messages
-from coordinator.hop import enrollment, streams
+from coordinator.hop import enrollment, site_lines, streams
 from coordinator.hop.artifacts import depot, install_blocks, service
 from coordinator.host import logs
 from coordinator.propagation.protocol import join_messages
-from coordinator.support import rate_limit, redaction
+from coordinator.support import pacing, rate_limit, redaction
 from coordinator.trust import connection_limit
 
 ROOM = 32  # the machines of several sites; the others try again
@@ -48,11 +48,12 @@ class Service:
         *,
         is_relay: bool,
         pace: Callable[[int], Awaitable[None]] | None = None,
+        lines: Callable[[], site_lines.Lines] | None = None,
     ) -> None:
-        """Create the service. `ask` relays a request to the coordinator, and `pace` waits until the uplink may carry
-        a number of bytes.
+        """Create the service. `ask` relays a request to the coordinator. At a coordinator, `pace` waits until the uplink
+        may carry a number of bytes, and `lines` returns the budgets of the sites.
         """
-        self._pace = pace
+        self._pace, self._lines = pace, lines
         self._depot, self._ask, self._is_relay = artifacts, ask, is_relay
         self._sources = rate_limit.Buckets(enrollment.SOURCES)
         self._quiet = connection_limit.Crowd(enrollment.ROOM)
@@ -107,14 +108,21 @@ class Service:
             self._blocks = install_blocks.Blocks(store.files(permit.digest), store.scratch, level)
         blocks = self._blocks.starting_at(int(request[3]))
         while block := await anyio.to_thread.run_sync(next, blocks, b""):
-            frame = _frame(DATA, block)
-            for start in range(0, len(frame), PIECE_BYTES):
-                piece = frame[start : start + PIECE_BYTES]
-                if self._pace is not None:
-                    await self._pace(len(piece))
-                await _send(connected, piece)
-            if permit.bytes_per_s and not self._is_relay:
-                await anyio.sleep(len(frame) / permit.bytes_per_s)
+            await self._send_paced(connected, permit, _frame(DATA, block))
+
+    async def _send_paced(
+        self, connected: socket.socket, permit: messages.InstallPermit, frame: bytes
+    ) -> None:
+        limit = None if self._lines is None else permit.bytes_per_s
+        size_bytes = PIECE_BYTES if limit is None else min(PIECE_BYTES, int(limit * pacing.PIECE_S))
+        for start in range(0, len(frame), size_bytes):
+            data = frame[start : start + size_bytes]
+            if self._lines is not None:
+                piece = pacing.Piece(pacing.Traffic.ARTIFACTS, len(data))
+                await self._lines().wait(permit.site, site_lines.Direction.TO_SITE, piece, limit)
+            if self._pace is not None:
+                await self._pace(len(data))
+            await _send(connected, data)
 
 
 async def _read_request(connected: socket.socket) -> re.Match[bytes]:

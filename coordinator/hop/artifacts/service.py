@@ -8,7 +8,7 @@ Invariants:
 """
 
 import asyncio
-import collections
+import functools
 import os
 import socket
 from collections.abc import Awaitable, Callable
@@ -20,7 +20,7 @@ import msgspec
 
 from coordinator import errors, names
 from coordinator.artifacts import admission, messages, pack, store
-from coordinator.hop import streams
+from coordinator.hop import site_lines, streams
 from coordinator.hop.artifacts import depot, download, turns
 from coordinator.host import logs
 from coordinator.propagation import mirror
@@ -33,6 +33,7 @@ QUEUED_S = 5.0  # between two messages to a client in the queue, which gives up 
 UNQUEUED_BYTES = 32 * 1024  # such a pack costs the uplink little more than waiting for a turn does
 
 _QUEUED = messages.Waiting(messages.Progress(is_queued=True))
+_URGENT = admission.Rank(stage=-1)
 _LOG = logs.Log("artifacts")
 
 
@@ -48,6 +49,10 @@ class Terms(msgspec.Struct, frozen=True):
 
 async def _everything(_client: objects.Admission, _digest: str) -> bool:
     return True
+
+
+async def _nothing(_client: objects.Admission, _digest: str) -> bool:
+    return False
 
 
 class Policy(msgspec.Struct, frozen=True):
@@ -66,6 +71,10 @@ class Policy(msgspec.Struct, frozen=True):
     """Returns the limit for all transfers to other sites together."""
     uplink: Callable[[], pacing.Pacer | None] = lambda: None
     """Returns the schedule of the uplink, if the service has to share it with other senders."""
+    lines: Callable[[], site_lines.Lines | None] = lambda: None
+    """Returns the budgets of the sites, if the service has to share them with other senders."""
+    is_urgent: Callable[[objects.Admission, str], Awaitable[bool]] = _nothing
+    """Returns whether the client's site needs the artifact with this digest for an urgent change."""
 
 
 class Service:
@@ -75,7 +84,7 @@ class Service:
         self._depot = artifacts
         self._policy = policy
         self._scopes: set[anyio.CancelScope] = set()
-        self._lines: dict[str, pacing.Pacer] = collections.defaultdict(pacing.Pacer)
+        self._lines = site_lines.Lines()
         self._uplink = pacing.Uplink()
         self._turns = turns.Turns(artifacts.spawn, policy.uplink_bytes_per_s)
 
@@ -177,30 +186,36 @@ class Service:
         with path.open("rb") as file, self._turns.place() as turn:
             offer = messages.Offer(pack.identity(path), base, os.fstat(file.fileno()).st_size)
             terms, chunks = self._policy.terms(client), _Chunks(file)
+            is_urgent = terms.uses_uplink and await self._policy.is_urgent(client, want.digest)
+            traffic = pacing.Traffic.URGENT if is_urgent else pacing.Traffic.ARTIFACTS
+            rank = functools.partial(self._rank, client, want.digest, is_urgent=is_urgent)
             # An upload waits for the other coordinators, so they do not queue.
             if terms.uses_uplink and not terms.may_replicate and offer.size > UNQUEUED_BYTES:
-                self._turns.rank(turn, self._policy.rank(client, want.digest))
+                self._turns.rank(turn, rank())
             else:
                 turn.serve()
             if not turn.is_served:
                 await download.send(stream, _QUEUED)
-            await self._await_turn(stream, turn, client, want)
+            await self._await_turn(stream, turn, rank)
             await download.send(stream, offer)
             while isinstance(request := await _request(stream), messages.Read):
-                await self._await_turn(stream, turn, client, want)
+                await self._await_turn(stream, turn, rank)
                 data = await chunks.read(request)
-                await self._pace(client, len(data))
+                await self._pace(stream, client, pacing.Piece(traffic, len(data)))
                 await download.send(stream, messages.Data(data))
                 self._turns.count(turn, len(data) if terms.uses_uplink else 0)
                 if request.offset + request.length >= offer.size:
                     self._turns.leave(turn)  # the next transfer starts while this one drains
 
+    def _rank(self, client: objects.Admission, digest: str, *, is_urgent: bool) -> admission.Rank:
+        return _URGENT if is_urgent else self._policy.rank(client, digest)
+
     async def _await_turn(
-        self, stream: streams.Stream, turn: turns.Turn, client: objects.Admission, want: messages.Want
+        self, stream: streams.Stream, turn: turns.Turn, rank: Callable[[], admission.Rank]
     ) -> None:
         while not await turn.wait(QUEUED_S):
             await download.send(stream, _QUEUED)
-            self._turns.rank(turn, self._policy.rank(client, want.digest))
+            self._turns.rank(turn, rank())
 
     async def _prepare(self, stream: streams.Stream, want: messages.Want) -> str:
         """Wait until the requested artifact has been packed for transfer.
@@ -224,13 +239,18 @@ class Service:
                 store.touch(artifacts.folder(want.digest))
                 return base
 
-    async def _pace(self, client: objects.Admission, length: int) -> None:
-        """Wait until the limits of the client's site and of the uplink allow `length` more bytes to be sent."""
-        terms = self._policy.terms(client)
-        if delay_s := self._lines[client.site].reserve(length, terms.bytes_per_s, anyio.current_time()):
-            await anyio.sleep(delay_s)
+    async def _pace(self, stream: streams.Stream, client: objects.Admission, piece: pacing.Piece) -> None:
+        """Wait until the limits of the client's site and of the uplink allow a piece to be sent."""
+        terms, keep_alive = self._policy.terms(client), functools.partial(download.send, stream, _QUEUED)
+        await self.lines().wait(
+            client.site, site_lines.Direction.TO_SITE, piece, terms.bytes_per_s, keep_alive
+        )
         if terms.uses_uplink:
-            await self.pace_uplink(length)
+            await self.pace_uplink(piece.size_bytes)
+
+    def lines(self) -> site_lines.Lines:
+        """Return the budgets of the sites."""
+        return self._policy.lines() or self._lines
 
     async def pace_uplink(self, length: int) -> None:
         """Wait until the limit of the uplink allows `length` more bytes to be sent."""

@@ -157,6 +157,10 @@ class Service:
         for child in self._all_children():
             child.line.transport.abort()
 
+    def transports(self, site: names.SiteName) -> list[asyncio.BaseTransport]:
+        """Return the connections to the children of a site."""
+        return [child.line.transport for child in self._children.get(site, {}).values()]
+
     def _all_children(self) -> list[_Child]:
         return [child for children in self._children.values() for child in children.values()]
 

@@ -53,13 +53,23 @@ async def allows(ctx: context.RequestContext, site: names.SiteName, digest: str)
     async with cache.lock:
         for pruned in cache.by_digest.keys() - {record.digest for record in records.values()}:
             del cache.by_digest[pruned]
-        for revision in sorted(records, reverse=True):
-            key = records[revision].digest
-            if key not in cache.by_digest:
-                cache.by_digest[key] = await _users(ctx, revision)
-            if (users := cache.by_digest[key]) and users.include(digest, ctx.state.document, site):
-                return True
+    for revision in sorted(records, reverse=True):
+        if await is_named(ctx, revision, site, digest):
+            return True
     return False
+
+
+async def is_named(ctx: context.RequestContext, revision: int, site: names.SiteName, digest: str) -> bool:
+    """Return whether a revision is stored and names an artifact for a site."""
+    cache, record = ctx.component(_Cache), ctx.state.records.get(revision)
+    if record is None:
+        return False
+    if record.digest not in cache.by_digest:
+        async with cache.lock:
+            if record.digest not in cache.by_digest:
+                cache.by_digest[record.digest] = await _users(ctx, revision)
+    users = cache.by_digest[record.digest]
+    return users is not None and users.include(digest, ctx.state.document, site)
 
 
 def is_active(ctx: context.RequestContext, site: names.SiteName, digest: str) -> bool:

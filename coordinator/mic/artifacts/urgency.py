@@ -1,4 +1,6 @@
-"""Decides how soon a site needs an artifact: canaries come first, and then the sites whose windows open next."""
+"""Decides how soon a site needs an artifact: urgent changes come first, then canaries, and then the sites whose windows
+open next.
+"""
 
 from coordinator import names
 from coordinator.artifacts import admission
@@ -7,7 +9,7 @@ from coordinator.mic.artifacts import site_access
 from coordinator.mic.request import context
 from coordinator.mic.restarts import outlook, pending
 from coordinator.mic.state import rollout_record
-from coordinator.propagation.protocol import objects
+from coordinator.propagation.protocol import objects, restarts
 
 
 class _Cache:
@@ -31,6 +33,19 @@ def rank(ctx: context.RequestContext, site: names.SiteName, digest: str) -> admi
         return admission.Rank(cache.stages[site], _opening(ctx, site, objects.Conditions(period), now))
     owed = filter(None, (pending.restart_of(ctx, server) for server in cache.servers.get(site, ())))
     return admission.Rank(0, min((_opening(ctx, site, one.conditions, now) for one in owed), default=0.0))
+
+
+async def is_urgent(ctx: context.RequestContext, site: names.SiteName, digest: str) -> bool:
+    """Return whether an urgent change or a rollback that is still pending brings an artifact to a site."""
+    for owed in pending.of(ctx, ctx.state):
+        revision = owed.change.revision
+        if (
+            owed.change.conditions.kind == restarts.URGENT
+            and await site_access.is_named(ctx, revision, site, digest)
+            and not await site_access.is_named(ctx, revision - 1, site, digest)
+        ):
+            return True
+    return False
 
 
 def _cache(ctx: context.RequestContext, record: rollout_record.Record | None) -> _Cache:

@@ -13,10 +13,10 @@ from coordinator.artifacts import messages, worker
 from coordinator.config import artifact_references, bandwidth, topology
 from coordinator.host import logs
 from coordinator.mic.artifacts import catalogue, uploads
-from coordinator.mic.request import context, server_requests
+from coordinator.mic.request import context, server_requests, site_budget
 from coordinator.mic.secrets import records, revisions
 from coordinator.propagation import holdings, master, operations
-from coordinator.support import redaction
+from coordinator.support import pacing, redaction
 
 CHECK_S = 2.0
 REPLICATION_S = 60.0  # the other coordinators get this long to provide an artifact over the local network
@@ -130,6 +130,10 @@ async def _download(ctx: context.RequestContext, relay: master.Relay, digest: st
     """
     artifacts, offset, length, pack_id = catalogue.of(ctx).depot.store, 0, CHUNK_MIN_BYTES, ""
     while True:
+        if bytes_per_s := site_budget.bytes_per_s(ctx, relay.site):
+            length = min(length, int(bytes_per_s * pacing.PIECE_S))
+        piece = pacing.Piece(pacing.Traffic.ARTIFACTS, length, is_metered=True)
+        await site_budget.receive(ctx, relay.site, piece)
         started, request = ctx.clock.monotonic(), holdings.ReadArtifact(digest, offset, length)
         chunk = await ctx.servers.try_call(operations.READ_ARTIFACT, relay.link, request, RESPONSE_S)
         if isinstance(chunk, server_requests.Failure):
@@ -145,8 +149,6 @@ async def _download(ctx: context.RequestContext, relay: master.Relay, digest: st
         )
         if offset >= chunk.size:
             return pack_id
-        if bytes_per_s := bandwidth.bytes_per_s(ctx.state.document, relay.site):
-            await anyio.sleep(max(0.0, len(chunk.data) / bytes_per_s - took_s))
         length = min(
             messages.CHUNK_BYTES, max(CHUNK_MIN_BYTES, length * 2 if took_s < CHUNK_S else length // 2)
         )

@@ -13,17 +13,17 @@ import anyio
 import msgspec
 
 from coordinator import errors, names
-from coordinator.config import bandwidth, topology, upward_keys
+from coordinator.config import upward_keys
 from coordinator.hop import link, streams
 from coordinator.hop.outbox import pipe
 from coordinator.host import logs
 from coordinator.mic.outbox import failures, senders
-from coordinator.mic.request import context
+from coordinator.mic.request import context, site_budget
 from coordinator.propagation import mirror
 from coordinator.propagation.outbox import messages, receiving
 from coordinator.propagation.parent import seniority
 from coordinator.propagation.protocol import objects
-from coordinator.support import redaction
+from coordinator.support import pacing, redaction
 from coordinator.trust import signing, statements
 
 ROOM_S = 20.0  # how soon a waiting server learns of room that other servers or a new document have made
@@ -39,7 +39,6 @@ class Service:
     def __init__(self, ctx: context.RequestContext, own: link.Own) -> None:
         self._ctx, self._own = ctx, own
         self._scopes: set[anyio.CancelScope] = set()
-        self._line_free_at: dict[names.SiteName, float] = {}
 
     async def run(self) -> None:
         """Load the records and follow the document until the task is cancelled, and then end all sessions."""
@@ -77,12 +76,7 @@ class Service:
                 self._scopes.discard(scope)
 
     async def _pace(self, site: names.SiteName, size_bytes: int) -> None:
-        document = self._ctx.state.document
-        bytes_per_s = bandwidth.bytes_per_s(document, site)
-        if bytes_per_s is not None and topology.places(document).get(self._ctx.deps.server) != site:
-            start = max(anyio.current_time() - SETTLE_S, self._line_free_at.get(site, 0.0))
-            self._line_free_at[site] = start + size_bytes / bytes_per_s
-            await anyio.sleep_until(self._line_free_at[site])
+        await site_budget.receive(self._ctx, site, pacing.Piece(pacing.Traffic.OUTBOX, size_bytes))
 
 
 class _Session:

@@ -10,7 +10,7 @@ import anyio
 from coordinator.apitypes import remote
 from coordinator.config import bandwidth
 from coordinator.mic.remote import sessions, transfer
-from coordinator.mic.request import context, server_requests
+from coordinator.mic.request import context, server_requests, site_budget
 from coordinator.propagation import operations
 from coordinator.propagation.protocol import exec_orders
 from coordinator.support import pacing
@@ -36,11 +36,23 @@ async def forward(ctx: context.RequestContext, session: sessions.Session, reques
         if min(end - offset, space_bytes) > transfer.PROMPT_BYTES:
             has_arrived = await _write_in_turn(ctx, session, request, until)
         elif space_bytes or offset == end:
-            has_arrived = await _write(ctx, session, request, transfer.PROMPT_BYTES)
+            has_arrived = await _write_promptly(ctx, session, request, min(end - offset, space_bytes))
         else:
             has_arrived = await _wait_for_space(ctx, session, request)
         if not has_arrived:
             await anyio.sleep(transfer.PAUSE_S)
+
+
+async def _write_promptly(
+    ctx: context.RequestContext, session: sessions.Session, request: remote.Send, size_bytes: int
+) -> bool:
+    """Send a small piece without waiting for the site's budget."""
+    pace, now = session.line.input_pace, anyio.current_time()
+    if (delay_s := pace.free_at - now) > REQUEST_S:
+        return False
+    pace.charge(size_bytes, now, site_budget.bytes_per_s(ctx, session.site))
+    await anyio.sleep(max(0.0, delay_s))
+    return await _write(ctx, session, request, transfer.PROMPT_BYTES)
 
 
 async def _write_in_turn(
@@ -52,11 +64,11 @@ async def _write_in_turn(
     if waiting.cancelled_caught:
         return True
     try:
-        await anyio.sleep_until(line.input_pace.free_at)
         offset, uplink = session.written.offset, _uplink_bytes_per_s(ctx, session)
-        limits = filter(None, (bandwidth.bytes_per_s(ctx.state.document, session.site), uplink))
+        limits = filter(None, (site_budget.bytes_per_s(ctx, session.site), uplink))
         size_bytes = line.input_pace.piece_bytes(min(limits, default=None))
         size_bytes = min(size_bytes, session.written.space_bytes, request.offset + len(request.data) - offset)
+        await site_budget.send(ctx, session.site, transfer.budgeted(size_bytes))
         await anyio.sleep(ctx.component(pacing.Uplink).reserve(size_bytes, uplink, anyio.current_time()))
         began = anyio.current_time()
         if has_arrived := await _write(ctx, session, request, size_bytes):
@@ -94,7 +106,7 @@ async def _write(
     wait_s: float = 0.0,
 ) -> bool:
     """Send the next piece, and return whether the server has responded."""
-    offset, began = session.written.offset, anyio.current_time()
+    offset = session.written.offset
     start = offset - request.offset
     data = request.data[start : start + max(0, max_bytes)]
     is_last = request.last and start + len(data) == len(request.data)
@@ -105,7 +117,6 @@ async def _write(
     if isinstance(written, server_requests.Failure):
         session.line.input_pace.fail()
         return False
-    session.line.input_pace.charge(len(data), began, bandwidth.bytes_per_s(ctx.state.document, session.site))
     if written.offset >= session.written.offset:
         session.written = written
     return True

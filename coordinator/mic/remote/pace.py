@@ -6,7 +6,10 @@ direction, and a piece takes about `PIECE_S`, so no other message waits longer t
 
 import math
 
-PIECE_S = 0.5
+from coordinator.support import pacing
+
+PIECE_S = pacing.PIECE_S
+PROMPT_SHARE = 0.5  # of the bandwidth limit, for the small pieces that do not wait for the site's budget
 SMALLEST_BYTES = 2 * 1024
 LARGEST_BYTES = (
     64 * 1024
@@ -14,13 +17,13 @@ LARGEST_BYTES = (
 
 
 class Pace:
-    """The size and the start time of the next piece in one direction of a site's line."""
+    """The size of the next piece in one direction of a site's line, and the start time of the next small piece."""
 
     def __init__(self) -> None:
         self._piece_bytes = SMALLEST_BYTES
         self._round_trip_s = math.inf
         self.free_at = -math.inf
-        """When the site's bandwidth limit allows the next piece."""
+        """When the next small piece, such as a key press or its echo, may overtake the transfers."""
 
     def piece_bytes(self, bytes_per_s: float | None) -> int:
         """Return the size of the next piece. `bytes_per_s` is the site's bandwidth limit."""
@@ -36,9 +39,9 @@ class Pace:
             self._piece_bytes = int(max(SMALLEST_BYTES, min(fitting, 2 * self._piece_bytes, LARGEST_BYTES)))
 
     def charge(self, size_bytes: int, requested_at: float, bytes_per_s: float | None) -> None:
-        """Count received data against the site's bandwidth limit."""
+        """Count a small piece, so that a flood of them cannot exceed the site's bandwidth limit."""
         if bytes_per_s is not None:
-            self.free_at = max(self.free_at, requested_at) + size_bytes / bytes_per_s
+            self.free_at = max(self.free_at, requested_at) + size_bytes / (PROMPT_SHARE * bytes_per_s)
 
     def fail(self) -> None:
         """Start again with small pieces after a request got no response."""

@@ -15,14 +15,14 @@ import anyio
 import msgspec
 
 from coordinator import errors, limits
-from coordinator.config import bandwidth, exec_policy
+from coordinator.config import exec_policy
 from coordinator.host import durations
 from coordinator.mic.remote import sessions
-from coordinator.mic.request import context, server_requests, visibility
+from coordinator.mic.request import context, server_requests, site_budget, visibility
 from coordinator.propagation import operations
 from coordinator.propagation.operations import Request, Response
 from coordinator.propagation.protocol import exec_orders
-from coordinator.support import exec_messages
+from coordinator.support import exec_messages, pacing
 
 WAIT_S = 5.0  # at the server, below `server_requests.TIMEOUT_S`
 WAITING = 16  # per site; further sessions poll, so that the connection keeps capacity for other requests
@@ -71,6 +71,11 @@ async def send(
 ) -> Response | server_requests.Failure:
     """Send a request to the session's server, within the part of the connection that is meant for bulk requests."""
     return (await ctx.servers.call_each(operation, {0: (session.server_id, request)}))[0]
+
+
+def budgeted(size_bytes: int) -> pacing.Piece:
+    """Describe a piece of a session's data for the site's budget."""
+    return pacing.Piece(pacing.Traffic.SESSIONS, size_bytes, is_metered=True)
 
 
 def may_wait(session: sessions.Session) -> bool:
@@ -155,26 +160,42 @@ async def _next_piece(
     if session.stop_reason:
         return await _read(ctx, session, 0, wait_s=WAIT_S, stop=True)
     if session.received >= session.size:
-        if not may_wait(session):
-            await anyio.sleep(PAUSE_S)
-            return await _read(ctx, session, PROMPT_BYTES)
-        line.waiting += 1
-        try:
-            return await _read(ctx, session, PROMPT_BYTES, wait_s=WAIT_S)
-        finally:
-            line.waiting -= 1
+        return await _await_output(ctx, session)
     with anyio.move_on_after(TURN_S):
         while len(session.buffer) >= BUFFER_BYTES:
             session.has_space = anyio.Event()
             await session.has_space.wait()
         async with line.turn:
-            await anyio.sleep_until(line.pace.free_at)
-            began, limit = anyio.current_time(), bandwidth.bytes_per_s(ctx.state.document, session.site)
-            piece = await _read(ctx, session, line.pace.piece_bytes(limit))
+            size_bytes = line.pace.piece_bytes(limit := site_budget.bytes_per_s(ctx, session.site))
+            if limit is not None:
+                size_bytes = min(size_bytes, session.size - session.received + PROMPT_BYTES)
+            await site_budget.receive(ctx, session.site, budgeted(size_bytes))
+            began = anyio.current_time()
+            piece = await _read(ctx, session, size_bytes)
             if not isinstance(piece, _Failure):
                 line.pace.measure(len(piece.data), anyio.current_time() - began)
             return piece
     return await _read(ctx, session, 0)
+
+
+async def _await_output(
+    ctx: context.RequestContext, session: sessions.Session
+) -> exec_messages.Piece | server_requests.Failure:
+    """Fetch a small piece as soon as the server has one, without waiting for the site's budget."""
+    line = session.line
+    await anyio.sleep_until(min(line.pace.free_at, anyio.current_time() + TURN_S))
+    if may_wait(session):
+        line.waiting += 1
+        try:
+            piece = await _read(ctx, session, PROMPT_BYTES, wait_s=WAIT_S)
+        finally:
+            line.waiting -= 1
+    else:
+        await anyio.sleep(PAUSE_S)
+        piece = await _read(ctx, session, PROMPT_BYTES)
+    if not isinstance(piece, _Failure):
+        line.pace.charge(len(piece.data), anyio.current_time(), site_budget.bytes_per_s(ctx, session.site))
+    return piece
 
 
 async def _read(
@@ -186,11 +207,9 @@ async def _read(
     order = functools.partial(
         exec_orders.Read, ticket=session.ticket, offset=session.received, max_bytes=max_bytes, **fields
     )
-    began = anyio.current_time()
     piece = await send(ctx, session, operations.EXEC_READ, order)
     if isinstance(piece, _Failure):
         return piece
     if len(piece.data) > min(max_bytes, session.max_bytes - session.received):
         return _Failure(operations.EXEC_READ, errors.ProtocolError.code)
-    session.line.pace.charge(len(piece.data), began, bandwidth.bytes_per_s(ctx.state.document, session.site))
     return piece

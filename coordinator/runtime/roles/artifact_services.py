@@ -13,6 +13,7 @@ import msgspec
 from coordinator import errors, names, role
 from coordinator.artifacts import admission, pack, retention, store
 from coordinator.config import artifact_references, bandwidth, expansion, release_labels, topology
+from coordinator.hop import site_lines
 from coordinator.hop.artifacts import depot, download, replication, service
 from coordinator.host import logs, settings
 from coordinator.mic.artifacts import catalogue, site_access, urgency
@@ -172,6 +173,8 @@ class AtCoordinator:
             rank=self._rank,
             uplink_bytes_per_s=self._uplink_bytes_per_s,
             uplink=lambda: None if (ctx := leader()) is None else ctx.component(pacing.Uplink),
+            lines=lambda: None if (ctx := leader()) is None else ctx.component(site_lines.Lines),
+            is_urgent=self._is_urgent,
         )
         self.service = service.Service(self.depot, policy)
         moving.artifacts = self._intact
@@ -243,6 +246,10 @@ class AtCoordinator:
         """Return how soon a site needs an artifact. A standby does not follow rollouts, and treats all sites alike."""
         ctx = self._leader()
         return admission.Rank() if ctx is None else urgency.rank(ctx, client.site, digest)
+
+    async def _is_urgent(self, client: objects.Admission, digest: str) -> bool:
+        ctx = self._leader()
+        return ctx is not None and await urgency.is_urgent(ctx, client.site, digest)
 
     async def _serves_site(self, client: objects.Admission, digest: str) -> bool:
         """Return whether a site may download an artifact. A standby knows only the revision that it runs."""

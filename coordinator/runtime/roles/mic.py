@@ -20,8 +20,8 @@ import msgspec
 
 from coordinator import errors, limits, names, role
 from coordinator.apitypes import base
-from coordinator.config import core_params
-from coordinator.hop import driver, enrollment, former_addresses, serve, streams
+from coordinator.config import core_params, topology
+from coordinator.hop import driver, enrollment, former_addresses, serve, site_lines, streams
 from coordinator.hop.artifacts import installs
 from coordinator.host import compatibility, disk, logs, machine_addresses, role_types, settings
 from coordinator.mic import passing_on, service, standby, startup
@@ -410,6 +410,9 @@ class MicRole:
         leader_driver = driver.Driver(served.machine, home.ground(context), served.perform)
         key_publisher = publishing.Publisher(served.ctx, home.own)
         outboxes = outbox_service.Service(served.ctx, home.own)
+        served.ctx.component(site_lines.Lines).connections = functools.partial(
+            _connections, served.ctx, leader_driver, key_publisher
+        )
         of_leader: _Handlers = {streams.KEYS: key_publisher.service, streams.OUTBOX: outboxes}
         await self._listen(leader_driver, served.answered, of_leader)
         self._etcd = await etcd_listener.listen(served, self._context, self._params)
@@ -429,7 +432,11 @@ class MicRole:
         handlers: _Handlers = {
             streams.JOIN: join_endpoint,
             streams.INSTALL: installs.Service(
-                self._artifacts.depot, install, is_relay=False, pace=self._artifacts.service.pace_uplink
+                self._artifacts.depot,
+                install,
+                is_relay=False,
+                pace=self._artifacts.service.pace_uplink,
+                lines=self._artifacts.service.lines,
             ),
             streams.STORE: self._move.copies,
             streams.ARTIFACTS: self._artifacts.service,
@@ -612,3 +619,12 @@ def _load_local_state(home: server_state.Home, context: role.Context) -> startup
     first = None if data is None else bootstrap.decode(data)
     accepted = None if home.content.target is None else home.content
     return startup.Memory(mark, first, accepted, home.body)
+
+
+def _connections(
+    ctx: request_context.RequestContext, links: driver.Driver, keys: publishing.Publisher, site: str
+) -> list[site_lines.Transport]:
+    """Return the connections that carry a site's configuration, requests and published keys."""
+    places, children = topology.places(ctx.state.document), ctx.master.publisher.children.values()
+    of_site = (child.link for child in children if places.get(child.admit.server) == site)
+    return links.transports(of_site) + keys.service.transports(names.SiteName(site))

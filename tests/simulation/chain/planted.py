@@ -9,6 +9,8 @@ import msgspec
 
 from coordinator import role
 from coordinator.config import standby, topology
+from coordinator.hop import site_lines
+from coordinator.mic.artifacts import urgency
 from coordinator.mic.backup import memberships
 from coordinator.mic.request import rollout
 from coordinator.mic.restarts import pending, rotations
@@ -362,3 +364,21 @@ def restore_keeps_an_unconfirmed_change():
 @bug(stored("backup_in_the_middle_of_a_rotation"))
 def backup_from_a_rotation_cannot_be_restored():
     replace(server_state, "with_current_certificate", lambda home, *_given: home)
+
+
+@bug(stored("transfers_share_the_bandwidth_of_a_site"))
+def each_transfer_has_its_own_budget():
+    wait = site_lines.Lines.wait
+    replace(
+        site_lines.Lines,
+        "wait",
+        lambda lines, site, way, piece, *rest: wait(lines, f"{site} {piece.traffic}", way, piece, *rest),
+    )
+
+
+@bug(stored("transfers_share_the_bandwidth_of_a_site"))
+def urgent_artifact_shares_the_line_equally():
+    async def never(*_arguments):
+        return False
+
+    replace(urgency, "is_urgent", never)

@@ -3,6 +3,7 @@
 As with TCP, a cut line loses nothing. It holds the segments back until it is repaired.
 """
 
+import collections
 import zlib
 
 import msgspec
@@ -42,6 +43,8 @@ class Network:
         """Firewall rules: the names of an origin and a target, and the port to which the origin cannot connect."""
         self.ends = []
         self.salt = 0
+        self.carried_bytes = collections.Counter()
+        """The bytes that have been sent, by the sites of the origin and the target."""
 
     def find(self, origin, address):
         """Return the machine that `origin` reaches at an address, and the address that the machine sees."""

@@ -36,6 +36,7 @@ class End:
         self.peer = None
         self.backlog = None
         self.received = bytearray()
+        self.sent_bytes = 0
         self.low_water = 1
         self.error = 0
         self.is_connecting = self.has_ended = self.is_shut = self.is_forgotten = self.omits_tls = False
@@ -190,7 +191,8 @@ class Socket:
             return struct.pack("iII", self.end.peer.process.pid, os.geteuid(), os.getegid())
         if (level, option) == (socket.IPPROTO_TCP, socket.TCP_INFO):
             round_trip_s = 2 * NETWORK.delay_s(self.end.machine, self.end.peer.machine)
-            return struct.pack("68xI", int(round_trip_s * 1e6)).ljust(size, b"\0")[:size]
+            facts = int(round_trip_s * 1e6), self.end.sent_bytes, self.end.peer.sent_bytes
+            return struct.pack("68xI48xQQ", *facts).ljust(size, b"\0")[:size]
         return 0 if size is None else bytes(size)
 
     def getsockname(self):
@@ -285,7 +287,10 @@ class Socket:
         if self.end.error or self.end.is_shut or self.end.peer is None:
             raise _error(self.end.error or errno.EPIPE)
         if data:
-            self.end.transmit(bytes(data))
+            end = self.end
+            end.sent_bytes += len(data)
+            NETWORK.carried_bytes[end.machine.site, end.peer.machine.site] += len(data)
+            end.transmit(bytes(data))
         return len(data)
 
     sendall = send

@@ -177,13 +177,18 @@ def test_a_piece_keeps_the_line_busy_for_at_most_half_a_second(line, limit, roun
     pacing, now, total = pace.Pace(), 0.0, 0
     pacing.measure(0, round_trip_s)
     for _ in range(50):
-        now, size = max(now, pacing.free_at), pacing.piece_bytes(limit)
-        assert size / line < 0.55
-        assert limit is None or total <= limit * now + 1
+        size = pacing.piece_bytes(limit)
+        assert size / (limit or line) < 0.55
         pacing.measure(size, round_trip_s + size / line)
-        pacing.charge(size, now, limit)
         now, total = now + round_trip_s + size / line, total + size
     assert total / now > 0.35 * (limit or line)
+
+
+def test_small_pieces_take_at_most_half_of_the_bandwidth():
+    pacing = pace.Pace()
+    for _ in range(80):
+        pacing.charge(1000, 0.0, 16_000)
+    assert pacing.free_at == pytest.approx(10.0)
 
 
 @pytest.mark.parametrize(("mode", "operation"), [(0o644, "exec-put"), (0o640, "exec-put-private")])
