@@ -10,11 +10,12 @@ from bench.lines import model
 from bench.propagation import drivers, loop_delay, program, roster
 from coordinator.hop import ledger
 from coordinator.host import disk
-from coordinator.propagation import mirror, relay, timed_relay
+from coordinator.propagation import mirror
 from coordinator.propagation.child import subscriber
 from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import events, messages
 from coordinator.propagation.transfer import encoding
+from coordinator.runtime.relay import state_machine, timed_relay
 from coordinator.trust import signing
 
 
@@ -37,7 +38,7 @@ async def work(line: program.Line) -> None:
     cache, body = encoding.BodyCache(), disk_cache.body(content.digest)
     if body is not None:
         cache.add(content.digest, body)
-    machine = relay.Relay(me, content, cache, lambda _body: None)
+    machine = state_machine.Relay(me, content, cache, lambda _body: None)
 
     def perform(output: object) -> None:
         match output:

@@ -7,10 +7,11 @@ import msgspec
 
 from coordinator import errors
 from coordinator.apitypes import base, routes
-from coordinator.mic import installs, last_revision
+from coordinator.mic.recovery import last_revision
 from coordinator.mic.request import context, permissions, program_output
 from coordinator.mic.secrets import delivery
 from coordinator.mic.servers import expel, join, renew_certificate
+from coordinator.mic.upgrades import installs
 from coordinator.support import redaction
 
 MOST = 2**63  # the largest number that store and links can encode

@@ -20,7 +20,7 @@ from coordinator import errors, limits, names
 from coordinator.apitypes import base
 from coordinator.config import document_pair
 from coordinator.host import logs
-from coordinator.mic import dispatch, interim_revisions, newer_sites
+from coordinator.mic import dispatch
 from coordinator.mic.backup import losses, memberships
 from coordinator.mic.config import drafts, returning, running_system
 from coordinator.mic.holds import verbs
@@ -31,12 +31,14 @@ from coordinator.mic.monitoring import rollout_trace
 from coordinator.mic.people import domain_roster, login_attempts
 from coordinator.mic.problems import notifying
 from coordinator.mic.programs import active_roles, followers
+from coordinator.mic.recovery import newer_sites
 from coordinator.mic.remote import sessions as remote_sessions
 from coordinator.mic.request import authentication, context, controllers, freshness, permissions, store_loss
 from coordinator.mic.rollout import controller as rollout_controller
 from coordinator.mic.secrets import upkeep
 from coordinator.mic.servers import enroll, rotate_keys, ws_certificate
 from coordinator.mic.state import leadership
+from coordinator.mic.upgrades import interim_revisions
 from coordinator.mic.views import last_seen, machines
 from coordinator.propagation import master, operations
 from coordinator.propagation.keys import messages as key_messages

@@ -11,7 +11,8 @@ import msgspec
 from coordinator import errors
 from coordinator.config import expansion, model
 from coordinator.host import logs
-from coordinator.mic import compatibility_mode, service
+from coordinator.mic import service
+from coordinator.mic.config import compatibility_mode
 from coordinator.mic.migration import merging
 from coordinator.mic.people import login_attempts
 from coordinator.mic.request import context

@@ -18,7 +18,7 @@ def _load_mic() -> Callable[[], role.Role]:
 
 
 def _load_ic() -> Callable[[], role.Role]:
-    from coordinator.runtime.roles import ic  # noqa: PLC0415 as above
+    from coordinator.runtime.relay import ic  # noqa: PLC0415 as above
 
     return ic.IcRole
 

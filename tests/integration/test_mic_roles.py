@@ -25,7 +25,8 @@ from coordinator.propagation.child import intake, subscriber
 from coordinator.propagation.protocol import events, messages
 from coordinator.propagation.transfer import encoding
 from coordinator.runtime import types
-from coordinator.runtime.roles import dc, ic, mic, ws
+from coordinator.runtime.relay import ic
+from coordinator.runtime.roles import dc, mic, ws
 from coordinator.runtime.server_commands import bootstrap
 from coordinator.trust import authority, certificates, signing, tls
 from tests.support import builders, mic_world

@@ -7,8 +7,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from coordinator import limits, names
-from coordinator.propagation import stopwatch, timed_relay
+from coordinator.propagation import stopwatch
 from coordinator.propagation.protocol import events, messages, objects
+from coordinator.runtime.relay import timed_relay
 from tests.security import cluster
 
 CHILDREN = {1: "n1", 2: "n2", 3: "p1"}

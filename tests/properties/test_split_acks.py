@@ -9,9 +9,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from coordinator import limits, names
-from coordinator.propagation import timed_relay
 from coordinator.propagation.parent import ack_table
 from coordinator.propagation.protocol import ack_bounds, events, messages, objects, split_acks, versions, wire
+from coordinator.runtime.relay import timed_relay
 from tests.security import cluster
 
 LEVEL = messages.Level

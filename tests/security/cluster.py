@@ -12,10 +12,11 @@ from cryptography.hazmat.primitives import serialization
 
 from coordinator import names
 from coordinator.config import expansion, model
-from coordinator.propagation import convergence, master, mirror, relay, signed_revision
+from coordinator.propagation import convergence, master, mirror, signed_revision
 from coordinator.propagation.child import subscriber
 from coordinator.propagation.protocol import events, messages, objects
 from coordinator.propagation.transfer import encoding
+from coordinator.runtime.relay import state_machine
 from coordinator.trust import authority, certificates, signing
 from nodeagent.servershell import core
 from nodeagent.servershell import events as shell_events
@@ -154,9 +155,9 @@ class Cluster:
         made.handle(events.Tick(), 0.0)
         return made
 
-    def ic(self, content: mirror.Content | None = None) -> relay.Relay:
+    def ic(self, content: mirror.Content | None = None) -> state_machine.Relay:
         me = subscriber.Me(CLUSTER, KINDS.IC, "icn1", sid("n1"))
-        made = relay.Relay(me, content or self.content, self.shelf(), lambda _body: None)
+        made = state_machine.Relay(me, content or self.content, self.shelf(), lambda _body: None)
         made.handle(events.Tick(), 0.0)
         return made
 
@@ -183,7 +184,7 @@ class Cluster:
         return msgspec.structs.replace(plain, **changes)
 
 
-Machine = master.Master | relay.Relay | core.Shell
+Machine = master.Master | state_machine.Relay | core.Shell
 
 
 def said(outputs: Iterable[object], kind: type[messages.AnyFrame]) -> list[messages.AnyFrame]:
@@ -210,7 +211,7 @@ def hear(machine: Machine, link: int, frame: messages.AnyFrame, now: float = 2.0
     return machine.handle(events.Heard(names.LinkId(link), frame), now)
 
 
-def linked_upwards(machine: relay.Relay | core.Shell, made: Cluster, link: int = 900) -> names.LinkId:
+def linked_upwards(machine: state_machine.Relay | core.Shell, made: Cluster, link: int = 900) -> names.LinkId:
     """Give it a parent that greets it as the active MIC on c1 does."""
     parents = (events.Parent(names.ServerName("c1"), "10.1.0.11", 7401),)
     outputs = machine.subscriber.follow(parents, 1.0)

@@ -8,9 +8,9 @@ from collections.abc import Callable
 import pytest
 
 from coordinator import limits, names
-from coordinator.propagation import relay
 from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import events, messages, objects, wire
+from coordinator.runtime.relay import state_machine
 from nodeagent.servershell import core
 from nodeagent.servershell import events as shell_events
 from tests.security import cluster, frames
@@ -115,7 +115,7 @@ def test_no_frame_ends_a_tier(made: cluster.Cluster, kind: str, number: int, see
     makers: dict[str, Callable[[], cluster.Machine]] = {"mic": made.mic, "ic": made.ic, "shell": made.shell}
     machine = makers[kind]()
     attack = Attack(made, machine, seed + number)
-    if not isinstance(machine, core.Shell) and isinstance(machine, relay.Relay):
+    if not isinstance(machine, core.Shell) and isinstance(machine, state_machine.Relay):
         cluster.linked_upwards(machine, made)
     for _ in range(STEPS):
         attack.step()
@@ -127,7 +127,7 @@ def test_no_frame_ends_a_tier(made: cluster.Cluster, kind: str, number: int, see
     for side in sides:
         assert set(side._epochs) <= known
         assert all(epoch.boot <= limits.BOOTS for epoch in side._epochs.values())
-    if not isinstance(machine, core.Shell | relay.Relay):
+    if not isinstance(machine, core.Shell | state_machine.Relay):
         assert set(machine.convergence.facts) <= known
     else:
         assert machine.content.digest == made.digest, "nothing but what MIC signed, and whole"

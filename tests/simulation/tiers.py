@@ -7,10 +7,11 @@ import msgspec
 from coordinator import limits, names, role
 from coordinator.config import expansion, model, topology
 from coordinator.hop import ack_batch, ledger
-from coordinator.propagation import master, operations, relay
+from coordinator.propagation import master, operations
 from coordinator.propagation.child import prepared_body, subscriber
 from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import events, messages
+from coordinator.runtime.relay import state_machine
 from nodeagent.basedrole import events as roles
 from tests.simulation import copies, disk, nodes, office, process
 
@@ -20,7 +21,7 @@ LOOK_S = 1.0  # how often MIC's picture is judged and what it has seen is commit
 class RelayProcess(process.Process):
     """An IC. Its address and its node are those of its role."""
 
-    machine: relay.Relay
+    machine: state_machine.Relay
 
     def __init__(
         self,
@@ -42,7 +43,7 @@ class RelayProcess(process.Process):
         content, shelf, _ = copies.load(node.spec.identity.trust, book)
         ground.checks.accepted(self.tier, content.version)
         me = subscriber.Me(office.CLUSTER, messages.ChildKind.IC, wanted.name, server)
-        made = relay.Relay(me, content, shelf, lambda _body: None)
+        made = state_machine.Relay(me, content, shelf, lambda _body: None)
         super().__init__(ground, wanted.server, server, made, book)
         port = wanted.params.get("port", limits.PORT_IC)
         assert isinstance(port, int)
@@ -108,7 +109,7 @@ class RelayProcess(process.Process):
         match output:
             case events.Accepted(version):
                 self.ground.checks.accepted(self.tier, version)
-            case relay.Drained():
+            case state_machine.Drained():
                 self.die()
                 if self._done is not None:
                     self._done()

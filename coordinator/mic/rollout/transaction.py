@@ -114,7 +114,7 @@ class Transaction:
         self._update(content=content)
 
     def release_newer_sites(self, offered: mirror.Content) -> None:
-        """Send the target to the sites that have kept a newer one through a recovery (see `mic.newer_sites`)."""
+        """Send the target to the sites that have kept a newer one through a recovery (see `mic.recovery.newer_sites`)."""
         assert offered.target is not None
         lost, current = offered.target.content, self.state
         recovered = objects.with_recovered(self.target.recovered, lost.serial)

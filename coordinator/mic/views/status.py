@@ -13,10 +13,9 @@ import msgspec
 from coordinator import errors, features, names
 from coordinator.apitypes import base, stages
 from coordinator.config import expansion, findings, topology
-from coordinator.mic import compatibility_mode
 from coordinator.mic.artifacts import usage
 from coordinator.mic.backup import export, losses
-from coordinator.mic.config import revision_traces
+from coordinator.mic.config import compatibility_mode, revision_traces
 from coordinator.mic.holds import verbs
 from coordinator.mic.outbox import backlogs, untaken
 from coordinator.mic.problems import tracking

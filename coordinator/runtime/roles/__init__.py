@@ -1,1 +1,1 @@
-"""The implementations of the core roles `mic`, `ic`, `dc` and `ws`, which run in worker processes."""
+"""The core roles `mic`, `dc` and `ws`, and the services that they share with `runtime.relay`."""

@@ -2,7 +2,7 @@
 
 from coordinator.hop.keys import journal
 from coordinator.propagation.keys import records
-from coordinator.runtime.roles import relay_keys
+from coordinator.runtime.relay import relay_keys
 from tests.simulation.chain import registry
 
 

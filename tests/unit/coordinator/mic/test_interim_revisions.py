@@ -6,7 +6,7 @@ import pytest
 from coordinator import names
 from coordinator.apitypes import base, upgrades
 from coordinator.config import model, release_labels
-from coordinator.mic import interim_revisions
+from coordinator.mic.upgrades import interim_revisions
 from coordinator.propagation import interim, mirror, operations, site_reader
 from coordinator.propagation.child import intake
 from coordinator.propagation.protocol import events, messages, server_status

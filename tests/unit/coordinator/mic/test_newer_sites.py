@@ -4,7 +4,7 @@ import pytest
 
 from coordinator import errors
 from coordinator.apitypes import base, stages
-from coordinator.mic import newer_sites
+from coordinator.mic.recovery import newer_sites
 from coordinator.mic.rollout import request, submit
 
 

@@ -7,7 +7,7 @@ import pathlib
 import pytest
 
 from coordinator.host import disk
-from coordinator.runtime.roles import ic
+from coordinator.runtime.relay import ic
 
 
 def test_without_descriptors_there_is_no_room_yet(

@@ -19,7 +19,8 @@ from coordinator.propagation import mirror, site_reader
 from coordinator.propagation.child import subscriber
 from coordinator.propagation.keys import grants
 from coordinator.runtime import server_state
-from coordinator.runtime.roles import etcd_relay, relay_keys, ws_certificate
+from coordinator.runtime.relay import relay_keys
+from coordinator.runtime.roles import etcd_relay, ws_certificate
 from coordinator.support import endpoints
 from coordinator.trust import peers, tokens
 

@@ -12,12 +12,12 @@ from coordinator.apitypes import base, stages, upgrades
 from coordinator.artifacts import release
 from coordinator.config import model, release_labels
 from coordinator.config.artifact_references import Reference
-from coordinator.mic import downgrade, interim_revisions
 from coordinator.mic.artifacts import catalogue, releases
 from coordinator.mic.config import document_source, known_versions, secret_pins
 from coordinator.mic.request import context, idempotency
 from coordinator.mic.rollout import policy, request, submit
 from coordinator.mic.state import membership
+from coordinator.mic.upgrades import downgrade, interim_revisions
 from coordinator.propagation.protocol import messages
 from coordinator.support import wording
 

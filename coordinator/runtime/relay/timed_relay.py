@@ -3,9 +3,10 @@
 from collections.abc import Iterator
 
 from coordinator import names
-from coordinator.propagation import relay, stopwatch
+from coordinator.propagation import stopwatch
 from coordinator.propagation.parent import publisher
 from coordinator.propagation.protocol import events, messages
+from coordinator.runtime.relay import state_machine
 
 _READY, _OK = messages.Level.READY, messages.Outcome.OK
 
@@ -15,7 +16,7 @@ class TimedRelay(stopwatch.Timed):
     ack says so.
     """
 
-    def __init__(self, machine: relay.Relay) -> None:
+    def __init__(self, machine: state_machine.Relay) -> None:
         super().__init__(machine)
         self._relay = machine
         self._children = machine.publisher.children

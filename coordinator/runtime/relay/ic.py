@@ -28,14 +28,15 @@ from coordinator.hop import (
 from coordinator.hop.artifacts import installs
 from coordinator.hop.outbox import forwarding
 from coordinator.host import disk, logs, settings
-from coordinator.propagation import mirror, operations, relay, timed_relay
+from coordinator.propagation import mirror, operations
 from coordinator.propagation.child import intake, next_target
 from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import effective, events, join_messages, messages
 from coordinator.propagation.transfer import encoding
 from coordinator.runtime import credentials, server_state
 from coordinator.runtime import former_addresses as runtime_former
-from coordinator.runtime.roles import artifact_services, relay_etcd, relay_keys
+from coordinator.runtime.relay import relay_etcd, relay_keys, state_machine, timed_relay
+from coordinator.runtime.roles import artifact_services
 from coordinator.support import job_messages, redaction
 from coordinator.trust import signing
 
@@ -53,7 +54,7 @@ class IcRole:
     def __init__(self) -> None:
         self._context: role.Context
         self._home: server_state.Home
-        self._relay: relay.Relay | None = None
+        self._relay: state_machine.Relay | None = None
         self._artifacts: artifact_services.AtRelay
         self._timed: timed_relay.TimedRelay
         self._courier: courier.Courier
@@ -122,7 +123,7 @@ class IcRole:
         except errors.TiercastError as problem:
             raise server_state.refused(problem, "") from problem
         me = self._home.me(messages.ChildKind.IC, context)
-        self._relay = relay.Relay(me, content, body_cache, _any_document, floor=cache.load().accepted)
+        self._relay = state_machine.Relay(me, content, body_cache, _any_document, floor=cache.load().accepted)
         self._relay.from_bundle = self._courier.answer
         self._timed = timed_relay.TimedRelay(self._relay)
         self._driver = driver.Driver(self._timed, self._home.ground(context), self._perform, cache)
@@ -143,7 +144,7 @@ class IcRole:
         return None if self._relay is None or self._without else self._relay.subscriber.parent
 
     @property
-    def _machine(self) -> relay.Relay:
+    def _machine(self) -> state_machine.Relay:
         assert self._relay is not None
         return self._relay
 
@@ -273,12 +274,12 @@ class IcRole:
                 self._context.background(functools.partial(self._respond, self._relay, output))
             case requests.Answered(number, code, data):
                 self._upward.answered(number, code, data)
-            case relay.Drained():
+            case state_machine.Drained():
                 self._drained.set()
             case _:
                 raise AssertionError(f"unexpected output from the site relay: {output}")
 
-    async def _respond(self, machine: relay.Relay, request: requests.Asked) -> None:
+    async def _respond(self, machine: state_machine.Relay, request: requests.Asked) -> None:
         """Respond to a request that the coordinator addresses to the relay itself."""
         try:
             code, data = "", await self._response(request.verb, request.data)
