@@ -460,6 +460,7 @@ current location. Each of these old modules is a separate module object.
 ATTRIBUTES: dict[str, str] = {
     "coordinator.cli.commands.remote.execute:Run": "coordinator.cli.commands.remote.runs:Run",
     "coordinator.cli.commands.remote.sessions:interruptible": "coordinator.cli.interrupts:interruptible",
+    "coordinator.mic.artifacts.usage:is_downloading": "coordinator.propagation.server_facts:is_downloading",
     "coordinator.mic.config.secret_pins:Rotation": "coordinator.mic.secrets.versions:Rotation",
     "coordinator.mic.keyspace.transactions:BusyError": "coordinator.errors:BusyError",
     "coordinator.api.requests.bodies:BusyError": "coordinator.errors:BusyError",

@@ -118,5 +118,10 @@ class Facts:
         return not self.heard or ack.speaks > known.speaks or len(ack.workers) > len(known.workers)
 
 
+def is_downloading(facts: Facts) -> bool:
+    """Return whether a connected server reports that it is downloading an artifact."""
+    return bool(facts.links) and facts.ack is not None and facts.ack.code in messages.FETCHING
+
+
 def _is_idle(ack: messages.AckState) -> bool:
     return ack.level is messages.Level.ACCEPTED and ack.outcome is messages.Outcome.OK

@@ -17,7 +17,7 @@ from coordinator.config import artifact_references, expansion, model
 from coordinator.config.artifact_references import Reference
 from coordinator.mic.artifacts import catalogue
 from coordinator.mic.request import context
-from coordinator.propagation import convergence
+from coordinator.propagation import convergence, server_facts
 from coordinator.propagation.protocol import messages
 
 UNKNOWN = Reference("unknown")
@@ -153,16 +153,14 @@ is reported only for the artifact that is being replaced, and the role's remaini
 """
 
 
-def is_downloading(facts: convergence.Facts) -> bool:
-    return bool(facts.links) and facts.ack is not None and facts.ack.code in messages.FETCHING
-
-
 def downloads(ctx: context.RequestContext, servers: Iterable[names.ServerId]) -> dict[str, str]:
     """Return the progress of artifact downloads at each site, as one of the site's servers reports it. One server
     is enough, because all servers of a site wait for the same relay.
     """
     view = ctx.master.convergence
     downloading = (
-        server for server in servers if server in view.asked and is_downloading(view.facts[server])
+        server
+        for server in servers
+        if server in view.asked and server_facts.is_downloading(view.facts[server])
     )
     return {view.asked[server].site: ack.detail for server in downloading if (ack := view.facts[server].ack)}

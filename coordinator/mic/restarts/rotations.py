@@ -11,9 +11,9 @@ import msgspec
 from coordinator import names
 from coordinator.config import artifact_references, expansion, secret_references, shared_secrets
 from coordinator.config.changes import diff
-from coordinator.mic.artifacts import usage
 from coordinator.mic.request import context
 from coordinator.mic.restarts import pending
+from coordinator.propagation import server_facts
 from coordinator.propagation.protocol import objects, restarts
 
 
@@ -69,7 +69,7 @@ def awaiting_downloads(ctx: context.RequestContext, difference: diff.Difference)
 def _may_be_downloading(ctx: context.RequestContext, server: names.ServerId) -> bool:
     """Return whether a server reports a download, or uses artifacts and has not reported on the active revision."""
     view = ctx.master.convergence
-    if usage.is_downloading(view.facts[server]):
+    if server_facts.is_downloading(view.facts[server]):
         return True
     is_unknown = not view.facts[server].links or pending.runs(ctx, server) < ctx.state.version.revision
     return is_unknown and bool(artifact_references.on_server(ctx.state.expanded, view.asked[server].name))

@@ -8,7 +8,6 @@ import msgspec
 
 from coordinator import names
 from coordinator.config.migration import kinds, steps, ways_in
-from coordinator.mic.artifacts import usage
 from coordinator.mic.config import plan, prepare_status, returning
 from coordinator.mic.holds import freezes
 from coordinator.mic.migration import observe
@@ -17,7 +16,7 @@ from coordinator.mic.request import context
 from coordinator.mic.rollout import decide, faults, owed_releases, replicas, scopes, turns
 from coordinator.mic.state import holds, rollout_record
 from coordinator.mic.state.rollout_record import Record
-from coordinator.propagation import convergence, restart_gate, role_states
+from coordinator.propagation import convergence, restart_gate, role_states, server_facts
 from coordinator.propagation.protocol import effective, messages
 from coordinator.support import wording
 
@@ -153,7 +152,7 @@ class Observer:
         """Return the time from which the server's deadline for becoming ready is measured. Time that the server
         spends downloading artifacts or stopping a program is excluded.
         """
-        if usage.is_downloading(facts) or role_states.is_draining(facts.ack):
+        if server_facts.is_downloading(facts) or role_states.is_draining(facts.ack):
             self._downloading_at[server] = now
         since = facts.since
         if health is _Health.UPDATING and facts.sync in {_Sync.CONVERGED, _Sync.FAILED}:
