@@ -1,0 +1,1 @@
+"""Starts the systems that the benchmarks compare Tiercast with, and implements minimal clients for them."""

@@ -1,0 +1,1 @@
+"""The built-in role types `process`, `job` and `greeter`, with their parameters."""

@@ -1,0 +1,3 @@
+"""The server agent (ServerShell), which receives the configuration, makes the server's worker processes match it,
+and reports the result.
+"""

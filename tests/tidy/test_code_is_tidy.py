@@ -41,6 +41,16 @@ def test_no_module_has_a_name_that_could_hold_anything() -> None:
     assert not vague
 
 
+def test_every_package_has_a_docstring() -> None:
+    folders = {path.parent for path in tree.python_files(*tree.PRODUCT, "tiercast", "distribution")}
+    undocumented = [
+        tree.place(path)
+        for path in sorted(folder / "__init__.py" for folder in folders)
+        if not (path.exists() and ast.get_docstring(tree.syntax(path)))
+    ]
+    assert not undocumented, "say in the docstring what belongs in the package"
+
+
 def test_no_field_of_a_struct_hides_a_name_in_its_annotations() -> None:
     """Python 3.14 evaluates them when the struct is first decoded, and finds the field in place of the module."""
     hidden = []
