@@ -288,11 +288,11 @@ async def test_expel_lists_what_the_server_received_even_if_its_role_has_moved()
         async def expel(server):
             return (await system.ask(Verb.EXPEL, servers.Expel(server=server)))[1]["secrets"]
 
-        assert await expel("n2") == [{"name": NAME, "version": 1, "is_current": True}]
+        assert await expel("n2") == [{"name": NAME, "version": 1, "is_current": True, "in_use": True}]
         assert await expel("n3") == []
         assert await system.fetch("n3") == "unauthenticated"
         await system.put(b"two")
-        assert await expel("n1") == [{"name": NAME, "version": 1, "is_current": False}]
+        assert await expel("n1") == [{"name": NAME, "version": 1, "is_current": False, "in_use": True}]
 
 
 async def test_a_key_rotation_encrypts_every_value_again_and_old_snapshots_stay_readable():
