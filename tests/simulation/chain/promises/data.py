@@ -13,6 +13,9 @@ def check_activation(records, run, writes, now):
         return
     for other in records.running():
         if other is not run and other.site == run.site and other.is_active and other.serves(now):
+            if other.role == run.role and other.server != run.server and _was_undeclared(records, other):
+                records.excuse("P1: may start it before the old server has stopped it")
+                return
             raise BrokenPromiseError("P1", f"{run.role} became active while {other.role} is active")
     writer, acknowledged = records.acknowledged.get(run.site, (None, ()))
     lost = sorted(set(acknowledged) - set(writes))
@@ -30,9 +33,7 @@ def _is_documented(records, run, writer, lost):
     later = [request.document for request in requests if request.at > writer.started_at]
     if writer.role != run.role and not all(document.roles_like(one, "db", run.site) for one in later):
         return records.excuse("P1: remove all instances of a database")
-    if writer.server != run.server and any(
-        _is_undeclared(one, writer.role) for one in requests[-len(later) - 1 :]
-    ):
+    if writer.server != run.server and _was_undeclared(records, writer):
         return records.excuse("P1: unless the program is `stateful`")
     if records.disturbed(lost[0], site=run.site, only={"image"}):
         return records.excuse("P1: an old image that has a current marker")
@@ -51,6 +52,12 @@ def _is_documented(records, run, writer, lost):
     )
     is_bounded = lost[-1] - lost[0] <= SYNCED_S + (longest_lease_s(requests) if is_isolated else 0)
     return is_bounded and records.excuse("P1: take over without the last writes")
+
+
+def _was_undeclared(records, run):
+    requests = records.accepted()
+    later = sum(request.at > run.started_at for request in requests)
+    return any(_is_undeclared(one, run.role) for one in requests[-later - 1 :])
 
 
 def _is_undeclared(request, role):
