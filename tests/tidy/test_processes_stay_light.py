@@ -44,6 +44,11 @@ def test_a_worker_node_verifies_signatures_and_knows_no_certificates() -> None:
     assert complaint(["nodeagent.main.node"], ("cryptography.x509", "coordinator.trust.authority")) == ""
 
 
+def test_a_site_relay_loads_neither_the_coordinator_nor_the_store() -> None:
+    """Every branch runs a relay, and these packages cost it about 6 MiB."""
+    assert complaint(["coordinator.runtime.relay.ic"], ("coordinator.mic", "coordinator.store")) == ""
+
+
 def test_the_command_line_starts_without_what_is_heavy() -> None:
     start = [name for name in modules("coordinator/cli") if name == "coordinator.cli.main"]
     assert complaint(start) == ""

@@ -9,6 +9,7 @@ again.
 """
 
 import functools
+from typing import TYPE_CHECKING
 
 import anyio
 import anyio.to_thread
@@ -35,10 +36,12 @@ from coordinator.propagation.protocol import effective, events, join_messages, m
 from coordinator.propagation.transfer import encoding
 from coordinator.runtime import credentials, server_state
 from coordinator.runtime import former_addresses as runtime_former
-from coordinator.runtime.relay import relay_etcd, relay_keys, state_machine, timed_relay
-from coordinator.runtime.roles import artifact_services
+from coordinator.runtime.relay import relay_artifacts, relay_keys, state_machine, timed_relay
 from coordinator.support import job_messages, redaction
 from coordinator.trust import signing
+
+if TYPE_CHECKING:
+    from coordinator.runtime.relay import relay_etcd
 
 LISTEN_RETRY_S = 2.0
 ROOM_S = 2.0  # how often a full disk is tried again
@@ -55,7 +58,7 @@ class IcRole:
         self._context: role.Context
         self._home: server_state.Home
         self._relay: state_machine.Relay | None = None
-        self._artifacts: artifact_services.AtRelay
+        self._artifacts: relay_artifacts.AtRelay
         self._timed: timed_relay.TimedRelay
         self._courier: courier.Courier
         self._driver: driver.Driver | None = None
@@ -86,7 +89,7 @@ class IcRole:
         self._keys = relay_keys.RelayKeys(
             context, self._home, self._content, self._parent, keeps_history=params.etcd_port is not None
         )
-        self._artifacts = artifact_services.AtRelay(
+        self._artifacts = relay_artifacts.AtRelay(
             context,
             self._home,
             self._content,
@@ -105,6 +108,8 @@ class IcRole:
         context.background(self._watch)
         context.background(self._courier.run)
         if params.etcd_port is not None:
+            from coordinator.runtime.relay import relay_etcd  # noqa: PLC0415 loads much of the coordinator
+
             self._etcd = relay_etcd.RelayEtcd(
                 context, self._home, self._content, lambda: self._params, lambda: self._machine.subscriber
             )

@@ -1,35 +1,31 @@
-"""Assembles the artifact services of the `mic` and `ic` roles. The services fetch missing artifacts and delete
-those that are no longer needed.
+"""Runs the artifact service of a coordinator, which fetches missing artifacts and deletes those that are no longer
+needed.
 """
 
 import functools
-import pathlib
 from collections.abc import Callable, Mapping
 
 import anyio
 import anyio.to_thread
-import msgspec
 
 from coordinator import errors, names, role
-from coordinator.artifacts import admission, pack, retention, store
-from coordinator.config import artifact_references, bandwidth, expansion, release_labels, topology
+from coordinator.artifacts import admission, store
+from coordinator.config import bandwidth, expansion, topology
 from coordinator.hop import site_lines
-from coordinator.hop.artifacts import depot, download, replication, service
+from coordinator.hop.artifacts import download, replication, service
 from coordinator.host import logs, settings
 from coordinator.mic.artifacts import catalogue, site_access, urgency
 from coordinator.mic.backup import export
 from coordinator.mic.request import context as request_context
-from coordinator.propagation import holdings, mirror, needs, site_reader
-from coordinator.propagation.child import parent_search
+from coordinator.propagation import mirror, site_reader
 from coordinator.propagation.parent import authorization
-from coordinator.propagation.protocol import events, objects
-from coordinator.runtime import server_state
+from coordinator.propagation.protocol import objects
+from coordinator.runtime import artifact_depot, server_state
 from coordinator.runtime.store import copies
 from coordinator.store import port
 from coordinator.support import pacing
 
 SYNC_S = 5.0
-TIDY_S = 60.0
 REMOVED_S = 10.0  # removed content may be in the middle of being uploaded again
 UNNAMED_S = 7 * 24 * 3600.0  # left by a failed upload, or newer than a restored store
 
@@ -39,111 +35,6 @@ _LOG = logs.Log("artifacts")
 def _document(context: role.Context) -> expansion.Expanded | None:
     view = context.view()
     return authorization.Reader().read(view.digest, view.body or None)
-
-
-def _pinned(document: expansion.Expanded | None, site: names.SiteName | None = None) -> set[str]:
-    """Return the digests of the artifacts that roles at `site` use. If `site` is None, include all sites."""
-    used = () if document is None else artifact_references.in_use(document)
-    release = None if document is None else release_labels.current(document.document)
-    digests = {reference.digest for placed, reference in used if site in {None, placed.site}}
-    return digests if release is None else digests | {release.digest}
-
-
-def _admission(content: mirror.Content, home: server_state.Home) -> bytes:
-    own = content.admissions.get(home.identity.server_id)
-    return b"" if own is None else own.raw
-
-
-def _depot(
-    context: role.Context, home: server_state.Home, folder: pathlib.Path, route: Callable[[], download.Route]
-) -> depot.Depot:
-    uplink = download.Uplink(home.own, home.ground(context).local_address, route, context.clock)
-    return depot.Depot(store.Store(folder), uplink, context.background)
-
-
-class AtRelay:
-    """The artifact cache of a site relay. The cache fetches artifacts from the coordinator when the site's servers
-    request them.
-    """
-
-    def __init__(
-        self,
-        context: role.Context,
-        home: server_state.Home,
-        content: Callable[[], mirror.Content],
-        parent: Callable[[], events.Parent | None],
-        body: Callable[[names.Digest], bytes | None],
-    ) -> None:
-        self._body = body
-        self._pinned: dict[names.Digest, set[str]] = {}
-        self._context, self._home, self._content, self._parent = context, home, content, parent
-        self.depot = _depot(
-            context, home, pathlib.Path(context.state_directory, store.RELAY_FOLDER), self._route
-        )
-        self.service = service.Service(
-            self.depot, service.Policy(self._newest, fetches_on_demand=True, serves_site=self._is_own_site)
-        )
-        context.background(self._tidy)
-
-    async def _newest(self) -> mirror.Content:
-        return self._content()
-
-    async def _is_own_site(self, client: objects.Admission, _digest: str) -> bool:
-        """Serve only the relay's own site. The coordinator decides what reaches the relay's cache."""
-        own = self._content().admissions.get(self._home.identity.server_id)
-        return client.site == self._context.site or (own is not None and client.site == own.content.site)
-
-    def _route(self) -> download.Route:
-        coordinators = server_state.coordinators(self._home, self._context.view().body)
-        order = parent_search.for_streams(coordinators, (), self._parent())
-        return download.Route(_admission(self._content(), self._home), *order, is_relay=True)
-
-    async def digests(self) -> tuple[str, ...]:
-        """Return the digests of the intact artifacts in the cache."""
-        cached = await anyio.to_thread.run_sync(self.depot.store.held)
-        return tuple(one.digest for one in cached if self.depot.store.has(one.digest))
-
-    async def read(self, request: holdings.ReadArtifact) -> holdings.ArtifactChunk:
-        """Return one chunk of a packed artifact to a coordinator that has lost it. Raises `NotFoundError` if the
-        cache has no intact copy.
-        """
-        if request.offset == 0 and not await self.depot.has_pack(request.digest, service.WAITING_S):
-            if not self.depot.store.has(request.digest):
-                raise errors.NotFoundError("the site relay has no intact copy of the artifact")
-            return holdings.ArtifactChunk()
-        path = self.depot.store.pack(request.digest)
-        return holdings.ArtifactChunk(
-            *await anyio.to_thread.run_sync(pack.read_range, path, request.offset, request.length)
-        )
-
-    async def _tidy(self) -> None:
-        while True:
-            await anyio.sleep(TIDY_S)
-            if self.depot.store.root.is_dir():
-                pinned, now = await self._needed(), self._context.clock.wall()
-                await self.depot.tidy(functools.partial(retention.unused_at_relay, pinned=pinned, now=now))
-
-    async def _needed(self) -> set[str]:
-        """Return the digests of the artifacts in the revisions that the site's servers may have to run."""
-        view, target, pinned = self._context.view(), self._content().target, {}
-        for digest in {view.digest} if target is None else needs.revisions(target.content, view.digest):
-            body = view.body if digest == view.digest else self._body(digest)
-            if digest in self._pinned:
-                pinned[digest] = self._pinned[digest]
-            elif body and (artifact_references.may_be_in(body) or release_labels.may_be_in(body)):
-                pinned[digest] = await anyio.to_thread.run_sync(_pinned_in, body, self._context.site)
-        self._pinned = pinned
-        return set().union(*pinned.values())
-
-
-def _pinned_in(body: bytes, site: names.SiteName) -> set[str]:
-    try:
-        return _pinned(site_reader.read(body, site_reader.NO_SERVER, site), site)
-    except (
-        msgspec.MsgspecError,
-        ValueError,
-    ):  # a relay also serves documents that only a newer version can read
-        return set()
 
 
 class AtCoordinator:
@@ -164,7 +55,9 @@ class AtCoordinator:
         self._uplink: tuple[expansion.Expanded | None, float | None] = None, None
         self._client_terms: dict[tuple[names.ServerName, names.SiteName], service.Terms] = {}
         self._terms_document: expansion.Expanded | None = None
-        self.depot = _depot(context, home, settings.Layout(context.server_directory).artifacts, self._route)
+        self.depot = artifact_depot.create(
+            context, home, settings.Layout(context.server_directory).artifacts, self._route
+        )
         policy = service.Policy(
             self._newest,
             self._terms,
@@ -211,7 +104,8 @@ class AtCoordinator:
             (one.address, one.port) for one in self._coordinators() if one.server != self._context.server
         ]
         return download.Route(
-            _admission(self._known if ctx is None else ctx.state.content, self._home), others
+            artifact_depot.own_admission(self._known if ctx is None else ctx.state.content, self._home),
+            others,
         )
 
     def _terms(self, client: objects.Admission) -> service.Terms:
@@ -255,7 +149,7 @@ class AtCoordinator:
         """Return whether a site may download an artifact. A standby knows only the revision that it runs."""
         if (ctx := self._leader()) is not None:
             return await site_access.allows(ctx, client.site, digest)
-        return digest in _pinned(self._document(client.site), client.site)
+        return digest in artifact_depot.pinned(self._document(client.site), client.site)
 
     async def keep(self, names_store: port.Store) -> None:
         """Keep this server's artifacts in line with the artifact list in the store, until cancelled. Missing
@@ -290,4 +184,4 @@ class AtCoordinator:
             if one.digest not in needed
             and now - one.used_at > (REMOVED_S if one.digest in listed else UNNAMED_S)
         ]
-        return sorted(set(unused) - _pinned(_document(self._context))) if unused else []
+        return sorted(set(unused) - artifact_depot.pinned(_document(self._context))) if unused else []

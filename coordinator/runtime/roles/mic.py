@@ -36,7 +36,7 @@ from coordinator.mic.request import permissions
 from coordinator.mic.servers import rotate_keys
 from coordinator.mic.state import bootstrap, high_water_mark, leadership, takeover
 from coordinator.propagation.protocol import join_messages
-from coordinator.runtime import credentials, local_rollback, office_seen, server_state
+from coordinator.runtime import authority_keys, credentials, local_rollback, office_seen, server_state
 from coordinator.runtime import former_addresses as runtime_former
 from coordinator.runtime.roles import artifact_services, etcd_listener, etcd_relay, mic_addresses, store_move
 from coordinator.runtime.store import control_socket, engine, shared_level, snapshots
@@ -158,7 +158,7 @@ class MicRole:
             store, root = self._store, settings.Layout(self._context.server_directory).root
             reopened, shared = self._reopened, (await store.status()).shared
             async with anyio.create_task_group() as tasks:
-                tasks.start_soon(credentials.pin, self._home, store)
+                tasks.start_soon(authority_keys.pin, self._home, store)
                 tasks.start_soon(self._serve_control_socket, store)
                 tasks.start_soon(snapshots.keep_saving, store, root)
                 tasks.start_soon(self._move.tidy)
@@ -346,7 +346,7 @@ class MicRole:
             identity = self._home.own.identity
             if other is not None:
                 await self._mics.include(self._other[1], store)
-            self._authority = await credentials.newest(store, self._home.root, identity, self._authority)
+            self._authority = await authority_keys.newest(store, self._home.root, identity, self._authority)
         except engine.REFUSALS as problem:
             return role.Report(role.Health.DEGRADED, problem.code, problem.message)
         self._met = True
@@ -377,7 +377,7 @@ class MicRole:
         context = self._context
         home = msgspec.structs.replace(server_state.find(context), own=self._home.own)
         identity = home.own.identity
-        self._authority = await credentials.newest(store, home.root, identity, self._authority)
+        self._authority = await authority_keys.newest(store, home.root, identity, self._authority)
         # A server agent of 0.1.0 records no mode, and may restart this role after a newer version was installed.
         from_0_1 = home.content.target is not None and home.content.target.published_mode is None
         deps = request_context.Dependencies(
@@ -459,7 +459,7 @@ class MicRole:
         """
         ctx = self._active()
         assert self._store is not None
-        return await credentials.rotated(ctx, verb, self._store, self._home.own.identity)
+        return await authority_keys.rotated(ctx, verb, self._store, self._home.own.identity)
 
     async def _reset(self, name: str, password: str) -> str:
         """Reset an administrator's password for a control-socket request. Raises `NoCoordinatorError` if this

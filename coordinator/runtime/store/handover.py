@@ -24,7 +24,7 @@ from coordinator.host import disk, settings
 from coordinator.mic.state import keys
 from coordinator.propagation import mirror
 from coordinator.propagation.protocol import objects
-from coordinator.runtime import credentials, server_state
+from coordinator.runtime import authority_keys, credentials, server_state
 from coordinator.runtime.store import engine, files, member_setup
 from coordinator.store import membership, port
 from coordinator.store.backends.etcd import access
@@ -368,7 +368,7 @@ async def serve(ground: StoreEnv) -> names.Version | None:
     store = await member_setup.open_store(ground.layout.store, home, ground.clock, ground.random)
     async with store, anyio.create_task_group() as tasks:
         tasks.start_soon(credentials.follow, home, ground.layout)
-        tasks.start_soon(credentials.pin, home, store)
+        tasks.start_soon(authority_keys.pin, home, store)
         now = home
         while not placed(now):
             await anyio.sleep(LOOK_S)

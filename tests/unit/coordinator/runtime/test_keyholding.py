@@ -16,8 +16,8 @@ from coordinator.mic.servers import rotate_keys
 from coordinator.mic.state import keys
 from coordinator.propagation import mirror
 from coordinator.propagation.protocol import objects
+from coordinator.runtime import authority_keys, server_state
 from coordinator.runtime import credentials as runtime_credentials
-from coordinator.runtime import server_state
 from coordinator.runtime.store import member_setup
 from coordinator.store import commands, membership, port
 from coordinator.store.backends.raft.disk import journal
@@ -41,15 +41,15 @@ async def test_a_mic_that_stands_by_opens_what_is_sealed_to_its_server_and_keeps
     publics = {one.server_id: certificates.public_pem(one.key_pem) for one in (first, second)}
     async with world.running() as (served, _tree):
         held = authority.Authority.load(root)
-        assert await runtime_credentials.newest(world.store, root, second, held) is held
+        assert await authority_keys.newest(world.store, root, second, held) is held
         await rotate_keys.rotate_ca(served.ctx, publics, CALLER)
         await rotate_keys.rotate_keys(served.ctx, publics, CALLER)
         newest = served.ctx.deps.authority
-        found = await runtime_credentials.newest(world.store, root, second, held)
+        found = await authority_keys.newest(world.store, root, second, held)
         assert found == newest == authority.Authority.load(root)
-        assert await runtime_credentials.newest(world.store, root, second, found) is found
+        assert await authority_keys.newest(world.store, root, second, found) is found
         other = msgspec.structs.replace(first, server_id=SECOND)
-        assert await runtime_credentials.newest(world.store, root, other, held) is held
+        assert await authority_keys.newest(world.store, root, other, held) is held
     modes = {path.name: path.stat().st_mode & 0o777 for path in (tmp_path / "identity/authority").iterdir()}
     assert modes["current"] == 0o600
     assert {"ca.key", "signing.key"}.isdisjoint(modes)
@@ -64,14 +64,14 @@ async def test_an_older_authority_never_takes_the_place_of_a_newer_one(tmp_path:
     )
     await world.store.commit(commands.Txn((), (commands.put(keys.sealed(own.server_id), box),), (), None))
     root = disk.DirectoryDisk(tmp_path)
-    assert await runtime_credentials.newest(world.store, root, own, newer) is newer
+    assert await authority_keys.newest(world.store, root, own, newer) is newer
     assert root.names() == []
 
 
 async def test_a_member_of_the_store_must_hold_the_key_that_its_admission_names(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(runtime_credentials, "PIN_S", 0.01)
+    monkeypatch.setattr(authority_keys, "PIN_S", 0.01)
     world, layout = mic_world.World(), settings.Layout(tmp_path)
     async with world.running() as (served, _tree):
         key = certificates.new_key()
@@ -96,7 +96,7 @@ async def test_a_member_of_the_store_must_hold_the_key_that_its_admission_names(
 
         monkeypatch.setattr(world.store, "status", functools.partial(_members, members))
         async with anyio.create_task_group() as tasks:
-            tasks.start_soon(runtime_credentials.pin, here, world.store)
+            tasks.start_soon(authority_keys.pin, here, world.store)
             await mic_world.until(lambda: second in here.own.pins)
             tasks.cancel_scope.cancel()
         assert group.identify(shown(key)) == members[1]

@@ -1,0 +1,31 @@
+"""Provides what the artifact services of a coordinator and of a site relay have in common."""
+
+import pathlib
+from collections.abc import Callable
+
+from coordinator import names, role
+from coordinator.artifacts import store
+from coordinator.config import artifact_references, expansion, release_labels
+from coordinator.hop.artifacts import depot, download
+from coordinator.propagation import mirror
+from coordinator.runtime import server_state
+
+
+def pinned(document: expansion.Expanded | None, site: names.SiteName | None = None) -> set[str]:
+    """Return the digests of the artifacts that roles at `site` use. If `site` is None, include all sites."""
+    used = () if document is None else artifact_references.in_use(document)
+    release = None if document is None else release_labels.current(document.document)
+    digests = {reference.digest for placed, reference in used if site in {None, placed.site}}
+    return digests if release is None else digests | {release.digest}
+
+
+def own_admission(content: mirror.Content, home: server_state.Home) -> bytes:
+    own = content.admissions.get(home.identity.server_id)
+    return b"" if own is None else own.raw
+
+
+def create(
+    context: role.Context, home: server_state.Home, folder: pathlib.Path, route: Callable[[], download.Route]
+) -> depot.Depot:
+    uplink = download.Uplink(home.own, home.ground(context).local_address, route, context.clock)
+    return depot.Depot(store.Store(folder), uplink, context.background)

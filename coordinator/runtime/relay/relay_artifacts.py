@@ -1,0 +1,107 @@
+"""Runs the artifact cache of a site relay, which fetches missing artifacts and deletes those that are no longer needed."""
+
+import functools
+import pathlib
+from collections.abc import Callable
+
+import anyio
+import anyio.to_thread
+import msgspec
+
+from coordinator import errors, names, role
+from coordinator.artifacts import pack, retention, store
+from coordinator.config import artifact_references, release_labels
+from coordinator.hop.artifacts import download, service
+from coordinator.propagation import holdings, mirror, needs, site_reader
+from coordinator.propagation.child import parent_search
+from coordinator.propagation.protocol import events, objects
+from coordinator.runtime import artifact_depot, server_state
+
+TIDY_S = 60.0
+
+
+class AtRelay:
+    """The artifact cache of a site relay. The cache fetches artifacts from the coordinator when the site's servers
+    request them.
+    """
+
+    def __init__(
+        self,
+        context: role.Context,
+        home: server_state.Home,
+        content: Callable[[], mirror.Content],
+        parent: Callable[[], events.Parent | None],
+        body: Callable[[names.Digest], bytes | None],
+    ) -> None:
+        self._body = body
+        self._pinned: dict[names.Digest, set[str]] = {}
+        self._context, self._home, self._content, self._parent = context, home, content, parent
+        self.depot = artifact_depot.create(
+            context, home, pathlib.Path(context.state_directory, store.RELAY_FOLDER), self._route
+        )
+        self.service = service.Service(
+            self.depot, service.Policy(self._newest, fetches_on_demand=True, serves_site=self._is_own_site)
+        )
+        context.background(self._tidy)
+
+    async def _newest(self) -> mirror.Content:
+        return self._content()
+
+    async def _is_own_site(self, client: objects.Admission, _digest: str) -> bool:
+        """Serve only the relay's own site. The coordinator decides what reaches the relay's cache."""
+        own = self._content().admissions.get(self._home.identity.server_id)
+        return client.site == self._context.site or (own is not None and client.site == own.content.site)
+
+    def _route(self) -> download.Route:
+        coordinators = server_state.coordinators(self._home, self._context.view().body)
+        order = parent_search.for_streams(coordinators, (), self._parent())
+        return download.Route(
+            artifact_depot.own_admission(self._content(), self._home), *order, is_relay=True
+        )
+
+    async def digests(self) -> tuple[str, ...]:
+        """Return the digests of the intact artifacts in the cache."""
+        cached = await anyio.to_thread.run_sync(self.depot.store.held)
+        return tuple(one.digest for one in cached if self.depot.store.has(one.digest))
+
+    async def read(self, request: holdings.ReadArtifact) -> holdings.ArtifactChunk:
+        """Return one chunk of a packed artifact to a coordinator that has lost it. Raises `NotFoundError` if the
+        cache has no intact copy.
+        """
+        if request.offset == 0 and not await self.depot.has_pack(request.digest, service.WAITING_S):
+            if not self.depot.store.has(request.digest):
+                raise errors.NotFoundError("the site relay has no intact copy of the artifact")
+            return holdings.ArtifactChunk()
+        path = self.depot.store.pack(request.digest)
+        return holdings.ArtifactChunk(
+            *await anyio.to_thread.run_sync(pack.read_range, path, request.offset, request.length)
+        )
+
+    async def _tidy(self) -> None:
+        while True:
+            await anyio.sleep(TIDY_S)
+            if self.depot.store.root.is_dir():
+                pinned, now = await self._needed(), self._context.clock.wall()
+                await self.depot.tidy(functools.partial(retention.unused_at_relay, pinned=pinned, now=now))
+
+    async def _needed(self) -> set[str]:
+        """Return the digests of the artifacts in the revisions that the site's servers may have to run."""
+        view, target, pinned = self._context.view(), self._content().target, {}
+        for digest in {view.digest} if target is None else needs.revisions(target.content, view.digest):
+            body = view.body if digest == view.digest else self._body(digest)
+            if digest in self._pinned:
+                pinned[digest] = self._pinned[digest]
+            elif body and (artifact_references.may_be_in(body) or release_labels.may_be_in(body)):
+                pinned[digest] = await anyio.to_thread.run_sync(_pinned_in, body, self._context.site)
+        self._pinned = pinned
+        return set().union(*pinned.values())
+
+
+def _pinned_in(body: bytes, site: names.SiteName) -> set[str]:
+    try:
+        return artifact_depot.pinned(site_reader.read(body, site_reader.NO_SERVER, site), site)
+    except (
+        msgspec.MsgspecError,
+        ValueError,
+    ):  # a relay also serves documents that only a newer version can read
+        return set()
