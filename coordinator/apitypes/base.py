@@ -135,6 +135,7 @@ class Planned(msgspec.Struct, frozen=True):
     """Which programs will restart where, when and why. It is null if the change is impossible."""
 
 
+@apitypes_stages.with_options()
 class Apply(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     source: Source
     if_revision: int = 0
@@ -161,53 +162,11 @@ class Apply(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tru
     """How to handle a change that needs a migration. With 0 the change is rejected, with -1 all steps run, and
     with a positive number the migration pauses after that many steps.
     """
-    strand: tuple[str, ...] = ()
-    """The offline servers that a migration should not wait for. These servers may need a new address to reconnect."""
-    stages: tuple[str, ...] = ()
-    """The stages of a staged rollout. Each stage is a number of servers such as `1`, a percentage such as `10%`,
-    `site:NAME`, `server:NAME`, `label:KEY=VALUE` or `rest`. Without `rest`, the rollout pauses after the last
-    stage, before it reaches the remaining servers.
-    """
-    stage_s: float | None = None
-    """How long the servers of a stage must stay healthy before the next stage starts. The default is the
-    document's `stage_time`, or else 30 seconds.
-    """
-    keep: int | None = None
-    """How many replicas of each template stay up. The default is the document's `keep`, or else 1 for a change with
-    stages, a window or `urgent`.
-    """
-    stages_default: bool = False
-    """Whether `stages` is a default rather than the user's explicit choice. If so, stages that add no server are
-    dropped, and a change that cannot be staged is applied without stages.
-    """
-    at_once: bool = False
-    """Roll out to all servers immediately, ignoring the stages and the maintenance window that the document
-    specifies.
-    """
-    confirm_s: float = 0.0
-    """If this is not 0, every server reverts the change automatically unless the change is confirmed within this
-    many seconds.
-    """
-    by: apitypes_stages.By = ""
-    """Whether the stages consist of single servers (`server`) or whole sites (`site`). The default comes from the
-    document.
-    """
-    keep_per: apitypes_stages.KeepPer = ""
-    """Whether `keep` counts replicas in the whole system or at each site."""
-    window: str = ""
-    """A maintenance window such as `22:00-05:00`, which overrides the window in the document."""
-    auto_revert: bool = False
-    """Revert the change automatically if a server fails."""
-    replace: bool = False
-    """End the rollout in progress, and start this one in its place."""
-    urgent: bool = False
-    """Start the change immediately, with `keep` in force, on the servers that it affects. All other servers keep their
-    maintenance windows, and a rollout in progress continues.
-    """
-    skip_frozen: bool = False
-    """Accept the change although it affects frozen sites. Those sites start the change when their freeze ends."""
 
 
+# A rollback ignores the document's stages and maintenance window. Its default `keep` comes from the changes that it
+# undoes, or from the `rollout` section of the document.
+@apitypes_stages.with_options("strand", "replace", ..., without=("stages_default",))
 class Rollback(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     to: int = 0
     """The revision to roll back to. 0 means the last revision that is known to work, which `HistoryView.back`
@@ -222,27 +181,6 @@ class Rollback(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
     """The maximum number of servers and roles that may be removed; see `Apply.allow_removals`."""
     steps: int = 0
     """How to handle a rollback that needs a migration; see `Apply.steps`."""
-    strand: tuple[str, ...] = ()
-    """The offline servers that a migration should not wait for; see `Apply.strand`."""
-    replace: bool = False
-    """End the rollout in progress, and start this rollback in its place."""
-    stages: tuple[str, ...] = ()
-    """The stages of the rollback. This field and the following fields work as in `Apply`, except that a rollback
-    ignores the stages and the maintenance window of the document.
-    """
-    stage_s: float | None = None
-    keep: int | None = None
-    """How many healthy replicas of each template stay up. By default, a rollback takes the number from the changes that
-    it undoes, or from the `rollout` section of the document.
-    """
-    at_once: bool = False
-    confirm_s: float = 0.0
-    by: apitypes_stages.By = ""
-    keep_per: apitypes_stages.KeepPer = ""
-    window: str = ""
-    auto_revert: bool = False
-    urgent: bool = False
-    skip_frozen: bool = False
 
 
 class Applied(msgspec.Struct, frozen=True):

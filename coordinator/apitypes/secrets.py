@@ -6,24 +6,12 @@ from coordinator.apitypes import base
 from coordinator.apitypes import stages as apitypes_stages
 
 
+@apitypes_stages.with_options(without=("strand",))
 class _Change(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """The rollout options of a request that changes secrets."""
 
     message: str = ""
     dry_run: bool = False
-    stages: tuple[str, ...] = ()
-    stage_s: float | None = None
-    keep: int | None = None
-    stages_default: bool = False
-    at_once: bool = False
-    confirm_s: float = 0.0
-    by: apitypes_stages.By = ""
-    keep_per: apitypes_stages.KeepPer = ""
-    window: str = ""
-    auto_revert: bool = False
-    replace: bool = False
-    urgent: bool = False
-    skip_frozen: bool = False
 
 
 class Put(_Change, frozen=True, kw_only=True):

@@ -2,7 +2,9 @@
 and migrations.
 """
 
-from typing import Final, Literal
+from collections.abc import Callable, Collection
+from types import EllipsisType
+from typing import Final, Literal, TypeVar, cast
 
 import msgspec
 
@@ -20,31 +22,103 @@ FROZEN: Final = "frozen"
 FAILED: Final = "failed"
 DONE: Final = "done"
 
+_Request = TypeVar("_Request", bound=msgspec.Struct)
+
 
 class Options(msgspec.Struct, frozen=True, kw_only=True):
-    """The options that control how a change is rolled out. `base.Apply` describes each field. An option that was not
-    given is None, empty or false, so it never looks like a value that the caller has chosen.
+    """The options that control how a change is rolled out. An option that was not given is None, empty or false, so
+    it never looks like a value that the caller has chosen.
+
+    The requests take their options from this class through `with_options`. Add a new option at the end, because the
+    stored digests of requests depend on the order of the fields.
     """
 
     strand: tuple[str, ...] = ()
+    """The offline servers that a migration should not wait for. These servers may need a new address to reconnect."""
     stages: tuple[str, ...] = ()
+    """The stages of a staged rollout. Each stage is a number of servers such as `1`, a percentage such as `10%`,
+    `site:NAME`, `server:NAME`, `label:KEY=VALUE` or `rest`. Without `rest`, the rollout pauses after the last
+    stage, before it reaches the remaining servers.
+    """
     stage_s: float | None = None
+    """How long the servers of a stage must stay healthy before the next stage starts. The default is the
+    document's `stage_time`, or else 30 seconds.
+    """
     keep: int | None = None
+    """How many replicas of each template stay up. The default is the document's `keep`, or else 1 for a change with
+    stages, a window or `urgent`.
+    """
     stages_default: bool = False
+    """Whether `stages` is a default rather than the user's explicit choice. If so, stages that add no server are
+    dropped, and a change that cannot be staged is applied without stages.
+    """
     at_once: bool = False
+    """Roll out to all servers immediately, ignoring the stages and the maintenance window that the document
+    specifies.
+    """
     confirm_s: float = 0.0
+    """If this is not 0, every server reverts the change automatically unless the change is confirmed within this
+    many seconds.
+    """
     by: By = ""
+    """Whether the stages consist of single servers (`server`) or whole sites (`site`). The default comes from the
+    document.
+    """
     keep_per: KeepPer = ""
+    """Whether `keep` counts replicas in the whole system or at each site."""
     window: str = ""
+    """A maintenance window such as `22:00-05:00`, which overrides the window in the document."""
     auto_revert: bool = False
+    """Revert the change automatically if a server fails."""
     replace: bool = False
+    """End the rollout in progress, and start this one in its place."""
     urgent: bool = False
+    """Start the change immediately, with `keep` in force, on the servers that it affects. All other servers keep their
+    maintenance windows, and a rollout in progress continues.
+    """
     skip_frozen: bool = False
+    """Accept the change although it affects frozen sites. Those sites start the change when their freeze ends."""
 
     @property
     def is_given(self) -> bool:
         """Return whether the caller explicitly asked for stages, a maintenance window or a confirmation."""
         return bool((self.stages and not self.stages_default) or self.by or self.window or self.confirm_s)
+
+
+def with_options(
+    *order: str | EllipsisType, without: Collection[str] = ()
+) -> Callable[[type[_Request]], type[_Request]]:
+    """Return a class decorator that appends the fields of `Options` to a request, which must have only fields.
+
+    By default, the request gets every option except those in `without`. `order` lists the request's last fields
+    instead, which may include its own, and `...` stands for all remaining options. Inheritance would put the options
+    first, and thereby change the digests of requests. A handler reads the options with `options_of`.
+    """
+
+    def extend(request: type[_Request]) -> type[_Request]:
+        own = msgspec.structs.fields(request)
+        fields = {field.name: field for field in (*own, *msgspec.structs.fields(Options))}
+        remaining = [name for name in Options.__struct_fields__ if name not in {*order, *without}]
+        ordered = [field.name for field in own if field.name not in order]
+        for name in order or (...,):
+            ordered += [name] if isinstance(name, str) else remaining
+        extended = msgspec.defstruct(
+            request.__name__,
+            [(name, fields[name].type, fields[name].default) for name in ordered],
+            module=request.__module__,
+            namespace={"__doc__": request.__doc__},
+            frozen=True,
+            forbid_unknown_fields=True,
+            kw_only=True,
+        )
+        return cast("type[_Request]", extended)
+
+    return extend
+
+
+def options_of(request: msgspec.Struct) -> Options:
+    """Return the rollout options of a request. An option that the request does not accept counts as not given."""
+    return msgspec.convert(request, Options, from_attributes=True)
 
 
 class Look(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

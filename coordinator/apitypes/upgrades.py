@@ -15,6 +15,9 @@ UNMANAGED: Final = "unmanaged"
 NOT_ENROLLED: Final = "not enrolled"
 
 
+@stage_types.with_options(
+    "stages", "stage_s", "by", "window", "at_once", "replace", "skip_frozen", "message", "dry_run"
+)
 class Upgrade(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """Rolls out a release. The rollout options mean the same as in an apply, but the default stages are `1,rest`."""
 
@@ -22,13 +25,6 @@ class Upgrade(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
     """The version of the release, which must be stored as the artifact `tiercast-release/VERSION`."""
     rollback: bool = False
     """Return to the release from before the last upgrade, without stages and windows unless the request sets them."""
-    stages: tuple[str, ...] = ()
-    stage_s: float | None = None
-    by: stage_types.By = ""
-    window: str = ""
-    at_once: bool = False
-    replace: bool = False
-    skip_frozen: bool = False
     message: str = ""
     dry_run: bool = False
 

@@ -14,7 +14,7 @@ from coordinator import errors
 from coordinator.apitypes import artifacts, base, upgrades
 from coordinator.artifacts import archives, release
 from coordinator.cli import artifact_transfer, exits, options, session, sources
-from coordinator.cli.commands.configuration import change, review, rollout
+from coordinator.cli.commands.configuration import change, review, rollout, rollout_options
 from coordinator.cli.output import condition_text, plan_text, printing
 from coordinator.client import api_client
 from coordinator.config import findings
@@ -53,14 +53,11 @@ def upgrade() -> None:
 _ROLLOUT = options.together(
     click.option("--stages", default="", metavar="1,10%,rest",
                  help="Proceed in these stages, and stop at the first failure. The coordinators always come last."),
-    click.option("--by", type=click.Choice(["server", "site"]), default=None,
-                 help="Choose whether servers join a stage individually or as whole sites [default: server]."),
-    click.option("--stage-time", "stage_s", type=options.Duration(), default=None,
-                 help="Set how long a stage must stay healthy before the next one starts [default: 30s]."),
-    click.option("--window", default=None, metavar="22:00-05:00",
-                 help="Switch each site only during this period, in the site's local time."),
-    click.option("--skip-frozen", is_flag=True, help="Proceed although a site is frozen. That site follows after the thaw."),
-    click.option("--replace", is_flag=True, help="End the rollout in progress and make this change instead."),
+    rollout_options.option("by"),
+    rollout_options.option("stage_s"),
+    rollout_options.option("window", "Switch each site only during this period, in the site's local time."),
+    rollout_options.option("skip_frozen", "Proceed although a site is frozen. That site follows after the thaw."),
+    rollout_options.replace,
     options.wait, options.timeout, options.message, options.yes, options.dry_run, options.system,
     printing.output("table", "json", "yaml"),
 )

@@ -103,7 +103,7 @@ def _change_request(
     fields = {
         name: values[name] for name in request.ChangeRequest.__struct_fields__ if name in values
     } | fields
-    options = msgspec.convert(arguments, stages.Options, from_attributes=True)
+    options = stages.options_of(arguments)
     return request.ChangeRequest(options=options, digest=idempotency.digest(caller, arguments), **fields)  # type: ignore[arg-type]  # the fields of the same name
 
 
@@ -179,7 +179,7 @@ async def plan(ctx: context.RequestContext, caller: context.Caller, arguments: b
     """Return what an apply with these options would do. Raises `InvalidError` for an invalid document,
     `UsageError` for invalid options, and `ConflictError` if the change conflicts with a rollout in progress.
     """
-    options = msgspec.convert(arguments, stages.Options, from_attributes=True)
+    options = stages.options_of(arguments)
     change = request.ChangeRequest(
         source=arguments.source,
         options=options,

@@ -9,8 +9,6 @@ Invariants:
 import fnmatch
 from collections.abc import Collection, Mapping
 
-import msgspec
-
 from coordinator import errors
 from coordinator.apitypes import base, secrets, stages
 from coordinator.config import findings, secret_references
@@ -33,7 +31,7 @@ async def rotate(
     """Rotate the secrets that match the patterns. Raises `NotFoundError` if a pattern matches nothing,
     `RefusedError` if a pattern matches a secret that is not a password, or any error of applying a revision.
     """
-    options = msgspec.convert(arguments, stages.Options, from_attributes=True)
+    options = stages.options_of(arguments)
     access.check_overrides(caller, options)
     policy.check_options(policy.Kind.ROTATION, options)
     async with ctx.component(records.Lock).writing:

@@ -25,7 +25,7 @@ async def put(ctx: context.RequestContext, caller: context.Caller, arguments: se
     Raises `TooLargeError` if the value is too large, `NoSpaceError` if the quota for secrets is exhausted, or any
     error of applying a revision.
     """
-    name, options = arguments.name, msgspec.convert(arguments, stages.Options, from_attributes=True)
+    name, options = arguments.name, stages.options_of(arguments)
     _check(caller, arguments)
     access.check_overrides(caller, options)
     policy.check_options(policy.Kind.ROTATION, options)

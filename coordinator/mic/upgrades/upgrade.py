@@ -84,7 +84,7 @@ def _wanted(
 
 
 async def _options(ctx: context.RequestContext, arguments: upgrades.Upgrade) -> stages.Options:
-    options = msgspec.convert(arguments, stages.Options, from_attributes=True)
+    options = stages.options_of(arguments)
     record = ctx.state.latest_rollout.in_progress
     if not arguments.rollback or record is None or not record.activated:
         return options

@@ -1,6 +1,7 @@
 """The options of `apply`, `plan` and `edit` that say how a change is rolled out."""
 
 import shlex
+from collections.abc import Callable
 from typing import Any
 
 import click
@@ -10,45 +11,61 @@ from coordinator.cli import options
 
 VARIABLE = "TIERCAST_STAGES"
 
-replace = click.option(
-    "--replace", is_flag=True, help="End the rollout in progress and make this change instead."
-)
 _STAGE_HELP = "A stage is a number, a percentage, site:NAME, server:NAME, label:KEY=VALUE or rest."
 # fmt: off
+_FLAGS: dict[str, tuple[str, dict[str, Any]]] = {
+    "by": ("--by", {"type": click.Choice(["server", "site"]),
+           "help": "Choose whether servers join a stage individually or as whole sites [default: server]."}),
+    "stage_s": ("--stage-time", {"type": options.Duration(),
+                "help": "Set how long a stage must stay healthy before the next one starts [default: 30s]."}),
+    "keep": ("--keep", {"type": click.IntRange(min=0), "metavar": "N",
+             "help": "Keep N replicas of each template up while the others restart [default: 1]."}),
+    "keep_per": ("--keep-per", {"type": click.Choice(["system", "site"]),
+                 "help": "Choose whether --keep counts replicas in the whole system or at each site. By default, N replicas "
+                         "stay up in the system and 1 at each site. With --by site, the default is N replicas at each site."}),
+    "auto_revert": ("--auto-revert", {"is_flag": True, "help": "Revert the change automatically if a server fails."}),
+    "confirm_s": ("--confirm", {"type": options.Duration(), "metavar": "TIME",
+                  "help": "Revert the change unless `tiercast rollout confirm` is run within this time."}),
+    "window": ("--window", {"metavar": "22:00-05:00",
+               "help": "Apply the change at each site only during this daily period, in the site's local time."}),
+    "at_once": ("--now", {"is_flag": True,
+                "help": "Start now, everywhere. Windows and default stages are ignored, replicas restart together, and "
+                        "the changes that wait at other sites start too."}),
+    "replace": ("--replace", {"is_flag": True, "help": "End the rollout in progress and make this change instead."}),
+    "urgent": ("--urgent", {"is_flag": True,
+               "help": "Start now, only where this change applies. Replicas restart in turn, other servers keep "
+                       "waiting for their windows, and a rollout in progress continues."}),
+    "skip_frozen": ("--skip-frozen", {"is_flag": True,
+                    "help": "Change the other sites although a site is frozen. The frozen site follows after the thaw."}),
+}
+"""The flag and the settings of each option, by its field in `apitypes.stages.Options`. `--stages` is defined apart,
+because its value is parsed and can come from the environment.
+"""
+# fmt: on
+
+
+def option(field: str, help_text: str = "") -> Callable[[Any], Any]:
+    """Return the command-line option for a field of the request. `help_text` replaces the option's usual help."""
+    flag, settings = _FLAGS[field]
+    return click.option(flag, field, **settings | ({"help": help_text} if help_text else {}))
+
+
+replace = option("replace")
 _shared = options.together(
-    click.option("--by", type=click.Choice(["server", "site"]), default=None,
-                 help="Choose whether servers join a stage individually or as whole sites [default: server]."),
-    click.option("--stage-time", "stage_s", type=options.Duration(), default=None,
-                 help="Set how long a stage must stay healthy before the next one starts [default: 30s]."),
-    click.option("--keep", type=click.IntRange(min=0), default=None, metavar="N",
-                 help="Keep N replicas of each template up while the others restart [default: 1]."),
-    click.option("--keep-per", type=click.Choice(["system", "site"]), default=None,
-                 help="Choose whether --keep counts replicas in the whole system or at each site. By default, N replicas stay up "
-                      "in the system and 1 at each site. With --by site, the default is N replicas at each site."),
-    click.option("--auto-revert", is_flag=True, help="Revert the change automatically if a server fails."),
-    click.option("--confirm", "confirm_s", type=options.Duration(), default=None, metavar="TIME",
-                 help="Revert the change unless `tiercast rollout confirm` is run within this time."),
-    click.option("--window", default=None, metavar="22:00-05:00",
-                 help="Apply the change at each site only during this daily period, in the site's local time."),
-    click.option("--skip-frozen", is_flag=True,
-                 help="Change the other sites although a site is frozen. The frozen site follows after the thaw."),
+    *(option(field) for field in _FLAGS if field not in {"urgent", "at_once", "replace"})
 )
-_urgent = click.option("--urgent", is_flag=True,
-                       help="Start now, only where this change applies. Replicas restart in turn, other servers keep "
-                            "waiting for their windows, and a rollout in progress continues.")
+# fmt: off
 given = options.together(
-    _urgent,
-    click.option("--now", "at_once", is_flag=True,
-                 help="Start now, everywhere. Windows and default stages are ignored, replicas restart together, and "
-                      "the changes that wait at other sites start too."),
+    option("urgent"),
+    option("at_once"),
     click.option("--stages", default="", metavar="1,10%,rest", envvar=VARIABLE,
                  help=f"Roll out in stages, and stop at the first failure ({VARIABLE}). {_STAGE_HELP}"),
     _shared,
     replace,
 )
 for_rollback = options.together(
-    _urgent,
-    click.option("--now", "at_once", is_flag=True, help="Roll back now, everywhere, and restart replicas together."),
+    option("urgent"),
+    option("at_once", "Roll back now, everywhere, and restart replicas together."),
     click.option("--stages", default="", metavar="1,10%,rest",
                  help=f"Roll back in stages, and stop at the first failure. {_STAGE_HELP}"),
     _shared,
@@ -57,19 +74,6 @@ for_rollback = options.together(
 # fmt: on
 COMMON = ("--urgent", "--now", "--stages", "--auto-revert", "--confirm")
 """The rollout options that `--help` lists. `--help-all` lists the others."""
-_FIELDS = (
-    "by",
-    "stage_s",
-    "keep",
-    "keep_per",
-    "auto_revert",
-    "confirm_s",
-    "window",
-    "at_once",
-    "replace",
-    "urgent",
-    "skip_frozen",
-)
 
 
 def fields(values: dict[str, Any], *, runs: bool = True, is_rollback: bool = False) -> dict[str, Any]:  # noqa: ARG001 a released parameter
@@ -78,7 +82,7 @@ def fields(values: dict[str, Any], *, runs: bool = True, is_rollback: bool = Fal
 
     Only the options that were given are sent, because an older coordinator rejects fields that it does not know.
     """
-    given_values = {name: values.pop(name) for name in _FIELDS}
+    given_values = {name: values.pop(name) for name in _FLAGS}
     request = {
         name: value for name, value in given_values.items() if value is not None and value is not False
     }
@@ -116,7 +120,7 @@ def keeps_alone(request: dict[str, Any]) -> bool:
 
 def of_request(request: dict[str, Any]) -> dict[str, Any]:
     """Return the rollout options of an apply or rollback request."""
-    return {name: value for name, value in request.items() if name in {"stages", "stages_default", *_FIELDS}}
+    return {name: value for name, value in request.items() if name in {"stages", "stages_default", *_FLAGS}}
 
 
 def to_save(request: dict[str, Any]) -> dict[str, Any]:
@@ -130,7 +134,7 @@ def to_save(request: dict[str, Any]) -> dict[str, Any]:
 def with_saved(request: dict[str, Any], saved: dict[str, Any]) -> dict[str, Any]:
     """Add the options of a plan file to those of the command. Raises `UsageError` if they contradict each other."""
     hint = "run `tiercast plan --out` again with the options that you want"
-    if unknown := sorted(saved.keys() - {"stages", *_FIELDS}):
+    if unknown := sorted(saved.keys() - {"stages", *_FLAGS}):
         raise errors.UsageError(f"the plan has an unknown rollout option: {unknown[0][:64]}", hint=hint)
     request = to_save(request) if saved.keys() & {"stages", "at_once", "urgent"} else request
     if different := {name: value for name, value in request.items() if saved.get(name, value) != value}:
@@ -152,6 +156,6 @@ def as_typed(request: dict[str, Any]) -> str:
             words.append(flags[name])
         elif name == "stages" and not request.get("stages_default"):
             words += ["--stages", ",".join(value)]
-        elif name in _FIELDS:
+        elif name in _FLAGS:
             words += [flags[name], f"{value:g}s" if isinstance(value, float) else str(value)]
     return f" {shlex.join(words)}" if words else ""
