@@ -24,6 +24,11 @@ def _by_template(document: model.Document) -> Mapping[str | None, str]:
     return {template: name for name, one in document.applications.items() for template in one.templates}
 
 
+def of_template(document: model.Document, template: str) -> str:
+    """Return the application of a template. A top-level template belongs to `default`."""
+    return _by_template(document).get(template, DEFAULT)
+
+
 def of_role(document: model.Document, role: names.RoleName) -> str:
     """Return the application of a role. An unknown role belongs to `default`."""
     written = document.roles.get(role)

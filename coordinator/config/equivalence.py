@@ -7,7 +7,7 @@ from collections.abc import Iterable
 
 import msgspec
 
-from coordinator.config import addresses, expansion, model, topology
+from coordinator.config import addresses, applications, expansion, model, topology
 
 _SOURCE = re.compile(r"""schema(?<!\wschema)["']?\s*:\s*["']?tiercast/2""")
 _EXPANDED = frozenset(("aliases", "templates", "servers", "roles", "structure"))
@@ -41,6 +41,9 @@ def same_system(old: model.Document, new: model.Document) -> bool:
     ):
         return False
     if old.roles.keys() != new.roles.keys() or topology.places(old) != topology.places(new):
+        return False
+    redefined = model.differing(old.roles, new.roles) if old.applications else ()
+    if any(applications.of_role(old, name) != applications.of_role(new, name) for name in redefined):
         return False
     return expansion.expand(old).roles == expansion.expand(new, earlier=old).roles and _servers(
         old

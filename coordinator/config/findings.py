@@ -129,6 +129,10 @@ class Findings:
         if subject is not None:
             entry.subjects.add(subject)
 
+    def source_path(self, path: Path) -> Path:
+        """Return the path at which the user wrote a value, for a message that names a second place."""
+        return self._locate(path)[0]
+
     def without_hint(self, path: Path) -> None:
         """Remove the hints from the errors at this path. This is used if the value has a second error, which would
         make those hints misleading.

@@ -8,8 +8,8 @@ from collections.abc import Iterator, Mapping
 
 from coordinator.config import findings, model, references
 
-SECTIONS: tuple[str, ...] = ("keys",)
-"""The fields of `model.Document` that require `tiercast/2`. The compiler copies these fields unchanged."""
+SECTIONS: tuple[str, ...] = ("keys", "applications")
+"""The fields of `model.Document` that require `tiercast/2`."""
 PARAMETERS: Mapping[str, tuple[str, ...]] = {
     "ic": ("etcd_port", "etcd_tokens", "etcd_scopes"),
     **dict.fromkeys(

@@ -14,6 +14,7 @@ import msgspec
 from coordinator import limits, role
 from coordinator.config import findings, model
 from coordinator.config.rules import (
+    application_boundaries,
     following_jobs,
     key_prefixes,
     naming,
@@ -48,6 +49,7 @@ _RULES: tuple[_Rule, ...] = (
     start_order.possible,
     following_jobs.placed_with_instances,
     standbys.second_servers,
+    application_boundaries.independent,
     placement.mics,
     placement.ics,
     placement.dcs,

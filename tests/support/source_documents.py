@@ -35,7 +35,10 @@ structure: {hq: {hq1: [mic1, dc1, ws1, ic1]}}
 
 def data(*changes: Any) -> dict[str, Any]:
     """The document with changes merged over it. A change is plain data or YAML."""
-    whole = yaml.safe_load(TEXT)
+    return changed(yaml.safe_load(TEXT), *changes)
+
+
+def changed(whole: dict[str, Any], *changes: Any) -> dict[str, Any]:
     for change in changes:
         whole = expansion.merged(whole, yaml.safe_load(change) if isinstance(change, str) else change)
     return whole
@@ -46,7 +49,11 @@ def check_text(text: str) -> reading.Reading:
 
 
 def check(*changes: Any) -> reading.Reading:
-    return check_text(json.dumps(data(*changes), indent=1))
+    return check_data(data(*changes))
+
+
+def check_data(whole: dict[str, Any]) -> reading.Reading:
+    return check_text(json.dumps(whole, indent=1))
 
 
 def compiled(*changes: Any) -> model.Document:

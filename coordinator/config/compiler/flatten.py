@@ -30,6 +30,7 @@ from coordinator.config import (
     site_heartbeat,
 )
 from coordinator.config.compiler import (
+    application_sources,
     counted_roles,
     defaults,
     exec_settings,
@@ -76,10 +77,12 @@ def compiled(
     """
     system = system or running.System(running.NONE)
     document = renamed_sites.with_former_names(document, system)
+    document = application_sources.hoisted(document, collector)
     written_templates, document = document.templates, role_templates.resolved(document, collector)
     document = type_names.resolved(document, catalogue, system)
     try:
         generated = layout.of(document, collector, system)
+        application_sources.assign_site_variables(document, generated, collector)
         if not findings.invalid(collector.result()):
             document = defaults.completed(document, generated, system, collector)
             document = counted_roles.expanded(document, generated, collector)
@@ -171,6 +174,7 @@ class _Flattener:
                 for role, item in zip(generated.roles.values(), filled, strict=True)
             },
             "structure": self._structure(),
+            "applications": application_sources.flat(self._source, templates),
         }
         if not findings.invalid(self._shared.collector.result()):
             self._usage.warn(self._source, generated, self._shared.collector)

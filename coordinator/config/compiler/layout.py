@@ -101,6 +101,8 @@ class Site(msgspec.Struct, eq=False):
     domains: tuple[str, ...] | None = None
     """The type and the domains are None until the module `defaults` has run, unless the document sets them."""
     former: tuple[names.SiteName, ...] = ()
+    application_scopes: dict[str, Scopes] = {}
+    """The variables that each application sets for the site."""
 
 
 class Server(msgspec.Struct, eq=False):
@@ -189,10 +191,13 @@ def _scopes(layers: Iterable[tuple[Path, Any]]) -> Scopes:
 
 def scopes_of(role: Role, document: source.SourceDocument) -> Scopes:
     """Return the variables that are in scope for a role, starting with the most specific ones."""
+    owner = source.template_owners(document).get(role.definition.field("like"))
     return (
         *_scopes(role.definition.layers),
         *(role.server.scopes if role.server else ()),
+        *(role.site.application_scopes.get(owner, ()) if role.site and owner is not None else ()),
         *(role.site.scopes if role.site else ()),
+        *(() if owner is None else _scopes([(("applications", owner), document.applications[owner])])),
         (("variables",), document.variables),
     )
 

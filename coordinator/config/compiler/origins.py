@@ -42,8 +42,10 @@ class Origins:
             return self._of_site(self._layout.sites[name], below)
         if section == ("templates",) and name in self.templates:
             return (*self.templates[name], *below)
-        if section == ("templates",) and below and name in self._document.templates:
+        if section == ("templates",) and name in self._document.templates:
             return self._deepest(self._lineage(name), below)
+        if section == ("applications",) and below == ("window",) and not self._at(path):
+            return (*path[:2], "rollout", "window")
         return self._of_structure(path) if section == ("structure",) else path
 
     def is_default(self, path: Path) -> bool:
@@ -65,7 +67,8 @@ class Origins:
         return result
 
     def _lineage(self, template: str | None) -> list[Path]:
-        return [("templates", name) for name in role_templates.lineage(self._document.templates, template)]
+        lineage = role_templates.lineage(self._document.templates, template)
+        return [source.template_path(self._document, name) for name in lineage]
 
     def of_server(self, server: layout.Server, below: Path) -> Path:
         """Return the path in the source document at which one of a server's values is written. `below` is the

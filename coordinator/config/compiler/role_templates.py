@@ -32,10 +32,12 @@ def resolved(document: source.SourceDocument, collector: findings.Findings) -> s
         for other in reversed(derived):
             result[name] = _extended(result[name], written[other])
         if written[base].like is not None:
-            _report_chain(written, (*derived, base), collector)
+            _report_chain(document, (*derived, base), collector)
         elif template.like is None and not template.type:
             hint = "give it a `type`, or name another template in `like`"
-            collector.error("S08", ("templates", name), f"the template {name} has no type", hint)
+            collector.error(
+                "S08", source.template_path(document, name), f"the template {name} has no type", hint
+            )
     return msgspec.structs.replace(document, templates=result)
 
 
@@ -45,9 +47,12 @@ def flat(template: source.SourceTemplate) -> model.Template:
     return model.Template(template.type, params=parameters.with_file_templates(template.params), **settings)
 
 
-def _report_chain(templates: Templates, chain: tuple[str, ...], collector: findings.Findings) -> None:
+def _report_chain(
+    document: source.SourceDocument, chain: tuple[str, ...], collector: findings.Findings
+) -> None:
     """Report why a chain of templates has no beginning, unless a template in the chain reports it for itself."""
-    path, missing = ("templates", chain[0], "like"), templates[chain[-1]].like or ""
+    templates = document.templates
+    path, missing = (*source.template_path(document, chain[0]), "like"), templates[chain[-1]].like or ""
     if missing == chain[0]:
         collector.error(
             "S08", path, f"templates extend each other in a cycle: {' -> '.join((*chain, missing))}"

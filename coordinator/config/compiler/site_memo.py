@@ -84,14 +84,20 @@ def fingerprints(shared: values.Shared, others: object) -> Fingerprints:
             [(key, one.name, one.settings.labels, list(one.selected)) for key, one in site.servers.items()],
             _outline(roles, visible),
         )
-        scopes = (site.scopes, [server.scopes for server in site.servers.values()])
+        scopes = (site.scopes, site.application_scopes, [server.scopes for server in site.servers.values()])
         own = b"".join([complete[role.definition] for role in roles])
         sites[name] = _digest(
             outlines[name], scopes, numbers.get(name), own, site.blueprint.pattern("role", "")
         )
     outlines[None] = _digest(outlines, _outline(by_site[None], visible))
+    applications = {name: (one.variables, list(one.templates)) for name, one in document.applications.items()}
     common = _digest(
-        document.variables, document.templates, others, numbers.get(None), shared.system.is_mode_0_3
+        document.variables,
+        applications,
+        document.templates,
+        others,
+        numbers.get(None),
+        shared.system.is_mode_0_3,
     )
     return Fingerprints(common, sites, outlines)
 

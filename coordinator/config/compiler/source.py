@@ -15,6 +15,7 @@ import msgspec
 from coordinator import names
 from coordinator.config import exec_policy, model, receivers
 from coordinator.config.model import described
+from coordinator.support import units
 
 Variables = Mapping[str, Any]
 Labels = Mapping[str, str]
@@ -253,7 +254,65 @@ class SourceDomain(model.Domain, frozen=True):
     ] = msgspec.UNSET  # type: ignore[assignment]  # compiled to the base's type
 
 
-class SourceDocument(model.Document, frozen=True):
+class ApplicationRollout(_Struct, frozen=True):
+    """The rollout settings of an application. A setting that is missing comes from the document's `rollout`."""
+
+    stages: Annotated[tuple[model.Stage, ...] | msgspec.UnsetType, described("The stages, in order.")] = (
+        msgspec.UNSET
+    )
+    stage_time: Annotated[
+        Annotated[str, msgspec.Meta(pattern=units.DURATION_PATTERN, examples=["30s", "2m"])]
+        | msgspec.UnsetType,
+        described("How long a stage must stay healthy."),
+    ] = msgspec.UNSET
+    keep: Annotated[
+        Annotated[int, msgspec.Meta(ge=0)] | msgspec.UnsetType, described("How many replicas keep running.")
+    ] = msgspec.UNSET
+    by: Annotated[Literal["server", "site"] | msgspec.UnsetType, described("What the stages consist of.")] = (
+        msgspec.UNSET
+    )
+    keep_per: Annotated[
+        Literal["system", "site"] | msgspec.UnsetType | None, described("Where `keep` counts the replicas.")
+    ] = msgspec.UNSET
+    window: Annotated[str | tuple[str, ...], described("The same as the application's `window`.")] = ""
+    auto_revert: Annotated[
+        bool | msgspec.UnsetType, described("Whether a failed change is reverted automatically.")
+    ] = msgspec.UNSET
+
+
+class ApplicationSite(_Struct, frozen=True):
+    """The settings of an application for one site."""
+
+    variables: Annotated[Variables, described("Variables for the application's roles at the site.")] = {}
+
+
+class SourceApplication(_Struct, frozen=True):
+    """Role templates whose roles are released together, and independently of all other roles."""
+
+    variables: Annotated[Variables, described("Variables for the application's roles.")] = {}
+    sites: Annotated[
+        Mapping[names.SiteName, ApplicationSite], described("The settings for single sites, by site name.")
+    ] = {}
+    rollout: Annotated[ApplicationRollout | None, described("The application's rollout settings.")] = None
+    window: Annotated[
+        str | tuple[str, ...],
+        described("The application's maintenance window. The default is the window of each site."),
+    ] = ""
+    templates: Annotated[
+        Mapping[str, SourceTemplate], described("The application's role templates, by name.")
+    ] = {}
+
+
+class _WithApplications(model.Document, frozen=True, kw_only=True):
+    """Makes `applications` a keyword argument, so that the released fields of `SourceDocument` keep their positions."""
+
+    applications: Annotated[
+        Mapping[str, SourceApplication],
+        described("The applications, which are released independently, by name."),
+    ] = {}  # type: ignore[assignment]  # compiled to the base's type
+
+
+class SourceDocument(_WithApplications, frozen=True):
     """A `tiercast/2` document as its author wrote it."""
 
     general: Annotated[
@@ -278,6 +337,19 @@ class SourceDocument(model.Document, frozen=True):
         receivers.Receivers, described("The receivers of notifications about problems, by name.")
     ] = {}
     site_templates: Annotated[Mapping[str, SiteTemplate], described("The site templates, by name.")] = {}
+
+
+@model.derived
+def template_owners(document: SourceDocument) -> Mapping[str | None, str]:
+    """Return the application of each template that is defined in one."""
+    ordered = sorted(document.applications.items(), reverse=True)
+    return {template: name for name, application in ordered for template in application.templates}
+
+
+def template_path(document: SourceDocument, name: str) -> tuple[str, ...]:
+    """Return the source path at which a role template is written."""
+    owner = template_owners(document).get(name)
+    return ("templates", name) if owner is None else ("applications", owner, "templates", name)
 
 
 def has_key(path: tuple[str | int, ...]) -> bool:

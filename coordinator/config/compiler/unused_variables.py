@@ -53,8 +53,11 @@ def _scopes(
     document: source.SourceDocument, generated: layout.Layout
 ) -> Iterator[tuple[findings.Path, source.Variables]]:
     yield ("variables",), document.variables
+    for name, application in document.applications.items():
+        yield ("applications", name, "variables"), application.variables
     for site in generated.sites.values():
         yield from site.scopes
+        yield from (scope for scopes in site.application_scopes.values() for scope in scopes)
     for server in generated.servers.values():
         yield from server.scopes
     for definition in dict.fromkeys(role.definition for role in generated.roles.values()):

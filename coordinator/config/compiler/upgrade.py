@@ -11,7 +11,7 @@ import msgspec
 
 from coordinator import limits
 from coordinator.config import expansion, model, references
-from coordinator.config.compiler import parameters, placeholders, source
+from coordinator.config.compiler import application_sources, parameters, placeholders, source
 
 
 def upgraded(document: model.Document) -> source.SourceDocument:
@@ -33,7 +33,7 @@ def upgraded(document: model.Document) -> source.SourceDocument:
         for name, role in document.roles.items()
     }
     escaped = msgspec.structs.replace(document, schema=model.SOURCE_SCHEMA, templates=templates, roles=roles)
-    return msgspec.convert(msgspec.to_builtins(escaped), source.SourceDocument)
+    return msgspec.convert(application_sources.nested(msgspec.to_builtins(escaped)), source.SourceDocument)
 
 
 def printable(document: model.Document) -> model.Document:

@@ -10,12 +10,13 @@ import functools
 import gc
 import re
 from collections.abc import Iterable, Iterator, Sequence
+from typing import Any
 
 import msgspec
 
 from coordinator import limits, names, role
 from coordinator.config import findings, model, notation, rollout_settings, shape, shape_hints, validation
-from coordinator.config.compiler import flatten, running, site_memo, source
+from coordinator.config.compiler import application_sources, flatten, running, site_memo, source
 from coordinator.config.reading import (
     document_stream,
     merge,
@@ -220,7 +221,7 @@ def _checked(
     spelling = functools.partial(_spelling, parts)
     numbers = variable_numbers.keep_spelling(value, spelling) if is_source else {}
     program_texts.keep_spelling(value, spelling, is_source=is_source)
-    mended = repair.fitted(value, source.SourceDocument if is_source else model.Document)
+    mended = _fitted(value, is_source=is_source)
     whole = () not in lost.parts
     _report_shape(parts, mended.faults, collector, lost, is_source=is_source)
     missing = (*lost.places, *mended.lost)
@@ -253,6 +254,14 @@ def _checked(
         ):
             collector.add(_add_position(parts, finding))
     return mended.document, compiled, None if broken else document
+
+
+def _fitted(value: dict[str, Any], *, is_source: bool) -> repair.Mended:
+    if is_source:
+        return repair.fitted(application_sources.nested(value), source.SourceDocument)
+    if "applications" in value:  # its content has the shape of a source, so further errors would mislead
+        return repair.Mended(None, [shape.Fault(("applications",), "", at_key=True)], ())
+    return repair.fitted(value, model.Document)
 
 
 def _report_shape(

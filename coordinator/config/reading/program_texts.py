@@ -51,6 +51,10 @@ def _programs(document: Mapping[str, Any]) -> Iterator[tuple[findings.Path, dict
     owners: list[tuple[findings.Path, object, object]] = [
         ((section,), document.get(section), None) for section in ("templates", "roles")
     ]
+    for name, application in _map(document.get("applications")).items():
+        own = _map(_map(application).get("templates"))
+        owners.append((("applications", name, "templates"), own, None))
+        templates = own | templates
     for section in ("site_templates", "sites"):
         owners += [
             ((section, name, "roles"), _map(site).get("roles"), site)

@@ -5,7 +5,7 @@ from typing import Any
 
 from coordinator.config import findings
 
-_OWNERS = ("site_templates", "sites", "servers", "roles")
+_OWNERS = ("site_templates", "sites", "servers", "roles", "applications")
 
 Spelling = Callable[[findings.Path], str]
 

@@ -64,6 +64,7 @@ def _named(scope: rule_input.Scope) -> Iterator[tuple[findings.Path, str]]:
     document, roles = scope.document, rule_input.definitions(scope)
     maps: dict[str, Mapping[Any, object]] = {
         "domains": document.domains,
+        "applications": document.applications,
         "templates": document.templates,
         "sites": document.sites,
         "servers": scope.servers,

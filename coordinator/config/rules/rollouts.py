@@ -1,9 +1,11 @@
 """Rules for the `rollout` section and for the time zones of sites. They apply the same checks as `tiercast apply`."""
 
+import contextlib
 import zoneinfo
+from collections.abc import Iterator
 
 from coordinator import errors
-from coordinator.config import findings, maintenance_windows, rollout_settings
+from coordinator.config import findings, maintenance_windows, model, rollout_settings
 from coordinator.config.rules import rule_input
 from coordinator.support import units
 
@@ -11,24 +13,36 @@ from coordinator.support import units
 def settings(scope: rule_input.Scope, collector: findings.Findings) -> None:
     """Check that the stages, the stage time and the maintenance windows are valid (rule S19)."""
     rollout = rollout_settings.of(scope.document)
-    checks = {
-        "stages": lambda: rollout_settings.check_stages(tuple(map(str, rollout.stages)), lenient=True),
-        "stage_time": lambda: rollout_settings.check_stage_time(units.seconds(rollout.stage_time)),
-        "window": lambda: rollout.window and maintenance_windows.Window.parse(rollout.window),
-    }
-    for key, check in checks.items():
-        try:
-            check()  # type: ignore[no-untyped-call]
-        except errors.UsageError as error:
-            collector.error("S19", ("rollout", key), error.message, error.hint)
+    _check_stages(rollout, ("rollout",), collector)
+    _check_window(rollout.window, ("rollout", "window"), collector)
     for name, site in scope.document.sites.items():
-        try:
-            if site.labels.get(maintenance_windows.LABEL):
-                maintenance_windows.Window.parse(site.labels[maintenance_windows.LABEL])
-        except errors.UsageError as error:
-            collector.error(
-                "S19", ("sites", name, "labels", maintenance_windows.LABEL), error.message, error.hint
-            )
+        window = site.labels.get(maintenance_windows.LABEL, "")
+        _check_window(window, ("sites", name, "labels", maintenance_windows.LABEL), collector)
+    for key, application in scope.document.applications.items():
+        if application.rollout is not None:
+            _check_stages(application.rollout, ("applications", key, "rollout"), collector)
+        _check_window(application.window, ("applications", key, "window"), collector)
+
+
+def _check_stages(rollout: model.Rollout, path: findings.Path, collector: findings.Findings) -> None:
+    with _reported_at((*path, "stages"), collector):
+        rollout_settings.check_stages(tuple(map(str, rollout.stages)), lenient=True)
+    with _reported_at((*path, "stage_time"), collector):
+        rollout_settings.check_stage_time(units.seconds(rollout.stage_time))
+
+
+def _check_window(window: str, path: findings.Path, collector: findings.Findings) -> None:
+    if window:
+        with _reported_at(path, collector):
+            maintenance_windows.Window.parse(window)
+
+
+@contextlib.contextmanager
+def _reported_at(path: findings.Path, collector: findings.Findings) -> Iterator[None]:
+    try:
+        yield
+    except errors.UsageError as error:
+        collector.error("S19", path, error.message, error.hint)
 
 
 def time_zones(scope: rule_input.Scope, collector: findings.Findings) -> None:

@@ -5,6 +5,7 @@ The rule is the same for every row of `coordinator.features`:
 - A change is rejected if it begins to use a feature that a component on a connected server does not support.
 - If that server is offline, or if the active document already needs the feature there, the change only causes a
   warning. Otherwise a server that cannot be upgraded at the moment would block every change.
+- The key `applications` is rejected for an offline server too, because that server could follow no later release.
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
@@ -15,6 +16,8 @@ from coordinator import features, names, role
 from coordinator.config import core_params, document_keys, expansion, receivers, references, topology
 from coordinator.config.rules import change_rules
 from coordinator.support import wording
+
+_NEEDED_OFFLINE = frozenset({"applications"})
 
 
 class Installed(msgspec.Struct, frozen=True):
@@ -181,7 +184,7 @@ def obstacles(
     before = _unsupported(active, catalogue, older, restarting) if needed else {}
     for (subject, description), servers in sorted(needed.items()):
         new = servers - before.get((subject, description), set())
-        blocking = {server for server in new if older[server].connected}
+        blocking = {server for server in new if older[server].connected or subject in _NEEDED_OFFLINE}
         if blocking:
             message = (
                 f"{description} cannot be read by the older version of Tiercast on {listed(blocking, older)}"

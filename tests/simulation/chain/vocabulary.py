@@ -24,9 +24,12 @@ KEYS = {
     "Document": {
         **_all(STEP, "schema general domains templates sites servers roles structure rollout keys"),
         **_all(STEP, "variables exec site_templates notify"),
-        **_all(UNUSED, "aliases requirements overrides"),
+        **_all(UNUSED, "aliases requirements overrides applications"),
         "transition": "only the migration planner writes it",
     },
+    "Application": _all(UNUSED, "variables sites rollout window templates"),
+    "ApplicationSite": _all(UNUSED, "variables"),
+    "ApplicationRollout": _all(UNUSED, "stages stage_time keep by keep_per window auto_revert"),
     "Receiver": {
         **_all(STEP, "url after severity heartbeat"),
         **_all(UNUSED, "format sites to from ca proxy web_url"),
