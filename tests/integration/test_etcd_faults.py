@@ -13,7 +13,7 @@ from coordinator.store import commands, port
 from coordinator.store.backends.etcd import administration, history_marks
 from coordinator.store.backends.etcd import store as etcd
 from coordinator.store.backends.raft.disk import snapshot
-from tests.support import etcd_cluster, time_limits
+from tests.support import etcd_cluster, idle_time
 
 pytestmark = [pytest.mark.integration, pytest.mark.etcd, pytest.mark.anyio]
 
@@ -112,7 +112,7 @@ async def test_without_a_majority_it_says_so_in_two_seconds_and_goes_on_when_the
     watch = store.watch(b"/k")
     await watch.next()
     with frozen(three, *three.names[1:]):
-        with time_limits.within(2 * QUORUM_S + SLACK_S):
+        with idle_time.at_most(2 * QUORUM_S + SLACK_S):
             with pytest.raises(errors.NoQuorumError):
                 await store.get(b"/k")
             with pytest.raises(errors.NoQuorumError):  # it is known by now: nothing was done
@@ -437,7 +437,7 @@ async def test_a_wrong_authority_is_named_and_nothing_is_sent(tmp_path: pathlib.
         stranger = etcd_cluster.Cluster(tmp_path / "other", tls=True)
         one.ca_pem = stranger.ca_pem
         with (
-            time_limits.within(QUORUM_S + SLACK_S),
+            idle_time.at_most(QUORUM_S + SLACK_S),
             pytest.raises(errors.IdentityError, match="cannot be verified with the configured CA"),
         ):
             await one.store("/t")

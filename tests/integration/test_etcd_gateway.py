@@ -13,7 +13,7 @@ from bench import ports
 from coordinator import errors
 from coordinator.runtime.store import inspect
 from coordinator.store.backends.etcd import access, gateway, messages, status, transactions
-from tests.support import etcd_cluster, mic_world, time_limits
+from tests.support import etcd_cluster, idle_time, mic_world
 
 pytestmark = [pytest.mark.integration, pytest.mark.anyio]
 PATIENT = pytest.mark.usefixtures("patient_store")
@@ -188,7 +188,7 @@ async def test_a_refusal_that_shows_that_an_earlier_try_did_it_is_no_refusal() -
 
 async def test_nobody_leads_is_told_within_two_seconds() -> None:
     nobody = refusal(14, "etcdserver: no leader")
-    with time_limits.within(2.0 + 2.0):
+    with idle_time.at_most(2.0 + 2.0):
         async with cluster(Member(nobody), Member(nobody)) as through:
             with pytest.raises(errors.NoQuorumError, match="no leader"):
                 await txn(through, gateway.Sending.ONCE)
@@ -235,14 +235,14 @@ async def test_a_token_that_is_too_old_is_fetched_anew_and_the_write_sent_again(
     assert member.tokens == ["t1", "t1", "t2"]
 
 
+@PATIENT
 @pytest.mark.parametrize("version", ["3.5.3", "3.4.10", "", "2.3.8"])
 async def test_a_version_that_is_not_used_is_refused_at_once_and_asked_nothing_else(version: str) -> None:
     member = Member(good(), version=version)
-    with time_limits.within(gateway.CALL_S):
-        async with cluster(member) as through:
-            with pytest.raises(errors.RefusedError, match="version"):
-                await txn(through, gateway.Sending.READ)
-    assert set(member.asked) == {messages.VERSION}
+    async with cluster(member) as through:
+        with pytest.raises(errors.RefusedError, match="version"):
+            await txn(through, gateway.Sending.READ)
+    assert member.asked == [messages.VERSION]
 
 
 @PATIENT

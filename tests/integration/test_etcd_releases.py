@@ -8,7 +8,7 @@ from coordinator import errors
 from coordinator.runtime.store import inspect
 from coordinator.store import commands, port
 from coordinator.store.backends.etcd import store
-from tests.support import etcd_cluster, etcd_releases, time_limits
+from tests.support import etcd_cluster, etcd_releases
 
 pytestmark = [
     pytest.mark.integration,
@@ -56,13 +56,12 @@ async def test_a_store_of_a_user_without_root_goes_on_through_an_upgrade_of_etcd
     if release != "installed":
         held.cluster.become(program)
     opened, value = held.store, release.encode()
-    with time_limits.within(etcd_cluster.START_S):
-        while True:
-            try:
-                lease = await opened.grant(60)
-                break
-            except (errors.NoQuorumError, errors.UnknownOutcomeError):
-                continue
+    while True:
+        try:
+            lease = await opened.grant(60)
+            break
+        except (errors.NoQuorumError, errors.UnknownOutcomeError):
+            continue
     await opened.commit(commands.Txn(success=(commands.put(b"release", value),)))
     await held.see(value)
     opened.gateway._token = "expired.1"

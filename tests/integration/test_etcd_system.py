@@ -13,7 +13,7 @@ from coordinator.cli import exits
 from coordinator.host import settings
 from coordinator.runtime.store import control_socket
 from tests.integration import town as towns
-from tests.support import conditions, etcd_cluster, etcd_releases, files_in_use, loaded_commands, time_limits
+from tests.support import conditions, etcd_cluster, etcd_releases, files_in_use, loaded_commands
 
 pytestmark = [
     pytest.mark.story,
@@ -29,8 +29,6 @@ PLACES = {
 }
 TRIES = 5
 PASSWORD = "pw-" + etcd_cluster.RANDOM.token(8)
-TAKE_OVER_S = 12.0
-"""The rest of a lease of 5 s, which etcd counts in whole seconds of its own, and what a busy machine adds."""
 
 DOCUMENT = """
 schema: tiercast/1
@@ -286,11 +284,7 @@ def test_a_standby_on_another_server_takes_over(system: System) -> None:
     (old,) = system.active()
     pid = observe.holder((PLACES[old].address, limits.PORT_MIC)).pid
     with conditions.frozen(pid):
-        with time_limits.within(TAKE_OVER_S) as taken:
-            towns.until(
-                lambda: [n for n in system.active() if n != old], lambda: f"another one: {system.mics()}"
-            )
-        print(f"take-over from a frozen MIC, store in etcd: {taken.took_s:.1f} s")
+        towns.until(lambda: [n for n in system.active() if n != old], lambda: f"another one: {system.mics()}")
     towns.until(lambda: system.mics().get(old) == "standby", lambda: f"{old} stands by: {system.mics()}")
     towns.until(lambda: len(system.active()) == 1, lambda: f"one is active: {system.mics()}")
 

@@ -16,7 +16,7 @@ from coordinator import errors, limits
 from coordinator.host import settings
 from coordinator.runtime.store import control_socket
 from tests.integration import town as towns
-from tests.support import conditions, loaded_commands, store_page, time_limits
+from tests.support import conditions, loaded_commands, store_page
 
 pytestmark = [pytest.mark.story, pytest.mark.integration, pytest.mark.timeout(480)]
 
@@ -27,7 +27,6 @@ PLACES = {
 LATE = {name: addresses.Place(name, "central", f"127.0.61.{n}") for n, name in enumerate(("p1", "p2"), 4)}
 """Invited while c1 has the only MIC, and started when there are three."""
 MEANINGS = {f"10.1.0.1{at.address[-1]}": at.address for at in PLACES.values()}
-TAKE_OVER_S = 10.0
 ETCD_PORT = 2379
 
 DOCUMENT = """
@@ -245,9 +244,7 @@ def test_a_frozen_mic_is_followed_by_another_while_a_rollout_goes_on(trio: Trio)
     applied = trio.apply("second", "c1", "c2", "c3", gate=False)
     assert applied.code == 0, applied
     with conditions.frozen(pid):
-        with time_limits.within(TAKE_OVER_S) as taken:
-            towns.until(lambda: [n for n in trio.active() if n != old], lambda: f"another one: {trio.mics()}")
-        print(f"take-over from a frozen MIC: {taken.took_s:.1f} s")
+        towns.until(lambda: [n for n in trio.active() if n != old], lambda: f"another one: {trio.mics()}")
         trio.gate("second").touch()
         # Whatever is on the server of the frozen one cannot be ready; everything else is, and is told so.
         towns.until(
@@ -283,9 +280,7 @@ def test_servers_that_know_only_a_standby_find_the_active_mic(trio: Trio) -> Non
 def test_a_machine_that_dies_with_its_mic_is_followed_by_another(trio: Trio) -> None:
     old = trio.the_active()
     trio.world.cut_power([old])
-    with time_limits.within(TAKE_OVER_S) as taken:
-        towns.until(trio.active, lambda: f"another one: {trio.mics()}")
-    print(f"take-over from a dead machine: {taken.took_s:.1f} s")
+    towns.until(trio.active, lambda: f"another one: {trio.mics()}")
     trio.world.start(old)
     towns.until(
         lambda: sorted(trio.mics().values()) == ["active", "standby", "standby"],

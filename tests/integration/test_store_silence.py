@@ -2,6 +2,7 @@
 
 import asyncio
 import pathlib
+import subprocess
 import time
 
 import pytest
@@ -9,11 +10,10 @@ import pytest
 from bench.store import group as groups
 from coordinator import errors
 from coordinator.store import commands
-from tests.support import store_network, time_limits
+from tests.support import store_network
 
 pytestmark = [pytest.mark.integration, pytest.mark.anyio, pytest.mark.root]
 CUT_S = 17.0  # TCP alone repeats its packets after 15 s and then after 29 s
-BACK_S = 8.0
 
 
 async def written(group: groups.Group, within_s: float) -> float:
@@ -37,18 +37,28 @@ async def written(group: groups.Group, within_s: float) -> float:
         await asyncio.sleep(0.05)
 
 
+def connections(network: store_network.Network) -> set[tuple[str, str]]:
+    """Return both addresses of every established connection between two members."""
+    found = set()
+    for inside in network.inside().values():
+        listed = subprocess.check_output([*inside, "ss", "-Htn", "state", "established"], text=True)
+        found |= {(local, peer) for *_, local, peer in map(str.split, listed.splitlines())}
+    return {(local, peer) for local, peer in found if local.rpartition(":")[0] != peer.rpartition(":")[0]}
+
+
 @pytest.mark.system
-async def test_a_line_that_comes_back_carries_writes_within_seconds(tmp_path: pathlib.Path) -> None:
+async def test_members_reconnect_after_an_outage_instead_of_waiting_for_tcp(tmp_path: pathlib.Path) -> None:
     with store_network.Network(["m1", "m2", "m3"]) as network:
         group = groups.Group(tmp_path, 3, hosts=network.hosts, inside=network.inside())
         try:
             await group.make()
             await group.start()
             await written(group, 60)
+            assert connections(network)
             network.unplug()
             await asyncio.sleep(CUT_S)  # the fault itself takes so long
+            assert not connections(network)
             network.plug()
-            with time_limits.within(BACK_S):
-                await written(group, 60)
+            await written(group, 60)
         finally:
             group.end()

@@ -22,13 +22,14 @@ from coordinator.propagation.protocol import messages, objects, wire
 from coordinator.trust import authority, certificates, tls
 from nodeagent.servershell import core
 from tests.security import cluster
-from tests.support import time_limits
+from tests.support import idle_time
 
 pytestmark = pytest.mark.usefixtures("patient_dials")
 ADDRESS = "127.0.88.1"
 CLOSED_S = 10.0
+HANGS_S = 60.0
 CROWD = 2_000
-LATENCY_S = 2.0  # two shared cores, and a thousand handshakes at once
+LATENCY_S = 2.0  # with a thousand handshakes at once, and without the time spent waiting for a CPU
 WALL = clock.SystemClock().wall()
 KINDS = cluster.KINDS
 BEAT = messages.Heartbeat(b"", objects.Numbers(), 0)
@@ -56,9 +57,17 @@ def descriptors() -> Iterator[None]:
     resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
 
 
+@contextlib.asynccontextmanager
+async def soon(limit_s: float) -> AsyncIterator[None]:
+    """Limit the idle time of an operation that might never end. Raises `TimeoutError` if the operation hangs."""
+    async with asyncio.timeout(limit_s + HANGS_S):
+        with idle_time.at_most(limit_s):
+            yield
+
+
 async def until(condition: Callable[[], bool]) -> None:
     """What has ended leaves in one of the next turns of the loop."""
-    async with asyncio.timeout(time_limits.HANGS_S):
+    async with asyncio.timeout(HANGS_S):
         while not condition():  # noqa: ASYNC110 nothing tells
             await asyncio.sleep(0.01)
 
@@ -170,21 +179,19 @@ class Good:
     def closed(self, made: link.Link, reason: str) -> None:
         self.reason = reason
 
-    def good(self, lasted_s: float, waited_s: float) -> bool:
-        """Whether it was served well all the time, but for that in which the machine had no time for anybody."""
-        lasted_s -= waited_s
-        served = self.slowest_s - waited_s < LATENCY_S and self.answers > lasted_s
+    def good(self, lasted_s: float) -> bool:
+        """Return whether the child was served well throughout `lasted_s`, as measured by `idle_time.unqueued_s`."""
+        served = self.slowest_s < LATENCY_S and self.answers > lasted_s
         return served and self.beats >= int(lasted_s / limits.HEARTBEAT_S) - 1
 
     async def go_on(self, up: link.Link, over: asyncio.Event) -> None:
-        loop = asyncio.get_running_loop()
         while not over.is_set():
-            began = loop.time()
+            began = idle_time.unqueued_s()
             self._answered.clear()
             up.send(messages.Ask(self.answers + 1, "nonsense", "", True, b""))
-            async with time_limits.waiting(CLOSED_S):
+            async with soon(CLOSED_S):
                 await self._answered.wait()
-            self.slowest_s = max(self.slowest_s, loop.time() - began)
+            self.slowest_s = max(self.slowest_s, idle_time.unqueued_s() - began)
             self.answers += 1
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(0.05):
@@ -198,22 +205,20 @@ async def undisturbed(stage: Stage) -> AsyncIterator[None]:
     own = credentials.Credentials(stage.identity("n2"), clock.SystemClock())
     up = await dial.dial(ADDRESS, stage.port, own, events_of)
     up.send(stage.made.hello(KINDS.SHELL, "", "n2"))
-    async with time_limits.waiting(CLOSED_S):
+    async with soon(CLOSED_S):
         await events_of.welcomed.wait()
     task = asyncio.create_task(events_of.go_on(up, over))
-    pressure = time_limits.Pressure()
-    began = asyncio.get_running_loop().time()
+    began = idle_time.unqueued_s()
     try:
         yield
     finally:
         over.set()
         await task
-        lasted = asyncio.get_running_loop().time() - began
+        lasted = idle_time.unqueued_s() - began
         assert events_of.reason == ""
         up.close("done")
         await up.lost()
-    if not events_of.good(lasted, 0.0):
-        assert events_of.good(lasted, pressure.waited_s()), f"after {lasted:.1f} s: {vars(events_of)}"
+    assert events_of.good(lasted), f"after {lasted:.1f} s: {vars(events_of)}"
 
 
 # --- attacks: each returns when the other side has closed -----------------------------------------------------------
@@ -224,7 +229,7 @@ async def ended(connection: Raw) -> list[messages.AnyFrame]:
     reader, writer = connection
     frames: list[messages.AnyFrame] = []
     try:
-        async with time_limits.waiting(CLOSED_S):
+        async with soon(CLOSED_S):
             while True:
                 frames.append(await heard(reader))
     except (asyncio.IncompleteReadError, ConnectionError, ssl.SSLError):
@@ -232,7 +237,7 @@ async def ended(connection: Raw) -> list[messages.AnyFrame]:
     finally:
         writer.close()
         with contextlib.suppress(OSError, ssl.SSLError, TimeoutError):
-            async with time_limits.waiting(CLOSED_S):
+            async with soon(CLOSED_S):
                 await writer.wait_closed()
 
 
@@ -245,7 +250,7 @@ def say(data: bytes) -> Callable[[Stage, str], Coroutine[None, None, None]]:
             writer.write(data)
             await writer.drain()
         try:
-            async with time_limits.waiting(CLOSED_S):
+            async with soon(CLOSED_S):
                 while await reader.read(65536):
                     pass
         except ConnectionError:
@@ -383,7 +388,7 @@ async def flood_and_never_read(stage: Stage, name: str) -> None:
     good = Good()
     up = await dial.dial(ADDRESS, stage.port, own, good)
     up.send(stage.made.hello(KINDS.SHELL, "", name))
-    async with time_limits.waiting(CLOSED_S):
+    async with soon(CLOSED_S):
         await good.welcomed.wait()
     up._transport.pause_reading()
     noise: list[messages.AnyFrame] = [
@@ -489,7 +494,7 @@ def test_two_thousand_connections_leave_the_good_one_alone(made: cluster.Cluster
         files = open_files()
         async with standing(made, "ic") as stage, undisturbed(stage):
             crowd = [await stage.raw() for _ in range(CROWD)]
-            async with time_limits.waiting(CLOSED_S + limits.HELLO_S):
+            async with soon(CLOSED_S + limits.HELLO_S):
                 await asyncio.gather(*(reader.read() for reader, _ in crowd), return_exceptions=True)
             for _, writer in crowd:
                 writer.close()
