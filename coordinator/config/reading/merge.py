@@ -31,14 +31,18 @@ class Part:
         self._make = mark
         self._made: positions.Mark | None = None
 
+    def marks(self) -> positions.Mark:
+        """Return the positions of all values, with lines that count from the start of this text."""
+        self._made = self._made or self._make()
+        return self._made
+
     def written(self, path: findings.Path) -> str:
         """Return the number or boolean at a path as it is spelled in the text, or an empty string if there is
         none.
         """
         if self.depth(path) < len(path) or not path:
             return ""
-        self._made = self._made or self._make()
-        return positions.nearest(self._made, path)[0].written
+        return positions.nearest(self.marks(), path)[0].written
 
     def place(self, path: findings.Path, *, key: bool = False) -> positions.Place:
         """Return the file, line and column of the value at a path. If `key` is set, return the position of the
@@ -46,8 +50,7 @@ class Part:
         """
         if not path:
             return positions.Place(self._text.file, 1 + self._text.lines_before)
-        self._made = self._made or self._make()
-        place = positions.locate(self._text.file, self._made, path, key=key)
+        place = positions.locate(self._text.file, self.marks(), path, key=key)
         return msgspec.structs.replace(place, line=place.line + self._text.lines_before)
 
     def word(self, path: findings.Path, word: str) -> positions.Place:
@@ -83,11 +86,13 @@ class Part:
         return len(path)
 
 
-def read(text: document_stream.Text) -> Part | None:
-    """Parse one YAML or JSON text. If the text has a syntax error, report the error and return None."""
+def read(text: document_stream.Text, *, needs_marks: bool = False) -> Part | None:
+    """Parse one YAML or JSON text. If the text has a syntax error, report the error and return None. `needs_marks`
+    saves time if the caller will ask for positions.
+    """
     begin = json_text.start(text.text)
     if begin < 0:
-        return _yaml(text)
+        return _yaml(text, needs_marks=needs_marks)
     try:
         value = json_text.parse(text.text[begin:] if begin else text.text)
     except ValueError:
@@ -95,8 +100,8 @@ def read(text: document_stream.Text) -> Part | None:
     return Part(text, value, lambda: json_text.marked(text.again(), begin)[1])
 
 
-def _yaml(text: document_stream.Text) -> Part | None:
-    plain = yaml_values.parse(text.text)
+def _yaml(text: document_stream.Text, *, needs_marks: bool = False) -> Part | None:
+    plain = None if needs_marks else yaml_values.parse(text.text)
     if plain is not None:
         return Part(text, plain, lambda: _marked(text))
     parsed = yaml_text.parse(text)

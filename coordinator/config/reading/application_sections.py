@@ -1,0 +1,199 @@
+"""Compares and exchanges the sections of applications in source files. The module is pure.
+
+A file is a pair of its name and its text. A section is exchanged line by line, so that the comments and the layout of
+both documents survive. The result is parsed again. If its content is not the expected one, as after a section in flow
+style, then more and more of the file is written anew from its content, until the content is right.
+
+All functions raise `UsageError`, with the file and the line, if a file is unreadable.
+"""
+
+import contextlib
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from typing import Any
+
+import msgspec
+
+from coordinator import errors
+from coordinator.config import applications, findings, model, yaml_output
+from coordinator.config.reading import positions, section_index
+from coordinator.config.reading.section_index import KEY, Files
+
+_Files = Sequence[tuple[str, str]]
+_MARGIN = 2
+
+
+def declared(files: _Files) -> frozenset[str]:
+    """Return the applications that have a section."""
+    return frozenset(section_index.of(tuple(files)).sections)
+
+
+def differing(one: _Files, other: _Files) -> frozenset[str]:
+    """Return the applications whose sections differ in content, and `default` if anything else differs in content."""
+    old, new = section_index.of(tuple(one)), section_index.of(tuple(other))
+    rest = () if old.rest == new.rest else (applications.DEFAULT,)
+    return frozenset((*model.differing(old.sections, new.sections), *rest))
+
+
+def with_sections(base: _Files, other: _Files, wanted: Collection[str]) -> Files:
+    """Return the files of `base` with the sections of the `wanted` applications from `other`. A section that `other`
+    lacks is removed. `other` may be a whole document, or only its key `applications`.
+    """
+    result, given = tuple(base), tuple(other)
+    offered = section_index.of(given)
+    for name in sorted(set(wanted) - {applications.DEFAULT}):
+        index = section_index.of(result)
+        sections = {key: digest for key, digest in index.sections.items() if key != name}
+        if name in offered.sections:
+            sections[name] = offered.sections[name]
+        elif name not in index.sections:
+            continue
+        result = next(one for one in _attempts(result, given, name) if _has(one, sections, index.rest))
+    return result
+
+
+def located(
+    reported: Iterable[findings.Finding],
+    combined: _Files,
+    base: _Files,
+    other: _Files,
+    wanted: Collection[str],
+) -> tuple[findings.Finding, ...]:
+    """Move the errors and warnings about the result of `with_sections` to the files that the user knows. Those outside
+    the `wanted` sections refer to `base`, whose file names get the suffix "(active document)".
+    """
+    reported = tuple(reported)
+    if not reported:
+        return ()
+    result, old, new = (_Places(tuple(files)) for files in (combined, base, other))
+    moved = []
+    for finding in reported:
+        is_given = finding.path[:1] == (KEY,) and any(name in wanted for name in finding.path[1:2])
+        place = (new if is_given else old).like(finding, result)
+        file = place.file if is_given else f"{place.file} (active document)"
+        moved.append(msgspec.structs.replace(finding, file=file, line=place.line, column=place.column))
+    return tuple(moved)
+
+
+class _Places:
+    """Looks up positions in the files of one document."""
+
+    def __init__(self, files: Files) -> None:
+        self._parts = [part for _, _, part in section_index.parts(files)]
+        self._lines = {file[0]: section_index.lines(file) for file in files}
+
+    def like(self, finding: findings.Finding, other: "_Places") -> positions.Place:
+        """Return the position that corresponds to that of a finding in the files of `other`."""
+        if not self._parts:
+            return positions.Place(finding.file, finding.line, finding.column)
+        here, there = self.place(finding.path), other.place(finding.path)
+        line = here.line + finding.line - there.line
+        own, written = self.line(here.file, line), other.line(finding.file, finding.line)
+        if not own or own.lstrip() != written.lstrip():
+            return here
+        return positions.Place(here.file, line, finding.column + len(own) - len(written))
+
+    def place(self, path: findings.Path) -> positions.Place:
+        return max(self._parts, key=lambda part: part.depth(path)).place(path)
+
+    def line(self, file: str, number: int) -> str:
+        return "".join(self._lines.get(file, [])[max(number - 1, 0) : number])
+
+
+def _has(files: Files, sections: dict[str, bytes], rest: bytes) -> bool:
+    with contextlib.suppress(errors.UsageError):
+        index = section_index.of(files)
+        return (index.sections, index.rest) == (sections, rest)
+    return False
+
+
+def _attempts(base: Files, other: Files, name: str) -> Iterator[Files]:
+    """Yield versions of `base` with one section from `other`, starting with the one that keeps most of the text."""
+    if not section_index.of(base).pieces:
+        base = (*base, (f"{name}.yaml", f"{KEY}:\n"))
+    for files in _rewritten(base, name):
+        piece = _target(files, name)
+        if None not in (*piece.keys.values(), *piece.sections.values()):
+            yield from (_spliced(files, piece, name, section) for section in _section_texts(other, name))
+    piece = _target(base, name)
+    whole = _content(base, piece)
+    sections = {key: value for key, value in (whole.pop(KEY, None) or {}).items() if key != name}
+    sections |= _section(other, name)
+    whole |= {KEY: sections} if sections else {}
+    yield _replaced(base, piece.file, piece.start, piece.end, _written_piece(piece, whole))
+
+
+def _rewritten(base: Files, name: str) -> Iterator[Files]:
+    """Yield the files unchanged, then with `applications` in block style, and then with its whole YAML document so."""
+    yield base
+    piece = _target(base, name)
+    whole = _content(base, piece)
+    if (block := piece.keys.get(KEY)) is not None:
+        lines = _shifted(_written({KEY: whole[KEY] or None}), block.margin)
+        yield _replaced(base, piece.file, block.key, block.end, lines)
+    yield _replaced(base, piece.file, piece.start, piece.end, _written_piece(piece, whole))
+
+
+def _target(files: Files, name: str) -> section_index.Piece:
+    """Return the YAML document that has the section of an application, or that is the best place for it."""
+    return max(
+        section_index.of(files).pieces,
+        key=lambda one: (name in one.sections, KEY in one.keys, "schema" in one.keys),
+    )
+
+
+def _content(files: Files, piece: section_index.Piece) -> dict[str, Any]:
+    parts = section_index.parts((files[piece.file],), needs_marks=True)
+    return next(section_index.content(part) for _, text, part in parts if text.lines_before == piece.start)
+
+
+def _section(files: Files, name: str) -> dict[str, Any]:
+    piece = section_index.of(files).piece_of(name)
+    return {} if piece is None else {name: _content(files, piece)[KEY][name]}
+
+
+def _section_texts(files: Files, name: str) -> Iterator[list[str]]:
+    """Yield the lines of a section without indentation: first as its author wrote them, and then written anew."""
+    piece = section_index.of(files).piece_of(name)
+    if piece is not None and (block := piece.sections[name]) is not None:
+        yield _shifted(section_index.lines(files[piece.file])[block.start : block.end], -block.margin)
+    yield _written(_section(files, name))
+
+
+def _spliced(files: Files, piece: section_index.Piece, name: str, section: list[str]) -> Files:
+    """Put the lines of a section in place of the current ones. Without lines, the section is removed."""
+    outer, own = piece.keys.get(KEY), piece.sections.get(name)
+    if own is not None and outer is not None:
+        if not section and len(piece.sections) == 1:
+            return _replaced(files, piece.file, outer.key, outer.end, [])
+        keeps_comment = section and not section[0].startswith("#")
+        start = own.key if keeps_comment else own.start
+        return _replaced(files, piece.file, start, own.end, _shifted(section, own.margin))
+    if last := [block for block in piece.sections.values() if block][-1:]:
+        return _replaced(files, piece.file, last[0].end, last[0].end, _shifted(section, last[0].margin))
+    lines = [f"{KEY}:", *_shifted(section, _MARGIN)]
+    if outer is not None:
+        return _replaced(files, piece.file, outer.key, outer.key + 1, _shifted(lines, outer.margin))
+    end, margin = max(((one.end, one.margin) for one in piece.keys.values() if one), default=(piece.end, 0))
+    return _replaced(files, piece.file, end, end, _shifted(lines, margin))
+
+
+def _replaced(files: Files, number: int, start: int, end: int, new: Sequence[str]) -> Files:
+    """Replace some lines of one file. A file that becomes empty is left out."""
+    lines = section_index.lines(files[number])
+    lines[start:end] = new if end < len(lines) or not new else [*new, ""]
+    text = "\n".join(lines)
+    return (*files[:number], *([(files[number][0], text)] if text.strip() else ()), *files[number + 1 :])
+
+
+def _written(value: dict[str, Any]) -> list[str]:
+    return yaml_output.formatted(value).split("\n")[:-1]
+
+
+def _written_piece(piece: section_index.Piece, value: dict[str, Any]) -> list[str]:
+    return [*(["---"] if piece.start else []), *(_written(value) or ["{}"])]
+
+
+def _shifted(lines: Iterable[str], columns: int) -> list[str]:
+    if columns >= 0:
+        return [line and " " * columns + line for line in lines]
+    return [line[:-columns].lstrip(" ") + line[-columns:] for line in lines]

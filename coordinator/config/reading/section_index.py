@@ -1,0 +1,171 @@
+"""Finds the section of each application in the source files of a document, and summarises the content of the files.
+
+Content is what remains without comments and layout. It includes the spelling of numbers, because the version 1.10 is
+not the version 1.1. The module is pure.
+"""
+
+import functools
+import hashlib
+import itertools
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
+
+import msgspec
+
+from coordinator import errors
+from coordinator.config import findings
+from coordinator.config.compiler import application_sources
+from coordinator.config.reading import document_stream, merge, positions
+from coordinator.support import decoding
+
+KEY = "applications"
+Files = tuple[tuple[str, str], ...]
+
+
+class Block(msgspec.Struct, frozen=True):
+    """The lines of one entry of a map in block style. Lines count from 0, and `end` is the first line after the entry."""
+
+    start: int
+    """The first line of the comments directly above the key, or else the line of the key."""
+    key: int
+    end: int
+    margin: int
+
+
+class Piece(msgspec.Struct, frozen=True):
+    """One YAML document of a file."""
+
+    file: int
+    start: int
+    end: int
+    keys: Mapping[str, Block | None]
+    """The top-level keys, with None if the map is in flow style."""
+    sections: Mapping[str, Block | None]
+    """The applications, with None if their map is in flow style."""
+
+
+class Index(msgspec.Struct, frozen=True):
+    """The places and digests of a document's sections."""
+
+    pieces: tuple[Piece, ...]
+    sections: Mapping[str, bytes]
+    """The digest of each application's content."""
+    rest: bytes
+    """The digest of the content outside the sections."""
+
+    def piece_of(self, name: str) -> Piece | None:
+        return next((piece for piece in self.pieces if name in piece.sections), None)
+
+
+def lines(file: tuple[str, str]) -> list[str]:
+    """Split a file into lines, without a byte-order mark. The last item is empty if the file ends with a line break."""
+    return _decoded(*file).split("\n")
+
+
+def parts(
+    files: Files, *, needs_marks: bool = False
+) -> Iterator[tuple[int, document_stream.Text, merge.Part]]:
+    """Yield the number of the file, the text and the content of each YAML document. Raises `UsageError` if a file is
+    unreadable.
+    """
+    collector, lost = findings.Findings(), document_stream.Lost([], [])
+    for number, (name, written) in enumerate(files):
+        whole = _decoded(name, written)
+        for text in (
+            () if document_stream.is_blank(whole) else document_stream.texts(name, whole, collector, lost)
+        ):
+            part = merge.read(text, needs_marks=needs_marks)
+            _raise_first_error(collector)
+            assert part is not None
+            yield number, text, part
+
+
+def content(part: merge.Part) -> dict[str, Any]:
+    """Return the data of a YAML document, with each number and boolean as a `msgspec.Raw` in its own spelling."""
+    return application_sources.nested(_spelled(part.value, part.marks()))
+
+
+@functools.lru_cache(maxsize=4)  # one change compares the active, the uploaded and the combined files
+def of(files: Files) -> Index:
+    """Index the files of a document. Raises `UsageError`, with the file and the line, if they are unreadable."""
+    parsed, collector = list(parts(files, needs_marks=True)), findings.Findings()
+    merge.joined([part for _, _, part in parsed], collector, document_stream.Lost([], []))
+    _raise_first_error(collector)
+    whole: dict[str, Any] = {}
+    for _, _, part in parsed:
+        if not isinstance(part.value.get(KEY), dict | None):
+            raise errors.UsageError(
+                f"{part.place((KEY,))}: `{KEY}` must be a map",
+                hint="write the name of each application as a key",
+            )
+        for key, value in content(part).items():
+            whole[key] = whole[key] | value if isinstance(whole.get(key), dict) else value
+    sections = {name: _digest(section) for name, section in (whole.pop(KEY, None) or {}).items()}
+    rest = {key: value for key, value in whole.items() if value != {}}
+    return Index(tuple(itertools.starmap(_piece, parsed)), sections, _digest(rest))
+
+
+def _decoded(name: str, text: str) -> str:
+    try:
+        return decoding.document(text.encode(errors="surrogatepass"))
+    except decoding.NotTextError as error:
+        place = positions.Place(name, error.line, error.column)
+        raise errors.UsageError(f"{place}: the file is not {error.wanted}", hint=error.hint) from None
+
+
+def _raise_first_error(collector: findings.Findings) -> None:
+    if failed := [one for one in collector.result() if one.severity == "error"]:
+        first = min(failed, key=lambda one: (one.line, one.column))
+        place = positions.Place(first.file, first.line, first.column)
+        raise errors.UsageError(f"{place}: {first.message}", hint=first.hint)
+
+
+def _spelled(value: Any, mark: Any) -> Any:  # noqa: ANN401 plain data, and a mark of the same shape
+    if isinstance(value, dict):
+        return {key: _spelled(item, mark.below[key]) for key, item in value.items()}
+    if isinstance(value, list):
+        return list(map(_spelled, value, mark.below))
+    return msgspec.Raw(mark.written) if mark.written and value is not None else value
+
+
+def _digest(value: object) -> bytes:
+    return hashlib.sha256(msgspec.json.encode(value, order="sorted")).digest()
+
+
+def _piece(file: int, text: document_stream.Text, part: merge.Part) -> Piece:
+    own, root, offset = text.text.removesuffix("\n").split("\n"), part.marks(), text.lines_before
+    keys = _blocks(own, root, len(own), offset)
+    sections: Mapping[str, Block | None] = {}
+    if KEY in keys:
+        outer, mark = keys[KEY], positions.nearest(root, (KEY,))[0]
+        sections = _blocks(own, mark, None if outer is None else outer.end - offset, offset)
+    return Piece(file, offset, offset + len(own), keys, sections)
+
+
+def _blocks(
+    own: Sequence[str], mark: positions.Mark, end: int | None, offset: int
+) -> dict[str, Block | None]:
+    """Return the lines of each entry of a map that ends before the line `end`, if it has lines of its own."""
+    entries = mark.below if isinstance(mark.below, dict) else {}
+    starts = [(one.key_line - 1, one.key_column - 1) for one in entries.values()]
+    if end is None or starts[:1] != [(mark.line - 1, mark.column - 1)]:
+        return dict.fromkeys(entries)
+    limits = [*(line for line, _ in starts[1:]), end]
+    return {
+        name: _block(own, key, limit, margin, offset)
+        for name, (key, margin), limit in zip(entries, starts, limits, strict=True)
+    }
+
+
+def _block(own: Sequence[str], key: int, end: int, margin: int, offset: int) -> Block:
+    start = key
+    while start and own[start - 1].startswith(" " * margin + "#"):
+        start -= 1
+    while end > key + 1 and _is_outside(own[end - 1], margin):
+        end -= 1
+    return Block(start + offset, key + offset, end + offset, margin)
+
+
+def _is_outside(line: str, margin: int) -> bool:
+    """Return whether a line at the end of an entry belongs to what follows it."""
+    return not line.strip() or line[: margin + 1].lstrip().startswith("#") or line.rstrip() == "..."
