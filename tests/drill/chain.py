@@ -63,7 +63,7 @@ class Branch:
     def pair(self):
         return dict(list(self.addresses.items())[:2])
 
-    def written(self):
+    def written(self, *, has_signs=False):
         timing = {"lease": f"{self.stop_timeout_s + 10}s", "stop": {"timeout": f"{self.stop_timeout_s}s"}}
         roles = {"shop1": {"like": "shop"}, "shop2": {"like": "shop"}, "report": {"like": "report"}}
         roles["db1"] = {"like": "single-redis", "params": {"stop": timing["stop"]}}
@@ -81,6 +81,9 @@ class Branch:
             params = {"command": ["sleep", "infinity"], "environment": {"DRIVER": str(self.printer_driver)}}
             roles["printer"] = {"type": "process", "params": params}
             structure["b"].append("printer")
+        for letter in "ab" if has_signs else ():
+            roles[f"sign-{letter}"] = {"like": "sign"}
+            structure[letter].append(f"sign-{letter}")
         for order, letter in enumerate("ab"[: self.relays], 1):
             roles[f"ic{order}"] = {"type": "ic", "order": order}
             structure[letter].append(f"ic{order}")
@@ -119,6 +122,8 @@ class Chain:
         self.unreplicated = set()
         self.job_secrets = {}
         self.uplink = ""
+        self.signs = ""
+        """The version of the application `signs`, or an empty string if the document declares no application."""
         self.builder, self.launchers = None, {}
         """The builder of Tiercast's own releases, and the launcher of each server that runs from a release."""
         self.notes = {}
@@ -204,7 +209,7 @@ class Chain:
         }
         if self.job_secrets:
             report["params"]["secrets"] = self.job_secrets
-        sites = {name: branch.written() for name, branch in self.branches.items()}
+        sites = {name: branch.written(has_signs=bool(self.signs)) for name, branch in self.branches.items()}
         return {
             "schema": "tiercast/2",
             "general": {"master_domain": "acme"},
@@ -216,7 +221,14 @@ class Chain:
             "roles": core,
             **({"exec": {"user": "nobody"}} if self._has_exec else {}),
             "structure": {network.HEAD_OFFICE: head_office},
+            **({"applications": {"signs": self._signs()}} if self.signs else {}),
         }  # fmt: skip
+
+    def _signs(self):
+        script = 'echo "$VERSION" >> "$JOURNAL"; [ "$VERSION" = "$(basename "$VERSION" -broken)" ] && exec sleep infinity'
+        environment = {"VERSION": "{var:version}", "JOURNAL": f"{self.record.journals}/{{server}}.signs"}
+        sign = {"type": "process", "params": {"command": ["sh", "-c", script], "environment": environment}}
+        return {"variables": {"version": self.signs}, "templates": {"sign": sign}}
 
     def build_release(self, suffix=""):
         self._releases += 1

@@ -176,7 +176,7 @@ def undo(chain, how):
         if not keeps_replicas:
             chain.record.lift_keep(chain.branches)
         _request(chain, old)
-        options = ("--yes", "--timeout", "30s")
+        options = ("--yes", "--timeout", "30s", *(("--app", "default") if chain.signs else ()))
         done = (
             chain.run("rollback", *options) if how == "rollback" else chain.run("rollout", "abort", *options)
         )

@@ -15,7 +15,7 @@ def _shortened(document):
             server: [key for key in keys if key in site["roles"]]
             for server, keys in site["structure"].items()
         }
-    kept = ("schema", "keys", "templates", "exec")
+    kept = ("schema", "keys", "templates", "exec", "applications")
     return {section: document[section] for section in kept if section in document} | {"sites": sites}
 
 

@@ -49,6 +49,7 @@ def enabled_kinds(seed):
     ]
     enabled = {"release", *chance.sample(weighted, chance.randint(4, 9))}
     enabled |= {"lose-coordinator"} if has_three_coordinators(seed) else set()
+    enabled |= {"release-signs-while-the-shop-waits", "hold-signs-during"} if seed % 3 else set()
     return enabled | {RECOVERIES[name] for name in enabled if name in RECOVERIES}
 
 

@@ -40,7 +40,7 @@ def check(chain):
         violations += [*_database(chain, name), *_keep(chain, name), *_customer(chain, name)]
         for server in branch.pair:
             violations += [*_windows(chain.record, name, server), *_restarts(chain.record, name, server)]
-            violations += _deadlines(chain, name, server)
+            violations += [*_deadlines(chain, name, server), *_signs(chain.record, server)]
     close_periods(chain)
     return violations
 
@@ -101,6 +101,12 @@ def _restarts(record, name, server):
                 yield f"P3: {server} went back to the {noun} {start[column]} at {record.clock(start[0])}, unasked"
                 break
             remaining = remaining[remaining.index(start[column]) :]
+
+
+def _signs(record, server):
+    for old, new in itertools.pairwise(record.sign_starts(server)):
+        if old == new and not old.endswith("-broken") and not record.failures[server]:
+            yield f"P13: the sign on {server} restarted without a change or a failure"
 
 
 def _without_fallbacks(starts):

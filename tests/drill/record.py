@@ -66,6 +66,11 @@ class Record:
         lines = journal.read_text(encoding="utf-8").splitlines() if journal.exists() else []
         return [(float(moment), release, password) for moment, release, password in map(str.split, lines)]
 
+    def sign_starts(self, server):
+        """The version of each start of the server's sign."""
+        journal = self.journals / f"{server}.signs"
+        return journal.read_text(encoding="utf-8").split() if journal.exists() else []
+
     def interrupt(self, server, *, loses_writes_s=0.0):
         """Note that a server's programs are about to be interrupted."""
         site, now = self.sites[server.rpartition("-")[0]], time.monotonic()

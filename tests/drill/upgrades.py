@@ -41,7 +41,7 @@ def install_release(chain, server):
 
 
 @step(lambda chain: [()] if chain.launchers else [], weight=3)
-def upgrade(chain):
+def upgrade(chain, timing=("--now", "--timeout", "3m")):
     with changes.requested(chain) as result:
         changes.plain(chain)
-        result(chain.run("upgrade", _build(chain), "--now", "--stage-time", "2s", "--yes", "--timeout", "3m"))
+        result(chain.run("upgrade", _build(chain), *timing, "--stage-time", "2s", "--yes"))
