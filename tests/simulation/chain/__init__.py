@@ -6,7 +6,7 @@
 - `vocabulary` lists the keys and options that the generator draws.
 - `registry` lists the steps that exist. They are defined in `actions`, with one file per family.
 - `world` has the servers and the operator's command line, and `document` builds the operator's document.
-  `naming` and `example` decide how that document is written.
+  `naming`, `example` and `teams` decide how that document is written.
 - `programs` and `database` are what the roles run. They write down what they experience in `records`.
 - `promises` judges those records, and imports nothing from the product.
 - `play` runs one scenario in a child process, and `shrink` makes a failing scenario short.

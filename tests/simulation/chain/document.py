@@ -8,15 +8,21 @@ import copy
 import json
 import re
 
-from tests.simulation.chain import example, naming, shapes
+from tests.simulation.chain import example, naming, shapes, teams
 
 BIN = "/proc/self/cwd/bin"  # the same text in every run, so that the digests are the same
 DISKS = "/proc/self/cwd/disks"
 HEAD_ADDRESS = "10.0.0.11"
 PUBLIC_NAME = "hq.acme.example"
-SHOP_PORT, DATABASE_PORT, PRINTER_PORT = 8000, 6379, 9100
-SETTINGS = {"shop": ("version", "tax"), "db": ("tuning",), "report": ("version",), "printer": ("driver",)}
-"""The variables that each program gets in its environment."""
+SHOP_PORT, DATABASE_PORT, PRINTER_PORT, SIGN_PORT = 8000, 6379, 9100, 9200
+SETTINGS = {
+    "shop": ("version", "tax"),
+    "db": ("tuning",),
+    "report": ("version",),
+    "printer": ("driver",),
+    "sign": tuple(teams.SIGN_VARIABLES),
+}
+"""The settings that each program gets in its environment."""
 
 
 def first(chain, branches):
@@ -45,6 +51,9 @@ def first(chain, branches):
         document.setdefault("rollout", {}).update(stages=chain.stages.split(","), stage_time="3s")
     if chain.example:
         document[naming.STYLE] = {"example": True}
+    if any(branch.signs for branch in branches):
+        _add_sign_template(document)
+        teams.declare(document, chain.applications)
     for branch in branches:
         add_branch(document, branch)
     return document
@@ -73,6 +82,17 @@ def _templates(chain):
     }
 
 
+def _add_sign_template(document):
+    environment = {setting.upper(): f"{{var:{name}}}" for setting, name in teams.SIGN_VARIABLES.items()}
+    params = {
+        "command": [f"{BIN}/sign"],
+        "environment": environment,
+        "ready": {"tcp": SIGN_PORT, "interval": "1h"},
+    }
+    document["templates"]["sign"] = {"type": "process", "params": params}
+    document["variables"] |= dict.fromkeys(teams.SIGN_VARIABLES.values(), "0")
+
+
 def address(branch, server):
     """All private branches use the same addresses."""
     host = 11 + shapes.LETTERS.index(server[-1])
@@ -96,6 +116,8 @@ def add_branch(document, branch):
         place(document, f"shop-{server}", server, {"like": "shop"})
     for server in servers[: branch.printers]:
         place(document, f"printer-{server}", server, {"like": "printer"})
+    for server in servers[: branch.signs]:
+        place(document, f"sign-{server}", server, {"like": "sign"})
     for_jobs, for_databases = (servers[:2][::-1], servers) if is_example else (servers, servers[::-1])
     for server in for_jobs[: branch.jobs]:
         place(document, f"report-{server}", server, {"like": "report"})
@@ -184,7 +206,8 @@ def programs(document, secrets):
             continue
         template = document["templates"][role["like"]]
         variables = document["variables"] | document["sites"][site].get("variables", {})
-        settings = {setting: int(variables[setting]) for setting in SETTINGS[role["like"]]}
+        sources = teams.SIGN_VARIABLES if role["like"] == "sign" else {}
+        settings = {one: int(variables[sources.get(one, one)]) for one in SETTINGS[role["like"]]}
         if "secrets" in template["params"]:
             settings["password"] = secrets.get(password_name(document, role["like"], site), 0)
         rest = [role, template, server, document["servers"][server]]
@@ -219,6 +242,7 @@ def written(document):
     """Return the text of the operator's file."""
     flat = json.dumps({key: value for key, value in document.items() if key != naming.STYLE})
     result = json.loads(naming.translate(flat, naming.current(document)))
+    teams.fold(result, teams.declared(document))
     if naming.is_example(document):
         example.fold(result)
     return json.dumps(result)

@@ -112,6 +112,7 @@ def _circumstances(world):
         "rotation": any(one.kind == "rotate" for one in records.accepted()),
         "broken": records.broken_versions,
         "jammed": records.jams,
+        "signs": any(one.document["variables"].get("sign_version", "0") != "0" for one in records.accepted()),
     }
     return [name for name, is_true in facts.items() if is_true]
 

@@ -1,4 +1,4 @@
-"""The simulated programs: a shop with replicas, a printer and a nightly report. The database is in `database`."""
+"""The simulated programs: a shop with replicas, a printer, a sign and a nightly report. The database is in `database`."""
 
 import functools
 import pathlib
@@ -18,7 +18,13 @@ START_DELAYS = "start delays"
 
 
 def install(world):
-    starts = {"shop": _shop, "report": _report, "printer": _printer, **world.databases.commands()}
+    starts = {
+        "shop": _shop,
+        "report": _report,
+        "printer": _printer,
+        "sign": _sign,
+        **world.databases.commands(),
+    }
     pathlib.Path("bin").mkdir()
     for name, start in starts.items():
         pathlib.Path("bin", name).touch(0o755)
@@ -114,6 +120,13 @@ def _printer(world, process, _command):
         KERNEL.after(0.5, KERNEL.end, process, 1, process=process)
     else:
         KERNEL.after(0.3, listen, process, document.PRINTER_PORT, process=process)
+
+
+def _sign(world, process, _command):
+    if begin(world, process).settings["version"] in world.records.broken_versions:
+        KERNEL.after(0.5, KERNEL.end, process, 1, process=process)
+    else:
+        KERNEL.after(1.0, listen, process, document.SIGN_PORT, process=process)
 
 
 def _report(world, process, _command):

@@ -52,8 +52,8 @@ class Request(msgspec.Struct, eq=False, kw_only=True):
     confirmed_at: float = math.inf
     output: str = ""
     forecast: dict | None = None
-    release_id: str = ""
-    """The ID under which `tiercast rollout` has first listed the change."""
+    parts: dict = {}
+    """For each team that the request may concern, the document and the programs as that team sees them."""
 
     def option(self, name):
         """Return the value of an option, or else its default from the document's `rollout` section."""
@@ -125,6 +125,8 @@ class Steering(msgspec.Struct, eq=False):
     how: str
     at: float
     status: int | None = None
+    team: str = ""
+    """Empty if the command concerns all applications."""
 
 
 class Jam(msgspec.Struct, eq=False):
@@ -138,6 +140,10 @@ class Jam(msgspec.Struct, eq=False):
 
 class Records:
     def __init__(self):
+        self.program = "shop"
+        """The program whose version a release changes. `applications.view` has another one for the signs."""
+        self.release_ids = {}
+        """The ID under which `tiercast rollout` has first listed each release, by its program and its number."""
         self.requests = []
         self.runs = []
         self.disturbances = []

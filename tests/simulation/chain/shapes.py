@@ -22,6 +22,8 @@ class Branch(msgspec.Struct, frozen=True):
     jobs: int = 0
     printers: int = 0
     """The printers, on the first servers. No other program depends on them."""
+    signs: int = 0
+    """The digital signs, on the first servers. Another team releases them."""
 
     @property
     def server_names(self):
@@ -45,6 +47,8 @@ class Chain(msgspec.Struct, frozen=True):
     """Whether the databases keep their data on a separate disk instead of in `{state}`."""
     example: int = 0
     """Whether the document is written with the site templates of examples/chain.yaml."""
+    applications: int = 0
+    """How many of `teams.APPLICATIONS` the first document declares."""
 
 
 def draw(number):

@@ -20,6 +20,8 @@ def possible(world):
         "failed over": branch.databases > 0 and branch.servers > 1,
         "rotation waiting": world.chain.secrets,
         "staged": len(world.branches) > 1,
+        "signs waiting": world.chain.applications,
+        "both waiting": world.chain.applications,
     }
     return [name for name in WAYS if needs.get(name, True)]
 
@@ -89,6 +91,25 @@ def _hold_broken_release(generator):
     generator.take("release_broken", options=options.strip(), noticed=0)
 
 
+def _hold_signs(generator):
+    rng = generator.rng
+    stages = f"--stages {rng.choice(FIRST_STAGES)},rest --stage-time 3s " * (rng.random() < 0.5)
+    if rng.random() < 0.5:
+        generator.take("set_signs_rollout", settings="window")
+        window = ""
+    else:
+        window = _window_option(generator)
+    name = "release_signs" if rng.random() < 0.75 else "release_broken_signs"
+    generator.take(name, options=f"{stages}{window}{_revert_option(generator, 0.3)}".strip())
+
+
+def _hold_both(generator):
+    first = generator.rng.choice((_hold_release, _hold_staged_release, _hold_broken_release))
+    for hold in generator.rng.sample((first, _hold_signs), 2):
+        hold(generator)
+        generator.take("settle")
+
+
 def _pause_release(generator):
     """The operator pauses a rollout, or its failure stops it."""
     if generator.rng.random() < 0.5:
@@ -117,6 +138,8 @@ WAYS = {
     "waiting": _hold_release,
     "staged": _hold_staged_release,
     "broken release waiting": _hold_broken_release,
+    "signs waiting": _hold_signs,
+    "both waiting": _hold_both,
     "paused": _pause_release,
     "fix owed": _owe_fix,
     "offline": _cut_line,

@@ -23,13 +23,16 @@ def _all(entry, names):
 KEYS = {
     "Document": {
         **_all(STEP, "schema general domains templates sites servers roles structure rollout keys"),
-        **_all(STEP, "variables exec site_templates notify"),
-        **_all(UNUSED, "aliases requirements overrides applications"),
+        **_all(STEP, "variables exec site_templates notify applications"),
+        **_all(UNUSED, "aliases requirements overrides"),
         "transition": "only the migration planner writes it",
     },
-    "Application": _all(UNUSED, "variables sites rollout window templates"),
-    "ApplicationSite": _all(UNUSED, "variables"),
-    "ApplicationRollout": _all(UNUSED, "stages stage_time keep by keep_per window auto_revert"),
+    "Application": _all(STEP, "variables sites rollout window templates"),
+    "ApplicationSite": _all(STEP, "variables"),
+    "ApplicationRollout": {
+        **_all(STEP, "stages stage_time keep keep_per auto_revert"),
+        **_all(UNUSED, "by window"),
+    },
     "Receiver": {
         **_all(STEP, "url after severity heartbeat"),
         **_all(UNUSED, "format sites to from ca proxy web_url"),

@@ -11,7 +11,7 @@ import msgspec
 
 from coordinator.cli import main, session
 from tests.simulation.chain import database, document, naming, programs, promises, records, registry, servers
-from tests.simulation.chain.promises import forecasts
+from tests.simulation.chain.promises import applications, forecasts
 from tests.simulation.linux import kernel, standard_library
 from tests.simulation.linux.kernel import KERNEL
 from tests.simulation.linux.network import NETWORK
@@ -125,12 +125,14 @@ class World:
             document=wanted,
             programs=document.programs(wanted, secrets),
         )
+        applications.assign(self.records, request)
         self.records.requests.append(request)
         as_json = ("-o", "json") if forecasts.has_forecast(request.words) else ()
         result = how.pop("run", self.tiercast)(*words, *as_json, **how)
         request.forecast = forecasts.read(result.output)
         request.is_refused, request.is_certain = result.status in REFUSED, result.status == 0
         request.status, request.output = result.status, result.output + result.errors
+        applications.check_accepted(self.records, request)
         if not request.is_refused:
             self.document, self.secrets = wanted, secrets
         if moved := re.search(

@@ -24,8 +24,15 @@ STOP_S = 20.0
 def open_branch(world, servers, private, databases, options, release):
     if NEW_BRANCH not in world.branches:
         private, zone = (1, "Europe/Berlin") if world.chain.example else (private, "UTC")
+        signs = int("sign" in world.document["templates"])
         branch = shapes.Branch(
-            NEW_BRANCH, servers, private, zone=zone, shops=servers, databases=min(databases, servers)
+            NEW_BRANCH,
+            servers,
+            private,
+            zone=zone,
+            shops=servers,
+            databases=min(databases, servers),
+            signs=signs,
         )
         changes.apply(world, lambda wanted: document.add_branch(wanted, branch), options, release)
         if NEW_BRANCH in world.document["sites"]:

@@ -4,7 +4,7 @@ import re
 
 from tests.simulation.chain import document, registry
 from tests.simulation.chain.actions import looking
-from tests.simulation.chain.promises import changes, releases
+from tests.simulation.chain.promises import applications, changes, releases
 from tests.simulation.chain.records import BrokenPromiseError, Steering
 from tests.simulation.linux.kernel import KERNEL
 
@@ -32,18 +32,22 @@ def release(world, options):
 @registry.action(weight=3, options=registry.options, noticed=(1, 1, 0))
 def release_broken(world, options, noticed):
     """The shop of this release crashes. Once the operator has noticed, no further change has the release."""
+    apply_broken(world, "version", _set_version(world), options, noticed)
+
+
+def apply_broken(world, variable, edit, options, noticed):
     before = world.document
     world.records.broken_versions.add(world.number)
-    world.apply(_set_version(world), options)
+    world.apply(edit, options)
 
     def withdraw(wanted):
-        if int(wanted["variables"]["version"]) in world.records.broken_versions:
-            wanted["variables"]["version"] = good
+        if int(wanted["variables"][variable]) in world.records.broken_versions:
+            wanted["variables"][variable] = good
 
     good = next(
-        one.document["variables"]["version"]
+        one.document["variables"][variable]
         for one in reversed(world.records.accepted())
-        if int(one.document["variables"]["version"]) not in world.records.broken_versions
+        if int(one.document["variables"][variable]) not in world.records.broken_versions
     )
     if noticed:
         world.document = before
@@ -162,10 +166,15 @@ def confirm(world):
     how=("pause", "pause", "resume", "retry"),
 )
 def steer(world, how):
-    steering = Steering(how, KERNEL.now)
+    steer_with(world, ("rollout", how))
+
+
+def steer_with(world, words):
+    steering = Steering(words[1], KERNEL.now, team=applications.team_named(words))
     world.records.steerings.append(steering)
-    steering.status = world.tiercast("rollout", how).status
-    releases.check_steering(world.records, steering)
+    steering.status = world.tiercast(*words).status
+    for own in applications.views(world.records):
+        releases.check_steering(own, steering)
 
 
 @registry.action(weight=1, part=registry.UNDO, when=registry.is_waiting, how=("resume --now", "skip"))

@@ -2,7 +2,7 @@
 
 from tests.simulation.chain import registry
 from tests.simulation.chain.actions import looking
-from tests.simulation.chain.promises import changes, releases
+from tests.simulation.chain.promises import applications, changes, releases
 from tests.simulation.linux.kernel import KERNEL
 
 CALM_S = 60.0
@@ -14,10 +14,11 @@ def hotfix(world, site):
     fix(world, site, "tax")
 
 
-def fix(world, site, setting):
+def fix(world, site, setting, options=""):
     """Change a site's variable. The operator does not wait if something may rightly delay the fix for a long time."""
     number = world.number
-    options = "--urgent --wait reachable" if _is_calm(world, site) else "--urgent"
+    program = "sign" if setting == "banner" else "shop"
+    options += " --urgent --wait reachable" if _is_calm(world, site, program) else " --urgent"
     world.apply(lambda wanted: wanted["sites"][site]["variables"].update({setting: str(number)}), options)
     request = world.records.requests[-1]
     if "--wait reachable" in options and request.status and not request.is_refused:
@@ -25,8 +26,8 @@ def fix(world, site, setting):
         releases.check_exit(world.records, request, site, KERNEL.now)
 
 
-def _is_calm(world, site):
-    records = world.records
+def _is_calm(world, site, program):
+    records = applications.view(world.records, program)
     faults = [one for one in records.disturbed(KERNEL.now - CALM_S) if one.kind != "line" or one.site == site]
     are_applies = all(map(changes.is_plain, records.accepted()))
     is_delayed = faults or records.sales or records.broken_versions or records.freezes

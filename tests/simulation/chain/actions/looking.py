@@ -6,7 +6,15 @@ import json
 import zoneinfo
 
 from tests.simulation.chain import document, naming, registry
-from tests.simulation.chain.promises import addresses, customers, problems, releases, service, status
+from tests.simulation.chain.promises import (
+    addresses,
+    applications,
+    customers,
+    problems,
+    releases,
+    service,
+    status,
+)
 from tests.simulation.linux.kernel import KERNEL
 
 LOOK_AFTER_S = 15
@@ -36,7 +44,7 @@ def settle(world, least, most):
         began_at = KERNEL.now
     world.sight.servers = servers(world) or []
     _check_active_document(world)
-    world.checker.rested(world.sight, KERNEL.now)
+    world.checker.rested(world.sight, KERNEL.now, KERNEL.wall)
 
 
 def _check_active_document(world):
@@ -44,7 +52,8 @@ def _check_active_document(world):
     revision = next((row["revision"] for row in world.sight.servers if row["server"] == "hq1"), None)
     shown = world.notes.get("revisions", {}).get(revision)
     if shown:
-        releases.check_revert(world.records, int(shown["variables"]["version"]), KERNEL.now)
+        own = applications.view(world.records, "shop")
+        releases.check_revert(own, int(shown["variables"]["version"]), KERNEL.now)
     elif shown is not None:
         releases.check_source(world.records, lambda: _shown_document(world, "active"))
 
@@ -58,7 +67,12 @@ def _is_at_rest(records, since):
         moments = []  # a program without good settings crashes for ever
     if now - max([since, *moments]) < REST_S:
         return False
-    if customers.is_switching(records, now) or any(releases.missing_fixes(records, now)):
+    lacks_fix = any(any(releases.missing_fixes(own, now)) for own in applications.views(records))
+    if (
+        customers.is_switching(records, now)
+        or lacks_fix
+        or any(applications.delayed(records, now, KERNEL.wall))
+    ):
         return False
     is_taking_over = service.without_active(records, now) and len(records.disturbed(now)) == 1
     return not is_taking_over and not any(addresses.misdirected(records, now))
@@ -126,7 +140,7 @@ def _programs(world, revision, server):
         shown = _shown_document(world, revision.rpartition("r")[2])
         if shown is None or ("variables" in shown and is_migrating(world)):
             return {}  # the active revision is shown with the migration's final document
-        if "site_templates" in shown:
+        if "site_templates" in shown or "applications" in shown:
             documents = [one.document for one in world.records.requests]
             shown = next((one for one in documents if _is_shown_as(world, one, shown)), {})
         known[revision] = shown

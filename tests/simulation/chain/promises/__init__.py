@@ -6,6 +6,7 @@ calls `Records.excuse` to count the case.
 
 from tests.simulation.chain.promises import (
     addresses,
+    applications,
     customers,
     data,
     deadlines,
@@ -25,16 +26,17 @@ class Checker:
         self._records = records
 
     def started(self, run):
-        restarts.check_start(self._records, run)
-        windows.check_start(self._records, run)
-        freezes.check_start(self._records, run)
-        stages.check_start(self._records, run)
-        stages.check_overtaking(self._records, run)
-        releases.check_start(self._records, run)
-        replacements.check_start(self._records, run)
+        own = applications.view(self._records, run.program)
+        restarts.check_start(own, run)
+        windows.check_start(own, run)
+        freezes.check_start(own, run)
+        stages.check_start(own, run)
+        stages.check_overtaking(own, run)
+        releases.check_start(own, run)
+        replacements.check_start(own, run)
 
     def stopped(self, run):
-        restarts.check_stop(self._records, run)
+        restarts.check_stop(applications.view(self._records, run.program), run)
 
     def activated(self, run, writes, now):
         data.check_activation(self._records, run, writes, now)
@@ -46,11 +48,13 @@ class Checker:
         addresses.check(self._records, now)
         customers.check(self._records, now)
 
-    def rested(self, sight, now):
+    def rested(self, sight, now, wall):
         """Judge what needs the output of the commands so far. `sight` is what the operator has just seen."""
-        releases.check_identity(self._records, sight.rollout, now)
+        for own in applications.views(self._records):
+            releases.check_identity(own, sight.rollout, now)
+            releases.check_fixes(own, sight.problems, now)
         releases.check_blame(self._records, sight.rollout)
-        releases.check_fixes(self._records, sight.problems, now)
+        applications.check_delays(self._records, now, wall)
         forecasts.check_stops(self._records)
         customers.check_stops(self._records)
 

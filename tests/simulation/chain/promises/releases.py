@@ -1,6 +1,6 @@
 """P12: a release keeps its controls until the last server runs it, whatever other changes follow.
 
-A release is a request that gives the shops a new version, so the version is the number of that request.
+A release is a request that gives the shops or the signs a new version, so the version is the number of that request.
 """
 
 from tests.simulation.chain import document
@@ -51,7 +51,7 @@ def owed(records, now):
     if any(map(changes.is_migration, (release, *_later(records, release)))):
         return None  # the steps of a migration have their own controls
     is_owed = any(
-        run.program == "shop"
+        run.program == records.program
         and run.serves(now)
         and run.settings["version"] < release.number
         and run.role in records.accepted()[-1].programs
@@ -66,11 +66,14 @@ def check_identity(records, rollout, now):
     """`tiercast rollout` lists a release once and under one ID, for as long as a server owes the release."""
     if not rollout or not (release := owed(records, now)):
         return
-    ids = [row["id"] for row in rollout["releases"] if row["revision"] == release.forecast["revision"]]
-    release.release_id = release.release_id or next(iter(ids), "")
-    if ids != [release.release_id]:
+    rows = [row for row in rollout["releases"] if row["revision"] == release.forecast["revision"]]
+    if len(rows) > 1:  # one revision can start a release of each application
+        rows = [row for row in rows if records.program in " ".join(row["programs"])]
+    ids = [row["id"] for row in rows]
+    first = records.release_ids.setdefault((records.program, release.number), next(iter(ids), ""))
+    if ids != [first]:
         raise BrokenPromiseError(
-            "P12", f"release {release.number} ({release.release_id}) still waits, but is listed as {ids}"
+            "P12", f"release {release.number} ({first}) still waits, but is listed as {ids}"
         )
 
 
@@ -86,7 +89,11 @@ def check_steering(records, steering):
 def check_start(records, run):
     """No further site starts a release that is paused, or that has failed at another site."""
     stopped = run.previous
-    if run.program != "shop" or stopped is None or stopped.settings["version"] >= run.settings["version"]:
+    if (
+        run.program != records.program
+        or stopped is None
+        or stopped.settings["version"] >= run.settings["version"]
+    ):
         return
     moment = stopped.stopped_at if stopped.stopped_at <= stopped.ended_at else run.started_at
     records, version = records.before(moment), run.settings["version"]
@@ -114,7 +121,7 @@ def _first_failure(records, release):
     tried = (
         run
         for run in records.runs
-        if run.program == "shop"
+        if run.program == records.program
         and run.settings["version"] == release.number
         and run.previous is not None
         and not changes.has_failed(records, run.previous)
@@ -195,7 +202,7 @@ def missing_fixes(records, now, calm_s=0.0):
     is_delayed = records.broken_versions or records.sales or records.freezes or records.steerings
     if is_delayed or not all(map(changes.is_plain, requests)) or any(map(changes.is_migration, requests)):
         return
-    latest = {run.role: run for run in records.runs if run.program in {"shop", "printer"}}
+    latest = {run.role: run for run in records.runs if run.program in {"shop", "printer", "sign"}}
     for fix in (one for one in requests if _is_urgent(one) and one.at + calm_s <= now):
         for run in latest.values():
             faults = [one for site in (run.site, "hq") for one in records.disturbed(now - calm_s, site=site)]

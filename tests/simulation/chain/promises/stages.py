@@ -41,7 +41,7 @@ def check_overtaking(records, run):
     """A later change does not take a staged release to a server before the first stage has tried the release."""
     version = run.settings.get("version")
     requests = [one for one in records.accepted() if one.number >= (version or records.requests[-1].number)]
-    if run.program != "shop" or len(requests) < 2 or requests[0].number != version:
+    if run.program != records.program or len(requests) < 2 or requests[0].number != version:
         return
     release = requests[0]
     if not all(map(changes.is_plain, requests)) or any(one.option("now") for one in requests[1:]):
@@ -51,7 +51,7 @@ def check_overtaking(records, run):
     first = _first_stage(release)
     if not first or run.server in first or records.broken_versions or records.disturbed(release.at):
         return
-    if any(one.program == "shop" and one.server in first for one in records.running()):
+    if any(one.program == records.program and one.server in first for one in records.running()):
         raise BrokenPromiseError(
             "P12",
             f"{run.role} has started release {version} before its first stage, {', '.join(sorted(first))}",
@@ -64,7 +64,15 @@ def _first_stage(request):
     stages = next((one["value"] for one in forecast["policy"] if one["name"] == "stages"), "")
     first, has_others, _ = stages.partition(",")
     groups = [group for group in forecast["restarts"] if has_others and group["stage"] == first]
-    return {server["server"] for group in groups for server in group["servers"]}
+    servers = (server for group in groups for server in group["servers"])
+    return {
+        server["server"]
+        for server in servers
+        if any(
+            one["role"] in request.programs or not one["role"].startswith(("sign", "shop"))
+            for one in server["programs"]
+        )
+    }
 
 
 def _sites_of(stage, document):

@@ -43,7 +43,7 @@ def check_start(records, run):
     if is_interrupted:
         return
     _check_sale(records, stopped)
-    if run.program == "shop" and all(_must_keep(*question) for question in questions):
+    if run.program == records.program and all(_must_keep(*question) for question in questions):
         if _is_kept_per_system(records, stopped):
             records.excuse("P2: `--keep-per system`", stopped)
         else:
@@ -205,11 +205,11 @@ def _is_open(records, request, window, stopped):
         earliest = request.at
         walls.append(stopped.stopped_wall)
     walls += [wall for at, wall in records.walls if at >= earliest]
-    zone = _zone(records, stopped.site)
-    return any(_contains(window, dt.datetime.fromtimestamp(wall, zone)) for wall in walls)
+    return any(is_open_at(records, stopped.site, window, wall) for wall in walls)
 
 
-def _contains(window, local):
+def is_open_at(records, site, window, wall):
+    local = dt.datetime.fromtimestamp(wall, _zone(records, site))
     return any(_period_contains(*period.rpartition(" ")[::2], local) for period in window.split(", "))
 
 
@@ -293,7 +293,7 @@ def _check_keep(records, stopped):
     others = [
         run
         for run in records.runs
-        if (run.site, run.program) == (stopped.site, "shop") and run.role != stopped.role
+        if (run.site, run.program) == (stopped.site, records.program) and run.role != stopped.role
     ]
     if stopped.ready_at > now - NOTICED_S or any(run.serves(now) for run in others):
         return
@@ -349,7 +349,7 @@ def _check_kept_number(records, stopped, run):
         return
     by = request.option("by") or request.document.get("rollout", {}).get("by")
     is_per_site = (request.option("keep-per") or by) == "site"
-    shops = [one for one in records.runs if one.program == "shop" and one.role != stopped.role]
+    shops = [one for one in records.runs if one.program == records.program and one.role != stopped.role]
     shops = [
         one for one in shops if one.role in request.programs and (one.site == run.site or not is_per_site)
     ]

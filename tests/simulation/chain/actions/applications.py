@@ -1,0 +1,135 @@
+"""A second team releases the signs, and each team steers or undoes only its own application."""
+
+from tests.simulation.chain import registry, teams
+from tests.simulation.chain.actions import changes, hotfixes
+from tests.simulation.chain.records import BrokenPromiseError
+from tests.simulation.linux.kernel import KERNEL
+
+FILES = ("section", "section", "whole")
+"""Whether a change of the signs is applied with `--app`, or as the whole document."""
+SETTINGS = {
+    "window": {"window": "05:00-07:00"},
+    "stages": {"rollout": {"stages": ["label:ring=pilot", "rest"], "stage_time": "3s", "auto_revert": True}},
+    "keep": {"rollout": {"keep": 2, "keep_per": "site"}},
+    "none": {},
+}
+
+
+def _has_signs(draw):
+    return "sign" in draw.world.document["templates"]
+
+
+def _are_declared(draw):
+    return bool(teams.declared(draw.world.document))
+
+
+def _scope(world, file):
+    return "--app signs" if file == "section" and teams.declared(world.document) else ""
+
+
+def _application(world, team):
+    """Return the option that names a team's application. The shop belongs to `default` until it is declared."""
+    return "--app", team if team in teams.declared(world.document) else "default"
+
+
+def _set_version(world):
+    number = world.number
+    return lambda wanted: wanted["variables"].update(sign_version=str(number))
+
+
+@registry.action(weight=6, needs=_has_signs, often=registry.has_windows, file=FILES, options=registry.options)
+def release_signs(world, file, options):
+    if "sign" in world.document["templates"]:
+        world.apply(_set_version(world), f"{_scope(world, file)} {options}")
+
+
+@registry.action(
+    weight=4,
+    needs=_has_signs,
+    often=registry.has_windows,
+    file=FILES,
+    options=registry.options,
+    noticed=(1, 1, 0),
+)
+def release_broken_signs(world, file, options, noticed):
+    if "sign" in world.document["templates"]:
+        changes.apply_broken(
+            world, "sign_version", _set_version(world), f"{_scope(world, file)} {options}", noticed
+        )
+
+
+@registry.action(weight=4, needs=_has_signs, often=registry.has_windows, site=registry.site, file=FILES)
+def change_banner(world, site, file):
+    if "sign" in world.document["templates"]:
+        hotfixes.fix(world, site, "banner", _scope(world, file))
+
+
+@registry.action(weight=3, needs=_has_signs, options=registry.options)
+def release_both(world, options):
+    if "sign" in world.document["templates"]:
+        changes.apply(world, _set_version(world), options, release=1)
+
+
+@registry.action(weight=3, needs=_are_declared, settings=tuple(SETTINGS), file=FILES)
+def set_signs_rollout(world, settings, file):
+    if teams.declared(world.document):
+        world.apply(
+            lambda wanted: teams.declared(wanted).update(signs=SETTINGS[settings]), _scope(world, file)
+        )
+
+
+@registry.action(
+    weight=4,
+    needs=_has_signs,
+    when=lambda world, count: count != len(teams.declared(world.document)),
+    often=lambda draw: float(not _are_declared(draw)),
+    count=(1, 2, 0),
+)
+def declare_applications(world, count):
+    """Move templates into applications or back, which restarts nothing."""
+    if "sign" in world.document["templates"]:
+        world.apply(lambda wanted: teams.declare(wanted, count))
+
+
+@registry.action(
+    weight=4,
+    part=registry.UNDO,
+    needs=_are_declared,
+    when=lambda world, **_: registry.has_open_rollout(world) or registry.is_waiting(world),
+    often=registry.has_windows,
+    team=(teams.SIGNS, teams.SHOP),
+    how=("pause", "pause", "resume", "retry"),
+)
+def steer_application(world, team, how):
+    if teams.declared(world.document):
+        changes.steer_with(world, ("rollout", how, *_application(world, team)))
+
+
+@registry.action(
+    weight=5,
+    part=registry.UNDO,
+    needs=_are_declared,
+    when=registry.has_changed,
+    what=("abort", "rollback", "hurry"),
+    team=(teams.SIGNS, teams.SHOP),
+)
+def undo_application(world, what, team):
+    """`hurry` starts the application's waiting changes instead."""
+    if not teams.declared(world.document):
+        return
+    if what == "rollback":
+        words = ("rollback", "--yes", "--replace", "--wait", "none", "--allow-removals", len(world.servers))
+        changes.check_possible(world.request("rollback", (*words, *_application(world, team))))
+    elif what == "abort":
+        changes.check_possible(world.request("abort", ("rollout", "abort", *_application(world, team))))
+    else:
+        world.request("release", ("rollout", "resume", "--now", *_application(world, team)))
+
+
+@registry.action(weight=0, site=registry.site, versions=("0",))
+def expect_signs(world, site, versions):
+    """`versions` lists the versions of the signs that serve at a site, in ascending order."""
+    signs = [run for run in world.records.running() if (run.site, run.program) == (site, "sign")]
+    serving = sorted(run.settings["version"] for run in signs if run.serves(KERNEL.now))
+    if serving != [int(version) for version in str(versions).split()]:
+        raise BrokenPromiseError("story", f"the signs of {site} serve the versions {serving}, not {versions}")

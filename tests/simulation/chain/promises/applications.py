@@ -1,0 +1,162 @@
+"""P13: nothing done to one application restarts, delays, reverts or unpauses another.
+
+Each team's programs are judged by a *view* of the records, which lacks everything that was done only to the other team's
+application. A restart, a revert or an ignored pause that the other team has caused therefore breaks P2, P3 or P12.
+This module builds the views, and checks for delays.
+"""
+
+import copy
+import json
+
+import msgspec
+
+from tests.simulation.chain import naming, teams
+from tests.simulation.chain.promises import changes, windows
+from tests.simulation.chain.records import BrokenPromiseError
+
+PROGRAMS = {teams.SHOP: "shop", teams.SIGNS: "sign"}
+SYSTEM_WIDE = frozenset({"--now", "--confirm", "--prepare", "--prepared", "--withdraw"})
+"""The options with which a change concerns all applications, unless it has `--app`."""
+PROMPT_S = 60.0  # the turns of a site's replicas, or the time to reconnect after a fault
+
+
+def assign(records, request):
+    """Note which teams a new request may concern."""
+    if "sign" not in request.document["templates"]:
+        return
+    seen = {team: teams.as_seen_by(request.document, team) for team in PROGRAMS}
+    if not (_are_separate(records) and teams.declared(request.document)):
+        request.parts = {team: (seen[team], request.programs) for team in PROGRAMS}
+        return
+    concerned = [one for one in PROGRAMS if _concerns(_restricted(records, one), request, one, seen[one])]
+    for team in concerned or PROGRAMS:  # the options of an unchanged document apply to whatever waits
+        own = {role: one for role, one in request.programs.items() if _team_of(request, role) == team}
+        request.parts[team] = seen[team], own
+
+
+def _team_of(request, role):
+    return teams.of_program(request.document["roles"][role]["like"])
+
+
+def _are_separate(records):
+    """Return whether the active document certainly declares the applications. An undo may go back before that."""
+    requests = records.accepted()
+    undeclared = [at for at, one in enumerate(requests) if not teams.declared(one.document)]
+    since = requests[undeclared[-1] + 1 :] if undeclared else requests
+    return bool(since) and (
+        not undeclared or not any(_may_undo(one) for one in since if not team_named(one.words))
+    )
+
+
+def _may_undo(request):
+    return changes.can_undo(request) or request.kind == "restore" or not request.is_certain
+
+
+def team_named(words):
+    """Return the team whose application a command names with `--app`, or an empty string."""
+    if "--app" not in words:
+        return ""
+    return teams.SIGNS if words[words.index("--app") + 1] == teams.SIGNS else teams.SHOP
+
+
+def _concerns(earlier, request, team, seen):
+    if named := team_named(request.words):
+        return named == team
+    if not SYSTEM_WIDE.isdisjoint(request.words):
+        return True
+    if request.kind == "rotate":
+        return team == teams.SHOP
+    last = earlier.accepted()[-1]
+    is_same = _text(last.document) == _text(seen)
+    # After an undo, the operator's file still has the undone change, and applies it again.
+    is_in_force = not any(map(_may_undo, _since_last_apply(earlier.accepted())))
+    return not (request.words[0] == "apply" and is_same and is_in_force)
+
+
+def _text(document):
+    return json.dumps({**document, naming.STYLE: naming.current(document)}, sort_keys=True)
+
+
+def _since_last_apply(requests):
+    """A release with `--auto-revert` can be undone long after later changes."""
+    last = max(at for at, one in enumerate(requests) if one.words[0] == "apply")
+    return [*requests[last:], *(one for one in requests if one.option("auto-revert"))]
+
+
+def view(records, program):
+    """Return the records by which a program is judged."""
+    return _restricted(records, teams.of_program(program)) if _are_separate(records) else records
+
+
+def views(records):
+    return [_restricted(records, team) for team in PROGRAMS] if _are_separate(records) else [records]
+
+
+def _restricted(records, team):
+    result = copy.copy(records)
+    result.program = PROGRAMS[team]
+    result.requests = [
+        msgspec.structs.replace(one, document=one.parts[team][0], programs=one.parts[team][1])
+        for one in records.requests
+        if team in one.parts
+    ]
+    result.runs = [run for run in records.runs if teams.of_program(run.program) == team]
+    result.broken_versions = records.broken_versions & {one.number for one in result.requests}
+    result.steerings = [one for one in records.steerings if one.team in {"", team}]
+    if team == teams.SIGNS:
+        result.jams, result.sales, result.postponed = [], [], []
+    return result
+
+
+# --- delays -----------------------------------------------------------------------------------------------------------
+
+
+def _is_unhindered(records):
+    """Return whether nothing that was done to a team's own application can hold back its next change."""
+    requests = records.accepted()[1:]
+    has_brakes = any(one.option(name) for one in requests for name in ("stages", "by", "auto-revert"))
+    is_held = records.has_failing_programs() or records.sales or records.freezes or records.steerings
+    are_simple = all(
+        changes.is_plain(one) and one.words[0] in {"apply", "secret"} and not changes.is_migration(one)
+        for one in requests
+    )
+    return are_simple and not (has_brakes or is_held)
+
+
+def delayed(records, now, wall, calm_s=0.0):
+    """Yield each program that lacks its team's newest release, although it could have had it for `calm_s`."""
+    for own in views(records) if _are_separate(records) else ():
+        last = own.accepted()[-1]
+        since = max([last.at, *(at for at, _ in own.walls)])
+        if since + calm_s > now or not _is_unhindered(own) or own.disturbed(since - PROMPT_S):
+            continue
+        for run in own.running():
+            wanted = changes.value_in(last, run.role, "version")
+            is_behind = run.program == own.program and wanted not in {None, run.settings["version"]}
+            if is_behind and _is_due(own, run, (wall - calm_s, wall)):
+                yield run, wanted
+
+
+def _is_due(records, run, walls):
+    owed = [one for one in records.accepted() if one.number > run.settings["version"]]
+    periods = filter(None, (windows.window_of(one, run.site) for one in owed))
+    return all(windows.is_open_at(records, run.site, period, wall) for period in periods for wall in walls)
+
+
+def check_delays(records, now, wall):
+    for run, wanted in delayed(records, now, wall, PROMPT_S):
+        raise BrokenPromiseError(
+            "P13", f"{run} still lacks release {wanted}, which nothing of its own holds back"
+        )
+
+
+def check_accepted(records, request):
+    """A change of one application is not rejected because of the other application's rollout."""
+    if not request.is_refused or len(request.parts) != 1 or "in progress" not in request.output:
+        return
+    own = _restricted(records, next(iter(request.parts)))
+    has_windows = any(
+        windows.window_of(one, site) for one in own.accepted() for site in one.document["sites"]
+    )
+    if request.kind == "apply" and not request.option("confirm") and _is_unhindered(own) and not has_windows:
+        raise BrokenPromiseError("P13", f"the other application's rollout blocks a change: {request.output}")
