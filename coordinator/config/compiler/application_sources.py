@@ -4,8 +4,7 @@ The templates of all applications share one namespace with the top-level templat
 them alike. Only the scope of the variables depends on the application; see `layout.scopes_of`.
 """
 
-from collections.abc import Collection, Iterator, Mapping
-from typing import Any
+from collections.abc import Collection
 
 import msgspec
 
@@ -94,36 +93,3 @@ def flat(document: source.SourceDocument, templates: Collection[str]) -> dict[st
             maintenance_windows.as_text(window),
         )
     return result
-
-
-def nested(document: dict[str, Any]) -> dict[str, Any]:
-    """Convert the applications of a flat document, which only name their templates, to the form of a source document.
-    The document is plain data. Anything that is not in the flat form stays as it is.
-    """
-    converted = dict(_flat_applications(document))
-    if not converted:
-        return document
-    moved = {name for application in converted.values() for name in application["templates"]}
-    templates = {name: one for name, one in document["templates"].items() if name not in moved}
-    return {**document, "templates": templates, "applications": {**document["applications"], **converted}}
-
-
-def _flat_applications(document: Mapping[str, Any]) -> Iterator[tuple[str, dict[str, Any]]]:
-    written, templates = document.get("applications"), document.get("templates")
-    if not isinstance(written, dict) or not isinstance(templates, dict):
-        return
-    for name, application in written.items():
-        listed = application.get("templates") if isinstance(application, dict) else None
-        if not isinstance(listed, list | tuple) or not listed:
-            continue
-        if all(isinstance(one, str) and one in templates for one in listed):
-            result = {**application, "templates": {one: templates[one] for one in listed}}
-            if isinstance(rollout := application.get("rollout"), dict):
-                # A flat rollout omits its default values, which a source would inherit from the document instead.
-                result["rollout"] = _ROLLOUT_DEFAULTS | rollout
-            yield name, result
-
-
-_ROLLOUT_DEFAULTS = {
-    key: value for key, value in msgspec.structs.asdict(model.Rollout()).items() if key != "window"
-}

@@ -5,13 +5,18 @@ unknown placeholder. The conversion therefore escapes such words.
 """
 
 import re
+from collections.abc import Iterator, Mapping
 from typing import Any
 
 import msgspec
 
 from coordinator import limits
 from coordinator.config import expansion, model, references
-from coordinator.config.compiler import application_sources, parameters, placeholders, source
+from coordinator.config.compiler import parameters, placeholders, source
+
+_ROLLOUT_DEFAULTS = {
+    key: value for key, value in msgspec.structs.asdict(model.Rollout()).items() if key != "window"
+}
 
 
 def upgraded(document: model.Document) -> source.SourceDocument:
@@ -33,12 +38,40 @@ def upgraded(document: model.Document) -> source.SourceDocument:
         for name, role in document.roles.items()
     }
     escaped = msgspec.structs.replace(document, schema=model.SOURCE_SCHEMA, templates=templates, roles=roles)
-    return msgspec.convert(application_sources.nested(msgspec.to_builtins(escaped)), source.SourceDocument)
+    return msgspec.convert(with_nested_templates(msgspec.to_builtins(escaped)), source.SourceDocument)
 
 
 def printable(document: model.Document) -> model.Document:
     """Prepare a flat document for printing, so that parsing the printed text yields the same document."""
     return upgraded(document) if document.schema == model.SOURCE_SCHEMA else document
+
+
+def with_nested_templates(document: dict[str, Any]) -> dict[str, Any]:
+    """Convert the applications of a flat document, which only name their templates, to the form of a source document.
+    The document is plain data. Anything that is not in the flat form stays as it is.
+    """
+    converted = dict(_flat_applications(document))
+    if not converted:
+        return document
+    moved = {name for application in converted.values() for name in application["templates"]}
+    templates = {name: one for name, one in document["templates"].items() if name not in moved}
+    return {**document, "templates": templates, "applications": {**document["applications"], **converted}}
+
+
+def _flat_applications(document: Mapping[str, Any]) -> Iterator[tuple[str, dict[str, Any]]]:
+    written, templates = document.get("applications"), document.get("templates")
+    if not isinstance(written, dict) or not isinstance(templates, dict):
+        return
+    for name, application in written.items():
+        listed = application.get("templates") if isinstance(application, dict) else None
+        if not isinstance(listed, list | tuple) or not listed:
+            continue
+        if all(isinstance(one, str) and one in templates for one in listed):
+            result = {**application, "templates": {one: templates[one] for one in listed}}
+            if isinstance(rollout := application.get("rollout"), dict):
+                # A flat rollout omits its default values, which a source would inherit from the document instead.
+                result["rollout"] = _ROLLOUT_DEFAULTS | rollout
+            yield name, result
 
 
 def _params(

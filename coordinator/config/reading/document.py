@@ -16,7 +16,7 @@ import msgspec
 
 from coordinator import limits, names, role
 from coordinator.config import findings, model, notation, rollout_settings, shape, shape_hints, validation
-from coordinator.config.compiler import application_sources, flatten, running, site_memo, source
+from coordinator.config.compiler import flatten, running, site_memo, source, upgrade
 from coordinator.config.reading import (
     document_stream,
     merge,
@@ -258,7 +258,7 @@ def _checked(
 
 def _fitted(value: dict[str, Any], *, is_source: bool) -> repair.Mended:
     if is_source:
-        return repair.fitted(application_sources.nested(value), source.SourceDocument)
+        return repair.fitted(upgrade.with_nested_templates(value), source.SourceDocument)
     if "applications" in value:  # its content has the shape of a source, so further errors would mislead
         return repair.Mended(None, [shape.Fault(("applications",), "", at_key=True)], ())
     return repair.fitted(value, model.Document)

@@ -14,7 +14,7 @@ import msgspec
 
 from coordinator import errors
 from coordinator.config import findings
-from coordinator.config.compiler import application_sources
+from coordinator.config.compiler import upgrade
 from coordinator.config.reading import document_stream, merge, positions
 from coordinator.support import decoding
 
@@ -82,7 +82,7 @@ def parts(
 
 def content(part: merge.Part) -> dict[str, Any]:
     """Return the data of a YAML document, with each number and boolean as a `msgspec.Raw` in its own spelling."""
-    return application_sources.nested(_spelled(part.value, part.marks()))
+    return upgrade.with_nested_templates(_spelled(part.value, part.marks()))
 
 
 @functools.lru_cache(maxsize=4)  # one change compares the active, the uploaded and the combined files
