@@ -106,7 +106,7 @@ def _restarts(record, name, server):
 def _signs(record, server):
     for old, new in itertools.pairwise(record.sign_starts(server)):
         if old == new and not old.endswith("-broken") and not record.failures[server]:
-            yield f"P13: the sign on {server} restarted without a change or a failure"
+            yield f"P14: the sign on {server} restarted without a change or a failure"
 
 
 def _without_fallbacks(starts):

@@ -22,7 +22,7 @@ def _expect(chain, version):
     calm = [name for name in chain.branches if chain.is_calm(name)]
     if not chains.until(lambda: all(_versions(chain, name) == {version} for name in calm), PROMPT_S):
         found = {name: _versions(chain, name) for name in calm}
-        chain.record.violations.append(f"P13: the signs run {found} instead of release {version}")
+        chain.record.violations.append(f"P14: the signs run {found} instead of release {version}")
 
 
 def _is_possible(chain):
@@ -49,7 +49,7 @@ def _release(chain, *options, suffix="", wait="20s"):
         return before
     chain.signs = before
     if "in progress" in done.stderr and not any(word in done.stderr for word in ("migration", "confirm")):
-        chain.record.violations.append(f"P13: the shop's rollout blocks the signs: {done.stderr}")
+        chain.record.violations.append(f"P14: the shop's rollout blocks the signs: {done.stderr}")
     return None
 
 
@@ -90,6 +90,6 @@ def hold_signs_during(chain, name, *words):
         steps.KINDS[name].perform(chain, *words)
     time.sleep(promises.SEEN_S)
     if started := [one for one in chain.branches if chain.signs in _versions(chain, one)]:
-        chain.record.violations.append(f"P13: `{name}` has started the waiting signs at {started}")
+        chain.record.violations.append(f"P14: `{name}` has started the waiting signs at {started}")
     chain.must("rollout", "resume", "--now", *OWN)
     _expect(chain, chain.signs)

@@ -1,4 +1,4 @@
-"""P13: nothing done to one application restarts, delays, reverts or unpauses another.
+"""P14: nothing done to one application restarts, delays, reverts or unpauses another.
 
 Each team's programs are judged by a *view* of the records, which lacks everything that was done only to the other team's
 application. A restart, a revert or an ignored pause that the other team has caused therefore breaks P2, P3 or P12.
@@ -146,7 +146,7 @@ def _is_due(records, run, walls):
 def check_delays(records, now, wall):
     for run, wanted in delayed(records, now, wall, PROMPT_S):
         raise BrokenPromiseError(
-            "P13", f"{run} still lacks release {wanted}, which nothing of its own holds back"
+            "P14", f"{run} still lacks release {wanted}, which nothing of its own holds back"
         )
 
 
@@ -159,4 +159,4 @@ def check_accepted(records, request):
         windows.window_of(one, site) for one in own.accepted() for site in one.document["sites"]
     )
     if request.kind == "apply" and not request.option("confirm") and _is_unhindered(own) and not has_windows:
-        raise BrokenPromiseError("P13", f"the other application's rollout blocks a change: {request.output}")
+        raise BrokenPromiseError("P14", f"the other application's rollout blocks a change: {request.output}")
