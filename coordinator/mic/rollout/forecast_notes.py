@@ -44,6 +44,9 @@ def of(
         yield from (forecast.Note(ROLLOUT, message) for message in _rollout(after, proposal))
     if (record := after.latest_rollout.in_progress) is not None:
         yield from (forecast.Note(REVERT, message) for message in _reverts(record))
+        if record.awaits_confirmation and proposal is not None and not proposal.is_unchanged:
+            message = f"a revert starts revision {record.base.revision} at once on the servers that have been waiting for it"
+            yield from _note(REVERT, message, (one for one in moved if one.earlier_window and one.is_changed))
 
 
 def _note(kind: str, message: str, concerned: Iterable[projection.Restart]) -> Iterator[forecast.Note]:

@@ -27,3 +27,15 @@ def expect_source(world, text):
     shown = world.tiercast("show", "active", "--document", must=True, quiet=True).output
     if '"variables"' not in shown or text not in shown:
         raise BrokenPromiseError("story", f"the active revision has this document:\n{shown[:400]}")
+
+
+@registry.action(weight=0, site=registry.site, options=("",))
+def withdraw_release_and_change_tax(world, site, options):
+    """One change returns to the first version, and restarts the shops of a site for another reason."""
+    number = world.number
+
+    def edit(wanted):
+        wanted["variables"].update(version="0")
+        wanted["sites"][site]["variables"].update(tax=str(number))
+
+    world.apply(edit, options, must=True)

@@ -153,13 +153,21 @@ def _is_cut_off(records, entry, run):
 
 
 def _is_in_force(records, entry, run):
-    if not _is_current(records, entry.replaced_at, run):
+    if not (_is_restored(records, entry, run) or _is_current(records, entry.replaced_at, run)):
         return False
     if not entry.stops:
         return True
     has_more_changes = entry.stops < len(records.before(run.stopped_at).accepted()) - 1
     may_repeat = has_more_changes and (not entry.is_certain or _is_cut_off(records, entry, run))
     return may_repeat and records.excuse("P8: restart once for each change that it has missed", run)
+
+
+def _is_restored(records, entry, run):
+    """Return whether the only later change has withdrawn a restart, and may have been reverted as it announced."""
+    later = [one for one in records.accepted() if entry.replaced_at <= one.at < run.stopped_at - ARRIVAL_S]
+    if len(later) != 1 or not later[0].forecast or not _may_revert(records, later[0]):
+        return False
+    return later[0].programs.get(entry.role) != entry.request.programs.get(entry.role)
 
 
 def _is_current(records, replaced_at, run):
