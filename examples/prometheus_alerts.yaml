@@ -6,7 +6,7 @@ groups:
       # backups and the store. While no coordinator is measured, the last known problems stay open.
       - record: tiercast:problem_level
         expr: >-
-          max by (id, kind, site, server, role) (tiercast_problem_level)
+          max by (id, kind, site, server, role, application) (tiercast_problem_level)
           or (tiercast:problem_level unless on () tiercast_system_up == 1)
 
       # A critical alert keeps firing until its problem ends, even if the problem becomes a warning.

@@ -41,6 +41,8 @@ class OpenProblem(msgspec.Struct, frozen=True):
     """Whether the server or the site is in maintenance."""
     code: str = ""
     """The status code of a role, such as `crash_loop`."""
+    applications: tuple[str, ...] = ()
+    """The application of the role, job, standby group or release. Only a joint release has several."""
 
 
 class TestReceiver(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

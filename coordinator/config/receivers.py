@@ -83,6 +83,9 @@ class Receiver(model.Struct, frozen=True):
     web_url: Annotated[
         str, described("The address of the web UI in links. The default is that of the first web role.")
     ] = ""
+    applications: Annotated[
+        tuple[str, ...], described("If applications are given, only their problems are reported.")
+    ] = ()
 
     @property
     def is_mail(self) -> bool:
@@ -159,8 +162,13 @@ def format_advice(url: str, receiver: Receiver) -> str:
     return ""
 
 
-def check(receivers: Receivers, sites: Collection[str], collector: findings.Findings) -> None:
-    """Report the mistakes in the `notify` section of a document with these sites."""
+def check(
+    receivers: Receivers,
+    sites: Collection[str],
+    collector: findings.Findings,
+    applications: Collection[str] = (),
+) -> None:
+    """Report the mistakes in the `notify` section of a document with these sites and applications."""
     if len(receivers) > RECEIVERS:
         collector.error(RULE, ("notify",), f"too many receivers: {len(receivers):,} (limit {RECEIVERS})")
         return
@@ -176,6 +184,14 @@ def check(receivers: Receivers, sites: Collection[str], collector: findings.Find
             if not (pattern and any(selection.matches(site, pattern) for site in sites)):
                 message = f"no site matches {pattern[:80]!r}, so the receiver {name} gets nothing for it"
                 collector.warn(RULE, (*path, "sites", index), message, findings.near(pattern, sites, ""))
+        for index, wanted in enumerate(receiver.applications):
+            if wanted not in applications:
+                message = (
+                    f"there is no application {wanted[:80]!r}, so the receiver {name} gets nothing for it"
+                )
+                collector.warn(
+                    RULE, (*path, "applications", index), message, findings.near(wanted, applications)
+                )
 
 
 def _check_url(name: str, receiver: Receiver, collector: findings.Findings) -> None:

@@ -7,9 +7,9 @@ import { badge, count, lasting } from "./words.js";
 
 const SHOWN = 10;
 
-function subject({ summary, site, server, role }) {
+function subject({ summary, site, server, role, applications = [] }) {
   const [page, name] = role ? ["role", role] : server ? ["server", server] : ["site", site];
-  return h("strong", {}, name ? link(page, name, summary) : summary);
+  return [h("strong", {}, name ? link(page, name, summary) : summary), applications.length > 0 && [" · ", h("a", { href: "#/applications" }, applications.join(", "))]];
 }
 
 // Lists the first problems, or all of them if `isExpanded` is set. `expand` is called when the user asks for all.

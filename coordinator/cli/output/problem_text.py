@@ -18,10 +18,13 @@ def table(console: session.Session, view: base.StatusView, *, every: bool) -> li
     if not listed:
         return []
     shown, wall = listed if every else listed[:SHOWN], console.clock.wall()
+    has_applications = any(one.applications for one in shown)
+    head = (*HEAD[:2], "APPLICATION", *HEAD[2:]) if has_applications else HEAD
     rows = [
         (
             "silenced" if one.silenced else one.severity,
             one.site,
+            *([", ".join(one.applications)] if has_applications else []),
             durations.written(max(1, round(wall - one.since))),
             f"{one.summary}{one.code and f' ({one.code})'}: {one.cause}; run `{one.command}`",
         )
@@ -32,7 +35,7 @@ def table(console: session.Session, view: base.StatusView, *, every: bool) -> li
     )
     hint = "tiercast status --site SITE" if every else "tiercast status -o wide"
     return [
-        *printing.painted(console, printing.table(HEAD, rows), 0),
+        *printing.painted(console, printing.table(head, rows), 0),
         *([f"{more}; see `{hint}`"] if more else ()),
         "",
     ]

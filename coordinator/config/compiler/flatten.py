@@ -16,6 +16,7 @@ import msgspec
 from coordinator import limits, names
 from coordinator import role as role_api
 from coordinator.config import (
+    applications,
     bandwidth,
     core_params,
     expansion,
@@ -156,7 +157,8 @@ class _Flattener:
 
     def compiled(self, memo: site_memo.Memo | None) -> Compiled:
         generated = self._shared.layout
-        receivers.check(self._source.notify, generated.sites, self._shared.collector)
+        declared = applications.of_document(self._source)
+        receivers.check(self._source.notify, generated.sites, self._shared.collector, declared)
         filled = self._filled_roles(memo)
         templates = self._flat_templates(filled)
         commands = exec_settings.labels(self._source, generated, self._shared.collector)

@@ -185,19 +185,24 @@ def _of_problems(ctx: context.RequestContext) -> Iterator[measurements.Family]:
     yield _labelled(
         "problem",
         "1 for each open problem that is not silenced by maintenance",
-        [({field: getattr(one, field) for field in fields}, 1) for one in found if not one.silenced],
+        [(_problem_labels(one, fields), 1) for one in found if not one.silenced],
     )
     yield _labelled(
         "problem_level",
         "For each open problem, 2 if it is critical, 1 if it is a warning, and 0 if it is info or silenced",
         [
             (
-                {field: getattr(one, field) for field in stable},
+                _problem_labels(one, stable),
                 0 if one.silenced else _LEVELS.get(one.severity, 0),
             )
             for one in found
         ],
     )
+
+
+def _problem_labels(problem: problems.OpenProblem, fields: tuple[str, ...]) -> dict[str, str]:
+    labels = {field: getattr(problem, field) for field in fields}
+    return labels | ({"application": ",".join(problem.applications)} if problem.applications else {})
 
 
 def _of_low_disks(ctx: context.RequestContext) -> measurements.Family:

@@ -128,6 +128,7 @@ def _labels(system: str, problem: problems.OpenProblem) -> dict[str, str]:
     name = "TiercastHeartbeat" if problem.kind == outbox.HEARTBEAT else "TiercastProblem"
     fields = ("id", "kind", "severity", "site", "server", "role")
     own = {field: texts.plain(value) for field in fields if (value := getattr(problem, field))}
+    own |= {"application": ",".join(problem.applications)} if problem.applications else {}
     return {"alertname": name, "system": system} | own
 
 

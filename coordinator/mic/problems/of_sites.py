@@ -11,7 +11,7 @@ import msgspec
 
 from coordinator import names
 from coordinator.apitypes import problems
-from coordinator.config import references
+from coordinator.config import applications, references
 from coordinator.mic.outbox import backlogs, untaken
 from coordinator.mic.problems import of_roles
 from coordinator.mic.request import context, health
@@ -103,7 +103,19 @@ class Survey:
                 yield self._at(of_outbox, item.site, item.name)
 
     def _at(self, problem: _Problem, site: str, server: str) -> _Problem:
-        return msgspec.structs.replace(problem, site=site, server=server, silenced=server in self._excused)
+        is_silenced, owners = server in self._excused, self._applications(names.RoleName(problem.role))
+        return msgspec.structs.replace(
+            problem, site=site, server=server, silenced=is_silenced, applications=owners
+        )
+
+    def _applications(self, role: names.RoleName) -> tuple[str, ...]:
+        """Return the application of a role, or nothing if the active document has no applications or no such role."""
+        document = self._ctx.state.document
+        return (
+            (applications.of_role(document, role),)
+            if document.applications and role in document.roles
+            else ()
+        )
 
     # --- presence -------------------------------------------------------------------------------------------------
 
@@ -285,6 +297,7 @@ class Survey:
                     else f"tiercast roles{group.site and f' --site {group.site}'}",
                     group.site,
                     silenced=any(excused) and (all(excused) or not is_down),
+                    applications=self._applications(instances[0].role) if instances else (),
                 )
 
     def _is_changing(self, servers: Iterable[names.ServerName]) -> bool:

@@ -125,6 +125,8 @@ class Outbox:
             problem.site and pattern and selection.matches(problem.site, pattern)
             for pattern in receiver.sites
         )
+        if receiver.applications and set(receiver.applications).isdisjoint(problem.applications):
+            return False
         return entry.is_listed and is_severe and is_selected and not (problem.silenced or is_own)
 
     def follow(self, entries: Mapping[str, register.Entry], wall: float, *, is_complete: bool = True) -> int:

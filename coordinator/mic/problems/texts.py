@@ -25,9 +25,10 @@ def plain(text: str) -> str:
 
 
 def title(notice: outbox.Notice) -> str:
-    """Return a problem's summary, preceded by its site."""
+    """Return a problem's summary, preceded by its site and its application."""
     problem = notice.problem
-    return plain(f"{problem.site}: {problem.summary}" if problem.site else problem.summary)
+    subject = ", ".join(filter(None, (problem.site, *problem.applications)))
+    return plain(f"{subject}: {problem.summary}" if subject else problem.summary)
 
 
 def headline(notice: outbox.Notice) -> str:
@@ -39,7 +40,7 @@ def link(web_url: str, problem: problems.OpenProblem | None = None) -> str:
     """Return the address of a problem's page in the web UI, or of the overview. Without `web_url`, there is none."""
     page = "overview"
     if problem is not None and problem.kind == problems.ROLLOUT:
-        page = "rollout"
+        page = "applications" if problem.applications else "rollout"
     elif problem is not None:
         subjects = (("role", problem.role), ("server", problem.server), ("site", problem.site))
         page = next((f"{kind}/{urllib.parse.quote(name, safe='')}" for kind, name in subjects if name), page)

@@ -35,7 +35,7 @@ KEYS = {
     },
     "Receiver": {
         **_all(STEP, "url after severity heartbeat"),
-        **_all(UNUSED, "format sites to from ca proxy web_url"),
+        **_all(UNUSED, "format sites to from ca proxy web_url applications"),
     },
     "SecretUrl": {"secret": UNUSED},
     "Rollout": {

@@ -16,8 +16,8 @@ from coordinator.config import receivers
 from coordinator.mic.problems import formats, notifying, outbox, posting, register
 from coordinator.mic.views import last_seen
 from coordinator.propagation.protocol import messages
-from tests.support import mic_world
-from tests.unit.coordinator.mic.test_mic_health import status_of
+from tests.support import branches, mic_world
+from tests.unit.coordinator.mic.test_mic_health import metric, status_of
 from tests.unit.coordinator.mic.test_mic_problems import back_up, listed, quiet_chain, report
 
 pytestmark = pytest.mark.anyio
@@ -122,6 +122,28 @@ async def test_one_crash_beside_a_waiting_release_and_97_planned_branches_makes_
     assert began["endsAt"] == "0001-01-01T00:00:00Z"
     assert began["startsAt"] == ended["startsAt"] < ended["endsAt"]
     assert (await chain.world.store.scan(notifying.PREFIX)).items == ()
+
+
+async def test_a_team_gets_only_the_problems_of_its_application(hook):
+    listed_receivers = {
+        name: {"url": f"{hook.url}{name}", "after": "1s", "applications": [name]}
+        for name in ("shop", "signs")
+    }
+
+    def declare(plain):
+        plain["sites"]["central"]["labels"] = receivers.label(
+            msgspec.convert(listed_receivers, receivers.Receivers)
+        )
+        plain |= {"schema": "tiercast/2", "applications": {"shop": {"templates": ["shop"]}, "signs": {}}}
+
+    chain = await branches.Chain().open(branches.document(change=declare))
+    await watch(chain, 20)
+    crash(chain, "b1")
+    await watch(chain, 60)
+    ((alert,),) = (body["alerts"] for body in hook.bodies)
+    assert (hook.paths, alert["labels"]["application"]) == (["shop"], "shop")
+    assert alert["annotations"]["summary"] == "b, shop: shopb1 on b1 has failed"
+    assert ("role/b1/shopb1", "role", "b", "b1", "shopb1", "shop") in await metric(chain, "problem_level")
 
 
 async def test_a_failover_loses_no_message_and_repeats_none_that_was_recorded(hook):
