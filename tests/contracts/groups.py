@@ -8,7 +8,7 @@ from typing import Any, Final, NamedTuple
 from coordinator import errors
 from coordinator.store import port
 from coordinator.store.backends.raft import messages
-from tests.support import stock_group, stock_store, store_group
+from tests.support import conditions, stock_group, stock_store, store_group
 
 Opening = Callable[[pathlib.Path], contextlib.AbstractAsyncContextManager["Trio"]]
 
@@ -34,7 +34,7 @@ class Trio(NamedTuple):
             )
             return len(found) == 1 and found.isdisjoint({None, *without})
 
-        await store_group.until(agreed, stock_store.OPENED_S)
+        await conditions.eventually(agreed, within_s=stock_store.OPENED_S)
         name = found.pop()
         assert name is not None
         return name

@@ -19,7 +19,7 @@ import trustme
 
 from coordinator.store import port
 from coordinator.store.backends.raft import transport
-from tests.support import stock_store, store_group
+from tests.support import conditions, stock_store, store_group
 
 PIECE_BYTES: Final = 64 * 1024
 HANG_UP_S: Final = 20.0
@@ -134,7 +134,7 @@ async def stock_port(directory: pathlib.Path) -> AsyncIterator[Port]:
             async def ticked() -> bool:
                 return store.ticks >= before + TICKS
 
-            await store_group.until(ticked)
+            await conditions.eventually(ticked)
 
         async def join() -> None:
             """It is one alone."""

@@ -89,7 +89,7 @@ async def stock_snapshot(store: stock_store.StockStore) -> None:
     async def done() -> bool:
         return dump.exists()
 
-    await store_group.until(done)
+    await conditions.eventually(done)
 
 
 async def raft_poison(store: raft.RaftStore) -> None:
@@ -135,7 +135,7 @@ async def stock_put_and_fail(store: stock_store.StockStore, key: bytes) -> None:
     async def failed() -> bool:
         return any(isinstance(error, CallerError) for error in store.failures)
 
-    await store_group.until(failed)
+    await conditions.eventually(failed)
 
 
 SIDES: Final[Mapping[str, Side]] = {

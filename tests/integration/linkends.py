@@ -44,12 +44,6 @@ class Recorder:
                 await self._changed.wait()
 
 
-async def eventually(holds: Callable[[], object]) -> None:
-    async with asyncio.timeout(WAIT_S):
-        while not holds():
-            await asyncio.sleep(0.005)
-
-
 async def tidied(main: Callable[[], Coroutine[None, None, None]]) -> None:
     """Run `main`, then end every link it left: a peer that has stopped reading does not see the other end go."""
     try:

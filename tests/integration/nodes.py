@@ -13,6 +13,7 @@ from nodeagent.basedrole import acks, events, host, role_runner
 from nodeagent.roles import greeter_type, process_type
 from nodeagent.supervision import launcher
 from tests.integration import processes
+from tests.support import conditions
 
 CATALOGUE: role.Catalogue = {kind.name: kind for kind in (process_type.TYPE, greeter_type.TYPE)}
 
@@ -104,7 +105,7 @@ class Node:
         """Of the newest revision."""
         wanted = (self.revision, level, outcome, code)
         try:
-            await processes.eventually(lambda: self.state() == wanted)
+            await conditions.eventually(lambda: self.state() == wanted)
         except AssertionError:
             raise AssertionError(f"{wanted} not reached, have {self.acks[-1:]}") from None
         return self.acks[-1]

@@ -2,24 +2,12 @@
 
 import pathlib
 import sys
-from collections.abc import Callable
-
-import anyio
 
 from coordinator import effects
 from coordinator.host import procfs
 from nodeagent.supervision import orphans
 
 WAIT_S = 60.0
-
-
-async def eventually(condition: Callable[[], object], what: str = "") -> None:
-    """Return once it holds."""
-    with anyio.move_on_after(WAIT_S):
-        while not condition():
-            await anyio.sleep(0.01)
-        return
-    raise AssertionError(f"not within {WAIT_S:g} s: {what or condition}")
 
 
 def python(script: str, *words: str) -> tuple[str, ...]:

@@ -15,7 +15,7 @@ from coordinator.api.http import answer_cache, event_stream, forwarding, server
 from coordinator.apitypes import base as apitypes_base
 from coordinator.apitypes import routes, views
 from coordinator.host import clock, metrics
-from tests.support import fake_mic
+from tests.support import conditions, fake_mic
 
 pytestmark = [pytest.mark.anyio, pytest.mark.integration]
 
@@ -154,12 +154,6 @@ async def following(
         yield Stream(response)
 
 
-async def until(true: Callable[[], object]) -> None:
-    with anyio.fail_after(WITHIN_S):
-        while not true():
-            await anyio.sleep(0.01)
-
-
 async def test_a_stream_begins_with_the_state_and_goes_on_with_what_happens() -> None:
     mic = Mic()
     async with serving(mic) as session, following(session) as stream:
@@ -184,7 +178,7 @@ async def test_listeners_with_different_rights_never_get_each_others_events(toke
         for token in tokens:
             streams[token] = await stack.enter_async_context(following(session, token=token))
             await streams[token].next()
-        await until(lambda: mic.waiting)
+        await conditions.eventually(lambda: mic.waiting)
         mic.happens("n1")
         reasons = {token: (await stream.next())[2].get("reason") for token, stream in streams.items()}
     assert reasons == {"operator": "output", "viewer": None}
@@ -195,7 +189,7 @@ async def test_the_poll_of_a_promoted_listener_does_not_reach_the_other_viewers(
     mic.restricted |= {"promoted", "viewer"}
     async with serving(mic) as session, following(session, token="promoted") as promoted:
         await promoted.next()
-        await until(lambda: mic.waiting)
+        await conditions.eventually(lambda: mic.waiting)
         async with following(session) as viewer:
             await viewer.next()
             mic.restricted.remove("promoted")
@@ -227,7 +221,7 @@ async def test_another_mic_is_a_reset_for_every_viewer_and_asked_about_once() ->
         viewers = [await stack.enter_async_context(following(session)) for _ in range(5)]
         for viewer in viewers:
             await viewer.next()
-        await until(lambda: mic.waiting == 1)
+        await conditions.eventually(lambda: mic.waiting == 1)
         before = len(mic.asked)
         mic.succeeded()
         for viewer in viewers:
@@ -240,12 +234,12 @@ async def test_one_ask_waits_for_all_viewers_and_another_takes_over() -> None:
     async with serving(mic) as session, contextlib.AsyncExitStack() as rest:
         async with following(session, token="first") as first:
             await first.next()
-            await until(lambda: mic.waiting == 1)
+            await conditions.eventually(lambda: mic.waiting == 1)
             viewers = [await rest.enter_async_context(following(session, token=f"t{n}")) for n in range(20)]
             for viewer in viewers:
                 await viewer.next()
             assert mic.waiting == 1
-        await until(lambda: mic.waiting == 2)
+        await conditions.eventually(lambda: mic.waiting == 2)
         mic.happens("n1")
         for viewer in viewers:
             assert (await viewer.next())[0] == "1.1"
@@ -298,7 +292,7 @@ async def test_a_revoked_token_sees_no_more_at_once_although_nothing_happens(
     async with serving(mic) as session, following(session, token="gone") as gone, following(session) as good:
         await gone.next()
         await good.next()
-        await until(lambda: mic.waiting)
+        await conditions.eventually(lambda: mic.waiting)
         mic.revoked.add("gone")
         with anyio.fail_after(WITHIN_S):
             async with session.delete(f"{routes.ADMIN}/access/tokens/t1", headers=bearer()) as response:

@@ -24,7 +24,7 @@ from coordinator.apitypes import base
 from coordinator.client import api_client, https
 from coordinator.host import clock, contexts, metrics
 from coordinator.trust import authority, certificates, tls
-from tests.support import fake_mic, terminal
+from tests.support import conditions, fake_mic, terminal
 
 pytestmark = [pytest.mark.anyio, pytest.mark.integration]
 
@@ -117,12 +117,6 @@ def ended(process: subprocess.Popen[str]) -> Iterator[subprocess.Popen[str]]:
         finally:
             if process.poll() is None:
                 process.kill()
-
-
-async def until(true: Callable[[], bool]) -> None:
-    with anyio.fail_after(WITHIN_S):
-        while not true():
-            await anyio.sleep(0.02)
 
 
 async def test_a_context_is_enough_to_ask_a_system(tmp_path: pathlib.Path) -> None:
@@ -219,7 +213,7 @@ async def test_waiting_outlives_the_restart_of_whoever_answers(tmp_path: pathlib
         runner = await asked.start()
         asked.known_as(asked.url)
         with ended(asked.popen("apply", "d-7f3a", "--yes")) as process:
-            await until(lambda: any(verb == ROLLOUT for verb, _ in asked.mic.calls))
+            await conditions.eventually(lambda: any(verb == ROLLOUT for verb, _ in asked.mic.calls))
             await runner.cleanup()
             told = await anyio.to_thread.run_sync(_until_told, process, "retrying")
             asked.mic.answers[ROLLOUT] = fake_mic.rollout()
@@ -269,11 +263,13 @@ async def test_ctrl_c_at_a_terminal_detaches_and_aborts_nothing(tmp_path: pathli
         screen = Screen()
         with ended(asked.popen("apply", "d-7f3a", stdin=screen.theirs, stderr=screen.theirs)) as process:
             os.close(screen.theirs)
-            await until(lambda: screen.shows("apply on top of revision 41? [y/N]"))
+            await conditions.eventually(lambda: screen.shows("apply on top of revision 41? [y/N]"))
             screen.type("y\n")
-            await until(lambda: screen.shows("n2 (north) and 1 more: applying, role web2 is not ready yet"))
+            await conditions.eventually(
+                lambda: screen.shows("n2 (north) and 1 more: applying, role web2 is not ready yet")
+            )
             process.send_signal(signal.SIGINT)
-            await until(
+            await conditions.eventually(
                 lambda: screen.shows(
                     "detached; the rollout continues; follow it with `tiercast status ro-7 -w`"
                 )
@@ -290,9 +286,9 @@ async def test_ctrl_c_at_the_question_changes_nothing(tmp_path: pathlib.Path) ->
         screen = Screen()
         with ended(asked.popen("apply", "d-7f3a", stdin=screen.theirs, stderr=screen.theirs)) as process:
             os.close(screen.theirs)
-            await until(lambda: screen.shows("[y/N]"))
+            await conditions.eventually(lambda: screen.shows("[y/N]"))
             process.send_signal(signal.SIGINT)
-            await until(lambda: screen.shows("interrupted"))
+            await conditions.eventually(lambda: screen.shows("interrupted"))
             await anyio.to_thread.run_sync(lambda: process.wait(timeout=WITHIN_S))
         screen.close()
     assert process.returncode == 130

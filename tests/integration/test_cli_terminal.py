@@ -17,7 +17,7 @@ from coordinator.api.http import server
 from coordinator.apitypes import base, views
 from coordinator.host import clock, metrics
 from tests.integration import test_cli_process as process
-from tests.support import fake_mic
+from tests.support import conditions, fake_mic
 
 pytestmark = [pytest.mark.anyio, pytest.mark.integration]
 
@@ -63,13 +63,13 @@ async def test_ctrl_c_while_waiting_detaches_and_says_how_to_go_on(tmp_path: pat
     async with process.system(tmp_path) as asked:
         asked.mic.answers[Verb.ROLLOUT] = process.RUNNING
         async with typed_at(asked, "apply", "d-7f3a") as (screen, running):
-            await process.until(lambda: screen.shows("apply on top of revision 41? [y/N]"))
+            await conditions.eventually(lambda: screen.shows("apply on top of revision 41? [y/N]"))
             screen.type("y\n")
-            await process.until(
+            await conditions.eventually(
                 lambda: screen.shows("n2 (north) and 1 more: applying, role web2 is not ready yet")
             )
             screen.type(CTRL_C)
-            await process.until(
+            await conditions.eventually(
                 lambda: screen.shows(
                     "detached; the rollout continues; follow it with `tiercast status ro-7 -w`"
                 )
@@ -98,12 +98,12 @@ class Journal(fake_mic.FakeUpstream):
 async def test_events_are_followed_until_ctrl_c_and_gone_on_with_after_it(tmp_path: pathlib.Path) -> None:
     async with process.system(tmp_path, Journal()) as asked:
         async with typed_at(asked, "events", "-f", "-o", "json") as (screen, running):
-            await process.until(lambda: screen.shows("revision 42  failed"))
+            await conditions.eventually(lambda: screen.shows("revision 42  failed"))
             stdout = running.stdout
             assert stdout is not None
             lines = [await anyio.to_thread.run_sync(stdout.readline) for _ in range(4)]
             screen.type(CTRL_C)
-            await process.until(lambda: screen.shows("to resume: tiercast events -f --after 3.14"))
+            await conditions.eventually(lambda: screen.shows("to resume: tiercast events -f --after 3.14"))
             await anyio.to_thread.run_sync(lambda: running.wait(timeout=process.WITHIN_S))
         assert running.returncode == 130
         assert [msgspec.json.decode(line)["id"] for line in lines] == ["3.11", "3.12", "3.13", "3.14"]

@@ -9,7 +9,6 @@ import yaml
 
 from tests.soak import replacements, standbys
 from tests.support import conditions, standby_site
-from tests.support.outage_system import until
 
 pytestmark = [pytest.mark.integration, pytest.mark.root, pytest.mark.system]
 
@@ -38,10 +37,12 @@ def test_redis_keeps_its_snapshot_and_is_replaced_when_it_is_suspended():
         assert first.lost("n2") == 0
 
         second = replacements.add_standby(site)
-        until(lambda: not second.lost("n1"), "the standby has every write")
+        conditions.until(lambda: not second.lost("n1"), "the standby has every write")
         (pid,) = (pid for pid, (name, _) in standbys.processes(site, "n2").items() if name == "redis-server")
         conditions.stopped([pid])
-        until(lambda: site.ask("n1", site.database.write, 1) == "1", "the standby has taken over", 90.0)
+        conditions.until(
+            lambda: site.ask("n1", site.database.write, 1) == "1", "the standby has taken over", 90.0
+        )
         assert (first.lost("n1"), second.lost("n1")) == (0, 0)
 
 
@@ -68,7 +69,7 @@ def test_postgresql_keeps_unlogged_tables_synchronous_commits_and_its_password()
         assert site.settle() == ("n1", "n2")
         assert sql("n1", "select count(*) from carts") == "100"
         has_password = "select rolpassword is not null from pg_authid where rolname = 'postgres'"
-        until(lambda: sql("n2", has_password) == "t", "the standby has the password")
+        conditions.until(lambda: sql("n2", has_password) == "t", "the standby has the password")
 
         def is_overridden():
             sql("n2", "alter system set synchronous_standby_names = ''")
@@ -76,7 +77,7 @@ def test_postgresql_keeps_unlogged_tables_synchronous_commits_and_its_password()
             return sql("n2", "select current_setting('synchronous_standby_names') = ''") == "t"
 
         assert sql("n1", "select current_setting('synchronous_standby_names')") == "standby"
-        until(is_overridden, "the standby has the emergency setting")
+        conditions.until(is_overridden, "the standby has the emergency setting")
         for role, active, standby in (("db2", "n2", "n1"), ("db1", "n1", "n2")):
             site.run("switchover", "db", "--to", role, "--yes")
             assert site.settle() == (active, standby)

@@ -10,7 +10,7 @@ import pytest
 from bench.demo import addresses, cleanup, cluster
 from nodeagent.supervision import memory_directory
 from tests.integration import test_example_chain_runs as example
-from tests.support.outage_system import until
+from tests.support import conditions
 
 pytestmark = [
     pytest.mark.root,
@@ -45,7 +45,7 @@ class Visitors(threading.Thread):
 
     def check(self, step):
         count = len(self.numbers)
-        until(lambda: len(self.numbers) > count + 3, f"the shop serves after: {step}")
+        conditions.until(lambda: len(self.numbers) > count + 3, f"the shop serves after: {step}")
         numbers = list(self.numbers)
         assert numbers == sorted(set(numbers)), f"acknowledged writes were lost in: {step}"
 
@@ -57,7 +57,7 @@ class Branch:
         world.start("c1")
         printed = self.run("example chain")
         self.text = printed[: printed.index("\nsites:")].replace("[python3,", "[/usr/bin/python3,")
-        until(lambda: world.run("status").code == 0, "the API responds")
+        conditions.until(lambda: world.run("status").code == 0, "the API responds")
         for name in list(PLACES)[1:]:
             self.run(f"server enroll {name} -o {name}.identity")
             world.start(name, world.root / f"{name}.identity")
@@ -80,7 +80,7 @@ class Branch:
     def settle(self, step, group, state="protected"):
         """Wait for the state of the group, check the writes, and return the group's active instance."""
         wanted = [(group, state)] if state else []
-        until(
+        conditions.until(
             lambda: [(one["group"], one["state"]) for one in self.status().get("groups") or ()] == wanted,
             step,
         )

@@ -18,6 +18,7 @@ from coordinator.host import clock
 from coordinator.propagation.protocol import messages, objects, wire
 from coordinator.trust import authority, peers
 from tests.integration import linkends
+from tests.support import conditions
 
 pytestmark = [pytest.mark.integration, pytest.mark.usefixtures("patient_dials")]
 
@@ -96,7 +97,7 @@ def test_frames_go_both_ways_between_peers_who_know_each_other(run: Run, ours: a
             assert child.reasons == ["done"]
             up.send(BEAT)
             up.close("again")
-            await linkends.eventually(lambda: server.connections == 0)
+            await conditions.eventually(lambda: server.connections == 0)
             assert len(parent.reasons) == 1
 
     run(main)
@@ -120,7 +121,7 @@ def test_packed_frames_and_a_frame_that_arrives_in_parts(run: Run, ours: authori
             assert up.counters.bytes_in < 200
             assert not down.is_receiving()
             up.write(encoded[:500])
-            await linkends.eventually(down.is_receiving)
+            await conditions.eventually(down.is_receiving)
             assert not down.is_receiving()
             up.close("done")
 
@@ -285,7 +286,7 @@ def test_bulk_that_piles_up_without_end_is_slow_too(
             for number in range(1000):
                 up.send(messages.Ask(number, "upload", "", False, b"x" * limits.ASK_PART_BYTES))
                 await asyncio.sleep(0)
-            await linkends.eventually(lambda: not up.open)
+            await conditions.eventually(lambda: not up.open)
             await up.lost()
 
     run(main)
@@ -308,9 +309,9 @@ def test_a_peer_that_says_no_hello_loses_its_place(
             assert parent.reasons == ["no hello"]
             for one in raw:
                 one.setblocking(False)
-                await linkends.eventually(lambda one=one: ended(one))
+                await conditions.eventually(lambda one=one: ended(one))
                 one.close()
-            await linkends.eventually(lambda: server.connections == 1)
+            await conditions.eventually(lambda: server.connections == 1)
             assert known.reasons == []
 
     run(main)
@@ -336,12 +337,12 @@ def test_a_full_listener_turns_new_ones_away_and_recovers(run: Run, ours: author
             await parent.until(lambda: len(parent.links) == 2)
             for one in parent.links:
                 one.authenticated()
-            await linkends.eventually(lambda: server.unknown == 0)
+            await conditions.eventually(lambda: server.unknown == 0)
             with pytest.raises(errors.UnreachableError):
                 await dial.dial(ADDRESS, server.port, of(ours, "child"), linkends.Recorder())
             for one in children:
                 one.close("done")
-            await linkends.eventually(lambda: server.connections == 0)
+            await conditions.eventually(lambda: server.connections == 0)
             await dial.dial(ADDRESS, server.port, of(ours, "child"), linkends.Recorder())
             await parent.until(lambda: len(parent.links) == 3)
 
@@ -364,7 +365,7 @@ def test_strangers_are_refused_at_both_ends(run: Run, ours: authority.Authority)
             with pytest.raises((ssl.SSLError, ConnectionError, AssertionError)):
                 assert await reader.read()
             writer.transport.abort()
-            await linkends.eventually(lambda: server.connections == 0)
+            await conditions.eventually(lambda: server.connections == 0)
             assert parent.links == []
 
     run(main)
@@ -381,7 +382,7 @@ def test_a_peer_of_another_cluster_under_the_same_root_is_refused(
             events = linkends.Recorder()
             with pytest.raises(errors.IdentityError, match="another cluster"):
                 await dial.dial(ADDRESS, server.port, of(elsewhere, "stranger"), events)
-            await linkends.eventually(lambda: server.connections == 0)
+            await conditions.eventually(lambda: server.connections == 0)
             assert (parent.links, parent.reasons, events.links, events.reasons) == ([], [], [], [])
 
     run(main)
@@ -494,7 +495,7 @@ def test_another_user_at_the_socket_is_refused(
         monkeypatch.setattr(os, "geteuid", lambda: os.getuid() + 1)
         with pytest.raises(errors.IdentityError):
             await dial.dial_unix(path, linkends.Recorder())
-        await linkends.eventually(lambda: server.connections == 0)
+        await conditions.eventually(lambda: server.connections == 0)
         assert parent.links == []
         await server.close("done")
 

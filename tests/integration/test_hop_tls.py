@@ -14,6 +14,7 @@ from coordinator import names
 from coordinator.hop import tls_session, tls_transport
 from coordinator.trust import authority, tls
 from tests.integration import linkends
+from tests.support import conditions
 
 pytestmark = [pytest.mark.integration, pytest.mark.anyio]
 
@@ -86,7 +87,7 @@ async def test_much_data_goes_both_ways_and_the_writer_is_paused_meanwhile(serve
         ours.transport.write(MUCH)
         theirs.transport.write(MUCH)
         assert ours.transport.get_write_buffer_size() > 0
-        await linkends.eventually(lambda: len(ours.got) == len(theirs.got) == len(MUCH))
+        await conditions.eventually(lambda: len(ours.got) == len(theirs.got) == len(MUCH))
         assert (ours.got == MUCH, theirs.got == MUCH) == (True, True)
         assert ours.calls == ["made", "pause", "resume"]
 
@@ -144,7 +145,7 @@ async def test_a_failed_handshake_closes_the_socket_and_calls_no_protocol(serves
         with pytest.raises(problem):
             async with asyncio.timeout(0.05 if answer is None else linkends.WAIT_S):
                 await tls_transport.start(near, CONTEXTS[serves], ours, server_side=serves)
-        await linkends.eventually(lambda: near.fileno() < 0)
+        await conditions.eventually(lambda: near.fileno() < 0)
     assert (ours.calls, ours.lost.done()) == ([], False)
 
 
@@ -174,5 +175,5 @@ async def test_a_start_that_is_cancelled_in_any_turn_ends_what_it_has_opened(ser
         await asyncio.wait([starting])
         if not starting.cancelled():
             ours.transport.abort()
-        await linkends.eventually(lambda: near.fileno() < 0)
+        await conditions.eventually(lambda: near.fileno() < 0)
     assert ours.lost.done() == ("made" in ours.calls)

@@ -8,8 +8,9 @@ import pytest
 from coordinator.support import job_messages
 from nodeagent.roles import job_type
 from nodeagent.supervision import active_state, job_folder
-from tests.integration import nodes, processes
+from tests.integration import nodes
 from tests.integration.test_process_role import asynchronous
+from tests.support import conditions
 
 pytestmark = pytest.mark.integration
 CATALOGUE = {job_type.TYPE.name: job_type.TYPE}
@@ -24,7 +25,7 @@ def submit(folder, number, **parameters):
 
 
 async def result_of(folder, number):
-    await processes.eventually(lambda: folder.result(f"{number:016x}").finished)
+    await conditions.eventually(lambda: folder.result(f"{number:016x}").finished)
     return folder.result(f"{number:016x}")
 
 
@@ -37,7 +38,7 @@ async def test_requests_run_once_and_in_turn_and_a_change_waits_for_the_next_run
         await node.reaches("ready")
         for number in (1, 2, 1):
             submit(folder, number)
-        await processes.eventually((node.state_of("backup") / "runs").exists)
+        await conditions.eventually((node.state_of("backup") / "runs").exists)
         node.take(job(script, files={"note": "x" * 70_000}))
         await node.reaches("ready")
         assert folder.result(f"{2:016x}") == job_messages.Result()
@@ -73,7 +74,7 @@ async def test_a_missed_run_is_caught_up_and_stopping_the_role_interrupts_it(tmp
     folder.save(job_folder.Record(schedule="@yearly UTC", covered=1e9))
     async with nodes.Node(tmp_path, CATALOGUE).life() as node:
         node.take(job("touch began; exec sleep 1000", schedule="@yearly", catch_up=True))
-        await processes.eventually((node.state_of("backup") / "began").exists)
+        await conditions.eventually((node.state_of("backup") / "began").exists)
     assert [(run.trigger, run.result) for run in folder.record().status.runs] == [("catch-up", "interrupted")]
 
 
@@ -141,7 +142,7 @@ async def test_a_job_that_follows_a_group_runs_only_while_its_instance_is_active
         assert (await result_of(folder, 1)).run.result == "skipped"
         become(active_state.Mode.ACTIVE)
         submit(folder, 2)
-        await processes.eventually((node.state_of("backup") / "began").exists)
+        await conditions.eventually((node.state_of("backup") / "began").exists)
         become(active_state.Mode.STANDBY)
         run = (await result_of(folder, 2)).run
         assert (run.result, run.attempts) == ("interrupted", 1)
@@ -157,5 +158,5 @@ async def test_a_job_whose_worker_was_dormant_keeps_its_parameters_if_a_change_i
     async with nodes.Node(tmp_path, CATALOGUE).life() as node:
         node.take(("backup", "job", {"command": ["/nonexistent"]}))
         request = job_folder.Request(1, f"{1:016x}", job_messages.REQUEST)
-        await processes.eventually(lambda: folder.submit(request) == "")
+        await conditions.eventually(lambda: folder.submit(request) == "")
         assert (await result_of(folder, 1)).output == "old\n"

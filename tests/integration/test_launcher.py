@@ -18,6 +18,7 @@ from coordinator import effects
 from coordinator.host import clock, procfs
 from nodeagent.supervision import launcher, machine, orphans, output, supervisor
 from tests.integration import processes
+from tests.support import conditions
 
 pytestmark = pytest.mark.integration
 
@@ -134,13 +135,13 @@ async def test_an_adopted_process_is_awaited_without_its_status(tmp_path: pathli
 async def test_a_group_is_everything_in_the_session(tmp_path: pathlib.Path) -> None:
     one = launcher.LinuxLauncher()
     process = one.spawn(processes.command(tmp_path, "sh", "-c", "sleep 1000 & sleep 1000 & echo up; wait"))
-    await processes.eventually(lambda: "up" in said(tmp_path))
-    await processes.eventually(lambda: len(launcher.session_of(process)) == 3)
+    await conditions.eventually(lambda: "up" in said(tmp_path))
+    await conditions.eventually(lambda: len(launcher.session_of(process)) == 3)
     one.kill(process, signal.SIGKILL, group=False)
     await one.wait(process)
     assert len(launcher.session_of(process)) == 2
     one.kill(process, signal.SIGKILL, group=True)
-    await processes.eventually(lambda: not launcher.session_of(process))
+    await conditions.eventually(lambda: not launcher.session_of(process))
 
 
 @asynchronous
@@ -154,13 +155,13 @@ async def test_the_offspring_of_a_killed_node_is_gone_or_found(tmp_path: pathlib
     assert node.stdout is not None
     with node.stdout:
         pid = int(node.stdout.readline())
-    await processes.eventually(lambda: "up" in said(tmp_path))
+    await conditions.eventually(lambda: "up" in said(tmp_path))
     assert len(processes.marked(tmp_path)) == 3
     node.kill()
     node.wait()
-    await processes.eventually(lambda: not processes.runs(pid), "the program has died with its node")
+    await conditions.eventually(lambda: not processes.runs(pid), "the program has died with its node")
     assert len(orphans.end(tmp_path)) == 2
-    await processes.eventually(lambda: not processes.marked(tmp_path))
+    await conditions.eventually(lambda: not processes.marked(tmp_path))
 
 
 @asynchronous
@@ -173,9 +174,9 @@ async def test_a_program_may_open_its_log_anew_and_writes_on_when_its_reader_has
     work = processes.command(tmp_path, "sh", "-c", script, **orphans.mark(tmp_path, "web1"))
     words = [sys.executable, "-c", NODE, msgspec.json.encode(work).decode()]
     with subprocess.Popen(words, stdout=subprocess.DEVNULL) as node:
-        await processes.eventually(lambda: said(tmp_path) == "one\ntwo\n")
+        await conditions.eventually(lambda: said(tmp_path) == "one\ntwo\n")
         node.kill()
-    await processes.eventually((tmp_path / "written").exists, "it was asked to end, and wrote before it did")
+    await conditions.eventually((tmp_path / "written").exists, "it was asked to end, and wrote before it did")
     orphans.end(tmp_path)
 
 
@@ -200,12 +201,12 @@ async def test_a_killed_node_is_started_again_only_when_nothing_of_it_is_left(
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(kept.run)
         kept.want(machine.Wanted.RUNNING)
-        await processes.eventually(lambda: len(processes.marked(directory)) == 3)
+        await conditions.eventually(lambda: len(processes.marked(directory)) == 3)
         before = set(processes.marked(directory))
         kept.signal(signal.SIGKILL)
         await kept.until(machine.State.BACKOFF)
         assert not processes.marked(directory)
-        await processes.eventually(lambda: len(processes.marked(directory)) == 3)
+        await conditions.eventually(lambda: len(processes.marked(directory)) == 3)
         assert not before & set(processes.marked(directory))
         kept.want(machine.Wanted.STOPPED)
         await kept.until(machine.State.STOPPED)
@@ -276,7 +277,7 @@ async def test_a_program_that_ignores_the_signal_is_killed_when_its_time_is_over
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(kept.keeper.run)
         kept.keeper.want(machine.Wanted.RUNNING)
-        await processes.eventually(lambda: "up" in said(tmp_path))
+        await conditions.eventually(lambda: "up" in said(tmp_path))
         kept.keeper.want(machine.Wanted.STOPPED)
         await kept.keeper.until(machine.State.STOPPED)
         tasks.cancel_scope.cancel()
@@ -289,7 +290,7 @@ async def test_a_crash_loop_is_announced_and_a_stop_ends_it(tmp_path: pathlib.Pa
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(kept.keeper.run)
         kept.keeper.want(machine.Wanted.RUNNING)
-        await processes.eventually(lambda: kept.told(machine.CrashLooping))
+        await conditions.eventually(lambda: kept.told(machine.CrashLooping))
         kept.keeper.want(machine.Wanted.STOPPED)
         await kept.keeper.until(machine.State.STOPPED)
         tasks.cancel_scope.cancel()

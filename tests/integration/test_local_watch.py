@@ -52,10 +52,10 @@ async def serving(directory: pathlib.Path, left: int = 0) -> AsyncIterator[Serve
     made = Server(str(directory / "view.sock"))
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(made.window.serve, made.path)
-        await processes.eventually(lambda: conditions.listens(made.path))
+        await conditions.eventually(lambda: conditions.listens(made.path))
         yield made
         # anyio ends a reader that is cancelled in the very turn in which its peer hangs up with a complaint of the loop.
-        await processes.eventually(lambda: made.window._open == left)
+        await conditions.eventually(lambda: made.window._open == left)
         tasks.cancel_scope.cancel()
 
 
@@ -139,7 +139,7 @@ async def test_two_hundred_programs_are_told_and_forgotten_when_they_go(tmp_path
         assert {(await one.line())["revision"] for one in programs} == {2}
         for one in programs:
             await one.stream.aclose()
-        await processes.eventually(lambda: server.window._open == 0)
+        await conditions.eventually(lambda: server.window._open == 0)
 
 
 async def test_too_many_are_refused_by_name(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -167,11 +167,13 @@ async def test_the_example_follows_through_a_server_that_goes_and_comes_back(tmp
         )
     try:
         async with serving(tmp_path, left=1):
-            await processes.eventually(lambda: out.read_text() == "revision 1: web1\n")
+            await conditions.eventually(lambda: out.read_text() == "revision 1: web1\n")
         async with serving(tmp_path, left=1) as server:
-            await processes.eventually(lambda: server.window._open == 1)
+            await conditions.eventually(lambda: server.window._open == 1)
             server.accept(view(2))
-            await processes.eventually(lambda: out.read_text().splitlines()[-1] == "revision 2: nothing here")
+            await conditions.eventually(
+                lambda: out.read_text().splitlines()[-1] == "revision 2: nothing here"
+            )
         assert out.read_text().count("revision 1") == 1
     finally:
         program.send_signal(signal.SIGTERM)

@@ -22,7 +22,7 @@ from bench.demo import cleanup
 from tests.integration import test_etcd_api as shops
 from tests.integration import test_etcd_api_programs as programs
 from tests.integration import town
-from tests.support import mic_world
+from tests.support import conditions, mic_world
 
 pytestmark = [pytest.mark.anyio, pytest.mark.integration, pytest.mark.root, pytest.mark.patroni]
 USER = "postgres"
@@ -135,9 +135,10 @@ async def members(session: aiohttp.ClientSession, node: Node) -> dict[str, str]:
 
 
 async def until(session: aiohttp.ClientSession, node: Node, holds: Callable[[dict[str, str]], bool]) -> None:
-    with anyio.fail_after(shops.WAIT_S):
-        while not holds(await members(session, node)):
-            await anyio.sleep(TICK_S)
+    async def is_reached() -> bool:
+        return holds(await members(session, node))
+
+    await conditions.eventually(is_reached, within_s=shops.WAIT_S, pause_s=TICK_S)
 
 
 async def replicated(primary: Node) -> None:

@@ -21,6 +21,7 @@ from nodeagent.roles import greeter_params, process_type
 from nodeagent.roles.programs import activity
 from nodeagent.supervision import active_state, exits, orphans
 from tests.integration import nodes, processes
+from tests.support import conditions
 
 pytestmark = pytest.mark.integration
 
@@ -96,13 +97,13 @@ async def test_files_alone_are_taken_hot_and_anything_else_restarts(tmp_path: pa
         await node.reaches("ready")
         node.take(service(port, "two"))
         await node.reaches("ready")
-        await processes.eventually(lambda: len(shown(node)) == 2)
+        await conditions.eventually(lambda: len(shown(node)) == 2)
         (first, one), (second, two) = shown(node)
         assert (one, two) == ("on c1 at 127.0.0.1 {as it is}", "two")
         assert first == second
         node.take(service(port, "two", environment={"ROLE": "{role}"}))
         await node.reaches("ready")
-        await processes.eventually(lambda: len(shown(node)) == 3)
+        await conditions.eventually(lambda: len(shown(node)) == 3)
         assert shown(node)[2][0] != first
 
 
@@ -126,10 +127,10 @@ async def test_a_crash_loop_goes_back_to_the_last_good_parameters_and_says_so(tm
         ack = await node.reaches("accepted", "failed", "crash_loop")
         assert "exited with status 7" in ack.detail
         assert "fatal: bad word" in ack.detail
-        await processes.eventually(
+        await conditions.eventually(
             lambda: node.acks[-1].detail.endswith("the last good parameters are running")
         )
-        await processes.eventually(lambda: [config for _, config in shown(node)] == ["good", "good"])
+        await conditions.eventually(lambda: [config for _, config in shown(node)] == ["good", "good"])
         node.take(service(port, "better"))
         await node.reaches("ready")
 
@@ -147,7 +148,7 @@ async def test_last_good_parameters_outlive_the_node(tmp_path: pathlib.Path) -> 
     async with node.life():
         node.take(bad)
         await node.reaches("accepted", "refused", "command_missing")
-        await processes.eventually(
+        await conditions.eventually(
             lambda: node.acks[-1].detail.endswith("the last good parameters are running")
         )
 
@@ -194,7 +195,7 @@ async def test_a_taken_port_is_refused_and_tried_again_until_it_is_free(tmp_path
             ack = await node.reaches("accepted", "refused", "port_taken")
             assert {one.code for one in ack.roles} <= {"port_taken", ""}
             taken.close()
-            await processes.eventually(lambda: any(one.level.word == "ready" for one in node.acks[-1].roles))
+            await conditions.eventually(lambda: any(one.level.word == "ready" for one in node.acks[-1].roles))
 
 
 def test_a_program_that_has_no_standby_any_more_follows_no_decision(tmp_path: pathlib.Path) -> None:
@@ -229,7 +230,7 @@ def test_an_instance_that_hands_over_does_not_blame_its_parameters(tmp_path: pat
         grant(active_state.Mode.ACTIVE)
         node.start({"command": ["sleep", "1000"], "standby": ["sleep", "2000"], "ready": {"after": "20ms"}})
         grant(active_state.Mode.STOPPED)
-        anyio.run(processes.eventually, reasons)
+        anyio.run(conditions.eventually, reasons)
         assert reasons() == [exits.FAILOVER]
 
 
@@ -238,7 +239,7 @@ async def test_a_program_that_ignores_the_stop_signal_is_killed_and_named(tmp_pa
     async with nodes.Node(tmp_path).life() as node:
         node.take(plain(STUBBORN, stop={"timeout": "200ms"}))
         await node.reaches("ready")
-        await processes.eventually(lambda: "up" in node.output("web1"))
+        await conditions.eventually(lambda: "up" in node.output("web1"))
         node.take(plain("import time; time.sleep(1000)"))
         ack = await node.reaches("ready")
         assert [one.code for one in ack.roles] == ["stop_ignored"]
@@ -252,7 +253,7 @@ async def test_a_program_ends_with_all_that_it_started(tmp_path: pathlib.Path) -
     async with nodes.Node(tmp_path).life() as node:
         node.take(plain(FAMILY))
         await node.reaches("ready")
-        await processes.eventually(lambda: len(processes.marked(tmp_path)) == 3)
+        await conditions.eventually(lambda: len(processes.marked(tmp_path)) == 3)
 
 
 @asynchronous
@@ -292,7 +293,7 @@ async def test_a_program_knows_its_place_and_nothing_else(tmp_path: pathlib.Path
     async with nodes.Node(tmp_path).life() as node:
         node.take(plain(script, environment={"MINE": "{site}"}))
         await node.reaches("ready")
-        await processes.eventually(lambda: node.output("web1").strip())
+        await conditions.eventually(lambda: node.output("web1").strip())
         environment = node.output("web1")
         for name in ("'MINE', 'central'", "'TIERCAST_SOCKET'", "'TIERCAST_ROLE', 'web1'", "'PATH'"):
             assert name in environment
@@ -363,10 +364,10 @@ def test_a_role_that_breaks_is_reported_and_hurts_no_neighbour(tmp_path: pathlib
             node.take(neighbour, ("r1", "rough", {"port": 1, "greeting": "well"}))
             await node.reaches("ready")
             node.take(neighbour, ("r1", "rough", {"port": 1, "greeting": where}))
-            await processes.eventually(
+            await conditions.eventually(
                 lambda: any(ack.code == "exception" and where in ack.detail for ack in node.acks)
             )
-            await processes.eventually(lambda: node.acks[-1].roles[0].level.word == "ready")
+            await conditions.eventually(lambda: node.acks[-1].roles[0].level.word == "ready")
             assert await nodes.asked(port) == "hello from g1 revision 2"
 
     anyio.run(story)

@@ -17,6 +17,7 @@ from nodeagent.roles.programs import watching
 from nodeagent.supervision import control_group, exits, orphans, ready_marks, reaping
 from tests.integration import nodes, processes
 from tests.integration.test_process_role import QUICK, SERVICE, asynchronous, plain, service
+from tests.support import conditions
 
 pytestmark = pytest.mark.integration
 
@@ -91,7 +92,7 @@ async def test_a_reload_counts_once_the_program_has_taken_it_and_is_taken_back_o
         node.take(service(port, "three", applied=["sh", "-c", "echo has two; exit 1"]))
         ack = await node.reaches("accepted", "refused", "reload_not_taken")
         assert "has two" in ack.detail
-        await processes.eventually(lambda: node.output("web1").strip().endswith("config two"))
+        await conditions.eventually(lambda: node.output("web1").strip().endswith("config two"))
 
 
 @asynchronous
@@ -102,7 +103,7 @@ async def test_a_program_says_itself_when_it_is_ready_and_again_after_a_reload(
     async with nodes.Node(tmp_path).life() as node:
         gate = node.state_of("web1") / "gate"
         node.take(script)
-        await processes.eventually(
+        await conditions.eventually(
             lambda: any("replays its journal" in one.detail for ack in node.acks for one in ack.roles)
         )
         gate.touch()
@@ -141,7 +142,7 @@ async def test_a_sick_program_is_named_and_started_again_where_the_document_says
         await node.reaches("ready")
         begun = node.output("web1").count("begins")
         status.write_text("500", encoding="utf-8")
-        await processes.eventually(lambda: node.output("web1").count("begins") > begun)
+        await conditions.eventually(lambda: node.output("web1").count("begins") > begun)
         status.write_text("200", encoding="utf-8")
         await node.reaches("ready")
 
@@ -151,10 +152,10 @@ async def test_probes_say_nothing_in_the_log_of_the_program(tmp_path: pathlib.Pa
     ready = {"exec": ["sh", "-c", f"echo not yet; test -e {tmp_path}/flag"]}
     async with nodes.Node(tmp_path).life() as node:
         node.take(sh("echo begins; exec sleep 1000", ready=ready))
-        await processes.eventually(lambda: node.acks and "not yet" in node.acks[-1].roles[0].detail)
+        await conditions.eventually(lambda: node.acks and "not yet" in node.acks[-1].roles[0].detail)
         (tmp_path / "flag").touch()
         await node.reaches("ready")
-        await processes.eventually(lambda: node.output("web1"))
+        await conditions.eventually(lambda: node.output("web1"))
         assert node.output("web1") == "begins\n"
 
 
@@ -169,18 +170,18 @@ async def test_files_changed_by_hand_are_named_and_put_right(
         node.take(service(port, "one"))
         await node.reaches("ready")
         conf.write_text("edited", encoding="utf-8")
-        await processes.eventually(lambda: node.acks[-1].roles[0].code == "drift")
+        await conditions.eventually(lambda: node.acks[-1].roles[0].code == "drift")
         assert node.acks[-1].level.word == "ready"
         assert "service.conf" in node.acks[-1].roles[0].detail
         assert node.host is not None
         node.host.retry()
-        await processes.eventually(lambda: conf.read_text(encoding="utf-8") == "one")
-        await processes.eventually(lambda: node.acks[-1].roles[0].code == "")
+        await conditions.eventually(lambda: conf.read_text(encoding="utf-8") == "one")
+        await conditions.eventually(lambda: node.acks[-1].roles[0].code == "")
         node.take(service(port, "one", drift="repair"))
         await node.reaches("ready")
         conf.write_text("edited", encoding="utf-8")
-        await processes.eventually(lambda: conf.read_text(encoding="utf-8") == "one")
-        await processes.eventually(lambda: "one" in node.output("web1").splitlines()[-1])
+        await conditions.eventually(lambda: conf.read_text(encoding="utf-8") == "one")
+        await conditions.eventually(lambda: "one" in node.output("web1").splitlines()[-1])
 
 
 @asynchronous
@@ -196,7 +197,7 @@ async def test_a_program_that_is_done_is_ready_and_runs_once(tmp_path: pathlib.P
         async with node.life():
             node.take(migration)
             await node.reaches("ready")
-            await processes.eventually(lambda: node.acks[-1].roles[0].code == "done")
+            await conditions.eventually(lambda: node.acks[-1].roles[0].code == "done")
     assert node.output("web1").split() == ["before", "migrates", "after"]
     async with node.life():
         node.take(sh("echo fails; exit 3", restart="never"))
@@ -212,7 +213,7 @@ async def test_a_hook_that_fails_keeps_the_program_from_starting(tmp_path: pathl
         assert "pre_start exited with status 1: no licence" in ack.detail
         assert "runs" not in node.output("web1")
         node.take(sh("echo runs; exec sleep 1000", pre_start=["sh", "-c", "exit 2"]))
-        await processes.eventually(lambda: "status 2" in node.acks[-1].detail)
+        await conditions.eventually(lambda: "status 2" in node.acks[-1].detail)
         assert "no licence" not in node.acks[-1].detail, "a silent hook does not quote earlier output"
 
 
@@ -239,7 +240,7 @@ async def test_a_program_runs_as_its_user_with_its_limits_and_may_write_its_own_
             ("web1", "process", {"command": ["sh", "-c", script, "{files}/a.conf"], "ready": QUICK, **more})
         )
         await node.reaches("ready")
-        await processes.eventually(lambda: "nobody\n" in node.output("web1")[20:])
+        await conditions.eventually(lambda: "nobody\n" in node.output("web1")[20:])
         said = node.output("web1").splitlines()
         assert said == [
             "0027",
@@ -266,7 +267,7 @@ async def test_a_whole_tree_is_asked_before_anything_is_killed(tmp_path: pathlib
     for script, ends in ((f"sh -c '{works}' child; true", "child"), (waits, "child"), (daemon, "daemon")):
         async with nodes.Node(tmp_path).life() as node:
             node.take(sh(script))
-            await processes.eventually(lambda: "up" in node.output("web1"))
+            await conditions.eventually(lambda: "up" in node.output("web1"))
         assert f"{ends} ends" in node.output("web1")
         node.log("web1").unlink()
 
@@ -280,9 +281,9 @@ async def test_an_ignored_signal_is_not_inherited(tmp_path: pathlib.Path) -> Non
         async with nodes.Node(tmp_path).life() as node:
             script = "trap 'echo heard' HUP; echo up; while :; do sleep 0.05; done"
             node.take(sh(script, files={"a": "1"}, reload="SIGHUP"))
-            await processes.eventually(lambda: "up" in node.output("web1"))
+            await conditions.eventually(lambda: "up" in node.output("web1"))
             node.take(sh(script, files={"a": "2"}, reload="SIGHUP"))
-            await processes.eventually(lambda: "heard" in node.output("web1"))
+            await conditions.eventually(lambda: "heard" in node.output("web1"))
             assert port
     finally:
         signal.signal(signal.SIGHUP, before)
@@ -362,9 +363,9 @@ async def test_a_daemon_without_a_trace_is_found_by_its_subreaper_where_there_ar
     clean = "env -i PATH=/usr/bin:/bin setsid sh -c 'echo daemon $$; exec sleep 1000'"
     async with nodes.Node(tmp_path).life() as node:
         node.take(sh(f"(({clean}) &) ; exec sleep 1000"))
-        await processes.eventually(lambda: "daemon" in node.output("web1"))
+        await conditions.eventually(lambda: "daemon" in node.output("web1"))
         pid = int(node.output("web1").split()[1])
-        await processes.eventually(lambda: getattr(procfs.stat(pid), "parent", 0) == os.getpid())
+        await conditions.eventually(lambda: getattr(procfs.stat(pid), "parent", 0) == os.getpid())
     assert not processes.runs(pid)
     waited: frozenset[int] = frozenset()
     for _ in range(2):  # who has ended and has no other parent is reaped in the second round
@@ -379,7 +380,7 @@ async def test_a_stopped_program_leaves_no_zombie_that_a_pid_file_could_name(
 ) -> None:
     async with nodes.Node(tmp_path).life() as node:
         node.take(sh("sleep 1000 & echo child $!; exec sleep 1000"))
-        await processes.eventually(lambda: "child" in node.output("web1"))
+        await conditions.eventually(lambda: "child" in node.output("web1"))
         pid = int(node.output("web1").split()[1])
     assert procfs.stat(pid) is None
 
@@ -409,7 +410,7 @@ async def test_the_long_stop_of_a_dependency_does_not_count_against_a_start(tmp_
     check = ["sh", "-c", f"echo >> {checks}"]
     async with nodes.Node(tmp_path).life() as node:
         node.take(sh("exec sleep 1000", start_after=["db"], start_timeout="300ms", check=check))
-        await processes.eventually(lambda: checks.exists() and checks.stat().st_size > 2)
+        await conditions.eventually(lambda: checks.exists() and checks.stat().st_size > 2)
         assert {ack.code for ack in node.acks} == {""}
         marks.show(["db"], ready_marks.Progress(version))
         await node.reaches("ready")
@@ -438,7 +439,7 @@ async def test_a_file_may_be_the_program_and_its_memory_is_bounded(
     async with nodes.Node(tmp_path).life() as node:
         node.take(("web1", "process", {**params, "limits": {"memory": "100M"}}))
         await node.reaches("ready")
-        await processes.eventually(lambda: node.output("web1") == "bounded\n")
+        await conditions.eventually(lambda: node.output("web1") == "bounded\n")
         (note,) = tmp_path.rglob("web1.memory-limit")
         assert "100M for the data segment of each process" in note.read_text()
         node.take(("web1", "process", {**params, "limits": {"cpu": "50%"}}))
@@ -459,7 +460,7 @@ async def test_each_end_of_a_program_is_noted_with_its_reason_and_its_last_words
         await node.reaches("ready")
         assert node.host is not None
         node.host.restart(names.RoleName("web1"))
-        await processes.eventually(lambda: node.output("web1").count("run") == 4)
+        await conditions.eventually(lambda: node.output("web1").count("run") == 4)
         await node.reaches("ready")
     found = exits.read(str(node.log("web1")))
     assert [(one.why, one.status, one.signal, one.said) for one in found.exits] == [
@@ -494,16 +495,16 @@ async def test_the_scope_of_a_stop_decides_whether_a_child_finishes_its_job(
     monkeypatch.setattr("nodeagent.roles.programs.process_tree.CHILDREN_DELAY_S", 0.0)
     async with nodes.Node(tmp_path).life() as node:
         node.take(plain(FORKS, stop={"scope": scope, "timeout": "30m"}))
-        await processes.eventually(lambda: "job begins" in node.output("web1"))
+        await conditions.eventually(lambda: "job begins" in node.output("web1"))
         await node.reaches("ready")
         node.take()
-        await processes.eventually(
+        await conditions.eventually(
             lambda: any(one.code == "draining" for ack in node.acks for one in ack.roles)
         )
         if scope == "main":
-            await processes.eventually(lambda: "asked to stop" in node.output("web1"))
+            await conditions.eventually(lambda: "asked to stop" in node.output("web1"))
             (node.state_of("web1") / "gate").touch()
-        await processes.eventually(lambda: f"job ends with {status}" in node.output("web1"))
+        await conditions.eventually(lambda: f"job ends with {status}" in node.output("web1"))
         assert ("stop: {scope: main}" in node.output("web1")) == (scope == "all")
 
 

@@ -25,6 +25,7 @@ from nodeagent.supervision import control_group, exits, ready_marks
 from tests.integration import nodes, processes
 from tests.integration.test_process_role import QUICK, asynchronous, plain
 from tests.integration.test_process_role_life import sh
+from tests.support import conditions
 
 pytestmark = pytest.mark.integration
 
@@ -51,7 +52,7 @@ async def test_a_program_that_has_exited_is_not_ready_during_its_cleanup(tmp_pat
     cleanup = ["sh", "-c", "while [ ! -e proceed ]; do sleep 0.02; done"]
     async with nodes.Node(tmp_path).life() as node:
         node.take(sh("exit 1", ready={"after": "300ms"}, post_stop=cleanup))
-        await processes.eventually(lambda: node.acks and node.acks[-1].roles[0].code == "exited")
+        await conditions.eventually(lambda: node.acks and node.acks[-1].roles[0].code == "exited")
         await anyio.sleep(0.4)  # the timer would have fired by now
         assert "ready" not in levels(node)
         (node.state_of("web1") / "proceed").touch()
@@ -76,7 +77,7 @@ time.sleep(1000)
     async with nodes.Node(tmp_path).life() as node:
         node.take(plain(script, ready={"notify": True}))
         await node.reaches("ready")
-        await processes.eventually(lambda: "passed" in node.output("web1"))
+        await conditions.eventually(lambda: "passed" in node.output("web1"))
 
 
 @asynchronous
@@ -85,7 +86,7 @@ async def test_a_notification_from_before_the_run_does_not_count(tmp_path):
     script = SEND + 'channel.send(b"STATUS=loading"); time.sleep(1000)'
     async with nodes.Node(tmp_path).life() as node:
         node.take(plain(script, ready={"notify": True}, pre_start=early))
-        await processes.eventually(lambda: node.acks and node.acks[-1].roles[0].detail.endswith(": loading"))
+        await conditions.eventually(lambda: node.acks and node.acks[-1].roles[0].detail.endswith(": loading"))
         assert "loading" not in program_output.without_output(node.acks[-1].roles[0].detail, "detail")
         assert "ready" not in levels(node)
 
@@ -139,7 +140,7 @@ async def test_a_one_off_program_is_ready_once_it_has_succeeded_and_not_before(t
         await node.reaches("accepted", "failed", "ended")
         assert "ready" not in levels(node)
         node.take(sh(script, ready={"done": True}))
-        await processes.eventually(lambda: "migrating" in node.output("web1"))
+        await conditions.eventually(lambda: "migrating" in node.output("web1"))
         assert "ready" not in levels(node)
         (node.state_of("web1") / "status").write_text("0")
         assert (await node.reaches("ready")).roles[0].code == "done"
@@ -213,7 +214,7 @@ def test_a_rollback_cancels_the_command_that_it_makes_obsolete(tmp_path, slow):
             node.take(good)
             await node.reaches("ready")
             node.take(sh("exec sleep 1001", **{slow: ["sh", "-c", "sleep 1000 & touch began; wait"]}))
-            await processes.eventually((node.state_of("web1") / "began").exists)
+            await conditions.eventually((node.state_of("web1") / "began").exists)
             node.take(good)
             with anyio.fail_after(20):  # the check alone would take 30 s to time out
                 await node.reaches("ready")
@@ -300,9 +301,9 @@ async def test_limits_are_set_again_for_every_run(tmp_path, monkeypatch):
         for drift in ("report", "repair"):
             node.take(sh(script, limits={"memory": "100M"}, drift=drift))
             await node.reaches("ready")
-        await processes.eventually(lambda: node.output("web1"))
+        await conditions.eventually(lambda: node.output("web1"))
         os.kill(processes.marked(tmp_path)[0], signal.SIGKILL)
-        await processes.eventually(lambda: len(node.output("web1").split()) == 2)
+        await conditions.eventually(lambda: len(node.output("web1").split()) == 2)
         assert node.output("web1").split() == ["102400", "102400"]
 
 
@@ -321,5 +322,5 @@ async def test_a_program_that_drops_its_privileges_reads_the_files_that_admit_it
     async with nodes.Node(tmp_path).life() as node:
         node.take(("web1", "process", {**params, "files": files, "ready": QUICK}))
         await node.reaches("ready")
-        await processes.eventually(lambda: "\n" in node.output("web1"))
+        await conditions.eventually(lambda: "\n" in node.output("web1"))
         assert node.output("web1") == "ab\n"

@@ -17,6 +17,7 @@ from aiohttp import web
 import tiercast
 from coordinator import names
 from coordinator.apitypes import base
+from tests.support import conditions
 from tiercast import aio
 
 pytestmark = pytest.mark.anyio
@@ -87,14 +88,8 @@ async def server(tmp_path):
     scripted.client = aio.Client(tiercast.Client(**scripted.settings))
     yield scripted
     scripted.client.close()
-    await until(lambda: not runner.server.connections)
+    await conditions.eventually(lambda: not runner.server.connections)
     await runner.cleanup()
-
-
-async def until(condition):
-    with anyio.fail_after(WITHIN_S):
-        while not condition():
-            await anyio.sleep(0.005)
 
 
 async def cancel(task):
@@ -200,7 +195,7 @@ async def test_take_removes_an_entry_only_after_its_handler_has_finished(server,
 
 async def test_cancelling_take_interrupts_a_coroutine_and_keeps_its_entry(server):
     task = asyncio.create_task(server.client.take("sales/", lambda entry: server.hang(entry, None)))
-    await until(lambda: server.waiting)
+    await conditions.eventually(lambda: server.waiting)
     await cancel(task)
     assert (server.entries, server.leases, server.waiting) == (["1", "2", "3"], set(), 0)
 
@@ -213,7 +208,7 @@ async def test_cancelling_take_lets_a_plain_function_finish_its_entry_and_starts
         assert may_finish.wait(WITHIN_S)
 
     task = asyncio.create_task(server.client.take("sales/", book, follow=True))
-    await until(lambda: started)
+    await conditions.eventually(lambda: started)
     task.cancel()
     await anyio.wait_all_tasks_blocked()
     assert server.leases
@@ -254,14 +249,16 @@ async def test_a_cancelled_call_leaves_no_request_lease_or_thread(server, name, 
                 await CALLS[name](server)
 
             tasks.start_soon(call)
-            await until(lambda: server.waiting)
+            await conditions.eventually(lambda: server.waiting)
             tasks.cancel_scope.cancel()
     else:
         task = asyncio.ensure_future(CALLS[name](server))
-        await until(lambda: server.waiting)
+        await conditions.eventually(lambda: server.waiting)
         await cancel(task)
         assert not server.leases
-    await until(lambda: not (server.waiting or server.leases) and set(client_threads()) <= set(threads))
+    await conditions.eventually(
+        lambda: not (server.waiting or server.leases) and set(client_threads()) <= set(threads)
+    )
 
 
 async def test_a_cancelled_local_call_closes_its_connection(tmp_path, monkeypatch):
@@ -279,9 +276,9 @@ async def test_a_cancelled_local_call_closes_its_connection(tmp_path, monkeypatc
         for call in (local.get("a"), local.view(), local.send("a/", "1", wait=600), anext(local.watch("a"))):
             events.clear()
             task = asyncio.ensure_future(call)
-            await until(lambda: events)
+            await conditions.eventually(lambda: events)
             await cancel(task)
-            await until(lambda: events[1:] == [b""])
+            await conditions.eventually(lambda: events[1:] == [b""])
 
 
 @pytest.mark.parametrize("own_file", ["coordinator.py", "coordinator/errors.py"])

@@ -1,6 +1,7 @@
 """A real ServerShell with real nodes and no parent anywhere: it boots from its own verified copy."""
 
 import contextlib
+import functools
 import json
 import os
 import pathlib
@@ -9,7 +10,6 @@ import signal
 import socket
 import subprocess
 import sys
-import time
 from collections.abc import Callable, Iterator
 
 import pytest
@@ -99,16 +99,8 @@ def greeting(port: int) -> str:
         return connected.makefile().readline().strip()
 
 
-def until(condition: Callable[[], bool], what: str) -> None:
-    deadline = time.monotonic() + DEADLINE_S
-    while time.monotonic() < deadline:
-        try:
-            if condition():
-                return
-        except (OSError, Exception):  # noqa: BLE001 not there yet, in whatever way
-            pass
-        time.sleep(0.05)
-    pytest.fail(f"not within {DEADLINE_S:.0f} s: {what}")
+until = functools.partial(conditions.until, ignoring=(Exception,))
+"""Any error means that the system is not ready yet."""
 
 
 @pytest.fixture

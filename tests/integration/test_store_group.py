@@ -13,7 +13,7 @@ import trustme
 from coordinator import errors, limits
 from coordinator.store import commands, port
 from coordinator.store.backends.raft import client_calls, core, member, transport
-from tests.support import idle_time, store_group
+from tests.support import conditions, idle_time, store_group
 
 pytestmark = [pytest.mark.integration, pytest.mark.anyio, pytest.mark.usefixtures("patient_store")]
 
@@ -56,7 +56,7 @@ async def test_any_member_takes_writes_and_every_member_reads_them_at_once(group
         assert sorted(m.member for m in status.members) == ["m1", "m2", "m3"]
         return [m.matched for m in status.members if m.matched is not None] == [status.applied] * 2
 
-    await store_group.until(matched)
+    await conditions.eventually(matched)
 
 
 async def test_when_the_leader_goes_another_takes_over_and_nothing_is_lost(group: store_group.Group) -> None:
@@ -112,18 +112,18 @@ async def test_a_group_rises_to_a_new_level_when_asked_once_all_its_members_are_
         told = await group.stores["m2"].status()
         return (told.level, told.next_level) == (commands.RELEASED, level)
 
-    await store_group.until(understood)
+    await conditions.eventually(understood)
     assert await group.stores["m2"].raise_level() == level
 
     async def risen() -> bool:
         return {store._state.level for store in group.stores.values()} == {level}
 
-    await store_group.until(risen)
+    await conditions.eventually(risen)
 
     async def kept() -> bool:
         return all((group.base / name / f"before-level-{level}").exists() for name in group.members)
 
-    await store_group.until(kept)
+    await conditions.eventually(kept)
     await group.close()
 
 
@@ -134,7 +134,7 @@ async def test_without_a_majority_reads_and_writes_say_so_within_two_seconds(
     others = [name for name in group.members if name != leader]
     await group.put(leader, "/k")
     await group.close(*others)
-    await store_group.until(lambda: _leaderless(group, leader))
+    await conditions.eventually(lambda: _leaderless(group, leader))
     monkeypatch.setattr(client_calls, "QUORUM_S", QUORUM_S)
     for act in (group.stores[leader].get(b"/k"), group.put(leader, "/more")):
         with idle_time.at_most(2.5), pytest.raises(errors.NoQuorumError):
@@ -232,7 +232,7 @@ async def test_a_lease_outlives_its_leader_and_ends_under_the_next(group: store_
     async def gone() -> bool:
         return await group.stores[other].get(b"/leased") is None
 
-    await store_group.until(gone)
+    await conditions.eventually(gone)
 
 
 async def test_a_sealed_group_hands_over_to_a_new_one_of_one_member(

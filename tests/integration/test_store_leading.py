@@ -8,7 +8,7 @@ import pytest
 from coordinator import errors
 from coordinator.store.backends import raft
 from coordinator.store.backends.raft import forwarding
-from tests.support import store_group
+from tests.support import conditions, store_group
 
 pytestmark = [pytest.mark.integration, pytest.mark.anyio, pytest.mark.usefixtures("patient_store")]
 
@@ -32,7 +32,7 @@ async def test_the_member_that_all_commands_come_from_leads_after_a_while(
             await group.put(busy, f"/{written}")
             return group.stores[busy]._member.core.lead is not None
 
-        await store_group.until(leads)
+        await conditions.eventually(leads)
         found = await group.stores[leader].scan(b"/")
         assert len(found.items) == written, "each was done once"
     finally:
@@ -56,7 +56,7 @@ async def test_a_leader_whose_disk_is_full_lets_another_lead_and_where_all_are_f
             await group.put(first, f"/{written}")
             return group.stores[first]._member.core.lead is None
 
-        await store_group.until(another_leads)
+        await conditions.eventually(another_leads)
         assert await group.leader() != first
         for store in group.stores.values():
             fill(store)
@@ -68,7 +68,7 @@ async def test_a_leader_whose_disk_is_full_lets_another_lead_and_where_all_are_f
                 return "too many of the store's members have a full disk" in full.message
             return False
 
-        await store_group.until(refused)
+        await conditions.eventually(refused)
         assert len((await group.stores[first].scan(b"/")).items) >= written, "it can be read all the same"
         assert (await group.stores[first].status()).alarms == ("NOSPACE: the store's disk is full",)
         for store in group.stores.values():
@@ -82,7 +82,7 @@ async def test_a_leader_whose_disk_is_full_lets_another_lead_and_where_all_are_f
                 return False
             return not (await group.stores[first].status()).alarms
 
-        await store_group.until(goes_on)
+        await conditions.eventually(goes_on)
     finally:
         await group.close()
 

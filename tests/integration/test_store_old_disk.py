@@ -8,7 +8,7 @@ import pytest
 from coordinator import errors
 from coordinator.store.backends.raft import catching_up
 from coordinator.store.backends.raft.disk import files, journal
-from tests.support import store_disk, store_group
+from tests.support import conditions, store_disk, store_group
 
 pytestmark = [pytest.mark.integration, pytest.mark.anyio, pytest.mark.usefixtures("patient_store")]
 
@@ -49,7 +49,7 @@ async def test_a_member_that_comes_back_says_what_the_others_have_lost_and_keeps
         """Members at rest write down what was acknowledged."""
         return all(store._member._notes._noted >= committed for store in group.stores.values())
 
-    await store_group.until(noted)
+    await conditions.eventually(noted)
     await group.close("m3", "m1")
     put_back(group, "m3", copy)
     await group.open("m2", "m3")
@@ -66,7 +66,7 @@ async def test_a_member_that_comes_back_says_what_the_others_have_lost_and_keeps
             ]
         )
 
-    await store_group.until(noticed)
+    await conditions.eventually(noticed)
     monkeypatch.undo()  # it is asked again and again
 
     async def refused_by_name() -> bool:
@@ -78,7 +78,7 @@ async def test_a_member_that_comes_back_says_what_the_others_have_lost_and_keeps
             return False
         raise AssertionError("a read without a majority")
 
-    await store_group.until(refused_by_name)
+    await conditions.eventually(refused_by_name)
     assert any("acknowledged changes" in told for told in (await group.stores["m2"].status()).alarms)
     await group.close()
     assert b"by m1 and m3 alone" in b"".join(one.read_bytes() for one in (tmp_path / "m1").glob("journal-*"))
@@ -99,7 +99,7 @@ async def test_a_member_with_an_older_disk_follows_without_a_vote_until_it_has_c
         status = await group.stores[await group.leader()].status()
         return all(one.matched in {None, status.committed} for one in status.members)
 
-    await store_group.until(acknowledged)
+    await conditions.eventually(acknowledged)
     await group.close(name)
     put_back(group, name, copy)
     if empty:
@@ -116,12 +116,12 @@ async def test_a_member_with_an_older_disk_follows_without_a_vote_until_it_has_c
             "reconnected with an outdated disk"
         ]
 
-    await store_group.until(told)
+    await conditions.eventually(told)
 
     async def whole() -> bool:
         votes = not (await group.stores[name].status()).alarms
         return votes and not (tmp_path / name / catching_up.MARK).exists()
 
-    await store_group.until(whole)
+    await conditions.eventually(whole)
     assert await group.stores[name].get(b"/later/19") is not None
     await group.close()

@@ -7,7 +7,6 @@ import os
 import pathlib
 import signal
 import threading
-import time
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Self
 
@@ -18,6 +17,7 @@ from coordinator import errors, limits
 from coordinator.cli import exits
 from coordinator.client import api_client, https
 from coordinator.host import contexts
+from tests.support import conditions
 
 WAIT_S = 90.0
 LOOK_S = 0.05
@@ -254,16 +254,8 @@ class Truth:
         return wrong if still else []
 
 
-def until(
-    condition: Callable[[], object], what: str | Callable[[], object], within_s: float = WAIT_S
-) -> None:
-    """Return once it holds."""
-    end = time.monotonic() + within_s
-    while not condition():
-        if time.monotonic() > end:
-            told = what if isinstance(what, str) else what()
-            raise AssertionError(f"not within {within_s:g} s: {told}")
-        time.sleep(LOOK_S)
+def until(condition: Callable[[], object], what: conditions.Description, within_s: float = WAIT_S) -> None:
+    conditions.until(condition, what, within_s, pause_s=LOOK_S)
 
 
 def mic_answers(world: cluster.World) -> bool:

@@ -62,17 +62,13 @@ class Ran(NamedTuple):
 
 
 def until(look: Callable[[], _Found], what: str, within_s: float = SETTLED_S) -> _Found:
-    """The first true result of `look`. Raises `WrongError` with the last problem after the time-out."""
-    end, last = time.monotonic() + within_s, ""
-    while time.monotonic() < end:
-        try:
-            found = look()
-            if found:
-                return found
-        except (WrongError, OSError, ValueError, KeyError) as wrong:
-            last = f" ({wrong})"
-        time.sleep(LOOK_S)
-    raise WrongError(f"not within {within_s:.0f} s: {what}{last}")
+    """Return the first true result of `look`. Raises `WrongError` with the last problem after the timeout."""
+    try:
+        return conditions.until(
+            look, what, within_s, pause_s=LOOK_S, ignoring=(WrongError, OSError, ValueError, KeyError)
+        )
+    except conditions.NotReachedError as error:
+        raise WrongError(str(error)) from error
 
 
 class Commands:

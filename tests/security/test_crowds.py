@@ -7,7 +7,7 @@ import asyncio  # noqa: TID251 links are asyncio's
 import contextlib
 import pathlib
 import socket
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 
 import pytest
 
@@ -18,6 +18,7 @@ from coordinator.propagation.protocol import messages
 from coordinator.store.backends.raft import listener, transport
 from coordinator.trust import authority, tls
 from tests.security import cluster, test_store_strangers
+from tests.support import conditions
 
 pytestmark = pytest.mark.usefixtures("patient_dials")
 ADDRESS = "127.0.88.6"
@@ -40,12 +41,6 @@ class Links:
     def received(self, made: link.Link, frame: messages.AnyFrame) -> None: ...
 
     def closed(self, made: link.Link, reason: str) -> None: ...
-
-
-async def until(condition: Callable[[], object]) -> None:
-    async with asyncio.timeout(WAIT_S):
-        while not condition():  # noqa: ASYNC110 nobody tells
-            await asyncio.sleep(0.02)
 
 
 def open_files() -> int:
@@ -81,17 +76,17 @@ def test_a_child_gets_through_a_crowd_at_a_port_of_a_hop_and_links_that_stand_do
         links, files = Links(), open_files()
         server = await serve.serve(ADDRESS, 0, own("parent"), links)
         before = await dial.dial(ADDRESS, server.port, own("before"), Links())
-        await until(lambda: links.here and not server.unknown)
+        await conditions.eventually(lambda: links.here and not server.unknown)
         with crowd(server.port, 50):
-            await until(lambda: server.unknown == limits.UNKNOWN)
+            await conditions.eventually(lambda: server.unknown == limits.UNKNOWN)
             late = await dial.dial(ADDRESS, server.port, own("late"), Links())
-            await until(lambda: len(links.here) == 2)
-            await until(lambda: server.connections <= limits.UNKNOWN + 2)
+            await conditions.eventually(lambda: len(links.here) == 2)
+            await conditions.eventually(lambda: server.connections <= limits.UNKNOWN + 2)
             assert before.open
             assert late.open
         await server.close("the test ends")
-        await until(lambda: not before.open and not late.open)
-        await until(lambda: open_files() <= files + 1)
+        await conditions.eventually(lambda: not before.open and not late.open)
+        await conditions.eventually(lambda: open_files() <= files + 1)
 
     asyncio.run(main())
 
@@ -116,13 +111,13 @@ def test_a_member_gets_through_a_crowd_at_the_stores_port(monkeypatch: pytest.Mo
         accepts = one._accepting
         assert accepts is not None
         with crowd(port, 40):
-            await until(lambda: len(accepts._crowd) == listener.ROOM)
+            await conditions.eventually(lambda: len(accepts._crowd) == listener.ROOM)
             context = test_store_strangers.of(held, "c2")
             _, writer = await asyncio.open_connection(ADDRESS, port, ssl=context, server_hostname="")
             writer.write(test_store_strangers.hello(other) + test_store_strangers.FRAME)
             async with asyncio.timeout(WAIT_S):
                 await heard.first.wait()
-            await until(lambda: len(accepts._greeted) <= listener.ROOM)
+            await conditions.eventually(lambda: len(accepts._greeted) <= listener.ROOM)
             writer.transport.abort()
         await one.close()
 

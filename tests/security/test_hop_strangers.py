@@ -22,7 +22,7 @@ from coordinator.propagation.protocol import messages, objects, wire
 from coordinator.trust import authority, certificates, tls
 from nodeagent.servershell import core
 from tests.security import cluster
-from tests.support import idle_time
+from tests.support import conditions, idle_time
 
 pytestmark = pytest.mark.usefixtures("patient_dials")
 ADDRESS = "127.0.88.1"
@@ -63,13 +63,6 @@ async def soon(limit_s: float) -> AsyncIterator[None]:
     async with asyncio.timeout(limit_s + HANGS_S):
         with idle_time.at_most(limit_s):
             yield
-
-
-async def until(condition: Callable[[], bool]) -> None:
-    """What has ended leaves in one of the next turns of the loop."""
-    async with asyncio.timeout(HANGS_S):
-        while not condition():  # noqa: ASYNC110 nothing tells
-            await asyncio.sleep(0.01)
 
 
 def open_files() -> int:
@@ -475,10 +468,10 @@ def test_hostile_peers_are_closed_and_a_good_one_goes_on(made: cluster.Cluster, 
             async with asyncio.TaskGroup() as group:
                 for number, (name, attack) in enumerate(ATTACKS.items()):
                     group.create_task(attack(stage, f"h{number}"), name=name)
-            await until(lambda: served(stage) == 1)
-            await until(lambda: len(asyncio.all_tasks()) <= tasks_before + 2)
-        await until(lambda: len(asyncio.all_tasks()) == 1)
-        await until(lambda: open_files() <= files + 1)
+            await conditions.eventually(lambda: served(stage) == 1)
+            await conditions.eventually(lambda: len(asyncio.all_tasks()) <= tasks_before + 2)
+        await conditions.eventually(lambda: len(asyncio.all_tasks()) == 1)
+        await conditions.eventually(lambda: open_files() <= files + 1)
 
     asyncio.run(main())
     assert complaints == []
@@ -498,7 +491,7 @@ def test_two_thousand_connections_leave_the_good_one_alone(made: cluster.Cluster
                 await asyncio.gather(*(reader.read() for reader, _ in crowd), return_exceptions=True)
             for _, writer in crowd:
                 writer.close()
-            await until(lambda: served(stage) == 1)
-        await until(lambda: open_files() <= files + 1)
+            await conditions.eventually(lambda: served(stage) == 1)
+        await conditions.eventually(lambda: open_files() <= files + 1)
 
     asyncio.run(main())

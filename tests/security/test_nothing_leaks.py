@@ -5,14 +5,14 @@ and with bad ones.
 """
 
 import base64
+import functools
 import http.client
 import os
 import pathlib
 import socket
 import subprocess
 import sys
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 
 import msgspec
 import pytest
@@ -22,7 +22,7 @@ from coordinator.runtime.server_commands import bootstrap
 from coordinator.runtime.store import control_socket
 from coordinator.trust import authority, join_lines, tls
 from nodeagent.main import control_client
-from tests.support import files_in_use
+from tests.support import conditions, files_in_use
 
 ADDRESS = "127.0.89.1"
 DEADLINE_S = 60.0
@@ -124,16 +124,8 @@ class Server:
         return found | self._keys
 
 
-def until(condition: Callable[[], bool], what: str) -> None:
-    deadline = time.monotonic() + DEADLINE_S
-    while time.monotonic() < deadline:
-        try:
-            if condition():
-                return
-        except Exception:  # noqa: BLE001 not there yet, in whatever way
-            pass
-        time.sleep(0.05)
-    pytest.fail(f"not within {DEADLINE_S:.0f} s: {what}")
+until = functools.partial(conditions.until, ignoring=(Exception,))
+"""Any error means that the system is not ready yet."""
 
 
 def asked(server: Server, token: str) -> int:

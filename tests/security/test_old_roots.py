@@ -26,7 +26,7 @@ from coordinator.store.backends.raft import transport
 from coordinator.store.backends.raft.disk import journal
 from coordinator.trust import authority, certificates, signing
 from tests.security import test_store_strangers
-from tests.support import mic_world
+from tests.support import conditions, mic_world
 
 pytestmark = pytest.mark.usefixtures("patient_dials")
 ADDRESS = "127.0.88.5"
@@ -34,12 +34,6 @@ WAIT_S = 60.0
 WALL = clock.SystemClock().wall()
 PARENT, CHILD = names.ServerId("id-parent"), names.ServerId("id-child")
 CLUSTER = names.ClusterId("c1")
-
-
-async def until(condition: Callable[[], object]) -> None:
-    async with asyncio.timeout(WAIT_S):
-        while not condition():  # noqa: ASYNC110 nobody tells
-            await asyncio.sleep(0.02)
 
 
 class Rotation:
@@ -122,16 +116,16 @@ def test_a_port_of_a_hop_gives_up_an_old_ca_with_all_that_it_has_opened() -> Non
             ends = [Told(), Told()]
             for who, told in zip((old, new), ends, strict=True):
                 await dial.dial(ADDRESS, server.port, who, told)
-            await until(lambda: server.connections == 2 and not server.unknown)
+            await conditions.eventually(lambda: server.connections == 2 and not server.unknown)
             own.trust(rotation.roots[1:])
-            await until(lambda: ends[0].reasons)
+            await conditions.eventually(lambda: ends[0].reasons)
             assert machine.gone() == ["the peer's certificate was issued by a retired CA"]
             late = Told()
             with contextlib.suppress(errors.TiercastError):  # in TLS 1.3 the child is done first
                 await dial.dial(ADDRESS, server.port, old, late)
-                await until(lambda: late.reasons)
+                await conditions.eventually(lambda: late.reasons)
             await dial.dial(ADDRESS, server.port, new, Told())
-            await until(lambda: server.connections == 2)
+            await conditions.eventually(lambda: server.connections == 2)
             assert ends[1].reasons == []
 
     asyncio.run(main())
@@ -150,11 +144,13 @@ def test_a_child_leaves_a_parent_whose_certificate_is_of_a_ca_that_has_gone(
         one = driver.Driver(machine, ground, lambda _output: None)
         parent = events.Parent(names.ServerName("parent"), ADDRESS, server.port)
         one.act((events.Dial(1, parent, 0.0),))
-        await until(lambda: any(isinstance(event, events.Opened) for event in machine.heard))
+        await conditions.eventually(lambda: any(isinstance(event, events.Opened) for event in machine.heard))
         own.trust(rotation.roots[1:])
-        await until(machine.gone)
+        await conditions.eventually(machine.gone)
         one.act((events.Dial(2, parent, 0.0),))
-        await until(lambda: any(isinstance(event, events.DialFailed) for event in machine.heard))
+        await conditions.eventually(
+            lambda: any(isinstance(event, events.DialFailed) for event in machine.heard)
+        )
         await one.close("the test ends")
         await server.close("the test ends")
 
@@ -172,7 +168,7 @@ def test_a_handshake_that_began_before_the_ca_went_opens_nothing_after_it() -> N
         server = await serve.serve(ADDRESS, 0, own, told)
         late = Told()
         await dial.dial(ADDRESS, server.port, rotation.own(rotation.old, CHILD), late)
-        await until(lambda: late.reasons)
+        await conditions.eventually(lambda: late.reasons)
         assert told.links == []
         await server.close("the test ends")
 

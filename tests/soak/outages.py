@@ -78,7 +78,7 @@ def read_only_disk(system: outage_system.System, _chance: random.Random) -> None
     before = processes(system, "n2")
     with system.read_only("n2"):
         system.apply("firm")
-        outage_system.until(lambda: "disk_read_only" in system.world.run("status").out, "the reason")
+        conditions.until(lambda: "disk_read_only" in system.world.run("status").out, "the reason")
         assert processes(system, "n2") == before, "the read-only disk has ended a healthy program"
 
 
@@ -95,7 +95,7 @@ def one_direction(system: outage_system.System, chance: random.Random) -> None:
 def frozen_machine(system: outage_system.System, _chance: random.Random) -> None:
     """All processes of a machine with `mic` stand still for so long that another MIC takes over."""
     with conditions.frozen(*processes(system, "c1")):
-        outage_system.until(lambda: _taken(system, "ice"), "a change is taken")
+        conditions.until(lambda: _taken(system, "ice"), "a change is taken")
         time.sleep(FROZEN_S)
 
 
@@ -151,7 +151,7 @@ def play(seed: int, base: pathlib.Path, *, in_etcd: bool = False) -> rounds.Roun
     with outage_system.System(SMALL, LIE if control else "", in_etcd=in_etcd) as system:
         try:
             with outage_system.Monitor(system.network, system.status) as monitor:
-                outage_system.until(lambda: monitor.shows(outage_system.BEGUN), "all is well at first")
+                conditions.until(lambda: monitor.shows(outage_system.BEGUN), "all is well at first")
                 for name, fault in CONTROL if control else FAULTS:
                     counts[rounds.TIME + name] = _suffer(system, monitor, fault, chance)
             counts["programs compared with status"] = monitor.told
@@ -176,8 +176,8 @@ def _suffer(
     fault(system, chance)
     healed = time.monotonic()
     if fault is majority_cut_off:
-        outage_system.until(lambda: _taken(system), "a change is taken")
-    outage_system.until(lambda: monitor.shows(before + 1), f"r{before + 1} everywhere: {monitor.said}")
+        conditions.until(lambda: _taken(system), "a change is taken")
+    conditions.until(lambda: monitor.shows(before + 1), f"r{before + 1} everywhere: {monitor.said}")
     return round(time.monotonic() - healed, 2)
 
 

@@ -13,8 +13,7 @@ import time
 import yaml
 
 from tests.soak import rounds, standbys
-from tests.support import standby_site
-from tests.support.outage_system import until
+from tests.support import conditions, standby_site
 from tests.support.standby_site import HEAD_OFFICE, POSTGRESQL, Site, Writer
 
 
@@ -65,7 +64,7 @@ def replace_destroyed_active(site: Site, active: str, standby: str) -> Writer:
     site.network.unplug(HEAD_OFFICE)
     with Writer(site) as writer:
         writer.wait_for(active)
-    until(lambda: not writer.lost(standby), "the standby has every write")
+    conditions.until(lambda: not writer.lost(standby), "the standby has every write")
     time.sleep(2.0)  # Redis stores a write within a second
     for server in (active, standby):
         standbys.cut_power(site, server)
@@ -84,7 +83,9 @@ def standby_misses_wal(site: Site, active: str, standby: str) -> Writer:
     selector = ["to", site.hosts[active], "dport", str(POSTGRESQL.port), "blackhole"]
     with Writer(site) as writer:
         subprocess.run([*rule, "add", *selector], check=True)
-        until(lambda: site.describe()["group"]["state"] == "unprotected", "the group is unprotected")
+        conditions.until(
+            lambda: site.describe()["group"]["state"] == "unprotected", "the group is unprotected"
+        )
         time.sleep(12.0)  # longer than wal_sender_timeout
         _sql(site, active, "alter system set wal_keep_size = 0", "select pg_reload_conf()")
         for _ in range(3):
@@ -113,7 +114,7 @@ def synchronous_failover(site: Site, active: str, standby: str) -> Writer:
     assert _sql(site, active, "select sync_state from pg_stat_replication") == "sync"
     with Writer(site) as writer:
         standbys.cut_power(site, active)
-        until(
+        conditions.until(
             lambda: _sql(site, standby, "select pg_is_in_recovery()") == "f", "the standby takes over", 90.0
         )
         _sql(site, standby, "alter system set synchronous_standby_names = ''", "select pg_reload_conf()")

@@ -16,7 +16,6 @@ import time
 from tests.simulation import standby_runs
 from tests.soak import rounds
 from tests.support import conditions, released_program, standby_site
-from tests.support.outage_system import until
 from tests.support.standby_site import HEAD_OFFICE, Site, Writer
 
 OFFLINE_S = 35.0
@@ -133,20 +132,20 @@ def _adopted(site: Site, standby: str) -> None:
         events = site.world.run("events", "--since", "10m", "--on", standby, "-o", "json").out
         return f"fencing number {site.describe().get('fence')})" in events
 
-    until(
+    conditions.until(
         lambda: (
             {"role": role_on(site, standby), "server": standby, "does": "active"}
             in site.describe()["instances"]
         ),
         "adoption",
     )
-    until(is_recorded, "the coordinator records the site's decision")
+    conditions.until(is_recorded, "the coordinator records the site's decision")
 
 
 def server_dies_offline(site: Site, active: str, standby: str) -> Writer:
     site.network.unplug(HEAD_OFFICE)
     writer = server_dies(site, active, standby)
-    until(lambda: site.consumer_uses(standby), "the consumer learns the new address", 15.0)
+    conditions.until(lambda: site.consumer_uses(standby), "the consumer learns the new address", 15.0)
     _adopted(site, standby)
     return writer
 
@@ -268,16 +267,16 @@ def move_without_replication(site: Site, active: str, _standby: str) -> Writer:
     back_selector = ["to", site.hosts[target], "sport", str(site.database.port), "blackhole"]
     with Writer(site) as writer:
         site.run("apply", site.document(), "--yes", "--step", "1")
-        until(
+        conditions.until(
             lambda: sum(one["does"] == "synced" for one in site.describe()["instances"]) == 2,
             "the new standby is synced",
         )
         subprocess.run([*rule, "add", *selector], check=True)
         subprocess.run([*back, "add", *back_selector], check=True)
         site.run("migration", "resume")
-        until(lambda: site.describe().get("failure"), "the handover is abandoned")
+        conditions.until(lambda: site.describe().get("failure"), "the handover is abandoned")
         writer.wait_for(active)
-        until(
+        conditions.until(
             lambda: '"stopped"' in site.world.run("migration", "-o", "json").out, "the migration stops", 20.0
         )
         subprocess.run([*rule, "del", *selector], check=True)
@@ -302,7 +301,9 @@ def active_server_is_stranded(site: Site, active: str, _standby: str) -> Writer:
     site.hosts[HEAD_OFFICE] = address
     with Writer(site) as writer:
         site.network.unplug(active)
-        until(lambda: "1 offline" in site.world.run("status").out, "the coordinator misses the server")
+        conditions.until(
+            lambda: "1 offline" in site.world.run("status").out, "the coordinator misses the server"
+        )
         ran = site.run("apply", site.document(), "--yes", "--strand", active)
         assert "steps" in ran.out + ran.talk, "the change was not a migration, so --strand had no effect"
         time.sleep(OFFLINE_S)

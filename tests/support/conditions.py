@@ -1,18 +1,70 @@
-"""Waits for effects: a signal that was sent may not have taken effect, and a socket whose file exists may not listen
+"""Waits for conditions, and for effects: a signal that was sent may not have taken effect, and a socket whose file exists may not listen
 yet.
 """
 
+import asyncio  # noqa: TID251 the tools for released versions import this module without anyio
 import contextlib
+import inspect
 import os
 import pathlib
 import signal
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from typing import TypeVar
 
 EFFECT_S = 60.0
 LOOK_S = 0.001
 _STOPPED = frozenset("TtDZX")
 _ACCEPTS = 0x10000  # __SO_ACCEPTCON
+_Result = TypeVar("_Result")
+
+Description = str | Callable[[], object]
+"""What a test waits for. A function is called only after the timeout, so it can describe the last state."""
+
+
+class NotReachedError(AssertionError):
+    def __init__(self, what: Description, within_s: float, last: Exception | None = None) -> None:
+        cause = "" if last is None else f" ({last})"
+        super().__init__(f"not within {within_s:g} s: {what() if callable(what) else what}{cause}")
+
+
+def until(
+    condition: Callable[[], _Result],
+    what: Description,
+    within_s: float = EFFECT_S,
+    *,
+    pause_s: float = 0.1,
+    ignoring: tuple[type[Exception], ...] = (),
+) -> _Result:
+    """Return the first true result of `condition`, or raise `NotReachedError`. An error of a type in `ignoring`
+    counts as a false result.
+    """
+    deadline, last = time.monotonic() + within_s, None
+    while True:
+        try:
+            if result := condition():
+                return result
+        except ignoring as error:
+            last = error
+        if time.monotonic() > deadline:
+            raise NotReachedError(what, within_s, last)
+        time.sleep(pause_s)
+
+
+async def eventually(
+    condition: Callable[[], object],
+    what: Description = "",
+    within_s: float = EFFECT_S,
+    *,
+    pause_s: float = 0.005,
+) -> None:
+    """Wait in an event loop until `condition` is true, or raise `NotReachedError`. `condition` may be asynchronous."""
+    loop = asyncio.get_running_loop()
+    deadline = loop.time() + within_s
+    while not (await result if inspect.iscoroutine(result := condition()) else result):
+        if loop.time() > deadline:
+            raise NotReachedError(what or repr(condition), within_s)
+        await asyncio.sleep(pause_s)
 
 
 def stopped(pids: Iterable[int]) -> None:
@@ -20,10 +72,11 @@ def stopped(pids: Iterable[int]) -> None:
     wanted = tuple(pids)
     for pid in wanted:
         os.kill(pid, signal.SIGSTOP)
-    ends = time.monotonic() + EFFECT_S
-    while any(state not in _STOPPED for pid in wanted for state in _states(pid)):
-        assert time.monotonic() < ends, "a program does not stop"
-        time.sleep(LOOK_S)
+    until(
+        lambda: all(state in _STOPPED for pid in wanted for state in _states(pid)),
+        "the programs stop",
+        pause_s=LOOK_S,
+    )
 
 
 @contextlib.contextmanager

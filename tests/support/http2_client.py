@@ -10,6 +10,7 @@ from google.protobuf import wrappers_pb2
 from coordinator import errors
 from coordinator.api.etcd import grpc_server, health, http2, http2_server, json_gateway, listener
 from coordinator.api.etcd.http2 import frame
+from tests.support import conditions
 
 TOKEN = "right"
 
@@ -122,9 +123,7 @@ class Client(asyncio.Transport):
         return self.headers.get(number, {}).get("grpc-status")
 
     async def until(self, holds):
-        async with asyncio.timeout(15):
-            while not holds():  # noqa: ASYNC110 the server has no event for this
-                await asyncio.sleep(0.001)
+        await conditions.eventually(holds, pause_s=0.001)
 
     # The transport.
 

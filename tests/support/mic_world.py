@@ -23,7 +23,7 @@ from coordinator.propagation.protocol import events, messages, objects
 from coordinator.store import commands, port
 from coordinator.store.backends import memory
 from coordinator.trust import authority, passwords, signing, tokens
-from tests.support import builders
+from tests.support import builders, conditions
 
 CLUSTER = names.ClusterId("acme")
 FIRST = names.ServerId("id-c1")
@@ -284,9 +284,7 @@ def signing_request() -> str:
 
 
 async def until(holds: Callable[[], object]) -> None:
-    with anyio.fail_after(DEADLINE_S):
-        while not holds():  # noqa: ASYNC110 what is waited for is state of MIC, which has no event of its own
-            await anyio.sleep(0.005)
+    await conditions.eventually(holds, within_s=DEADLINE_S)
 
 
 async def reconcile(served: service.Mic) -> None:

@@ -22,7 +22,7 @@ from bench.demo import addresses, cluster, observe
 from coordinator import errors
 from coordinator.client import api_client, https
 from coordinator.host import contexts
-from tests.support import etcd_cluster, store_network
+from tests.support import conditions, etcd_cluster, store_network
 
 SITES = {"c1": "central", "c2": "central", "c3": "central", "n1": "north", "n2": "north"}
 MICS = ("c1", "c2", "c3")
@@ -232,13 +232,13 @@ class System:
         self.run("server", "init", *words, "--dir", first)
         self.world.inside[""] = self.world.inside[OPERATOR]
         self.world.start("c1")
-        until(lambda: self.world.run("status").code == 0, "the API answers")
+        conditions.until(lambda: self.world.run("status").code == 0, "the API answers")
         for name in list(SITES)[1:]:
             identity = self.world.root / f"{name}.identity"
             self.run("server", "enroll", name, "-o", str(identity))
             self.world.start(name, identity)
         self.apply("one", mics=1)
-        until(self.converged, "one MIC")
+        conditions.until(self.converged, "one MIC")
         self.run("server", "stop", "--dir", first)
         self.world.shells.pop("c1").wait()
         members = str(self.world.root / "members")
@@ -248,9 +248,9 @@ class System:
             join = ["store", "join", members, "--dir", str(self.world.directory(name))]
             self.world.launch(f"join-{name}", [*self.world.inside[name], cluster.command(), *join])
         self.world.start("c1")
-        until(lambda: self.world.run("status").code == 0, "the API answers again")
+        conditions.until(lambda: self.world.run("status").code == 0, "the API answers again")
         self.apply("three")
-        until(self.converged, "three MICs")
+        conditions.until(self.converged, "three MICs")
         servers = [f"https://{hosts[name]}:8443" for name in MICS]
         self.run("context", "servers", *servers)
 
@@ -312,12 +312,3 @@ class System:
             yield
         finally:
             subprocess.run([*there, "umount", "--lazy", place], check=True)
-
-
-def until(done: Callable[[], bool], what: str, within_s: float = 60.0) -> float:
-    """Seconds until it was so. Raises `AssertionError`."""
-    begun = time.monotonic()
-    while not done():
-        assert time.monotonic() < begun + within_s, f"not within {within_s:.0f} s: {what}"
-        time.sleep(LOOK_S)
-    return time.monotonic() - begun

@@ -15,8 +15,7 @@ import msgspec
 import yaml
 
 from bench.demo import addresses, cluster
-from tests.support import store_network
-from tests.support.outage_system import until
+from tests.support import conditions, store_network
 
 PAGES = pathlib.Path(__file__).resolve().parents[2] / "docs" / "how-to"
 HEAD_OFFICE = "c1"
@@ -114,7 +113,7 @@ class Site:
         ]
         self.run("server", "init", *words, "--dir", str(self.world.directory(HEAD_OFFICE)))
         self.world.start(HEAD_OFFICE)
-        until(lambda: self.world.run("status").code == 0, "the API responds")
+        conditions.until(lambda: self.world.run("status").code == 0, "the API responds")
         for name in self.servers:
             self.enroll(name)
         self.run("apply", self.document(), "--yes", "--wait", "all")
@@ -195,7 +194,7 @@ class Site:
                 self.servers if site_votes else []
             )
 
-        until(is_settled, "one instance is active and the other is synced", 120.0)
+        conditions.until(is_settled, "one instance is active and the other is synced", 120.0)
         return servers["active"], servers["synced"]
 
     def ask(self, server: str, command: tuple[str, ...], value: int = 0) -> str | None:
@@ -237,7 +236,7 @@ class Writer:
     def __enter__(self) -> Self:
         for thread in self._threads:
             thread.start()
-        until(lambda: len(self.acknowledged) > 5, "the database accepts writes")
+        conditions.until(lambda: len(self.acknowledged) > 5, "the database accepts writes")
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -255,7 +254,7 @@ class Writer:
     def wait_for(self, server: str) -> None:
         """Wait until this server has acknowledged a few more writes."""
         start = len(self.acknowledged)
-        until(
+        conditions.until(
             lambda: sum(one[2] == server for one in self.acknowledged[start:]) > 3,
             f"{server} accepts writes",
             90.0,

@@ -19,7 +19,7 @@ from bench import ports
 from coordinator import effects, errors
 from coordinator.store import commands, image, leases, mvcc, port, watch
 from coordinator.store.backends import replica
-from tests.support import store_group, store_writer
+from tests.support import conditions, store_writer
 
 TICK_S: Final = 0.002
 LEADER: Final = 2  # of getStatus()["state"]
@@ -204,7 +204,7 @@ class StockStore:
         async def told() -> bool:
             return bool(self.node.isReady()) and (await self.status()).leader is not None
 
-        await store_group.until(told, OPENED_S)
+        await conditions.eventually(told, within_s=OPENED_S)
 
     async def close(self) -> None:
         """Stop ticking. The library saves nothing when it ends, so the disk is as after a kill."""

@@ -1,10 +1,9 @@
 """A group of store members on loopback addresses, each with its own directory, certificate and port."""
 
-import asyncio  # noqa: TID251 the backends are asyncio's
 import pathlib
 import ssl
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 
 import trustme
 from cryptography import x509
@@ -15,7 +14,7 @@ from coordinator import errors, names
 from coordinator.store import commands
 from coordinator.store.backends import raft
 from coordinator.store.backends.raft import transport
-from tests.support import store_disk, store_writer
+from tests.support import conditions, store_disk, store_writer
 
 CLUSTER = names.ClusterId("c1")
 MEMBERS = ("m1", "m2", "m3")
@@ -91,7 +90,7 @@ class Group:
             found.update([(await store.status()).leader for store in self.stores.values()])
             return len(found) == 1 and found <= set(self.stores)
 
-        await until(agreed)
+        await conditions.eventually(agreed)
         name = found.pop()
         assert name is not None
         return name
@@ -102,16 +101,8 @@ class Group:
         async def newest() -> bool:
             return all(store._state.level == commands.LEVEL for store in self.stores.values())
 
-        await until(newest)
+        await conditions.eventually(newest)
 
     async def put(self, name: str, key: str, value: bytes = b"") -> int:
         txn = commands.Txn(success=(commands.put(key.encode(), value),))
         return (await self.stores[name].commit(txn)).revision
-
-
-async def until(condition: Callable[[], Awaitable[bool]], limit_s: float = 60.0) -> None:
-    """Wait for the condition, at most so long."""
-    deadline = time.monotonic() + limit_s
-    while not await condition():
-        assert time.monotonic() < deadline, "waited in vain"
-        await asyncio.sleep(0.02)

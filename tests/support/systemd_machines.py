@@ -13,7 +13,8 @@ import signal
 import struct
 import subprocess
 import tempfile
-import time
+
+from tests.support import conditions
 
 USER = "operator"
 """A user who may run every command with sudo."""
@@ -46,11 +47,7 @@ def _run(*words):
 
 def wait(what, condition, within_s=300):
     """Return the first true result of `condition`."""
-    deadline = time.monotonic() + within_s
-    while not (result := condition()):
-        assert time.monotonic() < deadline, f"gave up waiting until {what}"
-        time.sleep(0.5)
-    return result
+    return conditions.until(condition, what, within_s, pause_s=0.5)
 
 
 def _own_cgroup():
