@@ -4,6 +4,7 @@ The page below its line of `MARK` is what the commands say of themselves. After 
 `TIERCAST_REWRITE_GOLDEN=1 pytest tests/tidy/test_commands_are_written.py`, then read the difference.
 """
 
+import collections
 import functools
 import os
 import pathlib
@@ -23,6 +24,8 @@ BENCH = "bench"
 """Told in a page of its own, by name."""
 SHARED = {"--server", "--context", "--output", "--help"}
 """Told once, at the top of the page, where they mean the same everywhere."""
+COMMON_USES = 4
+"""An option that this many commands define identically is described once, at the end of the page."""
 FENCE = re.compile(r"^ *```\w*\n(.*?)^ *```", re.MULTILINE | re.DOTALL)
 INLINE = re.compile(r"`([^`\n]+)`")
 CALL = re.compile(r"(?:^\s*|\$ |\$\(|; ?|\.venv/bin/)tiercast ([a-z][^#|;&)`]*)")
@@ -57,22 +60,45 @@ def flags(command: click.Command) -> set[str]:
     return {flag for one in options(command) for flag in (*one.opts, *one.secondary_opts)} | {"-h", "--help"}
 
 
-def entry(words: tuple[str, ...], command: click.Command) -> str:
+def _context(command: click.Command) -> click.Context:
+    return click.Context(
+        command, help_option_names=["-h", "--help"]
+    )  # click keeps these names with the command
+
+
+def described_options(command: click.Command) -> Iterator[tuple[str, str]]:
+    """Yield the long flag of each option, and its line on the page."""
+    for one in () if isinstance(command, click.Group) else options(command):
+        if not (set(one.opts) & SHARED and (one.help or "") in _SHARED_HELP):
+            record = one.get_help_record(_context(command))
+            assert record is not None, (command.name, one.name)
+            yield (
+                max(one.opts, key=len),
+                f"- `{record[0]}`: {' '.join(record[1].split()) or 'Output format.'}",
+            )
+
+
+def common_options() -> dict[str, str]:
+    """Return the line of each common option by its flag. If a flag has several meanings, only the most frequent one
+    is common, so that the flag identifies one line.
+    """
+    uses = collections.Counter(
+        option for words, command in commands() if words[0] != BENCH for option in described_options(command)
+    )
+    return dict(option for option, count in reversed(uses.most_common()) if count >= COMMON_USES)
+
+
+def entry(words: tuple[str, ...], command: click.Command, common: dict[str, str]) -> str:
     """Of one command: how it is called, what it does, its options."""
-    path = " ".join(("tiercast", *words))
-    context = click.Context(
-        command, info_name=path, help_option_names=["-h", "--help"]
-    )  # kept with the command
+    path, context = " ".join(("tiercast", *words)), _context(command)
     taken = " ".join(piece for piece in command.collect_usage_pieces(context) if piece != "[OPTIONS]")
     if isinstance(command, click.Group):
         return f"### {path}\n\n{_text(command)}\n"
     lines = [f"### {path}", "", f"`{f'{path} {taken}'.rstrip()}`", "", _text(command), ""]
-    for one in options(command):
-        if set(one.opts) & SHARED and (one.help or "") in _SHARED_HELP:
-            continue
-        record = one.get_help_record(context)
-        assert record is not None, (path, one.name)
-        lines.append(f"- `{record[0]}`: {' '.join(record[1].split()) or 'Output format.'}")
+    described = list(described_options(command))
+    lines += [line for flag, line in described if common.get(flag) != line]
+    if linked := [f"`{flag}`" for flag, line in described if common.get(flag) == line]:
+        lines.append(f"- [Common options](#common-options): {', '.join(linked)}")
     if command.epilog:
         lines += ["", "```", *(line.strip() for line in command.epilog.splitlines()[2:]), "```"]
     return "\n".join(lines).rstrip() + "\n"
@@ -91,14 +117,15 @@ def _text(command: click.Command) -> str:
 
 
 def told_of_themselves() -> str:
-    told = ""
+    told, common = "", common_options()
     for section in main.SECTIONS:
         names = [
             name for name, listed in main.COMMANDS.items() if listed.section == section and name != BENCH
         ]
-        own = [entry(words, command) for words, command in commands() if words[0] in names]
+        own = [entry(words, command, common) for words, command in commands() if words[0] in names]
         told += "".join(f"\n{one}" for one in (f"## {main.SECTIONS[section]}\n", *own) if own)
-    return told
+    heading = "\n## Common options\n\nA command accepts these options if its entry lists them.\n\n"
+    return told + heading + "".join(f"{line}\n" for _, line in sorted(common.items()))
 
 
 def pages() -> list[pathlib.Path]:
