@@ -3,6 +3,7 @@ through which the instance reports its mode.
 
 - The server agent writes `nodes/<node>/active/<role>.grant`, which says what the instance must do.
 - The role host writes `<role>.state`, which says what the instance is doing.
+- `renewals` keeps the repetitions of these two files in memory.
 - The server's `active.json` names the active instances that the server's other programs refer to.
 
 The server agent and the role host each work while the other is not running. All times come from CLOCK_BOOTTIME,
@@ -106,6 +107,8 @@ class State(msgspec.Struct, frozen=True):
     """Whether the data is certainly older than it was when the program last ran."""
     blocked_s: float = 0.0
     """Since when the role host has been unable to start the program, or 0."""
+    renewal_file: str = ""
+    """The file in memory in which the role host looks for renewals of the lease. Role hosts before 0.6.0 have none."""
 
 
 class Followed(msgspec.Struct, frozen=True):
@@ -175,6 +178,35 @@ def write_state(node: pathlib.Path, role: str, state: State) -> None:
     _write(node, f"{role}.state", msgspec.json.encode(state), durable=False)
 
 
+def state_path(node: pathlib.Path | str, role: str) -> pathlib.Path:
+    """Return the path of a role's state file, which may be a link to a file in memory."""
+    return path_in(node, f"{FOLDER}/{role}.state")
+
+
+def read_state(node: pathlib.Path | str, role: str) -> State | None:
+    """Return the state that one worker process has reported for the role, or None unless that process is running."""
+    path = state_path(node, role)
+    try:
+        state = msgspec.json.decode(read_owned(path, path.lstat().st_uid), type=State)
+    except (OSError, msgspec.DecodeError):
+        return None
+    return state if _is_running(state.node) else None
+
+
+def read_owned(path: pathlib.Path, owner: int) -> bytes:
+    """Read a small file that may be below /dev/shm, where any user can create files. Raises `OSError` on failure, and if
+    the file does not belong to the user `owner`.
+    """
+    descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK)
+    try:
+        status = os.fstat(descriptor)
+        if status.st_uid != owner:
+            raise PermissionError(f"{path} belongs to another user")
+        return os.read(descriptor, status.st_size)
+    finally:
+        os.close(descriptor)
+
+
 def states(nodes: pathlib.Path, role: str) -> Iterator[State]:
     """Yield the failover states that running worker processes have reported for the role. Files of processes that
     have exited are ignored.
@@ -184,12 +216,7 @@ def states(nodes: pathlib.Path, role: str) -> Iterator[State]:
     except (FileNotFoundError, NotADirectoryError, PermissionError):
         return
     for worker in workers:
-        try:
-            with open(f"{nodes}/{worker}/{FOLDER}/{role}.state", "rb", buffering=0) as file:  # noqa: PTH123 as above
-                state = msgspec.json.decode(file.read(), type=State)
-        except (OSError, msgspec.DecodeError):
-            continue
-        if _is_running(state.node):
+        if (state := read_state(f"{nodes}/{worker}", role)) is not None:
             yield state
 
 

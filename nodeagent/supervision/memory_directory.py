@@ -1,6 +1,7 @@
-"""Finds the memory-backed directory in which a server keeps the decrypted secrets of its running programs.
+"""Finds the memory-backed directories in which a server keeps the decrypted secrets of its running programs, and the
+`renewals` of its standby groups.
 
-The directory has one subdirectory for each role. All of them belong to the user of the server agent, and other users
+The directory for secrets has one subdirectory for each role. All of them belong to the user of the server agent, and other users
 can pass through them but not list them, so the owner and mode of each file decide who can read it.
 """
 
@@ -36,6 +37,16 @@ def find(server_directory: pathlib.Path) -> pathlib.Path:
     return on_disk
 
 
+def for_renewals(server_directory: pathlib.Path) -> pathlib.Path | None:
+    """Return the server's directory for renewals without creating it, or None if no file system in memory is usable."""
+    for candidate in _in_bases(server_directory, "renewals"):
+        is_free = not os.path.lexists(candidate) and os.access(candidate.parent, os.W_OK)
+        with contextlib.suppress(OSError):
+            if (is_free or _is_own(candidate)) and _file_system(candidate.parent) in IN_MEMORY:
+                return candidate
+    return None
+
+
 def make(directory: pathlib.Path) -> None:
     """Create a directory that other users can traverse but not list. Raises `OSError` if the directory already
     exists and belongs to another user.
@@ -58,10 +69,10 @@ def remove(server_directory: pathlib.Path, role_name: str) -> None:
 
 
 def remove_all(server_directory: pathlib.Path) -> None:
-    """Delete the server's whole directory of decrypted secrets. Call this function only when none of the server's
-    programs is running.
+    """Delete the server's decrypted secrets and renewals. Call this function only when none of the server's programs is
+    running.
     """
-    for root in _existing(server_directory):
+    for root in (*_existing(server_directory), *filter(_is_own, _in_bases(server_directory, "renewals"))):
         shutil.rmtree(root, ignore_errors=True)
 
 
@@ -70,9 +81,12 @@ def _existing(server_directory: pathlib.Path) -> Iterator[pathlib.Path]:
 
 
 def _candidates(server_directory: pathlib.Path) -> list[pathlib.Path]:
+    return [*_in_bases(server_directory, "secrets"), server_directory / "run" / "secrets"]
+
+
+def _in_bases(server_directory: pathlib.Path, purpose: str) -> list[pathlib.Path]:
     digest = hashlib.sha256(os.fsencode(server_directory.resolve())).hexdigest()[:16]
-    name = f"tiercast-secrets-{digest}"
-    return [*(pathlib.Path(base, name) for base in BASES), server_directory / "run" / "secrets"]
+    return [pathlib.Path(base, f"tiercast-{purpose}-{digest}") for base in BASES]
 
 
 def _is_own(directory: pathlib.Path) -> bool:

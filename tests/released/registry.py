@@ -104,7 +104,15 @@ from nodeagent.servershell.restarts import peer_replicas
 from nodeagent.servershell.standbys import failover, promotion, votes
 from nodeagent.servershell.upgrades import upgrade
 from nodeagent.servershell.workers import node_folder
-from nodeagent.supervision import active_state, instance_data, job_folder, ready_marks, server_time, spec
+from nodeagent.supervision import (
+    active_state,
+    instance_data,
+    job_folder,
+    ready_marks,
+    renewals,
+    server_time,
+    spec,
+)
 
 
 class Format(NamedTuple):
@@ -333,6 +341,7 @@ _JSON: dict[str, Any] = {
     "active instances as role hosts read them": dict[str, active_references.Holder],
     "grant of a role": active_state.Grant,
     "state of a role": active_state.State,
+    "renewal of a lease": renewals.Renewal,
     "marker of a role's data": instance_data.Marked,
     "newest file of a role": data_watch.Note,
     "machine of a server": machine_record.Record,

@@ -29,12 +29,14 @@ from coordinator.support import redaction, units
 from nodeagent.roles import process_params
 from nodeagent.roles.programs import captured, data_watch, duty, program, watching
 from nodeagent.roles.programs.duty import ACTIVE, STOPPED, Part
-from nodeagent.supervision import active_state, file_watch, instance_data, lease_timer, machine
+from nodeagent.supervision import active_state, file_watch, instance_data, lease_timer, machine, renewals
 from nodeagent.supervision.active_state import Mode
 
 LOOK_S = 0.2
 REST_LOOKS = 10
 """An instance whose mode is settled sleeps this many times as long, unless its grant or its program changes."""
+RENEWAL_LOOKS = 5
+"""An instance with a finite lease looks for a renewal after this many looks, because renewals arrive without a notification."""
 SYNCED_EVERY_S = 1.0
 COMMAND_S = 10.0
 FIRST_SYNC_S = 15.0
@@ -106,7 +108,7 @@ class Activity:
         self._position = duty.UNKNOWN_POSITION
         self._failed = 0
         self._reported: role.Report | None = None
-        self._written: active_state.State | None = None
+        self._channel = renewals.Channel(pathlib.Path(context.server_directory), self._node)
         self._process = active_state.own_process()
         self._scope = anyio.CancelScope()
         self._wake = anyio.Event()
@@ -391,7 +393,9 @@ class Activity:
                 self._read_grant()
                 self._set_timer()
                 left_s = self._duty.lease_s - duty.MARGIN_S - active_state.now_s()
-                pause_s = REST_LOOKS * LOOK_S  # a renewal usually comes sooner
+                pause_s = (
+                    RENEWAL_LOOKS if self._may_be_active and left_s < math.inf else REST_LOOKS
+                ) * LOOK_S
                 if left_s > 0:
                     pause_s = min(pause_s, left_s + ticks.EARLY_S)
                 elif self._may_be_active:
@@ -413,7 +417,7 @@ class Activity:
 
     def _read_grant(self) -> None:
         try:
-            grant = active_state.read_grant(self._node, self._identity)
+            grant = self._channel.read_grant(self._identity)
         except OSError:
             return  # such as too many open files: the last grant applies until it expires
         if not self._duty.is_only_renewed_by(grant):
@@ -637,10 +641,8 @@ class Activity:
             setback_s=0.0 if math.isinf(self._setback_s) else self._setback_s,
             is_outdated=math.isinf(self._setback_s), blocked_s=self._blocked_s,
         )  # fmt: skip
-        if state == self._written:
-            return True
         try:
-            active_state.write_state(self._node, self._identity, state)
+            self._channel.write_state(self._identity, state)
         except OSError as error:
             _LOG.warning(
                 "cannot write the state of an instance",
@@ -648,7 +650,6 @@ class Activity:
                 reason=redaction.reason(error),
             )
             return False
-        self._written = state
         return True
 
 

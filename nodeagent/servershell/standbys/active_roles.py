@@ -2,7 +2,7 @@
 the instances report.
 
 Each instruction is a file called a *grant*. Every function in this module blocks on file access. A grant is always
-written to disk before the states are read, so an instance that is reported as stopped cannot start because of an
+written before the states are read, so an instance that is reported as stopped cannot start because of an
 older grant.
 """
 
@@ -23,7 +23,7 @@ from coordinator.propagation.failover import voting
 from coordinator.propagation.protocol import activity
 from coordinator.support import redaction
 from nodeagent.servershell.workers import node
-from nodeagent.supervision import active_state, exits, instance_data, machine
+from nodeagent.supervision import active_state, exits, instance_data, machine, renewals
 from nodeagent.supervision.active_state import Mode
 
 BLOCKED_S = 5.0
@@ -153,7 +153,7 @@ def write(layout: settings.Layout, present: Sequence[Home], order: voting.Order)
             old = active_state.read_grant(folder, order.role)
             if old is None:
                 folder.mkdir(mode=0o700, exist_ok=True)
-            if old != grant:
+            if old != grant and not (old is not None and renewals.renew(folder, order.role, old, grant)):
                 # A renewal need not survive a power cut, which ends every finite lease.
                 renews = old is not None and old.until_s > 0 and until_s > 0 and old.fence == grant.fence
                 active_state.write_grant(folder, order.role, grant, durable=not renews)

@@ -17,7 +17,7 @@ from coordinator.config import standby
 from coordinator.host import procfs
 from nodeagent.roles import process_params
 from nodeagent.roles.programs import activity, captured, data_watch, duty
-from nodeagent.supervision import active_state, data_files, instance_data
+from nodeagent.supervision import active_state, data_files, instance_data, memory_directory
 from nodeagent.supervision.active_state import Grant, Mode
 
 pytestmark = pytest.mark.anyio
@@ -45,6 +45,8 @@ class World:
         self.outcomes: dict[str, list[captured.Outcome | None]] = {"synced": [], "promote": []}
         """Of each command, in turn; the last one stays. None: it hangs."""
         monkeypatch.setattr(captured, "run", self._run)
+        monkeypatch.setattr(memory_directory, "BASES", (str(node.parent),))
+        monkeypatch.setattr(memory_directory, "_file_system", lambda _directory: "tmpfs")
         monkeypatch.setattr(activity, "LOOK_S", 0.001)
         monkeypatch.setattr(activity, "SYNCED_EVERY_S", 0.002)
 
