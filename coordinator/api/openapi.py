@@ -15,6 +15,7 @@ _ABOUT_QUERY = {
     "machines": "Return the last known facts about all machines instead of the metrics of the system.",
     "name": "For an artifact, the artifact's name. For a request whose body is a configuration document, the file name to use in validation errors.",
     "message": "The reason for the change, which is recorded in the history.",
+    "find_unused": "Also return the names of the artifacts that no kept revision and no site uses.",
     "dry_run": "Validate the request without changing anything.",
     "if_revision": "Make the change only if this is the active revision.",
     "index": "Wait until the response's index is greater than this value.",
@@ -63,7 +64,7 @@ _NUMBER = {"type": "integer", "minimum": 0, "maximum": 10**15 - 1}
 _FLAG = {"type": "boolean"}
 _SPAN = {"type": "string", "pattern": r"^\d{1,9}(\.\d{1,6})?(ms|s|m|h|d)$", "examples": ["60s"]}
 _QUERY: dict[str, dict[str, Any]] = {
-    "dry_run": _FLAG, "not_converged": _FLAG, "details": _FLAG, "by_site": _FLAG, "full": _FLAG,
+    "find_unused": _FLAG, "dry_run": _FLAG, "not_converged": _FLAG, "details": _FLAG, "by_site": _FLAG, "full": _FLAG,
     "if_revision": _NUMBER, "index": _NUMBER, "before": _NUMBER, "limit": _NUMBER, "wait": _SPAN,
     "oldest_first": _FLAG, "with_params": _FLAG, "any_kind": _FLAG, "since": _NUMBER,
 }  # fmt: skip

@@ -35,14 +35,18 @@ class Artifact(msgspec.Struct, frozen=True):
     """Whether the active coordinator has an intact copy."""
 
 
-class ListArtifacts(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class ListArtifacts(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """Requests the list of all artifacts."""
 
+    find_unused: bool = False
 
-class Artifacts(msgspec.Struct, frozen=True):
+
+class Artifacts(msgspec.Struct, frozen=True, omit_defaults=True):
     """The list of all artifacts, starting with the oldest."""
 
     artifacts: tuple[Artifact, ...]
+    unused: tuple[str, ...] | None = None
+    """If the request has `find_unused`, the names of the artifacts that no kept revision and no site uses."""
 
 
 class Named(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

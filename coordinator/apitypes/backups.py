@@ -8,6 +8,8 @@ from coordinator import names
 
 SNAPSHOT = "snapshot"
 """The name of the part that holds the store. Every other part is named by an artifact's digest."""
+INCREMENT = "increment/"
+"""Before a digest, this prefix asks for the artifact without the content of the artifacts that are listed before it."""
 
 
 class Begin(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -32,6 +34,8 @@ class Begun(msgspec.Struct, frozen=True):
     """The files in the `identity` directory of the coordinator's server, including all private keys."""
     snapshot_bytes: int
     artifacts: tuple[Artifact, ...]
+    has_increments: bool = False
+    """Whether the artifacts can be read as increments, which contain equal content only once."""
 
     def __repr__(self) -> str:
         return f"Begun(id={self.id!r})"
@@ -40,7 +44,7 @@ class Begun(msgspec.Struct, frozen=True):
 class Read(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     id: str
     part: str
-    """`snapshot`, or the digest of an artifact."""
+    """`snapshot`, the digest of an artifact, or `increment/` followed by the digest."""
     offset: int
     length: int
 

@@ -8,7 +8,7 @@ import os
 import pathlib
 import shutil
 import stat
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 
 import msgspec
 
@@ -20,6 +20,9 @@ from coordinator.support import syscalls
 _INODE_BYTES = 4096  # what a file or folder occupies at least on common file systems
 _WRITE_BITS = 0o222
 _TOP = Entry(b"", Kind.FOLDER, manifest.FOLDER_MODE)
+
+Known = Mapping[bytes, tuple[sources.Source, Entry]]
+"""The stored files whose content a pack omits, by their digests."""
 
 
 class Summary(msgspec.Struct, frozen=True):
@@ -63,13 +66,14 @@ def verify(artifacts: store.Store, digest: str) -> Summary:
 
 def _compare(source: sources.Source) -> None:
     for entry in source.entries:
-        if not _matches(source, entry):
+        if not matches(source, entry):
             raise errors.DamagedError(
                 f"the artifact's file {manifest.quoted(entry.path)} is missing or has been modified"
             )
 
 
-def _matches(source: sources.Source, entry: Entry) -> bool:
+def matches(source: sources.Source, entry: Entry) -> bool:
+    """Return whether a stored file, folder or link is as the manifest describes it."""
     file_path = source.locate(entry)
     try:
         mode = os.lstat(file_path).st_mode
@@ -81,7 +85,7 @@ def _matches(source: sources.Source, entry: Entry) -> bool:
         case Kind.LINK:
             return stat.S_ISLNK(mode) and os.readlink(file_path) == entry.content  # noqa: PTH115 pathlib would normalise the target
         case Kind.FILE:
-            return mode == stat.S_IFREG | _read_only_mode(entry) and pack.is_intact(source, entry)
+            return mode == stat.S_IFREG | read_only_mode(entry) and pack.is_intact(source, entry)
 
 
 def export_pack(artifacts: store.Store, digest: str, base: str = "") -> pathlib.Path:
@@ -100,7 +104,7 @@ def export_pack(artifacts: store.Store, digest: str, base: str = "") -> pathlib.
     scratch = artifacts.new_scratch()
     try:
         with (scratch / "pack").open("wb") as output:
-            pack.write(output, load(artifacts, digest), _load_base(artifacts, base))
+            pack.write(output, load(artifacts, digest), load_base(artifacts, base))
             output.flush()
             os.fsync(output.fileno())
         return (scratch / "pack").replace(artifacts.pack(digest, base))
@@ -114,7 +118,8 @@ def export_pack(artifacts: store.Store, digest: str, base: str = "") -> pathlib.
         store.remove_tree(scratch)
 
 
-def _load_base(artifacts: store.Store, base: str) -> sources.Source | None:
+def load_base(artifacts: store.Store, base: str) -> sources.Source | None:
+    """Return the base of a patch, or None if `base` is empty. Raises `DamagedBaseError` if its manifest is damaged."""
     try:
         return load(artifacts, base) if base else None
     except errors.DamagedError as error:
@@ -123,7 +128,9 @@ def _load_base(artifacts: store.Store, base: str) -> sources.Source | None:
         ) from error
 
 
-def import_pack(artifacts: store.Store, path: pathlib.Path, digest: str, name: str) -> Summary:
+def import_pack(
+    artifacts: store.Store, path: pathlib.Path, digest: str, name: str, known: Known | None = None
+) -> Summary:
     """Unpack a pack into the store, or use it to repair the stored copy of the artifact. Raises
     `DamagedPackError`, `DamagedBaseError`, `NoSpaceError`, and the errors of `manifest.check`.
     """
@@ -133,13 +140,15 @@ def import_pack(artifacts: store.Store, path: pathlib.Path, digest: str, name: s
         with path.open("rb") as file:
             reader = pack.Reader(file, digest)
             base_digest = reader.header.base
-            base = _load_base(artifacts, base_digest)
+            base = load_base(artifacts, base_digest)
             entries = reader.entries(base)
             new_bytes = manifest.size_bytes(
-                tuple(pack.new_files(entries, () if base is None else base.entries))
+                tuple(pack.new_files(entries, () if base is None else base.entries, known or ()))
             )
             store.check_space(scratch, new_bytes + _INODE_BYTES * len(entries))
-            _write_files(reader, sources.in_folder(scratch / store.FILES, entries), base, _link_or_copy)
+            _write_files(
+                reader, sources.in_folder(scratch / store.FILES, entries), base, _link_or_copy, known
+            )
         _put_in_place(artifacts, digest, name, scratch, entries)
     except pack.DamagedBaseError:
         artifacts.condemn(base_digest)
@@ -199,6 +208,7 @@ def _write_files(
     target: sources.Source,
     base: sources.Source | None,
     duplicate: Callable[[bytes, bytes], object],
+    known: Known | None = None,
 ) -> None:
     """Create an artifact's files, folders and links in a new folder. The files are write-protected, but the folders
     are left writable so that the caller can still move or repair their contents.
@@ -218,6 +228,8 @@ def _write_files(
         elif entry.size and base is not None and entry.content in in_base:
             _check_base(base, in_base[entry.content])
             _reuse(base, in_base[entry.content], (entry, file_path), duplicate)
+        elif entry.size and known and entry.content in known:
+            _reuse(*known[entry.content], (entry, file_path), duplicate)
         else:
             _receive(reader, entry, file_path, base)
             written[entry.content] = entry
@@ -227,7 +239,7 @@ def _receive(reader: pack.Reader, entry: Entry, file_path: bytes, base: sources.
     try:
         with open(file_path, "xb") as output:  # noqa: PTH123 paths are bytes
             reader.copy(entry, output)
-            os.fchmod(output.fileno(), _read_only_mode(entry))
+            os.fchmod(output.fileno(), read_only_mode(entry))
     except pack.DamagedPackError:
         if base is not None:  # a patch that is applied to a modified file looks like a damaged patch
             for old in base.entries:
@@ -253,9 +265,9 @@ def _reuse(
         raise pack.DamagedPackError(
             f"the size of the file {manifest.quoted(entry.path)} does not match the artifact's list of files"
         )
-    has_same_mode = os.lstat(origin).st_mode == stat.S_IFREG | _read_only_mode(entry)
+    has_same_mode = os.lstat(origin).st_mode == stat.S_IFREG | read_only_mode(entry)
     (duplicate if has_same_mode else shutil.copyfile)(origin, place)
-    os.chmod(place, _read_only_mode(entry))  # noqa: PTH101 paths are bytes
+    os.chmod(place, read_only_mode(entry))  # noqa: PTH101 paths are bytes
 
 
 def _link_or_copy(origin: bytes, place: bytes) -> None:
@@ -272,7 +284,7 @@ def _usable_mode(entry: Entry) -> int:
     return entry.mode | (entry.mode & 0o444) >> 2 if entry.kind is Kind.FOLDER else entry.mode
 
 
-def _read_only_mode(entry: Entry) -> int:
+def read_only_mode(entry: Entry) -> int:
     """Return the file mode with which a file or folder is kept in the artifact store: readable for the owner, and
     writable for nobody.
     """
@@ -290,6 +302,7 @@ def _put_in_place(
     scratch.chmod(store.PASSABLE)
     if artifacts.files(digest).is_dir():
         _repair(installed, sources.in_folder(scratch / store.FILES, entries))
+        (folder / store.SHARED).unlink(missing_ok=True)
         (scratch / store.MANIFEST).replace(folder / store.MANIFEST)
         (scratch / store.NAME).replace(folder / store.NAME)
     else:
@@ -304,7 +317,7 @@ def _put_in_place(
 def _set_folder_modes(artifacts: store.Store, installed: sources.Source) -> None:
     for entry in (_TOP, *installed.entries):
         if entry.kind is Kind.FOLDER:
-            mode = _read_only_mode(entry) | (0 if artifacts.read_only else stat.S_IWUSR)
+            mode = read_only_mode(entry) | (0 if artifacts.read_only else stat.S_IWUSR)
             os.chmod(installed.locate(entry), mode)  # noqa: PTH101 paths are bytes
 
 
@@ -314,7 +327,7 @@ def _repair(installed: sources.Source, fresh: sources.Source) -> None:
     """
     store.unprotect(pathlib.Path(os.fsdecode(installed.locate(_TOP))))
     for entry in installed.entries:
-        if _matches(installed, entry):
+        if matches(installed, entry):
             continue
         file_path = pathlib.Path(os.fsdecode(installed.locate(entry)))
         if entry.kind is Kind.FOLDER or file_path.is_dir():

@@ -17,7 +17,7 @@ import hashlib
 import os
 import pathlib
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterator, Sequence
 from typing import IO, Annotated, TypeVar
 
 import msgspec
@@ -78,14 +78,21 @@ class DamagedBaseError(errors.DamagedError):
     code = "damaged_base"
 
 
-def new_files(entries: manifest.Manifest, base: manifest.Manifest) -> Iterator[Entry]:
+def new_files(
+    entries: manifest.Manifest, base: manifest.Manifest, known: Container[bytes] = ()
+) -> Iterator[Entry]:
     """Yield the files whose content must go into a pack. Content that the receiver already has in its previous
-    version (`base`) is skipped. If several files are identical, only the first is yielded.
+    version (`base`), or whose digest is in `known`, is skipped. If several files are identical, only the first is yielded.
     """
-    known = {entry.content for entry in base if entry.kind is Kind.FILE}
+    seen = {entry.content for entry in base if entry.kind is Kind.FILE}
     for entry in entries:
-        if entry.kind is Kind.FILE and entry.size and entry.content not in known:
-            known.add(entry.content)
+        if (
+            entry.kind is Kind.FILE
+            and entry.size
+            and entry.content not in seen
+            and entry.content not in known
+        ):
+            seen.add(entry.content)
             yield entry
 
 
@@ -126,9 +133,10 @@ def write(
     source: sources.Source,
     base: sources.Source | None = None,
     progress: sources.Progress = sources.no_progress,
+    known: Container[bytes] = (),
 ) -> None:
     """Write the artifact `source` to `output` as a pack. If `base` is given, the pack is a patch against that
-    artifact.
+    artifact. The files whose digests are in `known` are omitted.
 
     Raises `DamagedError` if a file of `source` differs from its manifest, `DamagedBaseError` if a file of `base`
     does, and `OSError` if a file cannot be read or written.
@@ -138,7 +146,7 @@ def write(
         manifest.digest(encoded), manifest.digest(old) if old else "", len(encoded), _patch(encoded, old)
     )
     checksum = hashlib.sha256()
-    for part in _parts(header, _blocks(source, base, progress)):
+    for part in _parts(header, _blocks(source, base, progress, known)):
         checksum.update(part)
         output.write(part)
     output.write(checksum.digest())
@@ -153,9 +161,9 @@ def _parts(header: Header, blocks: Iterator[Block]) -> Iterator[bytes]:
 
 
 def _blocks(
-    source: sources.Source, base: sources.Source | None, progress: sources.Progress
+    source: sources.Source, base: sources.Source | None, progress: sources.Progress, known: Container[bytes]
 ) -> Iterator[Block]:
-    files = tuple(new_files(source.entries, () if base is None else base.entries))
+    files = tuple(new_files(source.entries, () if base is None else base.entries, known))
     similar, done, total = _SimilarFiles(base), 0, manifest.size_bytes(files)
     data, reference = bytearray(), list[_Range]()
 

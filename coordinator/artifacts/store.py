@@ -4,6 +4,7 @@
     DIGEST/manifest    the list of those files; missing once the files are known to be damaged
     DIGEST/name        the name under which the artifact was first stored
     DIGEST/verified    exists while the files may be used; otherwise it is called `unverified`
+    DIGEST/shared      exists once the files are hard links to the equal files of other artifacts; see `sharing`
     packs/             packs that were made or received, named DIGEST-BASE
     partial/           incomplete packs, named by their id
     scratch/           work in progress
@@ -26,6 +27,7 @@ from coordinator.support import units
 
 DIGEST = re.compile(r"[0-9a-f]{64}")
 FILES, MANIFEST, NAME, VERIFIED, UNVERIFIED = "files", "manifest", "name", "verified", "unverified"
+SHARED = "shared"
 RELAY_FOLDER = "artifacts"
 """The name of a site relay's store in the relay's state directory."""
 PASSABLE = 0o711  # a program may run as another user
@@ -109,6 +111,13 @@ class Store(msgspec.Struct, frozen=True):
         result = [_held(folder) for folder in listing(self.root) if DIGEST.fullmatch(folder.name)]
         return tuple(sorted(result, key=lambda artifact: (-artifact.stored_at, artifact.digest)))
 
+    def unshared(self) -> frozenset[str]:
+        """Return the digests of the verified artifacts that may contain copies of other artifacts' files."""
+        folders = (folder for folder in listing(self.root) if DIGEST.fullmatch(folder.name))
+        return frozenset(
+            one.name for one in folders if not os.access(one / SHARED, os.F_OK) and self.has(one.name)
+        )
+
     def remove(self, digest: str) -> None:
         """Remove an artifact, and every pack that contains it or uses it as a base. Raises `OSError` on failure."""
         self.mark(digest, verified=False)
@@ -157,6 +166,12 @@ def touch(path: pathlib.Path) -> None:
     """Record that an artifact or a pack has been used."""
     with contextlib.suppress(OSError):
         os.utime(path)
+
+
+def retire(path: pathlib.Path) -> None:
+    """Let `Store.expire` remove a pack at the next opportunity, unless the pack is used again before then."""
+    with contextlib.suppress(OSError):
+        os.utime(path, (0, 0))
 
 
 def check_space(folder: pathlib.Path, needed_bytes: int) -> None:

@@ -14,7 +14,7 @@ from typing import Literal
 import msgspec
 
 from coordinator import errors
-from coordinator.artifacts import content, pack, release, store
+from coordinator.artifacts import content, increments, pack, release, sharing, store
 from coordinator.support import redaction, syscalls
 
 NICENESS = 10
@@ -25,13 +25,17 @@ _ERRORS = (
 
 
 class Task(msgspec.Struct, frozen=True):
-    action: Literal["import", "export", "verify", "adopt"]
-    """`adopt` imports the release from which this process runs."""
+    action: Literal["import", "export", "verify", "adopt", "share", "back up"]
+    """`adopt` imports the release from which this process runs. `share` and `back up` need no digest."""
     digest: str
     base: str = ""
     pack_id: str = ""
     """For an `import` task, the id of the fully downloaded pack in the store's `partial` folder."""
     name: str = ""
+    series: tuple[tuple[str, str], ...] = ()
+    """For a `back up` task, the digest and the name of each artifact."""
+    folder: bytes = b""
+    """For a `back up` task, the folder that receives the increments."""
 
 
 class _Result(msgspec.Struct, frozen=True):
@@ -54,6 +58,10 @@ def perform(artifacts: store.Store, task: Task) -> content.Summary:
                 content.import_release(artifacts, folder)
         case "export":
             content.export_pack(artifacts, task.digest, task.base)
+        case "share":
+            sharing.share(artifacts)
+        case "back up":
+            increments.write(artifacts, task.series, pathlib.Path(os.fsdecode(task.folder)))
     return content.Summary()
 
 

@@ -3,6 +3,8 @@
 An archive is a sequence of parts that `archive_cipher` encrypts: the manifest, a snapshot of the store, and one pack
 for each artifact in the manifest. A part is a sequence of length-prefixed pieces that ends with an empty piece. The
 part of an artifact is empty if the coordinator had no intact copy of the artifact.
+
+In format 1, every pack is complete. In format 2, the packs are the `increments` of one series.
 """
 
 import hashlib
@@ -42,6 +44,7 @@ class Manifest(msgspec.Struct, frozen=True):
     """The content of each file in the server's `identity` directory, by its path in the data directory."""
     snapshot_bytes: int
     artifacts: tuple[Artifact, ...]
+    has_increments: bool = False
 
     def __repr__(self) -> str:
         return f"Manifest(cluster={self.cluster!r}, version={self.version})"
@@ -56,7 +59,7 @@ def write(output: BinaryIO, passphrase: str, manifest: Manifest, parts: Iterable
                 yield len(piece).to_bytes(_LENGTH_BYTES, "big") + piece
             yield _END
 
-    output.writelines(archive_cipher.encrypt(framed(), passphrase))
+    output.writelines(archive_cipher.encrypt(framed(), passphrase, 2 if manifest.has_increments else 1))
 
 
 class Reader:

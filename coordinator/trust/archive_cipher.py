@@ -26,6 +26,9 @@ from coordinator.support import format_number
 from coordinator.trust import passphrases
 
 MAGIC = b"tiercast-backup/1\n"
+NEWEST_FORMAT = 2
+"""The number in the magic line describes the content, so that an older release reports a newer archive as such."""
+_MAGICS = {number: b"tiercast-backup/%d\n" % number for number in range(1, NEWEST_FORMAT + 1)}
 CHUNK_BYTES = 1024 * 1024
 TAG_BYTES = 16
 _MARK = re.compile(rb"tiercast-backup/([0-9]{1,4})\n")
@@ -36,11 +39,13 @@ _INNER, _LAST, _CHECK = 0, 1, 2
 _ANOTHER_COPY = "use another copy of the archive, or an earlier backup"
 
 
-def encrypt(pieces: Iterable[bytes], passphrase: str) -> Iterator[bytes]:
-    """Yield the encrypted form of the concatenated `pieces`. Raises `UsageError` if the passphrase is too short."""
+def encrypt(pieces: Iterable[bytes], passphrase: str, version: int = format_number.FIRST) -> Iterator[bytes]:
+    """Yield the encrypted form of the concatenated `pieces`, marked with the format `version`. Raises `UsageError` if
+    the passphrase is too short.
+    """
     passphrases.check(passphrase)
     salt = os.urandom(passphrases.SALT_BYTES)
-    parameters = _PARAMETERS.pack(MAGIC, passphrases.COST.bit_length() - 1, salt)
+    parameters = _PARAMETERS.pack(_MAGICS[version], passphrases.COST.bit_length() - 1, salt)
     cipher = aead.AESGCM(passphrases.derive_key(passphrase, salt, passphrases.COST))
     header = parameters + cipher.encrypt(_nonce(0, _CHECK), b"", parameters)
     yield header + _crc(header)
@@ -87,8 +92,8 @@ def _cipher_for(header: bytes, variants: Sequence[str]) -> aead.AESGCM:
             hint="restore a key backup with `tiercast server import-keys`",
         )
     if mark := _MARK.match(header):
-        format_number.check("the archive", int(mark[1]))
-    if not MAGIC.startswith(header[: len(MAGIC)]):
+        format_number.check("the archive", int(mark[1]), NEWEST_FORMAT)
+    if not any(magic.startswith(header[: len(MAGIC)]) for magic in _MAGICS.values()):
         raise errors.DamagedError(
             "this file is not a backup archive", hint="use a file that `tiercast backup create` wrote"
         )

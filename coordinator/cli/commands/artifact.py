@@ -214,22 +214,61 @@ def _get(
         store.remove_tree(scratch)
 
 
-@artifact.command(epilog=options.examples("tiercast artifact rm shop/1"))
-@click.argument("names", nargs=-1, required=True, metavar="NAME...", shell_complete=completion.artifacts)
+@artifact.command(epilog=options.examples("tiercast artifact rm shop/1", "tiercast artifact rm --unused"))
+@click.argument("names", nargs=-1, metavar="[NAME]...", shell_complete=completion.artifacts)
+@click.option(
+    "--unused",
+    is_flag=True,
+    help="List the artifacts that no kept revision and no site uses, and remove them after confirmation.",
+)
 @options.system
-@yes_option.accepted
-def rm(names: tuple[str, ...]) -> int:
+@options.yes
+def rm(names: tuple[str, ...], *, unused: bool = False, yes: bool = False) -> int:
     """Remove artifacts that are not in use.
 
     If an earlier revision uses a removed artifact, you must upload the same content again before you can roll back
     to that revision.
     """
     console = session.current()
+    if bool(names) == unused:
+        raise errors.UsageError("specify either the names of artifacts or --unused")
+    if unused:
+        names = _select_unused(console, is_confirmed=yes)
     for name in dict.fromkeys(names):
         body = msgspec.json.encode(artifacts.Named(name=name))
         console.client().call(api_client.post(f"{PATH}/remove", body, console.random.token(16)))
         console.say(f"removed: {name}")
     return exits.Exit.OK
+
+
+def _select_unused(console: session.Session, *, is_confirmed: bool) -> tuple[str, ...]:
+    selected = _unused(console)
+    if not selected:
+        console.message("there are no unused artifacts")
+    if is_confirmed or not selected:
+        return tuple(one.name for one in selected)
+    console.say_coloured(artifact_text.listing(selected))
+    if not console.confirmed(f"remove {wording.count(len(selected), 'artifact')} permanently?"):
+        console.message("nothing was changed")
+        return ()
+    still_unused = {one.name for one in _unused(console)}
+    if used := [one.name for one in selected if one.name not in still_unused]:
+        raise errors.ConflictError(
+            f"nothing was removed, because the use of {wording.listing(used)} has changed",
+            hint="run the command again",
+        )
+    return tuple(one.name for one in selected)
+
+
+def _unused(console: session.Session) -> tuple[artifacts.Artifact, ...]:
+    listed = console.client().call(api_client.Ask(path=f"{PATH}?find_unused=true")).as_(artifacts.Artifacts)
+    if listed.unused is None:
+        raise errors.RefusedError(
+            "the coordinator is too old to find unused artifacts",
+            hint="upgrade it, or name the artifacts to remove",
+        )
+    names = set(listed.unused)
+    return tuple(one for one in listed.artifacts if one.name in names)
 
 
 def _warn_if_unavailable(console: session.Session, stored: tuple[artifacts.Artifact, ...]) -> None:

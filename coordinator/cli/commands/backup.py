@@ -114,8 +114,9 @@ class _Download:
 
     def parts(self) -> Iterator[Iterator[bytes]]:
         yield self._part(backups.SNAPSHOT, backups.SNAPSHOT, self._begun.snapshot_bytes)
+        prefix = backups.INCREMENT if self._begun.has_increments else ""
         for artifact in self._begun.artifacts:
-            yield self._part(artifact.digest, artifact.name, artifact.size_bytes)
+            yield self._part(prefix + artifact.digest, artifact.name, artifact.size_bytes)
         self._bar.draw(self._total_bytes, self._total_bytes)
 
     def _part(self, part: str, name: str, weight_bytes: int) -> Iterator[bytes]:

@@ -1,33 +1,29 @@
 """The API operations that list, describe, download and remove artifacts."""
 
 import collections
-from collections.abc import Iterator
 
 import anyio.to_thread
 import msgspec
 
 from coordinator import errors
 from coordinator.apitypes import artifacts
-from coordinator.artifacts import pack, release, retention, worker
-from coordinator.config import artifact_references, release_labels
+from coordinator.artifacts import pack, store, worker
 from coordinator.config.artifact_references import Reference
-from coordinator.mic.artifacts import catalogue, uploads, usage
+from coordinator.mic.artifacts import catalogue, removal, uploads, usage
 from coordinator.mic.config import prepare_status
 from coordinator.mic.request import context
-from coordinator.mic.restarts import pending
-from coordinator.propagation.protocol import effective
-from coordinator.support import wording
 
 _Waiting = tuple[str, str, str]
 """The site, the state and the detail text of a role that is waiting for an artifact."""
 
 
 async def listed(
-    ctx: context.RequestContext, _caller: context.Caller, _request: artifacts.ListArtifacts
+    ctx: context.RequestContext, _caller: context.Caller, request: artifacts.ListArtifacts
 ) -> artifacts.Artifacts:
+    unused = await removal.unused(ctx) if request.find_unused else None
     known, counts = catalogue.of(ctx), usage.versions(await usage.uses(ctx))
     return artifacts.Artifacts(
-        tuple(known.view(one, sum(counts.get(one.name, {}).values())) for one in known.stored)
+        tuple(known.view(one, sum(counts.get(one.name, {}).values())) for one in known.stored), unused
     )
 
 
@@ -129,10 +125,14 @@ async def download(
         )
     try:
         offset = min(request.offset, uploads.PACK_BYTES)
-        chunk = await anyio.to_thread.run_sync(pack.read_range, path, offset, request.length)
+        pack_id, size, data = await anyio.to_thread.run_sync(pack.read_range, path, offset, request.length)
+    except FileNotFoundError:  # another download has just finished with the pack
+        return artifacts.Content(record.digest)
     except OSError as error:
         raise worker.translated(error) from error
-    return artifacts.Content(record.digest, *chunk)
+    if offset + len(data) >= size:
+        store.retire(path)
+    return artifacts.Content(record.digest, pack_id, size, data)
 
 
 async def remove(
@@ -142,53 +142,10 @@ async def remove(
     async with ctx.write_lock:
         ctx.may_change()
         record = catalogue.of(ctx).find(request.name)
-        if reason := await _reason_in_use(ctx, Reference(record.name, record.digest)):
+        if reason := (await removal.obstacles(ctx)).get(Reference(record.name, record.digest)):
             raise errors.RefusedError(
                 f"the artifact {record.name} is in use: {reason}",
                 hint=f"run `tiercast artifact status {record.name}` to see which sites run the artifact or are waiting for it",
             )
         await catalogue.commit(ctx, caller, msgspec.structs.replace(record, removed=True))
     return catalogue.of(ctx).view(record)
-
-
-async def _reason_in_use(ctx: context.RequestContext, reference: Reference) -> str:
-    """Return why an artifact cannot be removed, or an empty string if nothing uses the artifact."""
-    for revision, purpose in _needed_revisions(ctx):
-        is_release = retention.family(reference.name) == release.FAMILY
-        if (
-            is_release
-            and (labelled := await ctx.document(revision))
-            and reference in release_labels.of(labelled)
-        ):
-            return f"revision {revision} ({purpose}) needs it for `tiercast upgrade` or its rollback"
-        by_server = (await usage.layout(ctx, revision)).values()
-        if roles := sorted(
-            role for by_role in by_server for role, used in by_role.items() if reference in used
-        ):
-            return f"revision {revision} ({purpose}) uses it for {wording.listing(roles, 3)}"
-    documents = ctx.state.latest_rollout.documents if ctx.state.latest_rollout.in_progress else None
-    for document in () if documents is None else (documents.base, documents.goal):
-        if reference in await anyio.to_thread.run_sync(artifact_references.first_users, document):
-            return "the migration in progress uses it"
-    if servers := sorted({use.server for use in await usage.uses(ctx) if reference in use.runs}):
-        return f"it still runs on {wording.listing(servers, 3)}"
-    for revision, waiting in pending.still_running(
-        ctx
-    ).items():  # a server that awaits its new machine has no ack
-        layout, asked = await usage.layout(ctx, revision), ctx.master.convergence.asked
-        for name in sorted(asked[server].name for server in waiting if server in asked):
-            if any(reference in used for used in layout.get(name, {}).values()):
-                return f"{name} needs it until it has started the active revision"
-    return ""
-
-
-def _needed_revisions(ctx: context.RequestContext) -> Iterator[tuple[int, str]]:
-    yield ctx.state.version.revision, "active"
-    target, rollout = ctx.state.content.target, ctx.state.latest_rollout.in_progress
-    for pointer in () if target is None else effective.others(target.content):
-        yield (
-            pointer.revision,
-            "prepared" if target and pointer is target.content.prepared else "needed to revert",
-        )
-    if rollout is not None:
-        yield rollout.base.revision, "needed to revert"

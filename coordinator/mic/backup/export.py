@@ -9,6 +9,7 @@ Invariants:
 - Only the token that began a backup can read it.
 """
 
+import functools
 import os
 import pathlib
 import shutil
@@ -20,7 +21,8 @@ import msgspec
 
 from coordinator import effects, errors
 from coordinator.apitypes import artifacts, backups
-from coordinator.artifacts import store
+from coordinator.artifacts import store, worker
+from coordinator.hop.artifacts import depot
 from coordinator.mic.artifacts import catalogue, uploads
 from coordinator.mic.request import context
 from coordinator.mic.state import keys
@@ -29,10 +31,11 @@ from coordinator.support import redaction
 from coordinator.trust import authority
 
 DIRECTORY = "backups"
-"""The folder in the data directory that holds the snapshots of the backups in progress."""
+"""The folder in the data directory that holds the snapshots and the increments of the backups in progress."""
 IN_PROGRESS = 4  # each has a snapshot on disk; a further backup replaces the one that has been idle longest
 IDLE_S = 600.0  # a client stops retrying after a minute
 ID_BYTES = 8
+POLL_S = 0.1  # how often a request looks for an increment that is being written
 
 
 class Source(msgspec.Struct, frozen=True):
@@ -47,8 +50,15 @@ class _Backup(msgspec.Struct):
     token: str
     record: backups.LastBackup
     snapshot: pathlib.Path
-    digests: frozenset[str]
+    artifacts: dict[str, str]
+    """The name of each artifact by its digest, in the order of the archive."""
     used_at: float
+    packing: depot.Job | None = None
+    """The job that writes the increments, once the client has asked for one."""
+
+    @property
+    def increments(self) -> pathlib.Path:
+        return self.snapshot.with_suffix(".increments")
 
 
 class Backups:
@@ -59,10 +69,15 @@ class Backups:
         self.in_progress: dict[str, _Backup] = {}
         self.last: backups.LastBackup | None = None
         self.last_id = ""
+        self.packing = anyio.Lock()
+        """Backups are packed one at a time, which leaves a worker for uploads and for the sites."""
 
     def end(self, backup_id: str) -> None:
         if (backup := self.in_progress.pop(backup_id, None)) is not None:
             backup.snapshot.unlink(missing_ok=True)
+            if backup.packing is not None:
+                backup.packing.scope.cancel()
+            shutil.rmtree(backup.increments, ignore_errors=True)
 
     def end_idle(self, now: float) -> None:
         for backup_id, backup in tuple(self.in_progress.items()):
@@ -88,7 +103,7 @@ def needed_artifacts(ctx: context.RequestContext) -> frozenset[str]:
     """End the abandoned backups, and return the digests of the artifacts that the other backups still need."""
     state = ctx.component(Backups)
     state.end_idle(ctx.clock.monotonic())
-    return frozenset().union(*(backup.digests for backup in state.in_progress.values()))
+    return frozenset().union(*(backup.artifacts for backup in state.in_progress.values()))
 
 
 async def begin(
@@ -119,7 +134,8 @@ async def begin(
             listed.setdefault(one.digest, backups.Artifact(one.name, one.digest, one.size_bytes))
         record = backups.LastBackup(ctx.clock.wall(), caller.name, ctx.state.version)
         now = ctx.clock.monotonic()
-        state.in_progress[backup_id] = _Backup(caller.person.token, record, path, frozenset(listed), now)
+        names = {digest: one.name for digest, one in listed.items()}
+        state.in_progress[backup_id] = _Backup(caller.person.token, record, path, names, now)
     return backups.Begun(
         id=backup_id,
         cluster=ctx.deps.cluster,
@@ -129,6 +145,7 @@ async def begin(
         identity=identity,
         snapshot_bytes=(await anyio.Path(path).stat()).st_size,
         artifacts=tuple(listed.values()),
+        has_increments=len(listed) > 1,
     )
 
 
@@ -141,21 +158,63 @@ async def read(ctx: context.RequestContext, caller: context.Caller, request: bac
         raise errors.UsageError(
             f"cannot read {request.length} bytes at offset {request.offset} (limit {artifacts.CHUNK_BYTES} bytes)"
         )
-    path = backup.snapshot
-    if request.part != backups.SNAPSHOT:
-        if request.part not in backup.digests:
-            raise errors.NotFoundError(f"the backup has no part {request.part[:80]!r}")
-        depot = catalogue.of(ctx).depot
-        path = depot.store.pack(request.part)
-        if request.offset == 0 and not await depot.has_pack(request.part, uploads.ANSWER_S):
-            return backups.Chunk(backups.PREPARING if depot.store.has(request.part) else backups.MISSING)
+    digest = request.part.removeprefix(backups.INCREMENT)
+    if request.part != backups.SNAPSHOT and digest not in backup.artifacts:
+        raise errors.NotFoundError(f"the backup has no part {request.part[:80]!r}")
     try:
-        return await anyio.to_thread.run_sync(_read, path, request)
+        if request.part == backups.SNAPSHOT:
+            return await anyio.to_thread.run_sync(_read, backup.snapshot, request)
+        if request.part == digest:
+            return await _read_whole(catalogue.of(ctx).depot, request)
+        return await _read_increment(ctx, backup, backup.increments / digest, request)
     except OSError as error:
         raise errors.NotFoundError(
             f"the coordinator cannot read a part of the backup: {redaction.reason(error)}",
             hint="create the backup again",
         ) from error
+
+
+async def _read_whole(content: depot.Depot, request: backups.Read) -> backups.Chunk:
+    path = content.store.pack(request.part)
+    store.touch(path)  # an earlier reader may have retired the pack
+    if (request.offset == 0 or not path.exists()) and not await content.has_pack(
+        request.part, uploads.ANSWER_S
+    ):
+        if content.store.has(request.part):
+            return backups.Chunk(backups.PREPARING)
+        if request.offset == 0:
+            return backups.Chunk(backups.MISSING)
+    chunk = await anyio.to_thread.run_sync(_read, path, request)
+    if request.offset + len(chunk.data) >= chunk.size:
+        store.retire(path)
+    return chunk
+
+
+async def _read_increment(
+    ctx: context.RequestContext, backup: _Backup, path: pathlib.Path, request: backups.Read
+) -> backups.Chunk:
+    if backup.packing is None:
+        backup.increments.mkdir(mode=0o700, exist_ok=True)
+        backup.packing = catalogue.of(ctx).depot.start(
+            backup.increments, functools.partial(_pack, ctx, backup)
+        )
+    with anyio.move_on_after(uploads.ANSWER_S) as waiting:
+        while not await anyio.Path(path).exists() and not await backup.packing.wait(POLL_S):
+            pass
+    if waiting.cancelled_caught:
+        return backups.Chunk(backups.PREPARING)
+    if backup.packing.error is not None:
+        raise backup.packing.error
+    chunk = await anyio.to_thread.run_sync(_read, path, request)
+    return chunk if chunk.size else backups.Chunk(backups.MISSING)
+
+
+async def _pack(ctx: context.RequestContext, backup: _Backup, _job: depot.Job) -> None:
+    task = worker.Task(
+        "back up", "", series=tuple(backup.artifacts.items()), folder=os.fsencode(backup.increments)
+    )
+    async with ctx.component(Backups).packing:
+        await catalogue.of(ctx).depot.perform(task)
 
 
 def _read(path: pathlib.Path, request: backups.Read) -> backups.Chunk:

@@ -1,15 +1,17 @@
-"""Runs the artifact service of a coordinator, which fetches missing artifacts and deletes those that are no longer
-needed.
+"""Runs the artifact service of a coordinator, which fetches missing artifacts, stores equal files once, and deletes
+the artifacts that are no longer needed.
 """
 
 import functools
+import pathlib
+import shutil
 from collections.abc import Callable, Mapping
 
 import anyio
 import anyio.to_thread
 
 from coordinator import errors, names, role
-from coordinator.artifacts import admission, store
+from coordinator.artifacts import admission, store, worker
 from coordinator.config import bandwidth, expansion, topology
 from coordinator.hop import site_lines
 from coordinator.hop.artifacts import download, replication, service
@@ -28,6 +30,7 @@ from coordinator.support import pacing
 SYNC_S = 5.0
 REMOVED_S = 10.0  # removed content may be in the middle of being uploaded again
 UNNAMED_S = 7 * 24 * 3600.0  # left by a failed upload, or newer than a restored store
+SHARE_RETRY_S = 600.0  # a failed attempt may have read many files
 
 _LOG = logs.Log("artifacts")
 
@@ -52,6 +55,7 @@ class AtCoordinator:
         """
         self._context, self._home, self._leader = context, home, leader
         self._known = home.content
+        self._share_at = 0.0
         self._uplink: tuple[expansion.Expanded | None, float | None] = None, None
         self._client_terms: dict[tuple[names.ServerName, names.SiteName], service.Terms] = {}
         self._terms_document: expansion.Expanded | None = None
@@ -157,7 +161,10 @@ class AtCoordinator:
         """
         while True:
             await anyio.sleep(SYNC_S)
-            ctx = self._leader()
+            if (ctx := self._leader()) is None:  # its backups have ended with its leadership
+                shutil.rmtree(
+                    pathlib.Path(self._context.server_directory, export.DIRECTORY), ignore_errors=True
+                )
             try:
                 records = (
                     await catalogue.read(names_store) if ctx is None else dict(catalogue.of(ctx).records)
@@ -169,6 +176,16 @@ class AtCoordinator:
             await self.depot.tidy(functools.partial(self._unused, records, in_backups))
             stored = sorted((one for one in records.values() if not one.removed), key=lambda one: one.created)
             await replication.pull(self.depot, [(one.digest, one.name) for one in stored])
+            await self._share()
+
+    async def _share(self) -> None:
+        """Replace the copies in new artifacts with links. No artifact is removed in that time, because `keep` waits."""
+        unshared = await anyio.to_thread.run_sync(self.depot.store.unshared)
+        if unshared and self._context.clock.monotonic() >= self._share_at:
+            job = self.depot.start("share", lambda _job: self.depot.perform(worker.Task("share", "")))
+            await job.wait()
+            if job.error is not None:
+                self._share_at = self._context.clock.monotonic() + SHARE_RETRY_S
 
     def _unused(
         self,

@@ -19,7 +19,7 @@ import msgspec
 
 from coordinator import errors
 from coordinator.apitypes import backups
-from coordinator.artifacts import content, sources, store
+from coordinator.artifacts import content, increments, sources, store
 from coordinator.config import expansion, model, public_addresses
 from coordinator.host import backup_archive, clock, machine_addresses, settings, staging, transfer_rate
 from coordinator.mic.state import consistency_check, keys
@@ -71,7 +71,11 @@ def restore(
     if missing:
         show(f"missing   the content of the artifacts {wording.listing(one.name for one in missing)}")
     with _exclusive(root), staging.filled(root) as stage:
-        store.check_space(root, manifest.snapshot_bytes + sum(one.size_bytes for one in manifest.artifacts))
+        # What increments share is unknown until they are unpacked, and each import checks the free space again.
+        sizes = [0, *(one.size_bytes for one in manifest.artifacts)]
+        store.check_space(
+            root, manifest.snapshot_bytes + (max(sizes) if manifest.has_increments else sum(sizes))
+        )
         key_backup.write_identity(stage, manifest.identity)
         env = handover.StoreEnv(settings.Layout(stage.root), clock.SystemClock(), clock.SystemRandom())
         listening = recovery.Listening(request.listen_s, functools.partial(_own_address, request.address))
@@ -104,12 +108,14 @@ def _unpack_artifacts(request: Request, artifacts: store.Store, say: Say) -> Non
         for _piece in reader.part():
             pass  # the snapshot
         artifacts.create()
+        whole = functools.partial(content.import_pack, artifacts)
+        unpack = increments.Importer(artifacts).add if reader.manifest.has_increments else whole
         for artifact in reader.manifest.artifacts:
             path = artifacts.partial(artifact.digest)
             with path.open("wb") as pack:
                 pack.writelines(reader.part())
             if path.stat().st_size:
-                content.import_pack(artifacts, path, artifact.digest, artifact.name)
+                unpack(path, artifact.digest, artifact.name)
             path.unlink()
 
 

@@ -12,6 +12,10 @@ def run_jobs(world):
 def remove_releases(world):
     """Try to remove every release but the one in the operator's file. Tiercast must refuse those that are needed."""
     current = int(world.document["variables"]["version"])
+    removed = world.tiercast("artifact", "rm", "--unused", "--yes").output.splitlines()
+    world.releases[:] = [one for one in world.releases if f"removed: shop/{one}" not in removed]
+    if f"removed: shop/{current}" in removed:  # no revision has used it yet
+        world.upload(current)
     for version in [one for one in world.releases if one != current]:
         if world.tiercast("artifact", "rm", f"shop/{version}").status == 0:
             world.releases.remove(version)

@@ -3,6 +3,7 @@
 import random
 
 import pytest
+from msgspec.structs import replace
 
 from coordinator import errors
 from coordinator.apitypes import artifacts, base
@@ -73,3 +74,31 @@ def test_the_status_names_each_site_with_its_progress(shell):
     row = shell.run("artifact", "status", "shop/2").out.splitlines()[-1]
     assert row.split("  ")[0] == "north"
     assert row.endswith(fake_mic_artifacts.NORTH.detail)
+
+
+def listed(*unused):
+    names = ("shop/1", "shop/2", "shop/3")
+    return artifacts.Artifacts(tuple(replace(fake_mic_artifacts.SHOP, name=name) for name in names), unused)
+
+
+@pytest.mark.parametrize(
+    ("words", "typed", "responses", "is_ok", "removed"),
+    [
+        (("--unused", "--yes"), "", [listed("shop/1", "shop/3")], True, ["shop/1", "shop/3"]),
+        (("--unused",), "y\n", [listed("shop/1"), listed("shop/1", "shop/3")], True, ["shop/1"]),
+        (("--unused",), "y\n", [listed("shop/1", "shop/3"), listed("shop/1")], False, []),
+        (("--unused",), "n\n", [listed("shop/1")], True, []),
+        (("--unused",), "", [listed("shop/1")], False, []),
+        (("--unused",), "", [listed()], True, []),
+        (("--unused", "--yes"), "", [replace(listed(), unused=None)], False, []),
+        (("--unused", "--yes", "shop/2"), "", [listed("shop/1")], False, []),
+        ((), "", [listed("shop/1")], False, []),
+    ],
+)
+def test_only_confirmed_artifacts_that_are_still_unused_are_removed(
+    shell, words, typed, responses, is_ok, removed
+):
+    shell.system.answers[Verb.ARTIFACTS] = list(responses)
+    done = shell.run("artifact", "rm", *words, typed=typed)
+    requests = [request.name for verb, request in shell.system.asked if verb == Verb.ARTIFACT_REMOVE]
+    assert (done.exit == 0, requests) == (is_ok, removed)

@@ -7,12 +7,14 @@ import anyio
 import msgspec
 import pytest
 
-from coordinator import names
-from coordinator.apitypes import artifacts, base, views
+from coordinator import limits, names
+from coordinator.apitypes import artifacts, backups, base, views
 from coordinator.artifacts import admission, pack, sources, store
 from coordinator.cli.output import artifact_text
 from coordinator.hop.artifacts import depot, download, replication
+from coordinator.host import disk
 from coordinator.mic.artifacts import catalogue, urgency
+from coordinator.mic.backup import export
 from coordinator.mic.rollout import decide
 from coordinator.propagation.protocol import effective, messages
 from tests.support import artifact_trees, branches
@@ -216,3 +218,49 @@ async def test_the_site_whose_window_opens_next_downloads_first(system, stages):
     tokyo, berlin = (urgency.rank(system.ctx, site, system.packed("2")[0]) for site in "da")
     assert 3600 < tokyo.needed_at - system.world.clock.wall() <= 7200
     assert tokyo < berlin
+
+
+async def test_an_artifact_is_unused_only_if_no_kept_revision_and_no_server_has_it(system, monkeypatch):
+    async def unused():
+        return (await system.ask(Verb.ARTIFACTS, artifacts.ListArtifacts(find_unused=True)))[1]["unused"]
+
+    await system.put("shop/3", "3")
+    await system.apply(using("shop/1"), at_once=True)
+    await system.run(10)
+    old = system.ctx.state.document.templates["shop"].params["artifacts"]["app"]
+    await system.apply(using("shop/2"), at_once=True)
+    await system.run(10)
+    assert await unused() == ["shop/3"]
+    monkeypatch.setattr(limits, "REVISIONS_KEPT", 1)
+    for name in ("shop/3", "shop/2", "shop/3"):
+        await system.apply(using(name), at_once=True)
+        await system.run(10)
+    assert "shop/1" in await unused()
+    system.report("b1", system.target.active, Outcome.FAILED, "crash_loop", old)
+    assert "shop/1" not in await unused()
+
+
+async def test_a_backup_and_a_download_leave_no_pack_behind(system):
+    async def snapshot(path):
+        return await anyio.Path(path).write_bytes(b"store")
+
+    folder = system.folder / "backups"
+    await export.attach(system.ctx, export.Source(disk.DirectoryDisk(system.folder), folder, snapshot))
+    begun = (await system.ask(Verb.BACKUP_BEGIN, backups.Begin()))[1]
+    first, second = (one["digest"] for one in begun["artifacts"])
+    system.depot.store.condemn(first)
+    for part, state in {
+        backups.INCREMENT + first: backups.MISSING,
+        backups.INCREMENT + second: backups.READY,
+        first: backups.MISSING,
+        second: backups.READY,
+    }.items():
+        chunk = (await system.ask(Verb.BACKUP_READ, backups.Read(begun["id"], part, 0, 1000)))[1]
+        assert (chunk["state"], bool(chunk["data"])) == (state, state == backups.READY)
+    outside = backups.Read(begun["id"], f"{backups.INCREMENT}../{begun['id']}", 0, 1000)
+    assert (await system.ask(Verb.BACKUP_READ, outside))[0] == "not_found"
+    assert (await system.ask(Verb.BACKUP_FINISH, backups.Finish(begun["id"])))[0] == ""
+    await system.put("shop/3", "3")
+    assert (await system.ask(Verb.ARTIFACT_DOWNLOAD, artifacts.Download(name="shop/3")))[1]["data"]
+    await system.depot.tidy(lambda _held: [])
+    assert store.listing(folder) == store.listing(system.depot.store.packs) == []

@@ -60,4 +60,10 @@ def test_a_chunk_of_another_archive_is_rejected():
 
 def test_an_archive_of_a_newer_format_is_not_reported_as_damage():
     with pytest.raises(errors.NewerError):
-        decrypted(encrypted().replace(b"backup/1", b"backup/2"))
+        decrypted(encrypted().replace(b"backup/1", b"backup/3"))
+
+
+@pytest.mark.parametrize("version", [1, 2])
+def test_an_archive_names_the_format_of_its_content(version):
+    data = b"".join(archive_cipher.encrypt([b"content"], PASSPHRASE, version))
+    assert (data.split(b"\n")[0], decrypted(data)) == (b"tiercast-backup/%d" % version, b"content")

@@ -1,0 +1,140 @@
+"""Equal content is stored once in a store and in a series of increments, and damage never spreads."""
+
+import errno
+import os
+import random
+
+import pytest
+
+from coordinator import errors
+from coordinator.artifacts import content, increments, sharing, store
+from tests.support import artifact_trees
+
+A, B, C = (random.Random(seed).randbytes(50_000) for seed in range(3))
+RELEASES = {
+    "shop/1": {"a": A, "b": B, "empty": b"", "now": "a"},
+    "till/1": {"lib/other-name": B, "c": C},
+    "shop/2": {"b": B[:99] + b"changed" + B[99:], "c": (C, 0o755)},
+    "shop/3": {"a": A, "b": B, "twin": A},
+}
+
+
+class Office:
+    def __init__(self, root):
+        self.root, self.store = root, store.Store(root / "office")
+        self.digests = {name: self.upload(name) for name in RELEASES}
+
+    def upload(self, name, folder="builds"):
+        return artifact_trees.stored(
+            self.store, artifact_trees.write_tree(self.root / folder / name, RELEASES[name]), name
+        )
+
+    def file(self, name, path):
+        return self.store.files(self.digests[name]) / path
+
+    def trees(self, artifacts=None):
+        artifacts = artifacts or self.store
+        return {
+            name: artifact_trees.read_tree(artifacts.files(digest))
+            for name, digest in self.digests.items()
+            if artifacts.has(digest)
+        }
+
+    def back_up_and_restore(self):
+        """Return the size of the increments, and the restored store."""
+        folder, restored = self.root / "increments", store.Store(self.root / "restored")
+        folder.mkdir()
+        increments.write(self.store, [(digest, name) for name, digest in self.digests.items()], folder)
+        importer = increments.Importer(restored)
+        for name, digest in self.digests.items():
+            if (folder / digest).stat().st_size:
+                importer.add(folder / digest, digest, name)
+        return sum(path.stat().st_size for path in folder.iterdir()), restored
+
+
+@pytest.fixture
+def office(tmp_path):
+    return Office(tmp_path)
+
+
+def test_equal_files_become_one_file_whatever_their_names_and_applications(office):
+    before = office.trees()
+    sharing.share(office.store)
+    assert office.file("shop/1", "b").samefile(office.file("till/1", "lib/other-name"))
+    assert office.file("shop/1", "a").samefile(office.file("shop/3", "twin"))
+    assert (office.trees(), office.store.unshared()) == (before, frozenset())
+    office.store.remove(office.digests["shop/1"])
+    assert content.verify(office.store, office.digests["shop/3"]).files == 3
+
+
+def test_a_damaged_file_is_replaced_instead_of_shared(office):
+    before = office.trees()
+    for name in ("shop/3", "till/1"):
+        artifact_trees.overwrite(office.file(name, "b" if name == "shop/3" else "lib/other-name"), C)
+    sharing.share(office.store)
+    assert office.trees() == before
+
+
+def test_repairing_one_artifact_repairs_all_that_share_the_damaged_file(office):
+    before = office.trees()
+    sharing.share(office.store)
+    artifact_trees.overwrite(office.file("shop/1", "b"), b"rot")
+    office.upload("till/1", "again")
+    sharing.share(office.store)
+    assert office.trees() == before
+
+
+@pytest.mark.parametrize(("code", "is_repeated"), [(errno.EPERM, False), (errno.ENOSPC, True)])
+def test_a_link_that_fails_leaves_the_copy(office, monkeypatch, code, is_repeated):
+    def fail(*_paths):
+        raise OSError(code, os.strerror(code))
+
+    before = office.trees()
+    monkeypatch.setattr(os, "link", fail)
+    if is_repeated:
+        with pytest.raises(OSError, match="No space"):
+            sharing.share(office.store)
+    else:
+        sharing.share(office.store)
+    assert (office.trees(), bool(office.store.unshared())) == (before, is_repeated)
+
+
+def test_increments_contain_equal_content_once_and_restore_every_artifact(office):
+    size_bytes, restored = office.back_up_and_restore()
+    assert size_bytes < len(A + B + C) + 4000
+    assert office.trees(restored) == office.trees()
+    assert not list(office.store.packs.iterdir())
+
+
+@pytest.mark.parametrize("damage", ["rot", "file", "manifest", "folder"])
+def test_a_damaged_artifact_takes_no_other_artifact_out_of_a_backup(office, damage):
+    expected, digest = office.trees(), office.digests["shop/1"]
+    del expected["shop/1"]
+    match damage:
+        case "rot":
+            artifact_trees.overwrite(office.file("shop/1", "b"), C)
+        case "file":
+            office.file("shop/1", "b").unlink()
+        case "manifest":
+            office.store.condemn(digest)
+        case "folder":
+            office.store.remove(digest)
+    assert office.trees(office.back_up_and_restore()[1]) == expected
+    assert not office.store.has(digest)
+
+
+def test_a_base_that_is_damaged_only_in_omitted_content_is_not_used_for_a_patch(office):
+    expected = office.trees()
+    office.digests = {name: office.digests[name] for name in ("shop/1", "till/1", "shop/3", "shop/2")}
+    artifact_trees.overwrite(office.file("shop/3", "b"), C)
+    assert office.trees(office.back_up_and_restore()[1]) == expected
+    assert not office.store.has(office.digests["shop/3"])
+
+
+def test_an_increment_is_rejected_without_its_predecessors(office):
+    office.back_up_and_restore()
+    digest = office.digests["shop/3"]
+    with pytest.raises(errors.DamagedError):
+        increments.Importer(store.Store(office.root / "empty")).add(
+            office.root / "increments" / digest, digest, "x"
+        )
