@@ -12,6 +12,7 @@ COMMANDS = {
     "chain": "bench.chain.command:chain",
     "compare": "bench.compare:compare",
     "convergence": "bench.convergence:convergence",
+    "disks": "bench.disks:disks",
     "documents": "bench.documents:documents",
     "footprint": "bench.footprint:footprint",
     "growth": "bench.growth:growth",
