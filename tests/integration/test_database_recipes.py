@@ -32,7 +32,7 @@ def test_redis_keeps_its_snapshot_and_is_replaced_when_it_is_suspended():
             site.run("apply", site.document(), "--yes", "--wait", "all")
             first.wait_for("n2")
         assert (
-            site.ask("n2", ("redis-cli", "-h", "{host}", "config", "get", "appendonly")).split()[1] == "yes"
+            site.query("n2", ("redis-cli", "-h", "{host}", "config", "get", "appendonly")).split()[1] == "yes"
         )
         assert first.lost("n2") == 0
 
@@ -57,7 +57,7 @@ def test_postgresql_keeps_unlogged_tables_synchronous_commits_and_its_password()
     params["pre_start"] = password["pre_start"]
 
     def sql(server, text):
-        return site.ask(server, ("psql", "-h", "{host}", "-U", "postgres", "-Atc", text))
+        return site.query(server, ("psql", "-h", "{host}", "-U", "postgres", "-Atc", text))
 
     def is_synchronous(server):
         return sql(server, "select sync_state from pg_stat_replication") == "sync"
@@ -71,13 +71,11 @@ def test_postgresql_keeps_unlogged_tables_synchronous_commits_and_its_password()
         has_password = "select rolpassword is not null from pg_authid where rolname = 'postgres'"
         conditions.until(lambda: sql("n2", has_password) == "t", "the standby has the password")
 
-        def is_overridden():
-            sql("n2", "alter system set synchronous_standby_names = ''")
-            sql("n2", "select pg_reload_conf()")
-            return sql("n2", "select current_setting('synchronous_standby_names') = ''") == "t"
-
-        assert sql("n1", "select current_setting('synchronous_standby_names')") == "standby"
-        conditions.until(is_overridden, "the standby has the emergency setting")
+        setting = "show synchronous_standby_names"
+        assert sql("n2", setting) == "standby"
+        assert sql("n2", "alter system set synchronous_standby_names = ''") == "ALTER SYSTEM"
+        assert sql("n2", "select pg_reload_conf()") == "t"
+        conditions.until(lambda: sql("n2", setting) == "", "the standby has reloaded its settings")
         for role, active, standby in (("db2", "n2", "n1"), ("db1", "n1", "n2")):
             site.run("switchover", "db", "--to", role, "--yes")
             assert site.settle() == (active, standby)

@@ -119,7 +119,7 @@ class Site:
         self.run("apply", self.document(), "--yes", "--wait", "all")
         if len(self.places) > 1:
             self.settle(site_votes=self.release is None)
-        assert self.ask(min(self.places.values()), self.database.prepare) is not None
+        self.query(min(self.places.values()), self.database.prepare)
 
     def enroll(self, name: str) -> None:
         identity = self.world.root / f"{name}.identity"
@@ -198,19 +198,31 @@ class Site:
         return servers["active"], servers["synced"]
 
     def ask(self, server: str, command: tuple[str, ...], value: int = 0) -> str | None:
-        """Run a client on the server's own machine. Return its output, or None if it fails."""
-        words = [word.format(host=self.hosts[server], value=value) for word in command]
+        """Probe a database that may be down. Return the client's output, or None if it fails or takes over 3 s."""
         try:
-            done = subprocess.run(
-                [*self.network.inside()[server], *words],
-                capture_output=True,
-                text=True,
-                timeout=3.0,
-                check=False,
-            )
+            done = self._client(server, command, value, timeout_s=3.0)
         except subprocess.TimeoutExpired:
             return None
         return done.stdout.strip() if done.returncode == 0 else None
+
+    def query(self, server: str, command: tuple[str, ...]) -> str:
+        """Return the output of a client that must succeed, even if a busy machine makes it slow."""
+        done = self._client(server, command, 0, timeout_s=conditions.EFFECT_S)
+        assert done.returncode == 0, f"{command} failed on {server}: {done.stderr}"
+        return done.stdout.strip()
+
+    def _client(
+        self, server: str, command: tuple[str, ...], value: int, timeout_s: float
+    ) -> subprocess.CompletedProcess[str]:
+        """Run a client on the server's own machine."""
+        words = [word.format(host=self.hosts[server], value=value) for word in command]
+        return subprocess.run(
+            [*self.network.inside()[server], *words],
+            capture_output=True,
+            text=True,
+            timeout=timeout_s,
+            check=False,
+        )
 
     def consumer_uses(self, server: str) -> bool:
         """Whether the referring program was last started with the address of this server."""
@@ -276,6 +288,5 @@ class Writer:
     def lost(self, server: str = "") -> int:
         """Return how many acknowledged writes are missing on a server, by default the last one that accepted any."""
         expected = {str(number) for *_, number in self.acknowledged}
-        stored = self._site.ask(server or self.servers[-1], self._site.database.read)
-        assert stored is not None
+        stored = self._site.query(server or self.servers[-1], self._site.database.read)
         return len(expected - set(stored.split()))
