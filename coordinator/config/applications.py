@@ -20,19 +20,20 @@ def of_document(document: model.Document) -> tuple[str, ...]:
 
 
 @model.derived
-def _by_template(document: model.Document) -> Mapping[str | None, str]:
+def by_template(document: model.Document) -> Mapping[str | None, str]:
+    """Return the application of each template that has one."""
     return {template: name for name, one in document.applications.items() for template in one.templates}
 
 
 def of_template(document: model.Document, template: str) -> str:
     """Return the application of a template. A top-level template belongs to `default`."""
-    return _by_template(document).get(template, DEFAULT)
+    return by_template(document).get(template, DEFAULT)
 
 
 def of_role(document: model.Document, role: names.RoleName) -> str:
     """Return the application of a role. An unknown role belongs to `default`."""
     written = document.roles.get(role)
-    return DEFAULT if written is None else _by_template(document).get(written.like, DEFAULT)
+    return DEFAULT if written is None else by_template(document).get(written.like, DEFAULT)
 
 
 def restricted(

@@ -71,7 +71,7 @@ class Needs(msgspec.Struct, frozen=True):
 
 
 def revisions(target: objects.Target, running: names.Digest) -> frozenset[names.Digest]:
-    """Return the digests of the revisions that a server may have to run. `running` is the one that it runs now."""
+    """Return the digests of the revisions that a server may have to run. `running` is one that it runs now."""
     return frozenset(
         {running, target.active.digest, *(pointer.digest for pointer in effective.others(target))}
     )
@@ -91,11 +91,12 @@ def of_server(
     documents: Mapping[names.Digest, Items],
     fallbacks: Iterable[Fallback],
     acks: Iterable[messages.RoleAck],
+    others: Iterable[names.Digest] = (),
 ) -> Needs:
     """Return what a server must hold. `documents` has the items of the revisions whose documents the server has, and
-    `acks` are the reports of the server's roles.
+    `acks` are the reports of the server's roles. `others` are the revisions that its other applications run.
     """
-    by_revision = {digest: documents.get(digest) for digest in revisions(target, running)}
+    by_revision = {digest: documents.get(digest) for digest in revisions(target, running).union(others)}
     known = [one for one in by_revision.values() if one is not None]
     artifacts = (reference for one in known for used in one.artifacts.values() for reference in used)
     kept = {digest for ack in acks for digest in running_artifacts(ack)}

@@ -115,7 +115,8 @@ class Facts:
         known = self.ack
         if known is None or ack.epoch != known.epoch:
             return known is None or ack.epoch > known.epoch
-        return not self.heard or ack.speaks > known.speaks or len(ack.workers) > len(known.workers)
+        has_more = len(ack.workers) > len(known.workers) or len(ack.applications) > len(known.applications)
+        return not self.heard or ack.speaks > known.speaks or has_more
 
 
 def is_downloading(facts: Facts) -> bool:

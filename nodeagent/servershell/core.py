@@ -18,7 +18,6 @@ from typing import Any
 import msgspec
 
 from coordinator import errors, limits, names, program
-from coordinator import role as role_contract
 from coordinator.config import expansion, site_heartbeat
 from coordinator.propagation import mirror, operations, site_reader
 from coordinator.propagation.child import intake, prepared_body, subscriber
@@ -27,11 +26,11 @@ from coordinator.propagation.protocol import events as hop
 from coordinator.propagation.protocol import messages, objects, server_status
 from coordinator.propagation.transfer import encoding
 from coordinator.support import group_states
-from nodeagent.servershell import acks, events, placement, routing
+from nodeagent.servershell import acks, events, placement, routing, server_ack
 from nodeagent.servershell.monitoring import status
-from nodeagent.servershell.restarts import joining, running, scheduler
+from nodeagent.servershell.restarts import running_set, scheduler
 from nodeagent.servershell.upgrades import upgrade
-from nodeagent.servershell.workers import node, node_set, worker_excerpts
+from nodeagent.servershell.workers import node, node_set, worker_excerpts, worker_links
 
 Input = hop.Input | events.NodeInput
 Output = (
@@ -63,10 +62,11 @@ _OUTWARD = (
     events.AskPartners,
 )
 _BOOT_DIGITS = 18  # of a counter that fits the 64 bits of the protocol
+ACK_DELAY_S = (
+    0.25  # each application's response to a revision would otherwise be an ack that crosses the site's line
+)
 _OWN = requests.Owner(None, 0)
 _NO_LINK = names.LinkId(0)
-UNIX_PEER = "process "
-"""The prefix of the peer name of a connection over a Unix socket. No server id has this form."""
 
 
 class Shell:
@@ -93,22 +93,23 @@ class Shell:
         """
         self.me = me
         self.crew = node_set.Crew()
-        self._excerpts = worker_excerpts.Excerpts(shelf)
         check = site_reader.unreadable
         self.intake = intake.Intake(content, shelf, me.cluster, check, floor=floor, own=me.server_id)
         self.intake.patient = True
         self.intake.hold(lambda: self._state is objects.AdmissionState.PLACED)
-        self.running = running.Running(me.server_id, self.intake, floor)
+        self.revisions = running_set.RunningSet(me.server_id, self.intake, floor)
+        self.running = self.revisions.default
+        """The revision of the application `default`, which governs everything that is not a role."""
         self.subscriber = subscriber.Subscriber(me, self.intake, boot)
         self.peers = publisher.Publisher(me.cluster, me.server_id, content, shelf, self._gate_peer)
-        nothing_yet = mirror.Content(
-            content.trust
-        )  # nodes get the accepted version once no unwanted node runs
-        self.below = publisher.Publisher(me.cluster, me.server_id, nothing_yet, shelf, self._gate_local)
-        self.below.excerpt_for = self._excerpt_for
+        excerpts = worker_excerpts.Excerpts(shelf, self.revisions.documents)
+        self._workers = worker_links.WorkerLinks(me, self.intake, self.crew, excerpts, lambda: self.admission)
+        self.below = self._workers.publisher
         self.router = routing.Router(self.subscriber, self.peers, self.below, self.crew)
         self.asks = self.router.asks
-        self._scheduler = scheduler.Scheduler(self.running, self.subscriber, self.asks, self._worker_link)
+        self._scheduler = scheduler.Schedulers(
+            self.revisions, self.subscriber, self.asks, self._workers.link_of
+        )
         self.groups: Callable[[], tuple[group_states.Group, ...]] = tuple
         """Returns the state of this server's standby groups."""
         self.upgrade: upgrade.Progress | None = None
@@ -118,7 +119,9 @@ class Shell:
         self._joined = joined
         self._epoch = names.Epoch(boot, 0)
         self._refused: tuple[names.Version, names.Digest, intake.Refusal] | None = None
-        self._reported: acks.Verdict | None = None
+        self._reported: messages.AckState | None = None
+        self._ack_due: float | None = None
+        """Until when the next ack waits for the worker processes that have just been sent a revision."""
         self._papers = status.Papers()
         self._downloads = events.Downloads({})
         self._now = 0.0
@@ -146,10 +149,15 @@ class Shell:
 
     @property
     def expanded(self) -> expansion.Expanded | None:
-        """The site's excerpt (see `config.excerpts`) of the revision that this server runs, or None if the server
-        has no document.
+        """The site's excerpt (see `config.excerpts`) that shows each role as its application runs it, or None if the
+        server has no document.
         """
-        return self._excerpts.of_site(self.running.content.digest, self.admission)
+        return self.revisions.expanded(self.admission)
+
+    def content_of(self, worker: names.NodeName) -> mirror.Content:
+        """Return the revision that the application of a worker process runs."""
+        item = self.nodes.get(worker)
+        return (self.running if item is None else self.revisions.of(item.application)).content
 
     @property
     def placed(self) -> bool:
@@ -159,13 +167,7 @@ class Shell:
     @property
     def deadline(self) -> float:
         """The time at which the caller must send the next `Tick` input."""
-        others = (
-            self.asks.deadline,
-            self.running.trial.deadline,
-            self.running.deferral.deadline,
-            self.running.data_guard.deadline,
-            *self.crew.deadlines,
-        )
+        others = (self.asks.deadline, self._ack_due, *self.revisions.deadlines, *self.crew.deadlines)
         deadlines = (due for due in others if due is not None)
         return min(self.subscriber.deadline, self.peers.deadline, self.below.deadline, *deadlines)
 
@@ -176,24 +178,6 @@ class Shell:
     ) -> authorization.Verdict:
         situation = authorization.Situation(self.content, self.intake.keyring, None)
         return authorization.judge(authorization.SHELL, situation, peer, hello, proof)
-
-    def _gate_local(
-        self, peer: names.ServerId, hello: messages.Hello, _proof: hop.Proof
-    ) -> authorization.Verdict:
-        if not peer.startswith(UNIX_PEER):
-            return publisher.Refuse("worker processes must connect over the local socket")
-        own = self.admission
-        server = names.ServerName("") if own is None else own.name
-        if hello.kind is messages.ChildKind.LOCAL:
-            return publisher.Admit(publisher.Scope.NOTHING, server)
-        if hello.kind is messages.ChildKind.NODE and hello.name in self.nodes:
-            item, digest = self.nodes[names.NodeName(hello.name)], self.below.content.digest
-            item.greeted(hello.speaks, self._excerpts.unknown_keys(digest, hello.speaks))
-            return publisher.Admit(publisher.Scope.NODE, server, withheld=bool(item.unreadable))
-        return publisher.Refuse(f"this server has no worker process named {hello.name[:64]}")
-
-    def _excerpt_for(self, child: publisher.Child) -> bytes | None:
-        return self._excerpts.of_worker(self.below.content.digest, self.admission, child.hello)
 
     # --- inputs ----------------------------------------------------------------------------------------------------
 
@@ -209,9 +193,9 @@ class Shell:
             outputs += self._hop_input(event, now)
             if not outputs and self._is_beat_of_child(event):
                 return ()  # many arrive each second, and neither the ack nor a node depends on them
-        if self.running.trial.expires(now) or self.running.data_guard.is_due(now):
+        if self.revisions.is_due(now):
             outputs += self._changed(now)
-        if self.running.deferral.asks_for_time(now):
+        if sum(one.deferral.asks_for_time(now) for one in self.revisions.by_name.values()):
             outputs.append(events.ReadClock())
         if _is_routine(event, outputs):
             if self._is_at_rest and (isinstance(event, hop.Heard) or events.ReadClock() in outputs):
@@ -298,7 +282,7 @@ class Shell:
                     outputs += self._route_outputs(part.handle(event, now), now)
                 return [*outputs, *self.crew.look(now)]
             case hop.Arrived(peer=peer):
-                side = self.below if peer.startswith(UNIX_PEER) else self.peers
+                side = self.below if peer.startswith(worker_links.UNIX_PEER) else self.peers
                 return self._route_outputs(side.handle(event, now), now)
             case hop.Gone(link):
                 outputs = self._route_outputs(self.asks.gone(link), now)
@@ -319,8 +303,9 @@ class Shell:
         reported = self._reported
         return (
             reported is not None
+            and self._ack_due is None
             and reported.level is messages.Level.READY
-            and reported.code in {"", messages.WINDOW_CLOSED}
+            and {reported.code, *(one.code for one in reported.applications)} <= {"", messages.WINDOW_CLOSED}
         )
 
     def _side(self, link: names.LinkId) -> subscriber.Subscriber | publisher.Publisher:
@@ -363,40 +348,10 @@ class Shell:
             case publisher.UpwardChunk(link, chunk):
                 return self._route_outputs(self.intake.piece(link, chunk), now)
             case publisher.ChildUp() | publisher.ChildAck() | publisher.ChildDown():
-                self._child(child_ack)
+                self._workers.heard(child_ack)
             case _:
                 pass
         return []
-
-    def _child(self, event: publisher.ChildUp | publisher.ChildAck | publisher.ChildDown) -> None:
-        match event:
-            case publisher.ChildUp(link):
-                child = self.below.children.get(link)
-                item = self._node_of(child)
-                if child is not None and item is not None:
-                    item.linked(link, child.ack)
-            case publisher.ChildAck(link, state):
-                item = self._node_of(self.below.children.get(link))
-                if item is not None and item.link == link:
-                    item.update_ack(state)
-            case publisher.ChildDown(child):
-                self.intake.gone(child.link)
-                item = self._node_of(child)
-                if item is not None and item.link == child.link:
-                    item.unlinked()
-
-    def _node_of(self, child: publisher.Child | None) -> node.Node | None:
-        """Return the worker process at the other end of a connection, or None if the peer is not a known worker
-        process.
-
-        A worker process's acknowledgement is valid only while the process's newest connection is open.
-        """
-        if child is None or child.hello.kind is not messages.ChildKind.NODE:
-            return None
-        return self.nodes.get(names.NodeName(child.hello.name))
-
-    def _worker_link(self, role: names.RoleName) -> names.LinkId | None:
-        return next((worker.link for worker in self.nodes.values() if role in worker.roles), None)
 
     # --- configuration ---------------------------------------------------------------------------------------------
 
@@ -408,14 +363,11 @@ class Shell:
             self._refused = None
         self.crew.trust = self.content.trust.raw
         own = self.admission
-        timer_starts = self.running.choose(own, now)
+        timer_starts = self.revisions.choose(own, now)
         outputs: list[Output] = [*self._keep(), events.ContentChanged()]
         outputs += [events.TrialBegan(self.content.version)] if timer_starts else []
-        expanded, self.crew.chooses = self.expanded, self.running.content.runs is not None
-        self.crew.plan(placement.nodes(own, expanded))
-        self.crew.follow(
-            self.running.content.version, self.running.content.digest, placement.timezone(own, expanded)
-        )
+        expanded = self.expanded
+        self._plan_workers(own)
         outputs += self._route_outputs(self.peers.publish(self.content), now)
         outputs += self._route_outputs(self.peers.refer(placement.referrals(own, expanded)), now)
         if own is not None and expanded is not None:
@@ -426,8 +378,17 @@ class Shell:
             self.subscriber.follow(parents, now, unplaced=not self.placed), now
         )
 
+    def _plan_workers(self, own: objects.Admission | None) -> None:
+        revisions, nodes = self.revisions, self.revisions.nodes(own)
+        self.crew.chooses = any(one.content.runs is not None for one in revisions.by_name.values())
+        owners = {planned.name: name for name, group in nodes.items() for planned in group}
+        self.crew.plan((planned for group in nodes.values() for planned in group), owners)
+        for name, one in revisions.by_name.items():
+            timezone = placement.timezone(own, revisions.documents.site(one.content.digest, own))
+            self.crew.follow(one.content.version, one.content.digest, timezone, name)
+
     def _keep(self) -> list[Output]:
-        record = self.running.to_keep()
+        record = self.revisions.to_keep()
         return [] if record is None else [events.Keep(record)]
 
     # --- nodes -----------------------------------------------------------------------------------------------------
@@ -470,16 +431,15 @@ class Shell:
                 return self._route_outputs(self._scheduler.peers_answered(event, now), now)
             case events.PartnersAsked():
                 return self._route_outputs(self._scheduler.partners_answered(event, now), now)
-            case events.SiteLookedUp(revision, has_timed_out):
-                self.running.adopt(revision, is_guess=has_timed_out)
+            case events.SiteLookedUp(revision, has_timed_out, application):
+                if application in self.revisions.by_name:
+                    self.revisions.of(application).adopt(revision, is_guess=has_timed_out)
                 return self._changed(now)
             case events.Upgrading():
                 return []  # only the ack changes
-            case events.WallClock(wall, is_doubtful):
+            case events.WallClock():
                 outputs = self._route_outputs(self._scheduler.check_line(now), now)
-                checked = self._scheduler.check_time(
-                    wall, now, self._verdict().roles, is_doubtful=is_doubtful, reported=self.role_acks
-                )
+                checked = self._scheduler.check_time(event, now, self._verdict(), self.role_acks)
                 return outputs + self._route_outputs(checked, now)
 
     def _retry(self, now: float) -> list[Output]:
@@ -503,12 +463,14 @@ class Shell:
         """Start or stop worker processes to match the accepted document, one step at a time. When no unwanted
         process is running any more, send the configuration to the wanted ones.
         """
-        self.crew.waits = self.running.is_undecided
-        step = self.crew.steer(now)
-        outputs: list[Output] = list(step.outputs)
-        if step.settled and self.below.content is not self.running.content:
-            outputs += self._route_outputs(self.below.publish(self.running.content), now)
-        return outputs
+        self.crew.waits = self.revisions.is_undecided
+        step, revisions = self.crew.steer(now), self.revisions.by_name
+        offers = self._workers.publish(
+            {name: one.content for name, one in revisions.items() if step.settled or name in step.proceeding}
+        )
+        if offers and len(revisions) > 1 and self._ack_due is None:
+            self._ack_due = now + ACK_DELAY_S
+        return [*step.outputs, *self._route_outputs(offers, now)]
 
     # --- requests --------------------------------------------------------------------------------------------------
 
@@ -572,10 +534,10 @@ class Shell:
             server="" if own is None else own.name,
             site="" if own is None else own.site,
             state="leaving"
-            if state == "placed" and not (self.placed or self.running.is_undecided)
+            if state == "placed" and not (self.placed or self.revisions.is_undecided)
             else state,
-            accepted=str(self.running.content.version),
-            digest=self.running.content.digest,
+            accepted=str(self.revisions.oldest.version),
+            digest=self.revisions.oldest.digest,
             level=verdict.level.word,
             outcome=verdict.outcome.value,
             detail=f"{verdict.code}: {verdict.detail}" if verdict.code else verdict.detail,
@@ -593,62 +555,35 @@ class Shell:
 
     # --- the server's own ack --------------------------------------------------------------------------------------
 
-    def _verdict(self) -> acks.Verdict:
-        content, refused = self.running.content, self._refused or self.running.refused
-        if refused is not None:
-            verdict = acks.refused(*refused)
-        elif content.target is None:
-            verdict = acks.without_document(self.running.lost)
-        else:
-            verdict = acks.roll_up(content.version, content.digest, self.nodes, placed=self.placed)
-            verdict = acks.with_downloads(verdict, self._downloads.roles)
-            if self.upgrade is not None and self.placed:
-                verdict = upgrade.reported(
-                    verdict, self.upgrade, self.upgrade.wanted(self.expanded), self.role_acks
-                )
-        placed = (
-            self._state is objects.AdmissionState.PLACED
-        )  # only placed servers receive MIC's signs of life
-        since = (
-            self.subscriber.stale_since(self._now) if placed and self.subscriber.link is not None else None
-        )
-        remark = acks.remark(self.intake.distrust, self._papers, stale=since is not None)
-        code, detail = (verdict.code, verdict.detail) if verdict.code else remark
-        if not code and self.running.is_guess and verdict.outcome is messages.Outcome.OK:
-            code, detail = messages.SITE_REVISION_UNKNOWN, joining.describe_guess(content.version.revision)
-        own_code = code
-        if revert_reason := self.running.reverted:
-            if code in {messages.ARTIFACT_PENDING, role_contract.SECRET_MISSING}:
-                revert_reason += f"; the unconfirmed version still runs: {detail}"
-            code, detail = messages.REVERTED, revert_reason[: limits.DETAIL_CHARACTERS]
-        elif refused is None and (wait := self.running.remark)[0]:
-            code, detail = wait[0], "; ".join(filter(None, (detail, wait[1])))[: limits.DETAIL_CHARACTERS]
-        awaited, reason = (0, "") if code not in messages.DEFERRING else self.running.awaited
-        return msgspec.structs.replace(
-            verdict,
-            code=code,
-            detail=detail,
-            awaited_revision=awaited,
-            wait_reason=reason,
-            masked_code=own_code if code in messages.DEFERRING else None,
-            holds=content.numbers,
+    def _verdict(self) -> messages.AckState:
+        # Only placed servers receive the coordinator's heartbeats.
+        hears_beats = self._state is objects.AdmissionState.PLACED and self.subscriber.link is not None
+        is_stale = hears_beats and self.subscriber.stale_since(self._now) is not None
+        server = server_ack.Server(
+            is_placed=self.placed,
+            refused=self._refused,
+            remark=acks.remark(self.intake.distrust, self._papers, stale=is_stale),
             issuer=self._papers.issuer,
-            workers=acks.old_workers(self.nodes),
-            platform="" if self.upgrade is None else self.upgrade.platform,
+            downloads=self._downloads.roles,
+            progress=self.upgrade,
+            wanted_release="" if self.upgrade is None else self.upgrade.wanted(self.expanded),
         )
+        return server_ack.build(self.revisions, self.nodes, server)
 
     def _report_ack(self) -> tuple[Output, ...]:
         """Send the server's ack to the parent as soon as it changes."""
         is_unassigned = self._state is objects.AdmissionState.PARKED
-        has_nothing = self.running.is_looking_up or (self.content.target is None and not is_unassigned)
-        if not self.crew.began or has_nothing:
+        has_nothing = self.revisions.is_looking_up or (self.content.target is None and not is_unassigned)
+        if self._ack_due is not None and (self._now >= self._ack_due or self._workers.have_responded):
+            self._ack_due = None
+        if not self.crew.began or has_nothing or self._ack_due is not None:
             return ()
         verdict = self._verdict()
         if verdict == self._reported:
             return ()
         earlier, self._reported = self._reported, verdict
         self._epoch = names.Epoch(self._epoch.boot, self._epoch.seq + 1)
-        outputs = self.subscriber.send_ack(verdict.state(self._epoch))
+        outputs = self.subscriber.send_ack(msgspec.structs.replace(verdict, epoch=self._epoch))
         facts = {
             "revision": str(verdict.version),
             "reached": verdict.level.word,

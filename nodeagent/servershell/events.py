@@ -6,6 +6,7 @@ from typing import Literal
 import msgspec
 
 from coordinator import effects, names
+from coordinator.config import applications
 from coordinator.propagation import revision_package
 from coordinator.propagation.parent import restart_permits
 from coordinator.propagation.protocol import activity, effective, rotation_progress
@@ -131,6 +132,7 @@ class PartnersAsked(msgspec.Struct, frozen=True):
     """The outcome of `AskPartners`: the progress of the servers that have responded."""
 
     reports: Mapping[names.ServerName, rotation_progress.Progress]
+    application: str = applications.DEFAULT
 
 
 class SiteLookedUp(msgspec.Struct, frozen=True):
@@ -138,6 +140,7 @@ class SiteLookedUp(msgspec.Struct, frozen=True):
 
     revision: revision_package.Unpacked | None
     has_timed_out: bool = False
+    application: str = applications.DEFAULT
 
 
 class WallClock(msgspec.Struct, frozen=True):
@@ -235,6 +238,7 @@ class AskPartners(msgspec.Struct, frozen=True):
     """
 
     addresses: Mapping[names.ServerName, str]
+    application: str = applications.DEFAULT
 
 
 class Keep(msgspec.Struct, frozen=True):

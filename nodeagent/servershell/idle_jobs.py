@@ -65,7 +65,7 @@ class IdleJobs:
 
     def _is_candidate(self, item: node.Node) -> bool:
         """A process stays while its revision is unconfirmed, because it stores its parameters at the confirmation."""
-        target = self._shell.running.content.target
+        target = self._shell.content_of(item.name).target
         is_confirmed = target is not None and target.content.unconfirmed is None
         return is_confirmed and item.name not in self._attended and self._shell.crew.may_become_dormant(item)
 

@@ -1,5 +1,7 @@
 """Tells the other servers of the site what this server runs; see `peer_replicas`."""
 
+from collections.abc import Iterable
+
 import anyio.to_thread
 import msgspec
 
@@ -7,10 +9,11 @@ from coordinator import errors, names
 from coordinator.config import secret_references
 from coordinator.hop import streams
 from coordinator.propagation import revision_package
-from coordinator.propagation.protocol import messages
+from coordinator.propagation.protocol import messages, objects
 from coordinator.trust import peers
 from nodeagent.servershell import core
-from nodeagent.servershell.restarts import peer_replicas, rotation
+from nodeagent.servershell.restarts import rotation, running
+from nodeagent.servershell.workers import node as worker
 
 
 class OwnReport:
@@ -19,26 +22,40 @@ class OwnReport:
     def __init__(self, machine: core.Shell) -> None:
         self._machine = machine
 
-    def describe(self, report: peer_replicas.Report) -> peer_replicas.Report:
-        """Add this server's target and its progress with rotated secrets to a report."""
-        machine, own = self._machine, self._machine.admission
-        if own is None:
-            return report
-        running = machine.running
-        progress = rotation.Progress(
-            self._running_pins(),
-            running.wanted_pins(own),
-            has_failed=any(ack.outcome is not messages.Outcome.OK for ack in machine.role_acks),
-            reason=running.awaited[1],
-        )
-        return msgspec.structs.replace(
-            report, target=machine.content.numbers.target, progress=running.deferral.progress(progress)
-        )
+    @property
+    def target(self) -> names.Serial:
+        return self._machine.content.numbers.target
 
-    def _running_pins(self) -> dict[names.RoleName, tuple[str, ...]]:
+    def progress(self) -> dict[str, rotation.Progress]:
+        """Return how far each application is with rotated secrets. An empty name stands for the whole server."""
+        own, revisions = self._machine.admission, self._machine.revisions.by_name
+        if own is None:
+            return {}
+        parts = {name: self._progress_of(one, own) for name, one in revisions.items()}
+        whole = msgspec.structs.replace(
+            max(parts.values(), key=lambda part: bool(part.reason)),
+            running={role: pins for part in parts.values() for role, pins in part.running.items()},
+            wanted=tuple(sorted({pin for part in parts.values() for pin in part.wanted})),
+        )
+        return {"": whole, **parts} if len(parts) > 1 else {"": whole}
+
+    def _progress_of(self, revision: running.Running, own: objects.Admission) -> rotation.Progress:
+        nodes = [one for one in self._machine.nodes.values() if one.application == revision.application]
+        acks = (ack for one in nodes if one.ack is not None for ack in one.ack.roles)
+        progress = rotation.Progress(
+            self._running_pins(nodes, revision.content.version),
+            revision.wanted_pins(own),
+            has_failed=any(ack.outcome is not messages.Outcome.OK for ack in acks),
+            reason=revision.awaited[1],
+        )
+        return revision.deferral.progress(progress)
+
+    def _running_pins(
+        self, nodes: Iterable[worker.Node], version: names.Version
+    ) -> dict[names.RoleName, tuple[str, ...]]:
         """Return the secrets of each role whose worker process has reported on the running revision."""
-        version, result = self._machine.running.content.version, dict[names.RoleName, tuple[str, ...]]()
-        for node in self._machine.nodes.values():
+        result = dict[names.RoleName, tuple[str, ...]]()
+        for node in nodes:
             if node.planned is None or node.ack is None or node.ack.version != version:
                 continue
             acks = {ack.role: ack for ack in node.ack.roles}
@@ -48,10 +65,10 @@ class OwnReport:
                     result[role.name] = pins if ack.health else ack.secrets
         return result
 
-    async def package(self, peer: peers.PeerIdentity, admission: bytes) -> bytes:
-        """Return the running revision for a peer. Raises `NotAllowedError` unless the peer is assigned to a site."""
+    async def package(self, peer: peers.PeerIdentity, admission: bytes, application: str) -> bytes:
+        """Return an application's revision. Raises `NotAllowedError` unless the peer is assigned to a site."""
         streams.admitted(self._machine.content, peer, admission)
-        content = self._machine.running.content
+        content = self._machine.revisions.of(application).content
         if content.target is None or (body := self._machine.intake.shelf.get(content.digest)) is None:
             raise errors.NotAllowedError("this server runs no revision")
         return await anyio.to_thread.run_sync(revision_package.pack, content, body)

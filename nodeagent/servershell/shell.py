@@ -231,8 +231,8 @@ class ServerShell:
         if (began := self._book.trial()) is not None:
             self.machine.running.resume(began, procfs.boot_id())
         if (running_record := self._book.kept()) is not None:
-            self.machine.running.restore(running_record, self._book.body)
-        self.machine.running.note_start()
+            self.machine.revisions.restore(running_record, self._book.body)
+        self.machine.revisions.note_start()
 
     async def run(self, ready: Callable[[], None]) -> None:
         """Run the server agent until a stop request has stopped all worker processes, or until the task is
@@ -506,7 +506,7 @@ class ServerShell:
     def _perform(self, output: object) -> None:
         match output:
             case events.SpawnNode():
-                self._tasks.start_soon(self._spawn, output, self.machine.running.content.version)
+                self._tasks.start_soon(self._spawn, output, self.machine.content_of(output.name).version)
             case events.SignalNode(name, process, signal, group):
                 _LOG.info("node signalled", node=name, pid=process.pid, signal=signal)
                 self._place.launcher.kill(process, signal, group=group)
@@ -558,18 +558,22 @@ class ServerShell:
             _LOG.error("could not store which revision is running", reason=redaction.reason(problem))
 
     async def _ask_peers(self, asking: events.AskPeers) -> None:
+        request = asking.request
         reported = await peer_replicas.ask(
-            self._place.ground, asking.peers, counts_fallbacks=asking.request.counts_fallbacks
+            self._place.ground,
+            asking.peers,
+            counts_fallbacks=request.counts_fallbacks,
+            application=request.application,
         )
         self.driver.feed(
-            events.PeersAsked(asking.number, msgspec.structs.replace(asking.request, reported=reported))
+            events.PeersAsked(asking.number, msgspec.structs.replace(request, reported=reported))
         )
 
     async def _ask_partners(self, asking: events.AskPartners) -> None:
         own = self.machine.content.numbers.target
-        self.driver.feed(
-            events.PartnersAsked(await peer_replicas.progress(self._place.ground, asking.addresses, own))
-        )
+        application = asking.application if self.machine.revisions.documents.is_divided else ""
+        reports = await peer_replicas.progress(self._place.ground, asking.addresses, own, application)
+        self.driver.feed(events.PartnersAsked(reports, asking.application))
 
     def _store(self, output: events.RaiseBoot | events.TrialBegan) -> None:
         """Write one value to disk: either the server's increased boot counter, or the start time of an unconfirmed

@@ -323,6 +323,7 @@ _JSON: dict[str, Any] = {
     "metrics of a server": tuple[measurements.Family, ...],
     "restart permit request": restart_permits.Request,
     "report of replicas": peer_replicas.Report,
+    "request for the revision of a peer": peer_replicas.PackageRequest,
     "package of a revision": revision_package.Package,
     "piece of a revision's package": revision_package.Piece,
     "ports request": port_messages.Asked,

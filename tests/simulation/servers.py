@@ -175,7 +175,7 @@ class Server:
         if (began := book.trial()) is not None:
             made.running.resume(began, self.machine)
         if (kept := book.kept()) is not None:
-            made.running.restore(kept, book.body)
+            made.revisions.restore(kept, book.body)
         self.shell = ShellProcess(self._ground, self, made, book)
         self._spawned = boot * BOOTS_PER_START
         self._ground.network.listen(self.socket, 0, self.shell)

@@ -6,6 +6,7 @@ leader uses the data only as history, never as the state of a connected server.
 """
 
 from collections.abc import Mapping, Sequence
+from typing import TypeVar
 
 import anyio
 import msgspec
@@ -23,6 +24,7 @@ from coordinator.store import commands
 DETAIL_CHARACTERS = 40
 _REST = 50  # times longer than the commit: while 10,000 servers connect or take a revision, it is at most 2 % of MIC's time
 SITE_BYTES = 1024 * 1024  # the stored state of one site, which is rewritten often
+_Ack = TypeVar("_Ack", messages.AckState, messages.ApplicationAck)
 _FRAME_BYTES = 64  # of msgpack around all rows of a site
 _KEY_BYTES = 5  # of msgpack around the id of a server
 
@@ -89,7 +91,7 @@ def picture(ctx: context.RequestContext, places: Places | None = None) -> dict[s
                 and facts.done
                 and facts.links
                 and ack is not None
-                and not (ack.code or ack.detail or ack.roles)
+                and not (ack.code or ack.detail or ack.roles or ack.applications)
             ):
                 rows[server] = seen_of(ack, wall, nothing_owed, facts.oldest, True)
                 continue
@@ -128,8 +130,12 @@ def _shorten_ack(ack: messages.AckState | None, protocol: int) -> messages.AckSt
     if ack is None:
         return None
     ack = versions.stated(ack, protocol)
-    if not (ack.roles or ack.code or ack.detail):
-        return ack  # as most
+    if ack.applications:
+        ack = msgspec.structs.replace(ack, applications=tuple(map(_shortened, ack.applications)))
+    return _shortened(ack) if ack.roles or ack.code or ack.detail else ack
+
+
+def _shortened(ack: _Ack) -> _Ack:
     if not (ack.roles or len(ack.code) > DETAIL_CHARACTERS or len(ack.detail) > DETAIL_CHARACTERS):
         return ack
     code, detail = ack.code[:DETAIL_CHARACTERS], ack.detail[:DETAIL_CHARACTERS]

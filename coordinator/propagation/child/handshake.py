@@ -63,7 +63,11 @@ def hello(me: Me, boot: int, content: mirror.Content, ack: messages.AckState | N
     hello, ack = spoken, spoken.ack
     if ack is None or len(wire.encode(hello)) <= limits.FRAME_BYTES_UNAUTHENTICATED:
         return hello
-    brief = msgspec.structs.replace(ack, detail="", roles=())  # the complete ack follows after the welcome
+    # The complete ack follows after the welcome.
+    parts = tuple(msgspec.structs.replace(part, detail="", roles=()) for part in ack.applications)
+    brief = msgspec.structs.replace(ack, detail="", roles=(), applications=parts)
+    if len(wire.encode(msgspec.structs.replace(hello, ack=brief))) > limits.FRAME_BYTES_UNAUTHENTICATED:
+        brief = msgspec.structs.replace(brief, applications=())
     return msgspec.structs.replace(hello, ack=brief)
 
 

@@ -136,9 +136,9 @@ class Intake:
         self.excerpted: set[names.Digest] = set()
         """In a worker process, the digests of the documents for which the cache holds only an excerpt."""
         self._runs: objects.Pointer | None = None
-        self.in_use = names.Digest("")
-        """The digest of the document that this process is running. That document is kept even if no signed target
-        refers to it any more.
+        self.in_use = frozenset[names.Digest]()
+        """The digests of the documents that this process is running. They are kept even if no signed target refers to
+        them any more.
         """
 
     def hold(self, entitled: Callable[[], bool] = _always) -> None:
@@ -397,7 +397,7 @@ class Intake:
         assert before.target is not None
         assert body is not None
         self.content = mirror.Content(before.trust, signed, record, before.admissions)
-        self.shelf.keep(frozenset((before.target.content.active.digest, digest, self.in_use)))
+        self.shelf.keep(frozenset((before.target.content.active.digest, digest, *self.in_use)))
         return (_CHANGED, events.Accepted(signed.content.version, digest, body))
 
     # --- the target's body -----------------------------------------------------------------------------------------
@@ -662,7 +662,7 @@ class Intake:
         deltas.
         """
         previous = next_target.previous(self.content.target, self._newest_target())
-        self.shelf.keep(frozenset((before, after, self.holding.digest, self.in_use, *previous)))
+        self.shelf.keep(frozenset((before, after, self.holding.digest, *self.in_use, *previous)))
         self.excerpted.intersection_update(self.shelf.digests)
 
     def refusing(self, serial: names.Serial) -> bool:

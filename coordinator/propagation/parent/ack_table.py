@@ -244,15 +244,20 @@ def _split_into_reports(entries: Mapping[names.ServerId, _Entry]) -> list[_Piece
         limits.FRAME_BYTES // 2,
     )
     group_bytes = sum(len(group.servers) * (_OWN_ROW_BYTES + _size(group.shared)) for group in groups)
+    extra_bytes = {row.server: _size(row.ack) for row in rows if row.ack is not None and row.ack.applications}
+    group_bytes += sum(extra_bytes.values())
     if group_bytes + len(rows) * _ROW_BYTES + len(servers_with_roles) * _FULL_ROW_BYTES <= budget_bytes:
         return [(rows, groups)]
     pieces: list[list[tuple[names.ServerId, _Entry]]] = [[]]
     size = 0
     for server, entry in entries.items():
-        size += _FULL_ROW_BYTES if server in servers_with_roles else _ROW_BYTES
+        row_bytes = _FULL_ROW_BYTES if server in servers_with_roles else _ROW_BYTES
+        if (ack := entry.shared if isinstance(entry, messages.SplitAck) else entry.ack) and ack.applications:
+            row_bytes = _ROW_BYTES + _size(ack)
+        size += row_bytes
         if pieces[-1] and size > budget_bytes:
             pieces.append([])
-            size = 0
+            size = row_bytes
         pieces[-1].append((server, entry))
     return [_grouped(piece) for piece in pieces]
 

@@ -15,7 +15,7 @@ The publisher follows these rules:
   of metered sites.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 
 import msgspec
 
@@ -101,6 +101,7 @@ class Publisher:
         self._by_identity: dict[duplicate_identity.Key, Child] = {}
         """The connected children, indexed by the key that `_identity` returns."""
         self.content = content
+        self._by_worker: Mapping[str, mirror.Content] = {}
         self._cluster = cluster
         self._server_id = server_id
         self._body_cache = shelf
@@ -128,28 +129,53 @@ class Publisher:
 
     # --- called by the owner ---------------------------------------------------------------------------------------
 
-    def publish(self, content: mirror.Content, *, same_rights: bool = False) -> tuple[Output, ...]:
+    def publish(
+        self,
+        content: mirror.Content,
+        *,
+        same_rights: bool = False,
+        by_worker: Mapping[str, mirror.Content] | None = None,
+    ) -> tuple[Output, ...]:
         """Distribute new signed objects. Every child is authorized again, and is then offered the objects that it
         lacks.
 
-        Set `same_rights` to skip the authorization if none of its inputs has changed.
+        Set `same_rights` to skip the authorization if none of its inputs has changed. `by_worker` holds the objects for
+        the worker processes whose application runs another revision.
         """
-        runs_changed, self.content = content.runs != self.content.runs, content
-        if runs_changed:
-            for child in self.children.values():
+        may_change = content.runs != self.content.runs or by_worker or self._by_worker
+        before = (
+            [(one, self.content_for(one.hello).runs) for one in self.children.values()] if may_change else ()
+        )
+        self.content, self._by_worker = content, by_worker or {}
+        for child, runs in before:
+            if runs != self.content_for(child.hello).runs:
                 self._resend_target(child)
         outputs: list[Output] = []
         for child in () if same_rights else list(self.children.values()):
             outputs += self._authorize_again(child)
         return (*outputs, *self._offer(tuple(self.children.values()), same_admissions=same_rights))
 
+    def content_for(self, hello: messages.Hello) -> mirror.Content:
+        """Return the signed objects that are published to the child with this hello."""
+        return self._by_worker.get(hello.name, self.content)
+
+    def _by_content(self, below: Iterable[Child]) -> Iterable[tuple[mirror.Content, Iterable[Child]]]:
+        if not self._by_worker:
+            return ((self.content, below),)
+        groups: dict[int, tuple[mirror.Content, list[Child]]] = {}
+        for child in below:
+            content = self.content_for(child.hello)
+            groups.setdefault(id(content), (content, []))[1].append(child)
+        return groups.values()
+
     def _resend_target(self, child: Child) -> bool:
         """Make sure that a worker process is offered the signed target again if it runs a different revision than
         its server. Return whether a new offer is needed.
         """
-        if child.admit.scope is not Scope.NODE or self.content.target is None:
+        content = self.content_for(child.hello)
+        if child.admit.scope is not Scope.NODE or content.target is None:
             return False
-        if child.ack is not None and child.ack.digest == self.content.digest:
+        if child.ack is not None and child.ack.digest == content.digest:
             return False
         child.sent = msgspec.structs.replace(child.sent, target=names.NO_SERIAL)
         return True
@@ -298,7 +324,8 @@ class Publisher:
             or link in self.muted
         ):
             return ()
-        groups = missing_objects.announced(self.content, self.metered.others([self.children[link]]))
+        child = self.children[link]
+        groups = missing_objects.announced(self.content_for(child.hello), self.metered.others([child]))
         self._served_early.add(link)
         beats = (messages.Heartbeat(self.fresh, numbers, 0) for numbers in groups)
         return tuple(events.Send((link,), beat, shares_packet=True) for beat in beats)
@@ -316,7 +343,8 @@ class Publisher:
         return [
             events.Send(tuple(links), messages.Heartbeat(fresh, numbers, 0))
             for fresh, part in parts
-            for numbers, links in missing_objects.announced(self.content, part).items()
+            for content, group in self._by_content(part)
+            for numbers, links in missing_objects.announced(content, group).items()
         ]
 
     # --- hello -----------------------------------------------------------------------------------------------------
@@ -341,7 +369,8 @@ class Publisher:
         ack = None if frame.ack is None else child_acks.claimed(verdict.scope, frame.ack)
         child = Child(link, peer, frame, verdict, frame.numbers, now, ack, holds=frame.base, proof=proof)
         child.doubled = self._duplicates.doubled(_key(child), now)
-        child.sent = missing_objects.sent_at_first(self.content, frame)
+        content = self.content_for(frame)
+        child.sent = missing_objects.sent_at_first(content, frame)
         self.children[link] = self._by_identity[_identity(peer, frame)] = child
         self._resend_target(child)
         own = self.content.admissions.get(self._server_id)
@@ -349,7 +378,7 @@ class Publisher:
         known = 0 if verdict.scope is Scope.NODE else self._known_boot(peer, frame)
         if ack is not None and verdict.scope is not Scope.NODE:
             self.remember(peer, ack.epoch)
-        due, trust = missing_objects.due(self.content, child), self.content.trust
+        due, trust = missing_objects.due(content, child), content.trust
         newer = verdict.scope is not Scope.NODE and frame.numbers.trust < trust.content.serial
         newer_trust = trust.raw if newer else b""
         items = (self._cluster, known, due, admission, newer_trust, messages.PROTOCOL, program.VERSION)
@@ -419,19 +448,23 @@ class Publisher:
         recipients = tuple([child for child in recipients if not child.admit.withheld])
         if self.excerpt_for is not None:
             for child in recipients:
-                is_due = missing_objects.due(self.content, child).target > child.sent.target
+                is_due = missing_objects.due(self.content_for(child.hello), child).target > child.sent.target
                 if is_due and (excerpt := self.excerpt_for(child)) is not None:
                     outputs.append(self._send_excerpt(child, excerpt))
-        groups = missing_objects.grouped(self.content, recipients, same_admissions=same_admissions)
-        for lack, links in groups.items():
-            body = self._body_cache.inline(lack.wants, lack.base, local=lack.local) if lack.wants else None
-            offers = missing_objects.frames(self.content, lack.raws, body, lack.after)
-            outputs += [events.Send(tuple(links), offer) for offer in offers]
+        for content, group in self._by_content(recipients):
+            for lack, links in missing_objects.grouped(
+                content, group, same_admissions=same_admissions
+            ).items():
+                body = (
+                    self._body_cache.inline(lack.wants, lack.base, local=lack.local) if lack.wants else None
+                )
+                offers = missing_objects.frames(content, lack.raws, body, lack.after)
+                outputs += [events.Send(tuple(links), offer) for offer in offers]
         return tuple(outputs)
 
     def _send_excerpt(self, child: Child, excerpt: bytes) -> events.Send:
         """Send an excerpt, which keeps the document out of the following offer. The child may still pull it."""
-        digest, checksum = self.content.digest, encoding.digest_of(excerpt)
+        digest, checksum = self.content_for(child.hello).digest, encoding.digest_of(excerpt)
         frame = messages.Excerpt(digest, checksum, b"" if checksum == child.excerpt else excerpt)
         child.pulled, child.excerpt = digest, checksum
         return events.Send((child.link,), frame)
@@ -543,16 +576,17 @@ class Publisher:
         """Handle a child's heartbeat. If two consecutive heartbeats show that the child lacks objects, offer the
         objects again. If they show that an ack was lost, ask the child to resend the ack.
         """
-        if beat.numbers.target == self.content.numbers.target:
+        content = self.content_for(child.hello)
+        if beat.numbers.target == content.numbers.target:
             child.holds = (
-                self.content.digest
-            )  # a relay sends no ack of its own, and without this digest every delta would fail
+                content.digest
+            )  # a relay sends no ack, and without this digest every delta would fail
         reported = child.rollup_seq
         if child.admit.scope is not Scope.EVERYTHING:
             reported = 0 if (epoch := child.epoch) is None else epoch.seq
         lost = beat.numbers.trust < child.sent.trust or beat.numbers.admission < child.sent.admission
-        behind = lost or (beat.numbers.target < child.sent.target and not _refuses(child, self.content))
-        behind = behind or (child.admit.scope is Scope.NODE and _runs_other_revision(child, self.content))
+        behind = lost or (beat.numbers.target < child.sent.target and not _refuses(child, content))
+        behind = behind or (child.admit.scope is Scope.NODE and _runs_other_revision(child, content))
         reports_count = child.admit.scope is not Scope.EVERYTHING or not child.admit.expired
         report_lost = reports_count and beat.told != reported
         child.missing = child.missing + 1 if behind or report_lost else 0

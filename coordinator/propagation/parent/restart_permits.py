@@ -13,7 +13,7 @@ import msgspec
 from coordinator import limits, names
 from coordinator.config import expansion, replica_sets, topology
 from coordinator.propagation import restart_gate, role_states
-from coordinator.propagation.protocol import messages, objects, restarts
+from coordinator.propagation.protocol import by_application, messages, objects, restarts
 from coordinator.support import wording
 
 RESTART_S = (
@@ -53,6 +53,8 @@ class Request(msgspec.Struct, frozen=True, array_like=True):
     """The servers whose replicas count only once they run the revision; see `replica_sets.is_rearranged`."""
     counts_fallbacks: bool = False
     """Whether a replica that has failed with the change counts as ready if it serves with earlier parameters."""
+    application: str = ""
+    """The application that restarts, or an empty string if the server has no applications."""
 
     def verdict(
         self,
@@ -111,8 +113,8 @@ class Permits:
     """Decides which servers of a site may restart their replicas now."""
 
     def __init__(self) -> None:
-        self._granted: dict[names.ServerName, tuple[int, int, float]] = {}
-        """For each server's latest permit: the permitted revision, the revision that the server ran, and the time."""
+        self._granted: dict[names.ServerName, dict[str, tuple[int, int, float]]] = {}
+        """The latest permit of each server and application: the permitted revision, the revision that ran, and the time."""
         self._first_request_at: float | None = None
 
     def decide(
@@ -125,7 +127,9 @@ class Permits:
         """
         if self._first_request_at is None:
             self._first_request_at = now
-        self._granted.pop(server, None)
+        granted, rows = self._granted.setdefault(server, {}), _of_application(rows, request.application)
+        for application in _concerned(granted, request):
+            del granted[application]
         own, is_unsure = rows(server), not request.has_waited and len(topology.ics(expanded, server)) > 1
         own_down = (
             None if own is None or own.ack is None else role_states.not_ready(own.ack, is_untouched=True)
@@ -146,7 +150,7 @@ class Permits:
         if awaited := request.verdict(server, others, own_down or (), wording.listing(ahead, 2)):
             return awaited
         runs = 0 if own is None or own.ack is None else own.ack.version.revision
-        self._granted[server] = request.revision, runs, now
+        granted[request.application] = request.revision, runs, now
         return ""
 
     def _health(
@@ -155,8 +159,8 @@ class Permits:
         if row is None or row.ack is None:
             assert self._first_request_at is not None
             return _Health.DOWN if now - self._first_request_at < CONNECT_S else _Health.OFFLINE
-        if replica.server in self._granted:
-            revision, ran, granted_at = self._granted[replica.server]
+        granted = self._granted.get(replica.server, {})
+        for revision, ran, granted_at in map(granted.__getitem__, _concerned(granted, request)):
             runs = row.ack.version.revision
             is_known = (
                 row.linked or row.ack.level is messages.Level.READY
@@ -171,6 +175,23 @@ class Permits:
         return _Health.DOWN if down is None or replica.role in down else _Health.READY
 
 
+def _concerned(granted: Collection[str], request: Request) -> list[str]:
+    """Return those applications with a permit that overlap with a request. An empty name stands for the whole server."""
+    return [one for one in granted if one == request.application or not (one and request.application)]
+
+
+def _of_application(rows: Rows, application: str) -> Rows:
+    """Return the rows in which each ack describes only one application."""
+
+    def row_of(server: names.ServerName) -> messages.Row | None:
+        row = rows(server)
+        if row is None or row.ack is None:
+            return row
+        return msgspec.structs.replace(row, ack=by_application.ack_of(row.ack, (application,)))
+
+    return row_of if application else rows
+
+
 def _is_behind(row: messages.Row | None, request: Request) -> bool:
     """Return whether a server is still expected to start the revision. It may belong to a later stage, so only a
     download extends the wait beyond the time of a turn.
@@ -181,11 +202,11 @@ def _is_behind(row: messages.Row | None, request: Request) -> bool:
 
 
 def _is_about_to_start(row: messages.Row | None) -> bool:
-    """Return whether a server is going to use its turn. A busy program, a halted rollout or the wait for a shared
-    secret passes the turn on.
+    """Return whether a server is going to use its turn. A busy program, a halted rollout, or the wait for a shared
+    secret or for another application passes the turn on.
     """
     reason = None if row is None or row.ack is None or not row.linked else restarts.wait_reason(row.ack)
-    return reason not in {None, _Reason.BUSY, _Reason.ROLLOUT, _Reason.SECRET}
+    return reason not in {None, _Reason.BUSY, _Reason.ROLLOUT, _Reason.SECRET, _Reason.CONFLICT}
 
 
 def _is_idle(ack: messages.AckState) -> bool:

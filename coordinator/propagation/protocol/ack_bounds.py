@@ -23,6 +23,12 @@ REFERENCE_BYTES = limits.ARTIFACTS_PER_ROLE * (ARTIFACT_CHARACTERS + 2) + PINS *
 """The maximum encoded size of one role's artifact references and secret versions. Each string has a two-byte
 header.
 """
+APPLICATIONS = (
+    64  # twice as many as a document may have, because a server keeps those that it has yet to stop
+)
+APPLICATION_ROLES = (
+    2 * limits.ACK_ROLES
+)  # in all applications of an ack together, so that the ack fits into a frame
 LARGEST = 2**63 - 1  # the largest number that every machine can increment and encode
 
 
@@ -35,7 +41,7 @@ def fitting(state: messages.AckState) -> messages.AckState | None:
         return None
     if (  # as most acks of healthy servers
         not (state.code or state.detail or state.roles or state.workers or state.wait_reason)
-        and not state.masked_code
+        and not (state.masked_code or state.applications)
         and len(state.digest) <= DIGEST_CHARACTERS
         and len(state.issuer) <= CODE_CHARACTERS
         and len(state.program) <= program.VERSION_CHARACTERS
@@ -78,6 +84,8 @@ def _fitting_row(row: messages.Row) -> messages.Row:
 
 
 def _truncate(state: messages.AckState, roles: int) -> messages.AckState:
+    if state.applications and (parts := _truncate_applications(state.applications)) != state.applications:
+        state = msgspec.structs.replace(state, applications=parts)
     if (
         len(state.digest) <= DIGEST_CHARACTERS
         and len(state.code) <= CODE_CHARACTERS
@@ -103,6 +111,31 @@ def _truncate(state: messages.AckState, roles: int) -> messages.AckState:
         workers=_truncate_workers(state.workers),
         platform=state.platform[: program.VERSION_CHARACTERS],
     )
+
+
+def _truncate_applications(parts: tuple[messages.ApplicationAck, ...]) -> tuple[messages.ApplicationAck, ...]:
+    """Truncate the parts of an ack. A part whose roles do not fit lists none, because a shorter list would claim that
+    the omitted roles are ready.
+    """
+    result, names_left, roles_left = [], APPLICATIONS, APPLICATION_ROLES
+    for part in parts[:APPLICATIONS]:
+        if len(part.applications) > names_left:
+            continue
+        roles = part.roles[: limits.ACK_ROLES]
+        roles = roles if len(roles) <= roles_left else ()
+        names_left, roles_left = names_left - len(part.applications), roles_left - len(roles)
+        truncated = msgspec.structs.replace(
+            part,
+            applications=tuple(name[: limits.NAME_CHARACTERS] for name in part.applications),
+            digest=names.Digest(part.digest[:DIGEST_CHARACTERS]),
+            code=part.code[:CODE_CHARACTERS],
+            detail=part.detail[: limits.DETAIL_CHARACTERS],
+            roles=tuple(map(_truncate_role, roles)),
+            wait_reason=part.wait_reason[:CODE_CHARACTERS],
+            masked_code=part.masked_code and part.masked_code[:CODE_CHARACTERS],
+        )
+        result.append(truncated)
+    return tuple(result)
 
 
 def _truncate_workers(workers: tuple[messages.OldWorker, ...]) -> tuple[messages.OldWorker, ...]:

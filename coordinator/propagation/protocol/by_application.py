@@ -55,8 +55,8 @@ def ack_of(ack: messages.AckState, wanted: Collection[str]) -> messages.AckState
 
 
 def combined(acks: Mapping[str, messages.AckState]) -> messages.AckState:
-    """Return a server's ack from the acks of its applications, which include `default`. If these differ, each of them
-    must list all its roles that are not ready.
+    """Return a server's ack from the acks of its applications, which include `default`. If one of them lists a role,
+    each must list all its roles that are not ready.
     """
     groups: dict[messages.ApplicationAck, list[str]] = {}
     for name, ack in sorted(acks.items()):

@@ -17,7 +17,7 @@ Invariants:
 """
 
 import hashlib
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 
 import msgspec
 
@@ -46,6 +46,16 @@ class Began(msgspec.Struct, frozen=True, array_like=True):
     """The time of acceptance, in seconds on the monotonic clock."""
 
 
+class KeptApplications(msgspec.Struct, frozen=True, array_like=True):
+    """The revision that some applications run. The other fields are those of `Kept`."""
+
+    names: tuple[str, ...]
+    signed: tuple[bytes, ...]
+    runs: objects.Pointer | None
+    roles_from: int
+    is_guess: bool
+
+
 class Kept(msgspec.Struct, frozen=True, array_like=True):
     """Records which revision a server runs while its updates are restricted to a maintenance window. The server
     stores this record durably, so that a reboot does not start the newer revision early.
@@ -63,6 +73,10 @@ class Kept(msgspec.Struct, frozen=True, array_like=True):
     """
     is_guess: bool = False
     """Whether the server has started this revision without knowing which revision its site runs."""
+    applications: tuple[KeptApplications, ...] = ()
+    """The applications other than `default`, which the fields above describe."""
+    owners: Mapping[names.RoleName, str] = {}
+    """The application of each role of the server, by the role's identity. The active document may lack the role."""
 
 
 def running(

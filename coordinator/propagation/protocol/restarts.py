@@ -49,6 +49,8 @@ class Reason(enum.StrEnum):
     KEEP = "keep"
     DATA = "data"
     """The revision would drop the only current copy of a program's data. The server checks this after the gate."""
+    CONFLICT = "conflict"
+    """A role needs a port or a name that a role of another application still uses. The server checks this last."""
 
 
 _REASONS = {reason.value: reason for reason in Reason}

@@ -8,7 +8,8 @@ import anyio.to_thread
 import msgspec
 
 from coordinator import names
-from coordinator.propagation import needs, site_reader
+from coordinator.config import applications
+from coordinator.propagation import needs
 from coordinator.propagation.protocol import objects
 from nodeagent.servershell import core
 
@@ -39,18 +40,33 @@ class Tracker:
             return needs.Needs(
                 kept=frozenset(digest for ack in shell.role_acks for digest in needs.running_artifacts(ack))
             )
-        if own is None or target is None or shell.running.is_looking_up:
+        if own is None or target is None or shell.revisions.is_looking_up:
             return None
-        keys = [(digest, own.name) for digest in needs.revisions(target.content, running)]
-        found = {key: self._items.get(key) or self._read_document(*key) for key in keys}
+        named = needs.revisions(target.content, target.content.active.digest)
+        keys = [(digest, own.name) for digest in named]
+        found = {key: self._items.get(key) or self._read_document(key[0], own) for key in keys}
         self._items = {key: items for key, items in found.items() if items is not None}
         documents = {digest: items for (digest, _), items in self._items.items()}
+        for digest in set(shell.revisions.digests.values()) - named:
+            if (items := self._still_running(digest, own)) is not None:
+                documents[digest] = items
         fallbacks = await anyio.to_thread.run_sync(self._read_fallbacks, self.roles) if with_fallbacks else ()
-        return needs.of_server(target.content, running, documents, fallbacks, shell.role_acks)
+        return needs.of_server(target.content, running, documents, fallbacks, shell.role_acks, documents)
 
-    def _read_document(self, digest: names.Digest, server: names.ServerName) -> needs.Items | None:
-        body = self._shell.intake.shelf.get(digest)
-        return None if body is None else needs.items(site_reader.read(body, server), server)
+    def _read_document(self, digest: names.Digest, own: objects.Admission) -> needs.Items | None:
+        site = self._shell.revisions.documents.site(digest, own)
+        return None if site is None else needs.items(site, own.name)
+
+    def _still_running(self, digest: names.Digest, own: objects.Admission) -> needs.Items | None:
+        """Return the items of an earlier revision, without those of the applications that have left it."""
+        revisions = self._shell.revisions
+        if (site := revisions.documents.site(digest, own)) is None:
+            return None
+        staying = [name for name, running in revisions.digests.items() if running == digest]
+        nodes = (node for name in staying for node in revisions.documents.nodes(digest, own, name))
+        roles = tuple(role for node in nodes for role in node.roles)
+        items = needs.items(msgspec.structs.replace(site, by_server={own.name: roles}), own.name)
+        return items if applications.DEFAULT in staying else msgspec.structs.replace(items, release=None)
 
     def _read_fallbacks(self, roles: Container[str]) -> tuple[needs.Fallback, ...]:
         """Read the last good parameters. The files are the only source, because they outlive the worker processes."""

@@ -2,10 +2,10 @@
 
 The server takes the newest revision on which a peer is waiting, or that the coordinator last saw on this server. If a
 peer has already started the wanted revision, or if nobody responds, the server starts the wanted revision. In the
-latter case, its ack carries a warning.
+latter case, its ack carries a warning. Each application is looked up separately.
 """
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterable
 from typing import NoReturn
 
 import anyio
@@ -20,7 +20,7 @@ from coordinator.propagation.protocol import join_messages, objects
 from coordinator.support import redaction
 from coordinator.trust import secret_transfer
 from nodeagent.servershell import core, events
-from nodeagent.servershell.restarts import joining, peer_replicas
+from nodeagent.servershell.restarts import joining, peer_replicas, running
 
 PATIENCE_S = 30.0  # the other servers may be booting too
 RETRY_S = 2.0
@@ -43,6 +43,8 @@ class SiteRevision:
     ) -> None:
         self._env, self._machine, self._book, self._ask, self._feed = env, machine, book, ask, feed
         self._wake = anyio.Event()
+        self._found: dict[names.Version, revision_package.Unpacked] = {}
+        """The revisions that the current lookup has fetched. Several applications usually run the same one."""
 
     def notify(self) -> None:
         """Wake the task, because the server may have received its first target."""
@@ -52,36 +54,46 @@ class SiteRevision:
         """Respond to each lookup until the task is cancelled."""
         while True:
             self._wake = anyio.Event()
-            if self._machine.running.is_looking_up:
-                self._feed(await self._look_up())
-            else:
-                await self._wake.wait()
+            until = self._env.clock.monotonic() + PATIENCE_S
+            while self._machine.revisions.is_looking_up:
+                for revision in [
+                    one for one in self._machine.revisions.by_name.values() if one.is_looking_up
+                ]:
+                    await self._look_up(revision, until)
+                if self._machine.revisions.is_looking_up:
+                    await anyio.sleep(RETRY_S)
+            self._found = {}
+            await self._wake.wait()
 
-    async def _look_up(self) -> events.SiteLookedUp:
-        until = self._env.clock.monotonic() + PATIENCE_S
-        while self._machine.running.is_looking_up and (own := self._machine.admission) is not None:
-            try:
-                return events.SiteLookedUp(await self._stored(await self._attempt(own)))
-            except errors.UnreachableError as problem:
-                if self._env.clock.monotonic() >= until:
-                    _LOG.warning(
-                        "starting the wanted revision, which may be newer than the site's",
-                        reason=problem.message,
-                    )
-                    return events.SiteLookedUp(None, has_timed_out=True)
-            await anyio.sleep(RETRY_S)
-        return events.SiteLookedUp(None)
+    async def _look_up(self, revision: running.Running, until: float) -> None:
+        """Make one attempt for an application, and give up if the attempt fails after the time `until`."""
+        if not revision.is_looking_up or (own := self._machine.admission) is None:
+            return
+        try:
+            found = await self._stored(await self._attempt(revision, own))
+        except errors.UnreachableError as problem:
+            if self._env.clock.monotonic() >= until:
+                _LOG.warning(
+                    "starting the wanted revision, which may be newer than the site's", reason=problem.message
+                )
+                self._feed(events.SiteLookedUp(None, has_timed_out=True, application=revision.application))
+        else:
+            self._feed(events.SiteLookedUp(found, application=revision.application))
 
-    async def _attempt(self, own: objects.Admission) -> revision_package.Unpacked | None:
+    async def _attempt(
+        self, revision: running.Running, own: objects.Admission
+    ) -> revision_package.Unpacked | None:
         """Return the revision of the site, or None if the server starts the wanted one. Raises `UnreachableError` if
         the revision is unknown.
         """
-        content = self._machine.running.wanted(own)
-        body = self._machine.intake.shelf.get(content.digest)
-        assert body is not None
-        wanted = site_reader.read(body, own.name, own.site)
+        content, documents = revision.wanted(own), revision.documents
+        application, wanted = (
+            revision.application if documents.is_divided else "",
+            revision.part(content.digest, own),
+        )
+        assert wanted is not None
         addresses = joining.peers(wanted, own)
-        reports = await peer_replicas.reports(self._env, addresses)
+        reports = await peer_replicas.reports(self._env, addresses, application)
         waiting = {
             name: one.version
             for name, one in reports.items()
@@ -89,49 +101,57 @@ class SiteRevision:
         }
         finished = [name for name, one in reports.items() if one.version >= content.version]
         try:
-            found = await self._from_coordinator(max(waiting.values(), default=names.NO_VERSION))
+            found = await self._from_coordinator(application, max(waiting.values(), default=names.NO_VERSION))
         except errors.UnreachableError:
             if not waiting and (not addresses or len(finished) < len(addresses)):
                 raise
             found = None
         if found is None and waiting:
-            found = await self._from_peers(
-                {name: addresses[name] for name in sorted(waiting, key=waiting.__getitem__, reverse=True)}
+            newest_first = sorted(waiting, key=waiting.__getitem__, reverse=True)
+            found = self._found.get(waiting[newest_first[0]]) or await self._from_peers(
+                application, [addresses[name] for name in newest_first]
             )
         if found is None or found.content.version >= content.version:
             return None
-        earlier = site_reader.read(found.body, own.name, own.site)
-        return None if joining.has_switched(earlier, wanted, finished) else found
+        earlier = documents.restricted(site_reader.read(found.body, own.name, own.site), revision.application)
+        # A finished server whose roles are the same in both documents proves nothing.
+        return None if any(revision.affects(earlier, wanted, server) for server in finished) else found
 
-    async def _from_peers(self, addresses: Mapping[names.ServerName, str]) -> revision_package.Unpacked:
+    async def _from_peers(self, application: str, addresses: Iterable[str]) -> revision_package.Unpacked:
         admission = self._machine.content.admissions[self._machine.me.server_id].raw
-        for address in addresses.values():
-            package = await peer_replicas.fetch_package(self._env, address, admission)
+        for address in addresses:
+            package = await peer_replicas.fetch_package(
+                self._env, address, peer_replicas.PackageRequest(admission, application)
+            )
             if package is not None and (found := self._unpack(package)) is not None:
                 return found
-        return await self._from_coordinator(names.NO_VERSION) or _fail(
+        return await self._from_coordinator(application, names.NO_VERSION) or _fail(
             "no server of the site has supplied its revision"
         )
 
-    async def _from_coordinator(self, newer_than: names.Version) -> revision_package.Unpacked | None:
+    async def _from_coordinator(
+        self, application: str, newer_than: names.Version
+    ) -> revision_package.Unpacked | None:
         """Return the revision that the coordinator last saw on this server, if that is newer than `newer_than`."""
-        first, generation = await self._piece(0), self._machine.content.version.generation
+        first, generation = await self._piece(application, 0), self._machine.content.version.generation
         if first.is_pending:
             _fail("the coordinator has yet to put this server into the stage of the one that it replaces")
         if not first.revision or names.Version(generation, first.revision) <= newer_than:
             return None
+        if (known := self._found.get(names.Version(generation, first.revision))) is not None:
+            return known
         package = first.data
         while len(package) < min(first.size_bytes, revision_package.PACKAGE_BYTES):
-            package += (await self._piece(len(package))).data or _fail(
+            package += (await self._piece(application, len(package))).data or _fail(
                 "the coordinator's response is incomplete"
             )
         return self._unpack(package) or _fail("the coordinator's response is invalid")
 
-    async def _piece(self, offset: int) -> revision_package.Piece:
+    async def _piece(self, application: str, offset: int) -> revision_package.Piece:
         own = self._env.own
         if not isinstance(own, credentials.Credentials):
             return revision_package.Piece()
-        signed = secret_transfer.signed(own.identity, revision_package.REQUEST, "", offset)
+        signed = secret_transfer.signed(own.identity, revision_package.REQUEST, application, offset)
         request = msgspec.msgpack.encode(join_messages.Carried("", signed, self._machine.me.claim()))
         code, response = await self._ask(operations.SITE_REVISION.name, request)
         if code in {errors.NotAllowedError.code, errors.NotFoundError.code}:
@@ -150,7 +170,8 @@ class SiteRevision:
 
     async def _stored(self, found: revision_package.Unpacked | None) -> revision_package.Unpacked | None:
         """Store the document, so that the server still has it after a reboot."""
-        if found is not None:
+        if found is not None and found.content.version not in self._found:
+            self._found[found.content.version] = found
             _LOG.info("starting the revision of the site", revision=str(found.content.version))
             try:
                 await anyio.to_thread.run_sync(self._book.add_body, found.content.digest, found.body)

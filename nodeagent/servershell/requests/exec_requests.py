@@ -89,8 +89,9 @@ class AcceptedTerms:
 
     def running(self, identity: str) -> exec_role.Running | None:
         """Return a role of the revision that the server runs, which may be older than the accepted one."""
-        expanded = self._shell.expanded
-        for node in self._shell.nodes.values():
+        shell = self._shell
+        for node in shell.nodes.values():
+            expanded = shell.revisions.documents.site(shell.content_of(node.name).digest, shell.admission)
             for placed in node.planned.roles if node.planned else ():
                 if placed.identity == identity and expanded is not None:
                     return exec_role.Running(expanded, placed, node.name)

@@ -8,12 +8,13 @@ the coordinator cannot be asked.
 from collections.abc import Callable, Iterable
 
 from coordinator import names
-from coordinator.config import expansion, identities, standby
+from coordinator.config import applications, expansion, identities, standby
 from coordinator.config.changes import data_sets
-from coordinator.propagation import mirror, site_reader
+from coordinator.propagation import mirror
 from coordinator.propagation.failover import departures, naming, records
 from coordinator.propagation.protocol import objects
 from coordinator.support import wording
+from nodeagent.servershell.restarts import site_documents
 
 CHECK_S = 0.5
 PATIENCE_S = 600.0
@@ -23,7 +24,12 @@ PATIENCE_S = 600.0
 class Guard:
     """Decides whether the data on this server allows a revision, and asks the voters for the handovers that it needs."""
 
-    def __init__(self, body: Callable[[names.Digest], bytes | None]) -> None:
+    def __init__(
+        self,
+        body: Callable[[names.Digest], bytes | None],
+        documents: site_documents.Documents | None = None,
+        application: str = applications.DEFAULT,
+    ) -> None:
         self.records: Callable[[], Iterable[records.Record]] = tuple
         """Returns the records of the failover sets in which this server takes part."""
         self.departures: dict[str, departures.Departure] = {}
@@ -32,7 +38,7 @@ class Guard:
         self.reason = ""
         """Why `revision` may not start, or an empty string if no revision is held back."""
         self.deadline: float | None = None
-        self._body = body
+        self._documents, self._application = documents or site_documents.Documents(body), application
         self._since = 0.0
 
     def has_data(self, own: objects.Admission | None, content: mirror.Content) -> bool:
@@ -66,7 +72,10 @@ class Guard:
         if old is None or new is None:
             return True
         for record in self.records():
-            if (departure := departures.pending(record, own.name, old, new)) is not None:
+            before, after = (
+                self._documents.part(one.digest, own, self._application) for one in (current, wanted)
+            )
+            if before and after and (departure := departures.pending(record, own.name, before, after)):
                 self.departures[record.name] = departure
                 self.reason = _describe(record, departure, naming.Names.of(old))
         # A restored coordinator has not compared its revision with the one that runs here.
@@ -78,10 +87,8 @@ class Guard:
         return not self.reason
 
     def _read(self, own: objects.Admission | None, content: mirror.Content) -> expansion.Expanded | None:
-        body = self._body(content.digest)
-        if own is None or own.state is not objects.AdmissionState.PLACED or body is None:
-            return None
-        return site_reader.read(body, own.name, own.site)
+        is_placed = own is not None and own.state is objects.AdmissionState.PLACED
+        return self._documents.site(content.digest, own) if is_placed else None
 
 
 def _describe(record: records.Record, departure: departures.Departure, current: naming.Names) -> str:

@@ -424,7 +424,7 @@ def _describe(wait: restart_gate.Wait, waiting: planning.Schedule) -> str:
             return f"{revision} cannot start until {awaited} (--keep); to override this, run {override}"
         case _Reason.ROLLOUT:
             return _describe_turn(revision, "the coordinator holds this server back; see `tiercast rollout`")
-        case _Reason.TURN | _Reason.DATA:  # `data_guard` reports its own waits
+        case _Reason.TURN | _Reason.DATA | _Reason.CONFLICT:  # `running` reports the last two itself
             checking = "checking its programs and the other replicas"
             return _describe_turn(revision, f"after {wait.subject}" if wait.subject else checking)
 

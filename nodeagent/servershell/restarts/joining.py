@@ -4,13 +4,10 @@ The target cannot name the revision that a site runs, because a site also change
 The server therefore asks the other servers of its site and the coordinator.
 """
 
-from collections.abc import Iterable
-
 from coordinator import names
 from coordinator.config import expansion, topology
 from coordinator.propagation import site_reader
 from coordinator.propagation.protocol import effective, objects, restarts
-from nodeagent.servershell.restarts import planning
 
 PEERS = 16  # so that a large site does not ask every pair of servers
 
@@ -38,15 +35,6 @@ def may_wait(target: objects.Target, active_body: bytes, own: objects.Admission)
         one.period or restarts.frozen_until(window, one, own.site) or window.hold.is_halt
         for one in filter(None, owed)
     )
-
-
-def has_switched(
-    earlier: expansion.Expanded, wanted: expansion.Expanded, finished: Iterable[names.ServerName]
-) -> bool:
-    """Return whether the site has begun to leave the `earlier` document. `finished` are the servers that run the
-    wanted revision. A server whose roles are the same in both documents proves nothing.
-    """
-    return any(planning.affects(earlier, wanted, server) for server in finished)
 
 
 def describe_guess(revision: int) -> str:

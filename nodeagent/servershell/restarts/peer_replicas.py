@@ -17,10 +17,11 @@ import anyio
 import msgspec
 
 from coordinator import errors, limits, names
+from coordinator.config import applications
 from coordinator.hop import driver, link, streams
 from coordinator.propagation import revision_package, role_states
 from coordinator.propagation.parent import restart_permits
-from coordinator.propagation.protocol import messages, restarts
+from coordinator.propagation.protocol import by_application, messages, restarts
 from coordinator.trust import peers as peers_
 from nodeagent.servershell.restarts import rotation
 
@@ -30,8 +31,8 @@ _Key = TypeVar("_Key")
 _PROBLEMS = (OSError, EOFError, errors.TiercastError, msgspec.DecodeError)
 
 
-class Report(msgspec.Struct, frozen=True, array_like=True):
-    """The state of a server's roles, which the server sends as soon as a peer has connected."""
+class State(msgspec.Struct, frozen=True, array_like=True):
+    """The state of a server's roles, or of the roles of one application."""
 
     not_ready: frozenset[names.RoleName] | None
     """The roles that are not ready, or None if no role is known to be ready."""
@@ -47,17 +48,40 @@ class Report(msgspec.Struct, frozen=True, array_like=True):
     progress: rotation.Progress | None = None
 
 
+class Report(State, frozen=True):
+    """What a server sends as soon as a peer has connected."""
+
+    applications: Mapping[str, State] = {}
+    """The state of each application, if the server has several."""
+
+    def of(self, application: str) -> State:
+        """Return the state of an application, or of the whole server if `application` is empty."""
+        default = self.applications.get(applications.DEFAULT, self)
+        return self.applications.get(application, default) if application else self
+
+
+class PackageRequest(msgspec.Struct, frozen=True, array_like=True):
+    """A new server's request for the revision that an application runs."""
+
+    admission: bytes
+    application: str = ""
+
+
 _REPORT = msgspec.msgpack.Decoder(Report)
 
 
 class Agent(Protocol):
     """What the server agent tells its peers besides its ack."""
 
-    def describe(self, report: Report) -> Report:
-        """Return a report with the fields from `target` on."""
+    @property
+    def target(self) -> names.Serial:
+        """The serial number of the server's newest target."""
 
-    async def package(self, peer: peers_.PeerIdentity, admission: bytes) -> bytes:
-        """Return the running revision as a `revision_package`. Raises `NotAllowedError` if the peer may not have it."""
+    def progress(self) -> Mapping[str, rotation.Progress]:
+        """Return how far each application is with rotated secrets. An empty name stands for the whole server."""
+
+    async def package(self, peer: peers_.PeerIdentity, admission: bytes, application: str) -> bytes:
+        """Return an application's revision as a `revision_package`. Raises `NotAllowedError` if the peer may not have it."""
 
 
 class Listener:
@@ -73,39 +97,48 @@ class Listener:
         with contextlib.suppress(*_PROBLEMS):
             stream = await streams.accept(connected, until, self._own, streams.REPLICAS)
             with contextlib.closing(stream):
-                report = _of_ack(self._ack())
-                await stream.send(
-                    msgspec.msgpack.encode(self._agent.describe(report) if self._agent else report)
-                )
+                await stream.send(msgspec.msgpack.encode(self._report()))
                 if self._agent is not None:
-                    package = await self._agent.package(stream.peer, await stream.receive())
+                    request = msgspec.msgpack.decode(await stream.receive(), type=PackageRequest)
+                    package = await self._agent.package(stream.peer, request.admission, request.application)
                     for offset in range(
                         0, len(package) + PIECE_BYTES, PIECE_BYTES
                     ):  # the last piece is empty
                         await stream.send(package[offset : offset + PIECE_BYTES])
                     await stream.receive()  # the client closes first, so that it gets the whole response
 
+    def _report(self) -> Report:
+        ack, agent = self._ack(), self._agent
+        states = {"": _of_ack(ack)}
+        for name, progress in () if agent is None else agent.progress().items():
+            assert agent is not None
+            state = _of_ack(by_application.ack_of(ack, (name,)) if ack and name else ack)
+            states[name] = msgspec.structs.replace(state, target=agent.target, progress=progress)
+        return Report(*msgspec.structs.astuple(states.pop("")), applications=states)  # type: ignore[misc]  # the fields of `State`
 
-def _of_ack(ack: messages.AckState | None) -> Report:
+
+def _of_ack(ack: messages.AckState | None) -> State:
     if ack is None:
-        return Report(None, is_due=False)
+        return State(None, is_due=False)
     is_due = ack.code in {messages.TURN_PENDING, messages.REPLICAS_DOWN}
-    return Report(
+    return State(
         role_states.not_ready(ack),
-        is_due and restarts.wait_reason(ack) is not restarts.Reason.SECRET,
+        is_due and restarts.wait_reason(ack) not in {restarts.Reason.SECRET, restarts.Reason.CONFLICT},
         frozenset(role.role for role in ack.roles if role.serves),
         ack.version,
         ack.code in messages.DEFERRING,
     )
 
 
-async def reports(env: driver.DriverEnv, addresses: Mapping[_Key, str]) -> dict[_Key, Report]:
-    """Return the report of each server that responds."""
-    result: dict[_Key, Report] = {}
+async def reports(
+    env: driver.DriverEnv, addresses: Mapping[_Key, str], application: str = ""
+) -> dict[_Key, State]:
+    """Return the state of an application, or of the whole server, on each server that responds."""
+    result: dict[_Key, State] = {}
 
     async def ask_one(key: _Key) -> None:
         with contextlib.suppress(*_PROBLEMS), contextlib.closing(await _dial(env, addresses[key])) as stream:
-            result[key] = _REPORT.decode(await stream.receive())
+            result[key] = _REPORT.decode(await stream.receive()).of(application)
 
     with anyio.move_on_after(RESPONSE_S):
         async with anyio.create_task_group() as tasks:
@@ -115,11 +148,15 @@ async def reports(env: driver.DriverEnv, addresses: Mapping[_Key, str]) -> dict[
 
 
 async def ask(
-    env: driver.DriverEnv, peers: Sequence[restart_permits.Peer], *, counts_fallbacks: bool = False
+    env: driver.DriverEnv,
+    peers: Sequence[restart_permits.Peer],
+    *,
+    counts_fallbacks: bool = False,
+    application: str = "",
 ) -> dict[names.RoleName, bool]:
     """Return whether each replica is up and stays up. The replicas of a server that does not respond are left out."""
     result: dict[names.RoleName, bool] = {}
-    for peer, report in (await reports(env, {peer: peer.address for peer in peers})).items():
+    for peer, report in (await reports(env, {peer: peer.address for peer in peers}, application)).items():
         if report.not_ready is None or (report.is_due and peer.goes_first):
             down = frozenset(peer.roles)
         else:
@@ -129,21 +166,21 @@ async def ask(
 
 
 async def progress(
-    env: driver.DriverEnv, addresses: Mapping[names.ServerName, str], own: names.Serial
+    env: driver.DriverEnv, addresses: Mapping[names.ServerName, str], own: names.Serial, application: str = ""
 ) -> dict[names.ServerName, rotation.Progress]:
     """Return how far each partner is with a rotation. `own` is this server's target. Older agents are left out."""
     return {
         name: msgspec.structs.replace(report.progress, is_behind=report.target < own)
-        for name, report in (await reports(env, addresses)).items()
+        for name, report in (await reports(env, addresses, application)).items()
         if report.progress is not None
     }
 
 
-async def fetch_package(env: driver.DriverEnv, address: str, admission: bytes) -> bytes | None:
+async def fetch_package(env: driver.DriverEnv, address: str, request: PackageRequest) -> bytes | None:
     """Return the revision that a server runs as a `revision_package`, or None if the server does not supply it."""
     with contextlib.suppress(*_PROBLEMS), contextlib.closing(await _dial(env, address)) as stream:
         await stream.receive()
-        await stream.send(admission)
+        await stream.send(msgspec.msgpack.encode(request))
         package = bytearray()
         while len(package) <= revision_package.PACKAGE_BYTES:
             if not (piece := await stream.receive()):

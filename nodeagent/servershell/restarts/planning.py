@@ -66,6 +66,10 @@ class Switch(msgspec.Struct, frozen=True):
     wanted: expansion.Expanded
     read_whole: Callable[[], expansion.Expanded] | None = None
     """Decodes the whole wanted document, if `current` and `wanted` are only the excerpts of the server's site."""
+    application: str = ""
+    """The application whose roles the documents show, or an empty string if they show all roles."""
+    restarts_others: bool = False
+    """Whether the switch upgrades Tiercast on a server that runs the roles of other applications."""
 
     def counting(self, keep_per: str) -> expansion.Expanded:
         """Return enough of the wanted document to count the replicas in the scope `keep_per`."""
@@ -76,9 +80,18 @@ class Switch(msgspec.Struct, frozen=True):
 
 def affects(current: expansion.Expanded, wanted: expansion.Expanded, server: names.ServerName) -> bool:
     """Return whether a switch changes a server's roles or its release of Tiercast."""
-    is_upgrade = release_labels.current(current.document) != release_labels.current(wanted.document)
+    return is_upgrade(current, wanted) or changes_roles(current, wanted, server)
+
+
+def is_upgrade(current: expansion.Expanded, wanted: expansion.Expanded) -> bool:
+    """Return whether a switch changes the release of Tiercast."""
+    return release_labels.current(current.document) != release_labels.current(wanted.document)
+
+
+def changes_roles(current: expansion.Expanded, wanted: expansion.Expanded, server: names.ServerName) -> bool:
+    """Return whether a switch changes a server's roles."""
     has_other_nodes = topology.nodes(current, server) != topology.nodes(wanted, server)
-    return is_upgrade or has_other_nodes or bool(replica_sets.changing(current, wanted, server))
+    return has_other_nodes or bool(replica_sets.changing(current, wanted, server))
 
 
 def schedule(
@@ -96,14 +109,14 @@ def schedule(
     artifacts and the pins of the stored secrets.
     """
     own, pointer, current, wanted = switch.own, switch.pointer, switch.current, switch.wanted
-    nodes = topology.nodes(current, own.name)
+    is_in_use = switch.restarts_others or topology.nodes(current, own.name)
     # After a rename of the site, the membership record can arrive before the target that renames the freeze.
     sites = own.site, topology.places(wanted.document).get(own.name, own.site)
     document = wanted.document if own.site in wanted.document.sites else current.document
     facts = restart_gate.situation(window, owed, own.server_id, sites, document)
     shared = rotations.of(current, wanted, own.name, window.promoted, binds_replicas=owed.rotates)
     rotation = None if owed.overdue else shared
-    if not (nodes or facts.frozen_until or rotation) or not affects(current, wanted, own.name):
+    if not (is_in_use or facts.frozen_until or rotation) or not affects(current, wanted, own.name):
         return None
     changing = replica_sets.changing(current, wanted, own.name)
     keep = 0 if own.server_id in window.exempt else owed.keep
@@ -169,6 +182,7 @@ def _in_turn(
         after=earlier[-AWAITED_SERVERS:] if owed.period or is_rearranged else (),
         awaits_offline=restarts.awaits_offline(owed) and not is_uncertain,
         rearranged=rearranged[:AWAITED_SERVERS],
+        application=switch.application,
     )
     replicas = restart_permits.other_replicas(wanted, server, permit)
     return msgspec.structs.replace(

@@ -5,8 +5,8 @@ The coordinator's signed *target* names the active revision, and may name anothe
 document.
 
 If the target sets conditions for the restart, `deferral` decides when that revision starts. Until then, the worker
-processes keep their current configuration. A server and its worker processes always run the same revision. A revision
-that is due still waits while it would endanger data (`data_guard`).
+processes keep their current configuration. A revision that is due still waits while it would endanger data
+(`data_guard`). If the document has applications, all of this applies to each of them separately (`running_set`).
 
 A server that has no record of what it ran starts nothing while its site may be waiting for a change. It first looks up
 the revision that its site runs (`downloads.site_revision`), and then waits like the other servers.
@@ -16,16 +16,32 @@ revert. The unconfirmed revision may cut the server off, so the server cannot fe
 """
 
 import functools
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 import msgspec
 
 from coordinator import errors, names
-from coordinator.config import expansion, model, release_labels, secret_references
+from coordinator.config import applications, expansion, model, release_labels, secret_references
 from coordinator.propagation import mirror, needs, revision_package, site_reader
 from coordinator.propagation.child import intake, prepared_body
-from coordinator.propagation.protocol import effective, messages, objects, restarts
-from nodeagent.servershell.restarts import data_guard, deferral, joining, planning, rotation, trial
+from coordinator.propagation.protocol import by_application, effective, messages, objects, restarts
+from nodeagent.servershell.restarts import (
+    data_guard,
+    deferral,
+    joining,
+    planning,
+    rotation,
+    site_documents,
+    trial,
+)
+
+
+class _Conflict(msgspec.Struct, frozen=True):
+    """A revision that waits for another application; see `conflicts`."""
+
+    revision: int
+    reason: str
+    since: float
 
 
 class Running:
@@ -33,17 +49,28 @@ class Running:
     after an auto-revert, or before a maintenance window.
     """
 
-    def __init__(self, server: names.ServerId, accepted: intake.Intake, floor: names.Version) -> None:
+    def __init__(
+        self,
+        server: names.ServerId,
+        accepted: intake.Intake,
+        floor: names.Version,
+        application: str = applications.DEFAULT,
+        documents: site_documents.Documents | None = None,
+    ) -> None:
         """Create the tracker of the running revision. `floor` is the version that the server had accepted before
         the server agent started.
         """
+        self.application = application
+        self.documents = documents or site_documents.Documents(accepted.shelf.get)
         self._floor = floor
         self._server = server
         self._intake = accepted
         self.trial = trial.Trial(accepted.content.target)
         self.deferral = deferral.Deferral()
-        self.data_guard = data_guard.Guard(accepted.shelf.get)
-        self._has_data = False
+        self.data_guard = data_guard.Guard(accepted.shelf.get, self.documents, application)
+        self._conflict: _Conflict | None = None
+        self._viewed: tuple[objects.Target, objects.Target] | None = None
+        self.has_data = False
         self.is_cut_off = False
         """Whether the coordinator's heartbeats had stopped when the wall clock was last read for `deferral`."""
         self.stock: dict[str, frozenset[str]] = {}
@@ -54,11 +81,12 @@ class Running:
         """The generation and the revision for which a local user has overridden the maintenance window."""
         self._kept: effective.Kept | None = None
         self._is_upgrade_staged = False
-        self._roles_from = 0
+        self.roles_from = 0
         """See `Kept.roles_from`."""
         self.is_guess = False
         """See `Kept.is_guess`."""
-        self._is_lost = False
+        self.is_lost = False
+        """Whether the server has no record of what it ran, and has yet to find out."""
         self.is_looking_up = False
         """Whether the server waits for `adopt`."""
         self._whole: tuple[bytes, expansion.Expanded] | None = None
@@ -71,6 +99,29 @@ class Running:
         """The version, digest and reason for the rejection if the server cannot run a revision that it was told to
         run ahead of its activation.
         """
+
+    def sibling(self, application: str) -> "Running":
+        """Return a tracker for another application, which shares what concerns the whole server."""
+        other = Running(self._server, self._intake, self._floor, application, self.documents)
+        other.trial, other.stock, other.data_guard.records = self.trial, self.stock, self.data_guard.records
+        return other
+
+    def inherit(self, former: "Running") -> None:
+        """Start from the revision of the application that has run this one's roles so far."""
+        self.content, self.opened, self.is_guess = former.content, former.opened, former.is_guess
+        self.roles_from, self.is_lost, self.is_cut_off = (
+            former.roles_from,
+            former.is_lost,
+            former.is_cut_off,
+        )
+
+    def view(self, target: objects.Target) -> objects.Target:
+        """Return a target as this application sees it."""
+        if not target.applications:
+            return target
+        if self._viewed is None or self._viewed[0] is not target:
+            self._viewed = target, by_application.target_of(target, self.application)
+        return self._viewed[1]
 
     @property
     def lost(self) -> str:
@@ -118,44 +169,56 @@ class Running:
         body = stored_body(content.digest)
         if body is not None and kept.under >= accepted.target.content.serial:
             self._intake.shelf.add(content.digest, body)
-            self.content, self._kept, self._intake.in_use = content, kept, content.digest
-            self._roles_from, self.is_guess = kept.roles_from, kept.is_guess
+            self.content, self._kept = content, kept
+            self._intake.in_use |= {content.digest}
+            self.roles_from, self.is_guess = kept.roles_from, kept.is_guess
 
     def note_start(self) -> None:
         """Note that the server agent has restored all it can. Without a record of the running revision, the server
         will look up the revision of its site.
         """
-        self._is_lost = self._kept is None
+        self.is_lost = self._kept is None
 
     def adopt(self, site: revision_package.Unpacked | None, *, is_guess: bool = False) -> None:
         """End the lookup with the revision that the site runs, or with None to start the wanted revision. `is_guess`
         means that nobody has responded.
         """
         self.is_guess = is_guess
-        self._is_lost = self.is_looking_up = False
+        self.is_lost = self.is_looking_up = False
         if site is not None:
             self._intake.shelf.add(site.content.digest, site.body)
-            self.content, self._intake.in_use = site.content, site.content.digest
+            self.content = site.content
+            self._intake.in_use |= {site.content.digest}
 
-    def to_keep(self) -> effective.Kept | None:
+    def to_keep(self, others: Sequence["Running"] = ()) -> effective.Kept | None:
         """Return a record of the running revision for the caller to store, or None if nothing needs to be stored.
         After a restart, the server agent uses the record to keep running that revision until the maintenance window
-        opens.
+        opens. `others` are the trackers of the other applications.
 
         Call this method at two points:
 
         - before a new signed target from the coordinator is stored,
         - before the server switches to the revision that `choose` has selected.
         """
-        accepted, content = self._intake.content.target, self.content
+        accepted, everyone = self._intake.content.target, (self, *others)
         newest = self._intake.storing_target or (None if accepted is None else accepted.content)
-        if newest is None or content.target is None or content.record is None or self._is_lost:
+        if newest is None:
             return None
         is_kept = self._kept is not None and self._kept.under >= newest.serial
-        if not (_may_wait(newest) or self._has_data or is_kept):
+        if not (_may_wait(newest) or is_kept or any(one.has_data for one in everyone)):
             return None
-        before, signed = self._kept, (content.record.raw, content.target.raw)
-        self._kept = effective.Kept(newest.serial, signed, content.runs, self._roles_from, self.is_guess)
+        groups: dict[tuple[tuple[bytes, ...], objects.Pointer | None, int, bool], list[str]] = {}
+        for one in everyone:
+            content = one.content
+            if content.target is None or content.record is None or one.is_lost:
+                return None
+            state = (content.record.raw, content.target.raw), content.runs, one.roles_from, one.is_guess
+            groups.setdefault(state, []).extend(() if one is self else (one.application,))
+        parts = tuple(
+            effective.KeptApplications(tuple(group), *state) for state, group in groups.items() if group
+        )
+        before = self._kept
+        self._kept = effective.Kept(newest.serial, *next(iter(groups)), parts, self.documents.owners)
         return None if self._kept == before else self._kept
 
     def choose(self, own: objects.Admission | None, now: float) -> bool:
@@ -164,20 +227,31 @@ class Running:
 
         Return True if this call has started the auto-revert timer of an unconfirmed revision.
         """
+        target = self._intake.content.target
+        timer_starts = target is not None and self.trial.follow(target.content, now)
+        due = self.consider(own, now)
+        self.conclude(own, None if due is None or self.deferral.renews_permit(now) else due, now)
+        self._intake.in_use = frozenset({self.content.digest})
+        return timer_starts
+
+    def consider(self, own: objects.Admission | None, now: float) -> mirror.Content | None:
+        """Return the revision that may start now, or None. This is the first half of `choose`."""
         accepted, self.refused = self._intake.content, None
-        timer_starts = accepted.target is not None and self.trial.follow(accepted.target.content, now)
         wanted, current = self.wanted(own), self.content
         if self._must_look_up(own, wanted):
             self.content = msgspec.structs.replace(accepted, target=None, record=None, runs=None)
-            return timer_starts
+            return None
         self.lacks_to_revert = self._missing_for_revert(own, wanted)
+        if self._conflict is not None and now >= self._conflict.since + data_guard.PATIENCE_S:
+            self._conflict = None
+            self.deferral.follow(None, now)
         if self.data_guard.has_lost_patience(now):
             self.deferral.follow(None, now)
         self.deferral.follow(None if self.lacks_to_revert else self._schedule(own, wanted), now)
         is_due = self.deferral.schedule is None or self.deferral.is_due
-        is_due = is_due and not self.lacks_to_revert and not self._awaits_document(own)
-        if not is_due:
-            self.data_guard.release()
+        if is_due and not self.lacks_to_revert and not self._awaits_document(own):
+            return wanted if self.data_guard.allows(own, current, wanted, now) else None
+        self.data_guard.release()
         if (
             self.lacks_to_revert and current.target is None
         ):  # a new server needs a document to find its relays
@@ -185,52 +259,67 @@ class Running:
             self.content = accepted.running(
                 effective.running(accepted.target.content, self._server, names.SiteName(""), expired=True)
             )
-        elif (
-            is_due
-            and self.data_guard.allows(own, current, wanted, now)
-            and not self.deferral.renews_permit(now)
-        ):
-            self.deferral.follow(None, now)
-            self._roles_from = self._origin_of_roles(own, wanted)
-            self.is_guess = self.is_guess and (current.target is None or current.version == wanted.version)
-            self.content = wanted
-        else:
+        return None
+
+    def conclude(
+        self, own: objects.Admission | None, due: mirror.Content | None, now: float, *, conflict: str = ""
+    ) -> None:
+        """Start the revision that `consider` has returned, unless `conflict` gives a reason against that."""
+        current, since = self.content, now if self._conflict is None else self._conflict.since
+        self._conflict = _Conflict(due.version.revision, conflict, since) if due and conflict else None
+        if due is None or conflict:
             self.content = msgspec.structs.replace(
-                accepted, target=current.target, record=current.record, runs=current.runs
+                self._intake.content, target=current.target, record=current.record, runs=current.runs
             )
-        self._intake.in_use = self.content.digest
-        self._has_data = self.data_guard.has_data(own, self.content)
+        else:
+            self.deferral.follow(None, now)
+            self.roles_from = self._origin_of_roles(own, due)
+            self.is_guess = self.is_guess and (current.target is None or current.version == due.version)
+            self.content = due
+        self.has_data = self.data_guard.has_data(own, self.content)
         if self.deferral.schedule is None:
             self._whole = None
-        return timer_starts
+
+    def part(self, digest: names.Digest, own: objects.Admission) -> expansion.Expanded | None:
+        """Return the site's excerpt of a document, in which the servers run only this application's roles."""
+        return self.documents.part(digest, own, self.application)
+
+    def affects(self, old: expansion.Expanded, new: expansion.Expanded, server: names.ServerName) -> bool:
+        """Return whether a switch between two results of `part` changes what this application governs on a server."""
+        return self._upgrades(old, new) or planning.changes_roles(old, new, server)
+
+    def _upgrades(self, old: expansion.Expanded, new: expansion.Expanded) -> bool:
+        return self.application == applications.DEFAULT and planning.is_upgrade(old, new)
 
     def _origin_of_roles(self, own: objects.Admission | None, wanted: mirror.Content) -> int:
         """Return `Kept.roles_from` for the time after the switch to `wanted`."""
-        runs, target = self.content.version, None if wanted.target is None else wanted.target.content
+        runs, target = (
+            self.content.version,
+            None if wanted.target is None else self.view(wanted.target.content),
+        )
         if own is None or target is None or runs.generation != target.generation:
             return 0
         if target.unconfirmed is None and wanted.runs is None:
             return 0
         if wanted.version == runs:
-            return self._roles_from
-        old_body, new_body = map(self._intake.shelf.get, (self.content.digest, wanted.digest))
-        if target.window is None or old_body is None or new_body is None:
+            return self.roles_from
+        if target.window is None:
             return 0
-        old, new = (site_reader.read(body, own.name, own.site) for body in (old_body, new_body))
-        return 0 if planning.affects(old, new, own.name) else self._roles_from or runs.revision
+        old, new = self.part(self.content.digest, own), self.part(wanted.digest, own)
+        is_same = old is not None and new is not None and not self.affects(old, new, own.name)
+        return self.roles_from or runs.revision if is_same else 0
 
     def _must_look_up(self, own: objects.Admission | None, wanted: mirror.Content) -> bool:
         is_placed = own is not None and own.state is objects.AdmissionState.PLACED
-        if self._is_lost and own is not None and is_placed and wanted.target is not None:
+        if self.is_lost and own is not None and is_placed and wanted.target is not None:
             body = self._intake.shelf.get(wanted.target.content.active.digest)
-            self._is_lost = body is not None and joining.may_wait(wanted.target.content, body, own)
-        self.is_looking_up = self._is_lost and is_placed and wanted.target is not None
+            self.is_lost = body is not None and joining.may_wait(self.view(wanted.target.content), body, own)
+        self.is_looking_up = self.is_lost and is_placed and wanted.target is not None
         return self.is_looking_up
 
     def wanted_pins(self, own: objects.Admission) -> tuple[str, ...]:
         """Return the versions of the secrets in the revision that this server should run."""
-        body = self._intake.shelf.get(self.wanted(own).digest)
-        expanded = None if body is None else site_reader.read(body, own.name, own.site)
+        expanded = self.part(self.wanted(own).digest, own)
         return (
             ()
             if expanded is None
@@ -242,7 +331,7 @@ class Running:
         rollout or after an auto-revert, this may not be the configuration of the active revision.
         """
         content = self._intake.content
-        target = None if content.target is None else content.target.content
+        target = None if content.target is None else self.view(content.target.content)
         if target is None or (target.early is None and target.unconfirmed is None):
             return content
         site = names.SiteName("") if own is None else own.site
@@ -260,14 +349,19 @@ class Running:
         if own is None or unconfirmed is None or own.state is not objects.AdmissionState.PLACED:
             return ""
         digest = unconfirmed.previous.digest
-        body = self._intake.shelf.get(digest)
-        if wanted.digest in {digest, self.content.digest} or body is None:
-            return ""
-        return next(needs.items(site_reader.read(body, own.name), own.name).lacking(self._stock), "")
+        previous = None if wanted.digest in {digest, self.content.digest} else self.part(digest, own)
+        return (
+            ""
+            if previous is None
+            else next(needs.items(previous, own.name).lacking(self._stock(previous)), "")
+        )
 
-    @property
-    def _stock(self) -> frozenset[str]:
-        return frozenset[str]().union(*self.stock.values())
+    def _stock(self, wanted: expansion.Expanded) -> frozenset[str]:
+        """Return the items for which a switch to `wanted` need not wait. Only `default` waits for Tiercast's release."""
+        release = (
+            None if self.application == applications.DEFAULT else release_labels.current(wanted.document)
+        )
+        return frozenset(() if release is None else (release.digest,)).union(*self.stock.values())
 
     @property
     def remark(self) -> tuple[str, str]:
@@ -277,6 +371,8 @@ class Running:
                 messages.TURN_PENDING,
                 f"revision {self.data_guard.revision} cannot start yet: {reason}",
             )
+        if conflict := self._conflict:
+            return messages.TURN_PENDING, f"revision {conflict.revision} cannot start yet: {conflict.reason}"
         if not self.lacks_to_revert:
             return self.deferral.remark
         return messages.ARTIFACT_PENDING, (
@@ -288,6 +384,8 @@ class Running:
         """The revision that waits for the conditions of its restart and the reason, or 0 and an empty string."""
         if self.data_guard.reason:
             return self.data_guard.revision, restarts.Reason.DATA.value
+        if self._conflict is not None:
+            return self._conflict.revision, restarts.Reason.CONFLICT.value
         waiting, wait = self.deferral.schedule, self.deferral.wait
         return (0, "") if waiting is None or wait is None else (waiting.revision, wait.reason.value)
 
@@ -303,28 +401,24 @@ class Running:
         if self.content.runs is None and (is_current or self._is_upgrade_staged):
             return False
         prepared = target.content.prepared
-        is_early = effective.is_early(target.content, self._server, own.site)
+        is_early = effective.is_early(self.view(target.content), self._server, own.site)
         return is_early and prepared is not None and prepared.digest not in self._intake.shelf
 
     def _schedule(self, own: objects.Admission | None, wanted: mirror.Content) -> planning.Schedule | None:
         """Return when the `wanted` revision may start, or None if the revision may start now."""
         if wanted.target is None or own is None or own.state is not objects.AdmissionState.PLACED:
             return None
-        target = wanted.target.content
+        target = self.view(wanted.target.content)
         if wanted.digest == self.content.digest or (target.window is None and not self.trial.expired):
             return None
-        digests = (self.content.digest, target.active.digest, wanted.digest)
-        old_body, active_body, new_body = map(self._intake.shelf.get, digests)
-        if old_body is None or active_body is None or new_body is None or self._awaits_document(own):
+        active_body, new_body = map(self._intake.shelf.get, (target.active.digest, wanted.digest))
+        old, new = self.part(self.content.digest, own), self.part(wanted.digest, own)
+        active = self.documents.site(target.active.digest, own)
+        if not (old and new and active and active_body and new_body) or self._awaits_document(own):
             return None
-        old, active, new = (
-            site_reader.read(body, own.name, own.site) for body in (old_body, active_body, new_body)
-        )
         if wanted.runs is not None:
-            self._is_upgrade_staged = release_labels.current(active.document) != release_labels.current(
-                new.document
-            )
-        if not planning.affects(old, new, own.name):
+            self._is_upgrade_staged = self._upgrades(active, new)
+        if not self.affects(old, new, own.name):
             return None
         owed = self._conditions(target, own.name, active_body, wanted.version)
         if owed is None and (shared := rotation.of(old, new, own.name)) is not None:
@@ -339,18 +433,22 @@ class Running:
         if self.opened == (target.generation, wanted.version.revision):
             owed, period = msgspec.structs.replace(owed, forced=True, ignores_offline=True), ""
         pointer = objects.Pointer(wanted.version.revision, wanted.digest)
+        switch = planning.Switch(own, pointer, old, new, functools.partial(self._read_whole, new_body))
+        if self.documents.is_divided:
+            is_shared = self._upgrades(old, new) and bool(active.by_server.get(own.name))
+            switch = msgspec.structs.replace(switch, application=self.application, restarts_others=is_shared)
         return planning.schedule(
             target.window or objects.Window(""),
             msgspec.structs.replace(owed, period=period),
-            planning.Switch(own, pointer, old, new, functools.partial(self._read_whole, new_body)),
+            switch,
             is_cut_off=self.is_cut_off,
-            stock=self._stock,
+            stock=self._stock(new),
         )
 
     def _read_whole(self, body: bytes) -> expansion.Expanded:
         if self._whole is None or self._whole[0] is not body:
             self._whole = body, expansion.expand(model.decode(body), referring=False)
-        return self._whole[1]
+        return self.documents.restricted(self._whole[1], self.application)
 
     def _conditions(
         self,
@@ -360,10 +458,10 @@ class Running:
         wanted: names.Version,
     ) -> objects.Conditions | None:
         runs, unconfirmed = self.content.version, target.unconfirmed
-        if self._roles_from and wanted < runs and target.window is not None:
+        if self.roles_from and wanted < runs and target.window is not None:
             # The revision that is taken back may have withdrawn a change for which the server was waiting.
             servers = site_reader.server_names(active_body)
-            owed = restarts.conditions(target.window, servers, server, self._roles_from, wanted.revision)
+            owed = restarts.conditions(target.window, servers, server, self.roles_from, wanted.revision)
             if owed is not None:
                 return owed
         if unconfirmed is not None and self.trial.expired and wanted < runs:
@@ -402,4 +500,5 @@ class Running:
 
 def _may_wait(target: objects.Target) -> bool:
     """Return whether a server may keep its revision for a time after it has accepted this target."""
-    return target.window is not None or target.unconfirmed is not None
+    is_staged = any(one.early or one.window or one.joint_hold.is_halt for one in target.applications)
+    return is_staged or target.window is not None or target.unconfirmed is not None

@@ -2,20 +2,25 @@
 servers. The module is pure.
 
 The scheduler's requests have negative ids, so that the agent does not pass their responses to its caller. A question
-to a program has an odd id, and a request for a permit has an even one.
+to a program has an odd id, and a request for a permit has an even one. Each application has its own scheduler, with its
+own range of ids.
 """
 
-from collections.abc import Callable, Iterable, Mapping
+import itertools
+from collections.abc import Callable, Iterable, Mapping, Sequence
 
 import msgspec
 
 from coordinator import errors, names
+from coordinator.config import applications
 from coordinator.propagation import operations
 from coordinator.propagation.child import subscriber
 from coordinator.propagation.parent import requests, restart_permits
-from coordinator.propagation.protocol import messages
+from coordinator.propagation.protocol import by_application, messages
 from nodeagent.servershell import events
-from nodeagent.servershell.restarts import running
+from nodeagent.servershell.restarts import running, running_set
+
+_IDS = 1 << 40  # for the requests of one scheduler
 
 
 class Reconsider(msgspec.Struct, frozen=True):
@@ -34,8 +39,10 @@ class Scheduler:
         parent: subscriber.Subscriber,
         asks: requests.Asks,
         worker_link: Callable[[names.RoleName], names.LinkId | None],
+        slot: int = 0,
     ) -> None:
-        """`worker_link` returns the connection to the worker process of a role."""
+        """`worker_link` returns the connection to the worker process of a role. `slot` selects the range of ids."""
+        self.slot = slot
         self._running, self._deferral = revisions, revisions.deferral
         self._parent, self._asks, self._worker_link = parent, asks, worker_link
         self._reported: Mapping[names.RoleName, bool] | None = None
@@ -79,7 +86,7 @@ class Scheduler:
 
     def answered(self, answer: requests.Answered, now: float) -> list[Output]:
         """Handle the response of a program or of the site relay."""
-        number, text = -answer.id // 2, answer.data.decode(errors="replace")
+        number, text = -answer.id % _IDS // 2, answer.data.decode(errors="replace")
         if answer.id % 2:
             is_silent = answer.code not in {"", errors.NotAllowedError.code}
             reason = "its worker process does not respond" if is_silent else text
@@ -92,7 +99,7 @@ class Scheduler:
         if self._deferral.is_due:
             return [Reconsider()]
         partners = self._deferral.next_partners(now)
-        polls = [events.AskPartners(partners)] if partners else []
+        polls = [events.AskPartners(partners, self._running.application)] if partners else []
         return [*polls, *self._ask_program(now), *self._ask_for_permit(now)]
 
     def partners_answered(self, event: events.PartnersAsked, now: float) -> list[Output]:
@@ -105,7 +112,7 @@ class Scheduler:
         if (due := self._deferral.next_question(now)) is None:
             return []
         number, role = due
-        owner, verb = requests.Owner(None, -2 * number - 1), operations.MAY_RESTART.name
+        owner, verb = self._owner(2 * number + 1), operations.MAY_RESTART.name
         return list(self._asks.ask(owner, self._worker_link(role), verb, "", role.encode(), now))
 
     def _ask_for_permit(self, now: float) -> list[Output]:
@@ -126,6 +133,90 @@ class Scheduler:
         """Ask the site relay for permission to restart the server's replicas."""
         waiting, parent = self._deferral.schedule, self._parent.parent
         is_relay = waiting and parent and (parent.address, parent.port) in waiting.relays
-        owner, data = requests.Owner(None, -2 * number), operations.PERMIT.encode_request(request)
+        owner, data = self._owner(2 * number), operations.PERMIT.encode_request(request)
         link = self._parent.link if is_relay else None
         return list(self._asks.ask(owner, link, operations.PERMIT.name, "", data, now))
+
+    def _owner(self, number: int) -> requests.Owner:
+        return requests.Owner(None, -(self.slot * _IDS + number))
+
+
+class Schedulers:
+    """Passes each input to the schedulers of the applications that it concerns."""
+
+    def __init__(
+        self,
+        revisions: running_set.RunningSet,
+        parent: subscriber.Subscriber,
+        asks: requests.Asks,
+        worker_link: Callable[[names.RoleName], names.LinkId | None],
+    ) -> None:
+        self._revisions, self._connections = revisions, (parent, asks, worker_link)
+        self._known: dict[running.Running, Scheduler] = {}
+        self._slots = itertools.count()
+
+    def _all(self) -> dict[running.Running, Scheduler]:
+        self._known = {
+            one: self._known.get(one) or Scheduler(one, *self._connections, next(self._slots))
+            for one in self._revisions.by_name.values()
+        }
+        return self._known
+
+    def check_line(self, now: float) -> list[Output]:
+        """See `Scheduler.check_line`."""
+        return _merged(one.check_line(now) for one in self._all().values())
+
+    def check_time(
+        self,
+        clock: events.WallClock,
+        now: float,
+        ack: messages.AckState,
+        reported: Sequence[messages.RoleAck],
+    ) -> list[Output]:
+        """See `Scheduler.check_time`. `ack` is the server's own ack."""
+        return _merged(
+            one.check_time(
+                clock.wall,
+                now,
+                by_application.ack_of(ack, (revision.application,)).roles,
+                is_doubtful=clock.is_doubtful,
+                reported=reported,
+            )
+            for revision, one in self._all().items()
+            if revision.deferral.schedule is not None
+        )
+
+    def stocked(self, event: events.Stocked) -> list[Output]:
+        """See `Scheduler.stocked`."""
+        return _merged(one.stocked(event) for one in self._all().values())
+
+    def open_window(self, generation: int) -> int:
+        """Open the window of every application. Return the newest waiting revision, or 0 if there is none."""
+        return max(one.open_window(generation) for one in self._all().values())
+
+    def answered(self, answer: requests.Answered, now: float) -> list[Output]:
+        """See `Scheduler.answered`."""
+        return _merged(
+            one.answered(answer, now) for one in self._all().values() if one.slot == -answer.id // _IDS
+        )
+
+    def peers_answered(self, event: events.PeersAsked, now: float) -> list[Output]:
+        """See `Scheduler.peers_answered`."""
+        one = self._of(event.request.application or applications.DEFAULT)
+        return [] if one is None else one.peers_answered(event, now)
+
+    def partners_answered(self, event: events.PartnersAsked, now: float) -> list[Output]:
+        """See `Scheduler.partners_answered`."""
+        one = self._of(event.application)
+        return [] if one is None else one.partners_answered(event, now)
+
+    def _of(self, application: str) -> Scheduler | None:
+        revision = self._revisions.by_name.get(application)
+        return None if revision is None else self._all()[revision]
+
+
+def _merged(groups: Iterable[list[Output]]) -> list[Output]:
+    """Join the outputs of several schedulers, so that the agent chooses its revisions only once."""
+    outputs = [output for group in groups for output in group]
+    others: list[Output] = [output for output in outputs if not isinstance(output, Reconsider)]
+    return others if len(others) == len(outputs) else [*others, Reconsider()]

@@ -64,7 +64,7 @@ class Failover:
 
     def __init__(self, layout: settings.Layout, machine: core.Shell, env: driver.DriverEnv, run: int) -> None:
         self.votes = votes.Votes(layout, machine.me.server_id, run, self._homes)
-        machine.running.data_guard.records = self.votes.agreed_records
+        machine.revisions.records = self.votes.agreed_records
         machine.groups = self._groups
         self._layout, self._machine, self._env = layout, machine, env
         self._shared: dict[records.Contact, list[str]] = {}
@@ -130,11 +130,13 @@ class Failover:
             known = revision.own_site if revision is not None and is_known else _site(expanded, own.name)
             own_site = msgspec.structs.replace(known, revoked=machine.intake.keyring.revoked)
             number = machine.running.content.version.revision
+            owners, revisions = machine.revisions.documents.owners, machine.revisions
+            numbers = {role: revisions.of(name).content.version.revision for role, name in owners.items()}
             self.votes.revision = votes.Revision(
-                own.name, number, expanded, own_site if machine.placed else site.Site()
+                own.name, number, expanded, own_site if machine.placed else site.Site(), numbers
             )
         self.votes.is_leaving = self.votes.is_leaving or machine.crew.is_stopping
-        self.votes.departures = machine.running.data_guard.departures
+        self.votes.departures = machine.revisions.departures
         await self.votes.advance()
         self._advanced_at = active_state.now_s()
         for one in self.votes.participants.values():

@@ -65,6 +65,8 @@ class Revision(msgspec.Struct, frozen=True):
     number: int
     expanded: expansion.Expanded
     own_site: site.Site
+    numbers: Mapping[names.RoleName, int] = {}
+    """The revision of each role's application, by the role's identity, if the server has applications."""
 
 
 class Votes:
@@ -308,9 +310,9 @@ class Votes:
         marking = self._markings.setdefault((record.name, instance.role), copies.Marking())
 
         def described(told: activity.Told) -> activity.Told:
-            told = (
-                told if revision is None else placements.described(told, record.name, placed, revision.number)
-            )
+            if revision is not None:
+                number = revision.numbers.get(instance.role, revision.number)
+                told = placements.described(told, record.name, placed, number)
             return placements.departing(told, self.departures.get(record.name))
 
         def due(told: activity.Told) -> standby.Marker | None:

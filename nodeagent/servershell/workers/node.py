@@ -6,7 +6,7 @@ sent it exits.
 """
 
 from coordinator import features, limits, names
-from coordinator.config import long_stops, references, topology
+from coordinator.config import applications, long_stops, references, topology
 from coordinator.propagation.protocol import effective, messages
 from nodeagent.servershell.workers import dormancy
 from nodeagent.supervision import machine
@@ -28,6 +28,8 @@ class Node:
         """The last value of `planned` that was not None. It determines the stop order once the worker process is no
         longer wanted.
         """
+        self.application = applications.DEFAULT
+        """The application whose revision the process runs, or last ran."""
         self._ack: messages.AckState | None = None
         self.dormancy = dormancy.Dormancy()
         self.link: names.LinkId | None = None

@@ -3,21 +3,23 @@ pure.
 
 `core` passes in the wanted processes and the process events. A worker process is stopped only if it is known to be
 unwanted or if the server is stopping. No process starts while an unwanted process is still running, unless
-that process only waits for a draining role and the new process needs neither its data nor its ports.
+that process only waits for a draining role and the new process needs neither its data nor its ports. A process
+waits for an unwanted process of another application only if it needs that process's data or ports.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 
 import msgspec
 
 from coordinator import effects, limits, names
-from coordinator.config import topology
+from coordinator.config import applications, topology
 from coordinator.propagation.protocol import messages
 from nodeagent.servershell import events
 from nodeagent.servershell.workers import dormancy, node, node_refresh, reconcile
 from nodeagent.supervision import machine, stop_order
 
 DORMANCY_SINCE = 5  # the protocol version of the first worker process that handles SIGUSR1
+_UNKNOWN = names.NO_VERSION, ""
 Output = events.SpawnNode | events.SignalNode | events.NodeGone | events.AllStopped
 
 
@@ -28,6 +30,8 @@ class Steered(msgspec.Struct, frozen=True):
 
     outputs: tuple[Output, ...]
     settled: bool
+    proceeding: frozenset[str] = frozenset()
+    """The applications whose processes may receive their configuration although the server has not settled."""
 
 
 class Crew:
@@ -47,7 +51,8 @@ class Crew:
         """Whether the server agent does not yet know which worker processes are wanted. Until it knows, the
         existing processes keep running.
         """
-        self._version, self._timezone = names.NO_VERSION, ""
+        self._revisions: dict[str, tuple[names.Version, str]] = {}
+        """The version and the time zone of the revision that each application runs."""
         self._awaited: set[str] = set()
         """The roles that other roles list in `start_after`. Only a running process can mark such a role as ready."""
         self._stopping = False
@@ -76,8 +81,10 @@ class Crew:
         """Whether the wanted worker processes are being kept running."""
         return self.began and not (self._stopping or self._resting)
 
-    def plan(self, planned: Iterable[topology.Node]) -> None:
-        """Set the worker processes that the accepted document wants on this server."""
+    def plan(
+        self, planned: Iterable[topology.Node], owners: Mapping[names.NodeName, str] | None = None
+    ) -> None:
+        """Set the worker processes that the accepted document wants on this server. `owners` has their applications."""
         by_name = {entry.name: entry for entry in planned}
         roles = (role for entry in by_name.values() for role in entry.roles)
         self._awaited = {name for role in roles for name in stop_order.start_after(role.type, role.params)}
@@ -87,6 +94,7 @@ class Crew:
             if name not in self.nodes:
                 self.nodes[name] = node.Node(name)
                 self.nodes[name].planned = self.nodes[name].last_planned = item
+            self.nodes[name].application = (owners or {}).get(name, applications.DEFAULT)
 
     def heard(
         self,
@@ -140,17 +148,24 @@ class Crew:
             and item.speaks >= DORMANCY_SINCE
             and not (item.dormancy.is_leaving or item.dormancy.stand_in)
             and dormancy.is_untroubled(item.ack)
-            and item.reached(self._version) is messages.Level.READY
+            and item.reached(self._revisions.get(item.application, _UNKNOWN)[0]) is messages.Level.READY
             and self._awaited.isdisjoint(item.roles)
         )
 
-    def follow(self, version: names.Version, digest: names.Digest, timezone: str) -> None:
-        """Pass the revision that the server runs to the dormant worker processes. Call this method after `plan`."""
-        for item in self.nodes.values():
-            if timezone != self._timezone or not self._awaited.isdisjoint(item.roles):
+    def follow(
+        self,
+        version: names.Version,
+        digest: names.Digest,
+        timezone: str,
+        application: str = applications.DEFAULT,
+    ) -> None:
+        """Pass the revision that an application runs to its dormant worker processes. Call this method after `plan`."""
+        has_other_zone = timezone != self._revisions.get(application, (version, timezone))[1]
+        for item in (item for item in self.nodes.values() if item.application == application):
+            if has_other_zone or not self._awaited.isdisjoint(item.roles):
                 item.dormancy.end()
             item.dormancy.follow(version, digest)
-        self._version, self._timezone = version, timezone
+        self._revisions[application] = version, timezone
 
     def stop(self) -> None:
         """Stop every worker process, and then the server agent."""
@@ -207,8 +222,9 @@ class Crew:
         for name in self._in_stop_order(actions.stop, now):
             stop = machine.Want(machine.Wanted.STOPPED)
             outputs += self._supervise(name, self.nodes[name].process.handle(stop, now))
+        proceeding = frozenset[str]()
         if actions.stop and not idle:
-            actions = self._beside_draining(actions, wanted)
+            actions, proceeding = self._beside_stopping(actions.stop, wanted)
         for name in self.nodes.keys() - wanted:
             self.nodes[name].dormancy.end()
         for name in (name for name in actions.start if not self.nodes[name].dormancy.is_dormant):
@@ -222,8 +238,32 @@ class Crew:
             if name in wanted and (item.outdated or item.blocks_change or (self.chooses and item.older)):
                 outputs += self._replace(name, now)
         if not actions.settled:
-            return Steered(tuple(outputs), settled=False)
+            return Steered(tuple(outputs), settled=False, proceeding=proceeding)
         return self._finish_step(outputs, wanted)
+
+    def _beside_stopping(
+        self, stopping: tuple[names.NodeName, ...], wanted: frozenset[names.NodeName]
+    ) -> tuple[reconcile.Actions, frozenset[str]]:
+        """Return the actions for the wanted processes while others are stopping, and the applications that need not wait.
+        Nothing is known about an adopted process that was never wanted, so all applications wait for it.
+        """
+        by_application = {}
+        for application in sorted({item.application for item in self.nodes.values()}):
+            own = frozenset(name for name in wanted if self.nodes[name].application == application)
+            needed = {claim for name in own for claim in self.nodes[name].claims}
+            awaited = [
+                item.name
+                for item in map(self.nodes.__getitem__, stopping)
+                if item.application == application
+                or not (item.last_planned and needed.isdisjoint(item.claims))
+            ]
+            actions = reconcile.reconcile(
+                own, {name: self.nodes[name].process.state for name in (*own, *awaited)}
+            )
+            by_application[application] = self._beside_draining(actions, own) if awaited else actions
+        proceeding = frozenset(name for name, actions in by_application.items() if actions.settled)
+        start = tuple(name for actions in by_application.values() for name in actions.start)
+        return reconcile.Actions((), start, len(proceeding) == len(by_application)), proceeding
 
     def _beside_draining(
         self, actions: reconcile.Actions, wanted: frozenset[names.NodeName]

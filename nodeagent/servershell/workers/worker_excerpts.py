@@ -1,32 +1,23 @@
-"""Keeps the excerpt of the document that the server agent works with, and cuts the excerpts for its worker processes."""
+"""Cuts the excerpts of a document for the worker processes."""
 
 from coordinator import limits, names
-from coordinator.config import core_params, document_keys, excerpts, expansion, model, topology
-from coordinator.propagation import site_reader
+from coordinator.config import core_params, document_keys, excerpts, expansion, model
 from coordinator.propagation.protocol import messages, objects, versions
 from coordinator.propagation.transfer import encoding
+from nodeagent.servershell.restarts import site_documents
 
 
 class Excerpts:
-    """Reads the documents in the server agent's cache, and remembers the results for the latest one."""
+    """Reads the documents in the server agent's cache."""
 
-    def __init__(self, bodies: encoding.BodyCache) -> None:
+    def __init__(self, bodies: encoding.BodyCache, documents: site_documents.Documents | None = None) -> None:
         self._bodies = bodies
-        self._read_for: tuple[names.Digest, objects.Admission | None] | None = None
-        self._site: expansion.Expanded | None = None
-        self._nodes: dict[str, topology.Node] = {}
+        self._documents = documents or site_documents.Documents(bodies.get)
         self._unknown_keys: dict[tuple[names.Digest, int], tuple[str, ...]] = {}
 
     def of_site(self, digest: names.Digest, own: objects.Admission | None) -> expansion.Expanded | None:
         """Return the excerpt for this server's site, or None if the server lacks the document."""
-        body = self._bodies.get(digest)
-        if body is None:
-            return None
-        if self._read_for != (digest, own):
-            server, site = (site_reader.NO_SERVER, None) if own is None else (own.name, own.site)
-            self._site, self._read_for = site_reader.read(body, server, site), (digest, own)
-            self._nodes = {node.name: node for node in topology.nodes(self._site, server)}
-        return self._site
+        return self._documents.site(digest, own)
 
     def of_worker(
         self, digest: names.Digest, own: objects.Admission | None, hello: messages.Hello
@@ -36,7 +27,7 @@ class Excerpts:
         """
         if hello.speaks < versions.since("frame", messages.Excerpt.__name__):
             return None
-        site, node = self.of_site(digest, own), self._nodes.get(hello.name)
+        site, node = self.of_site(digest, own), self._documents.node(digest, own, hello.name)
         core_types = () if node is None else {placed.type for placed in node.roles} & set(model.CORE_TYPES)
         if site is None or node is None or core_params.MIC in core_types or core_params.WS in core_types:
             return None
@@ -51,6 +42,8 @@ class Excerpts:
         if body is None or protocol >= messages.PROTOCOL:
             return ()
         if (digest, protocol) not in self._unknown_keys:
-            self._unknown_keys = {key: keys for key, keys in self._unknown_keys.items() if key[0] == digest}
+            self._unknown_keys = {
+                key: keys for key, keys in self._unknown_keys.items() if key[0] in self._bodies
+            }
             self._unknown_keys[digest, protocol] = document_keys.newer(model.decode(body), protocol)
         return self._unknown_keys[digest, protocol]

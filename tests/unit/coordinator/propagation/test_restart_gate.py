@@ -41,7 +41,7 @@ def test_the_first_condition_that_is_not_met_is_the_reason():
     for name in list(facts):
         reasons.append(may_restart(restart(period="22:00-05:00"), Situation(**facts)).reason)
         del facts[name]
-    assert reasons == [reason for reason in Reason if reason is not Reason.DATA]
+    assert reasons == [reason for reason in Reason if reason not in {Reason.DATA, Reason.CONFLICT}]
     assert may_restart(restart(period="22:00-05:00"), Situation()) == Go()
 
 

@@ -1,0 +1,158 @@
+"""Chooses a revision for each application of this server. The module is pure.
+
+Each application behaves like a server of its own, with its own `Running`. Without applications, `default` governs all
+roles. `default` also governs everything that is not a role, such as the parents and the release of Tiercast.
+
+- A new application starts from the revision of the application that has run its roles so far.
+- An application that the target no longer lists follows the instructions for `default`, until `default` can take over
+  its roles without a restart.
+"""
+
+from collections.abc import Callable, Iterable
+
+from coordinator import names
+from coordinator.config import applications, expansion, topology
+from coordinator.propagation import mirror
+from coordinator.propagation.child import intake
+from coordinator.propagation.failover import departures, records
+from coordinator.propagation.protocol import by_application, effective, objects
+from nodeagent.servershell.restarts import conflicts, running, site_documents
+
+
+class RunningSet:
+    """Tracks which revision each application runs."""
+
+    def __init__(self, server: names.ServerId, accepted: intake.Intake, floor: names.Version) -> None:
+        self._intake = accepted
+        self.default = running.Running(server, accepted, floor)
+        self.documents = self.default.documents
+        self.by_name = {applications.DEFAULT: self.default}
+        self.records: Callable[[], Iterable[records.Record]] = tuple
+        """See `data_guard.Guard.records`."""
+        self.default.data_guard.records = lambda: self.records()  # noqa: PLW0108 the attribute is set later
+
+    @property
+    def digests(self) -> site_documents.Digests:
+        return {name: one.content.digest for name, one in self.by_name.items()}
+
+    @property
+    def oldest(self) -> mirror.Content:
+        """The oldest revision that an application runs, which counts as the revision of the server."""
+        return min((one.content for one in self.by_name.values()), key=lambda content: content.version)
+
+    @property
+    def is_looking_up(self) -> bool:
+        return any(one.is_looking_up for one in self.by_name.values())
+
+    @property
+    def is_undecided(self) -> bool:
+        return any(one.is_undecided for one in self.by_name.values())
+
+    @property
+    def departures(self) -> dict[str, departures.Departure]:
+        """What the waiting revisions need from each failover set."""
+        guards = (one.data_guard for one in self.by_name.values())
+        return {name: departure for guard in guards for name, departure in guard.departures.items()}
+
+    @property
+    def deadlines(self) -> list[float]:
+        waits = (part for one in self.by_name.values() for part in (one.deferral, one.data_guard))
+        return [part.deadline for part in (self.default.trial, *waits) if part.deadline is not None]
+
+    def is_due(self, now: float) -> bool:
+        """Return whether a timer has expired, so that the caller must call `choose`."""
+        return self.default.trial.expires(now) or any(
+            one.data_guard.is_due(now) for one in self.by_name.values()
+        )
+
+    def of(self, application: str) -> running.Running:
+        """Return the tracker of an application, or that of `default` if the application is unknown."""
+        return self.by_name.get(application, self.default)
+
+    def expanded(self, own: objects.Admission | None) -> expansion.Expanded | None:
+        """Return the site's excerpt that shows each role as its application runs it."""
+        return self.documents.composed(self.digests, own)
+
+    def nodes(self, own: objects.Admission | None) -> dict[str, list[topology.Node]]:
+        """Return the worker processes that each application wants on this server."""
+        return {name: self.documents.nodes(digest, own, name) for name, digest in self.digests.items()}
+
+    # --- restarts of the agent -----------------------------------------------------------------------------------------
+
+    def restore(self, kept: effective.Kept, stored_body: Callable[[names.Digest], bytes | None]) -> None:
+        """Restore the revision of each application; see `Running.restore`."""
+        target = self._intake.content.target
+        if target is None or kept.under < target.content.serial:
+            return
+        self.documents.owners = kept.owners
+        self.default.restore(kept, stored_body)
+        for part in kept.applications:
+            record = effective.Kept(kept.under, part.signed, part.runs, part.roles_from, part.is_guess)
+            for name in part.names:
+                self.by_name[name] = self.default.sibling(name)
+                self.by_name[name].restore(record, stored_body)
+
+    def note_start(self) -> None:
+        """See `Running.note_start`."""
+        for one in self.by_name.values():
+            one.note_start()
+
+    def to_keep(self) -> effective.Kept | None:
+        """Return one record for all applications; see `Running.to_keep`."""
+        return self.default.to_keep([one for one in self.by_name.values() if one is not self.default])
+
+    # --- choosing ------------------------------------------------------------------------------------------------------
+
+    def choose(self, own: objects.Admission | None, now: float) -> bool:
+        """Decide which revision each application runs; see `Running.choose`."""
+        target = self._intake.content.target
+        timer_starts = target is not None and self.default.trial.follow(target.content, now)
+        self._add_and_drop(own)
+        due = {name: wanted for name, one in self.by_name.items() if (wanted := one.consider(own, now))}
+        reasons = self._conflicts(due, own)
+        if renewing := [
+            name for name in due if name not in reasons and self.of(name).deferral.renews_permit(now)
+        ]:
+            due = {name: wanted for name, wanted in due.items() if name not in renewing}
+            reasons = self._conflicts(due, own)
+        for name, one in self.by_name.items():
+            one.conclude(own, due.get(name), now, conflict=reasons.get(name, ""))
+        if len(self.by_name) > 1:
+            self._add_and_drop(
+                own
+            )  # a switch may have ended the difference that kept a role with its application
+        self._intake.in_use = frozenset(self.digests.values())
+        named = () if target is None else (target.content.active, *effective.others(target.content))
+        self.documents.keep(self._intake.in_use.union(pointer.digest for pointer in named))
+        return timer_starts
+
+    def _add_and_drop(self, own: objects.Admission | None) -> None:
+        if (target := self._intake.content.target) is None:
+            return
+        listed, active = by_application.listed(target.content), target.content.active.digest
+        unlisted = sorted(self.by_name.keys() - {applications.DEFAULT, *listed})
+        if not (listed or unlisted):
+            return
+        for name in (name for name in listed if name not in self.by_name):
+            self.by_name[name] = self.default.sibling(name)
+            self.by_name[name].inherit(self.of(self.documents.former_owner(name, active, own)))
+        self.documents.divide(active, self.digests, own)
+        if dropped := [name for name in unlisted if self._can_drop(name, own)]:
+            self.by_name = {name: one for name, one in self.by_name.items() if name not in dropped}
+            self.documents.divide(active, self.digests, own)
+
+    def _can_drop(self, name: str, own: objects.Admission | None) -> bool:
+        digests = self.by_name[name].content.digest, self.default.content.digest
+        return self.documents.nodes(digests[0], own, name) == self.documents.nodes(digests[1], own, name)
+
+    def _conflicts(self, due: dict[str, mirror.Content], own: objects.Admission | None) -> dict[str, str]:
+        """Return why some of the applications that are due must not switch yet."""
+        digests = self.digests
+        if len({due[name].digest if name in due else digests[name] for name in digests}) == 1:
+            return {}  # one revision has no conflicts
+        current = self.nodes(own)
+        wanted = {name: self.documents.nodes(due[name].digest, own, name) for name in due}
+        changing = {name: conflicts.claims(nodes) for name, nodes in wanted.items() if nodes != current[name]}
+        if not changing:
+            return {}
+        return conflicts.blocked({name: conflicts.claims(nodes) for name, nodes in current.items()}, changing)

@@ -1,0 +1,114 @@
+"""The server agent's end of the connections over its local socket. It gives each worker process the revision of its
+application, and records the acks of the processes. The module is pure.
+"""
+
+from collections.abc import Callable, Mapping
+
+from coordinator import names
+from coordinator.config import applications
+from coordinator.propagation import mirror
+from coordinator.propagation.child import intake, subscriber
+from coordinator.propagation.parent import authorization, publisher
+from coordinator.propagation.protocol import events, messages, objects
+from nodeagent.servershell.workers import node, node_set, worker_excerpts
+
+UNIX_PEER = "process "
+"""The prefix of the peer name of a connection over a Unix socket. No server id has this form."""
+
+
+class WorkerLinks:
+    """Publishes the configuration to the worker processes."""
+
+    def __init__(
+        self,
+        me: subscriber.Me,
+        accepted: intake.Intake,
+        crew: node_set.Crew,
+        excerpts: worker_excerpts.Excerpts,
+        admission: Callable[[], objects.Admission | None],
+    ) -> None:
+        self._intake, self._crew, self._excerpts, self._admission = accepted, crew, excerpts, admission
+        self._nothing = mirror.Content(accepted.content.trust)
+        self._published: dict[str, mirror.Content] = {}
+        self._owners: Mapping[names.NodeName, str] = {}
+        self.publisher = publisher.Publisher(
+            me.cluster, me.server_id, self._nothing, accepted.shelf, self._gate
+        )
+        self.publisher.excerpt_for = self._excerpt_for
+
+    def publish(self, contents: Mapping[str, mirror.Content]) -> tuple[publisher.Output, ...]:
+        """Send the worker processes of these applications their revisions. The other processes keep theirs."""
+        owners = {name: one.application for name, one in self._crew.nodes.items()}
+        is_current = all(self._published.get(name) is content for name, content in contents.items())
+        if not contents or (is_current and owners.items() <= self._owners.items()):
+            return ()
+        in_use = {applications.DEFAULT, *contents, *owners.values()}
+        self._published = {name: contents.get(name) or self._content_of(name) for name in in_use}
+        self._owners, default = owners, self._published[applications.DEFAULT]
+        by_worker: dict[str, mirror.Content] = {
+            name: self._published[owner]
+            for name, owner in owners.items()
+            if self._published[owner] is not default
+        }
+        return self.publisher.publish(default, by_worker=by_worker)
+
+    def _content_of(self, application: str) -> mirror.Content:
+        return self._published.get(application, self._nothing)
+
+    @property
+    def have_responded(self) -> bool:
+        """Whether every connected worker process has reported on the revision that was last published to it."""
+        return all(
+            one.ack is not None and one.ack.version == self._content_of(one.application).version
+            for one in self._crew.nodes.values()
+            if one.link is not None and one.planned is not None
+        )
+
+    def link_of(self, role: names.RoleName) -> names.LinkId | None:
+        """Return the connection to the worker process of a role."""
+        return next((worker.link for worker in self._crew.nodes.values() if role in worker.roles), None)
+
+    def heard(self, event: publisher.ChildUp | publisher.ChildAck | publisher.ChildDown) -> None:
+        """Record what a child has reported. An ack is valid only while the process's newest connection is open."""
+        match event:
+            case publisher.ChildUp(link):
+                child = self.publisher.children.get(link)
+                item = self._node_of(child)
+                if child is not None and item is not None:
+                    item.linked(link, child.ack)
+            case publisher.ChildAck(link, state):
+                item = self._node_of(self.publisher.children.get(link))
+                if item is not None and item.link == link:
+                    item.update_ack(state)
+            case publisher.ChildDown(child):
+                self._intake.gone(child.link)
+                item = self._node_of(child)
+                if item is not None and item.link == child.link:
+                    item.unlinked()
+
+    def _node_of(self, child: publisher.Child | None) -> node.Node | None:
+        if child is None or child.hello.kind is not messages.ChildKind.NODE:
+            return None
+        return self._crew.nodes.get(names.NodeName(child.hello.name))
+
+    def _gate(
+        self, peer: names.ServerId, hello: messages.Hello, _proof: events.Proof
+    ) -> authorization.Verdict:
+        if not peer.startswith(UNIX_PEER):
+            return publisher.Refuse("worker processes must connect over the local socket")
+        own = self._admission()
+        server = names.ServerName("") if own is None else own.name
+        if hello.kind is messages.ChildKind.LOCAL:
+            return publisher.Admit(publisher.Scope.NOTHING, server)
+        if hello.kind is messages.ChildKind.NODE and hello.name in self._crew.nodes:
+            item, digest = (
+                self._crew.nodes[names.NodeName(hello.name)],
+                self.publisher.content_for(hello).digest,
+            )
+            item.greeted(hello.speaks, self._excerpts.unknown_keys(digest, hello.speaks))
+            return publisher.Admit(publisher.Scope.NODE, server, withheld=bool(item.unreadable))
+        return publisher.Refuse(f"this server has no worker process named {hello.name[:64]}")
+
+    def _excerpt_for(self, child: publisher.Child) -> bytes | None:
+        digest = self.publisher.content_for(child.hello).digest
+        return self._excerpts.of_worker(digest, self._admission(), child.hello)
