@@ -18,6 +18,7 @@ import msgspec
 from coordinator import errors
 from coordinator.artifacts import release
 from coordinator.host import lock, settings
+from coordinator.support import atomic_file
 from nodeagent.main import systemd_unit
 from nodeagent.supervision import control_group
 
@@ -272,12 +273,7 @@ def _is_programs_unit(path: pathlib.Path) -> bool:
 
 
 def _write(path: pathlib.Path, text: str) -> None:
-    """Write the file atomically."""
-    temporary = path.with_name(f".{path.name}.new")
-    temporary.write_text(text, encoding="utf-8")
-    temporary.chmod(0o644)
-    _sync(temporary)
-    temporary.replace(path)
+    atomic_file.replace(path.parent, path.name, text.encode(), durable=True, mode=0o644)
 
 
 def _sync(path: pathlib.Path) -> None:

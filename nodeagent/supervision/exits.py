@@ -10,7 +10,7 @@ import signal
 
 import msgspec
 
-from coordinator.support import program_messages
+from coordinator.support import atomic_file, program_messages
 
 KEPT = 10
 SAID_BYTES = 500
@@ -89,8 +89,5 @@ def write(log: str, history: program_messages.History) -> None:
     is ignored.
     """
     path = place(log)
-    temporary = path.with_name(f"{path.name}.new")
     with contextlib.suppress(OSError):
-        temporary.touch(mode=0o600)
-        temporary.write_bytes(msgspec.json.encode(history))
-        temporary.replace(path)
+        atomic_file.replace(path.parent, path.name, msgspec.json.encode(history), durable=False)

@@ -18,6 +18,7 @@ import pathlib
 import msgspec
 
 from coordinator.config import standby
+from coordinator.support import atomic_file
 from nodeagent.supervision import active_state, data_files
 
 MARKER = "files/.data"
@@ -241,4 +242,4 @@ def _read(path: pathlib.Path) -> bytes:
 
 
 def _write(path: pathlib.Path, content: msgspec.Struct) -> None:
-    active_state.replace_file(path.parent, path.name, msgspec.json.encode(content), durable=True, mode=0o644)
+    atomic_file.replace(path.parent, path.name, msgspec.json.encode(content), durable=True, mode=0o644)

@@ -26,7 +26,7 @@ import msgspec
 
 from coordinator import effects
 from coordinator.host import process_tree, procfs
-from coordinator.support import backoff
+from coordinator.support import atomic_file, backoff
 from nodeagent.supervision import control_group, launcher, reaping, spec
 
 MARK = "TIERCAST_NODE_DIRECTORY"
@@ -52,9 +52,7 @@ def record(directory: pathlib.Path, role: str, process: effects.ProcessId) -> No
     """
     path = _record_path(directory, role)
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    temporary = path.with_suffix(".new")
-    temporary.write_bytes(msgspec.json.encode(process))
-    temporary.replace(path)
+    atomic_file.replace(path.parent, path.name, msgspec.json.encode(process), durable=False)
 
 
 def recorded(directory: pathlib.Path, role: str | None = None) -> tuple[effects.ProcessId, ...]:

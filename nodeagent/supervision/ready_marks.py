@@ -13,6 +13,7 @@ import msgspec
 
 from coordinator import effects, names
 from coordinator.host import procfs
+from coordinator.support import atomic_file
 from nodeagent.supervision import orphans
 
 FOLDER = "ready"
@@ -66,9 +67,7 @@ class Marks:
         self._ready = ready
 
     def _write(self, progress: Progress) -> None:
-        temporary = self._folder / f"{PROGRESS}.new"
-        temporary.write_bytes(msgspec.json.encode(progress))
-        temporary.replace(self._folder / PROGRESS)
+        atomic_file.replace(self._folder, PROGRESS, msgspec.json.encode(progress), durable=False)
         self._progress = progress
 
 

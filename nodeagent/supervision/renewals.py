@@ -18,6 +18,7 @@ import pathlib
 import msgspec
 from msgspec.structs import replace
 
+from coordinator.support import atomic_file
 from nodeagent.supervision import active_state, memory_directory
 from nodeagent.supervision.active_state import Grant, Mode, State
 
@@ -113,7 +114,7 @@ class Channel:
 def _write(path: pathlib.Path, data: bytes) -> bool:
     try:
         memory_directory.make(path.parent)
-        active_state.replace_file(path.parent, path.name, data, durable=False)
+        atomic_file.replace(path.parent, path.name, data, durable=False)
     except OSError:
         return False
     return True

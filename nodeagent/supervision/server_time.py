@@ -16,6 +16,7 @@ import msgspec
 
 from coordinator import effects
 from coordinator.host import procfs
+from coordinator.support import atomic_file
 from nodeagent.supervision import active_state
 
 FILE = "clock"
@@ -158,5 +159,5 @@ class KeptClock(ServerClock):
         new = self._record
         if not self.is_stored:
             with contextlib.suppress(OSError):
-                active_state.replace_file(self._directory, FILE, msgspec.json.encode(new), durable=True)
+                atomic_file.replace(self._directory, FILE, msgspec.json.encode(new), durable=True)
                 self._stored = new

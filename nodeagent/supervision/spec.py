@@ -7,6 +7,7 @@ import pathlib
 import msgspec
 
 from coordinator import names
+from coordinator.support import atomic_file
 
 HAD_ADDRESS = "had-address"
 """An empty file in the folder of a worker process. It exists once the machine has had the address of that process."""
@@ -40,10 +41,8 @@ class Spec(msgspec.Struct, frozen=True):
 def write(spec: Spec) -> pathlib.Path:
     """Write a worker process's start-up settings to their file atomically, and return the file's path."""
     path = pathlib.Path(spec.node_directory) / FILE
-    temporary = path.with_suffix(".new")
-    temporary.touch(mode=0o600)
-    temporary.write_bytes(msgspec.json.encode(spec))
-    return temporary.replace(path)
+    atomic_file.replace(path.parent, FILE, msgspec.json.encode(spec), durable=False)
+    return path
 
 
 def read(path: str) -> Spec:

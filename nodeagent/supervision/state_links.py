@@ -17,7 +17,7 @@ from collections.abc import Mapping
 
 import msgspec
 
-from nodeagent.supervision import active_state
+from coordinator.support import atomic_file
 
 NAMES = ".names"
 _TARGET = re.compile(r"\./([^/]+)/\.")
@@ -62,7 +62,7 @@ def follow(state: pathlib.Path, roles: Mapping[str, str]) -> None:
             if is_new_name and role not in roles and not os.path.lexists(link):
                 link.symlink_to(f"./{identity}/.")
         if changed:
-            active_state.replace_file(state, NAMES, msgspec.json.encode(known | changed), durable=False)
+            atomic_file.replace(state, NAMES, msgspec.json.encode(known | changed), durable=False)
 
 
 def create_directory(state: pathlib.Path, identity: str) -> pathlib.Path:

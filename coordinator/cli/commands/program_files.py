@@ -5,16 +5,15 @@ The private key is generated locally and never sent. The client certificate is w
 it atomically.
 """
 
-import os
 import pathlib
 import shlex
 
 from coordinator import errors
 from coordinator.apitypes import people
 from coordinator.host import contexts, disk
+from coordinator.support import atomic_file
 
 KEY, CERTIFICATE, CA, CONTEXTS = "key.pem", "cert.pem", "ca.pem", "contexts.yaml"
-_FRESH = "cert.pem.new"
 _CREATE_HINT = "run `tiercast admin token create NAME --certificate DIR` to create the certificate files"
 
 
@@ -76,8 +75,6 @@ def replace(folder: pathlib.Path, renewed: people.Renewed) -> None:
     """Write the renewed client certificate and the CA certificate to `folder`. The files get the owner of the old
     certificate, because root may renew a certificate for a program that runs as another user.
     """
-    files, old = disk.DirectoryDisk(folder.absolute()), (folder / CERTIFICATE).stat()
+    old = (folder / CERTIFICATE).stat()
     for name, text in ((CA, renewed.ca_pem), (CERTIFICATE, renewed.certificate_pem)):
-        files.write(_FRESH, text.encode())
-        os.chown(folder / _FRESH, old.st_uid, old.st_gid)
-        (folder / _FRESH).replace(folder / name)
+        atomic_file.replace(folder, name, text.encode(), durable=True, owner=(old.st_uid, old.st_gid))

@@ -25,7 +25,7 @@ import msgspec
 from coordinator import effects, limits, role
 from coordinator.config import standby
 from coordinator.host import compatibility, logs, procfs, ticks
-from coordinator.support import redaction, units
+from coordinator.support import atomic_file, redaction, units
 from nodeagent.roles import process_params
 from nodeagent.roles.programs import captured, data_watch, duty, program, watching
 from nodeagent.roles.programs.duty import ACTIVE, STOPPED, Part
@@ -532,9 +532,7 @@ class Activity:
             if part == ACTIVE and self._marked != fence:
                 for path in (self._directory / active_state.FENCE, self._directory / active_state.RUNNING):
                     path.parent.mkdir(mode=0o700, exist_ok=True)
-                    active_state.replace_file(
-                        path.parent, path.name, b"%d\n" % fence, durable=True, mode=0o644
-                    )
+                    atomic_file.replace(path.parent, path.name, b"%d\n" % fence, durable=True, mode=0o644)
                 self._marked = fence
             elif part.mode is Mode.STANDBY:
                 for name in (active_state.FENCE, active_state.RUNNING):

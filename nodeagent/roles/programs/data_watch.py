@@ -13,6 +13,7 @@ import pathlib
 import msgspec
 
 from coordinator.host import procfs
+from coordinator.support import atomic_file
 from nodeagent.supervision import active_state, data_files, instance_data
 
 EVERY_S = 2.0
@@ -103,9 +104,7 @@ class DataWatch:
             return
         self._note = note
         try:
-            active_state.replace_file(
-                self._path.parent, self._path.name, msgspec.json.encode(note), durable=False
-            )
+            atomic_file.replace(self._path.parent, self._path.name, msgspec.json.encode(note), durable=False)
         except OSError:
             with contextlib.suppress(OSError):
                 self._path.unlink()  # an outdated note could name a file that the program has deleted

@@ -21,7 +21,7 @@ from coordinator.config import expansion, standby
 from coordinator.host import logs, procfs, settings
 from coordinator.propagation.failover import voting
 from coordinator.propagation.protocol import activity
-from coordinator.support import redaction
+from coordinator.support import atomic_file, redaction
 from nodeagent.servershell.workers import node
 from nodeagent.supervision import active_state, exits, instance_data, machine, renewals
 from nodeagent.supervision.active_state import Mode
@@ -166,7 +166,7 @@ def write(layout: settings.Layout, present: Sequence[Home], order: voting.Order)
 def can_write(layout: settings.Layout) -> bool:
     """Return whether the disk accepts a grant again."""
     try:
-        active_state.replace_file(layout.root, _PROBE, b"probe", durable=True)
+        atomic_file.replace(layout.root, _PROBE, b"probe", durable=True)
         (layout.root / _PROBE).unlink()
     except OSError:
         return False

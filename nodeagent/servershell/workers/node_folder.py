@@ -41,7 +41,8 @@ from nodeagent.supervision import (
 OWN = (
     spec.FILE,
     spec.HAD_ADDRESS,
-    "node.new",
+    "node.new",  # written before 0.6.0
+    f"{spec.FILE}.new",
     "process.json",
     "process.json.new",
     control_group.FILE,

@@ -5,15 +5,15 @@ import contextlib
 import anyio
 import pytest
 
-from coordinator.support import syscalls
-from nodeagent.supervision import active_state, file_watch
+from coordinator.support import atomic_file, syscalls
+from nodeagent.supervision import file_watch
 
 pytestmark = pytest.mark.anyio
 NEVER_S = 3600.0
 
 
 def replace(folder, name="db.grant"):
-    active_state.replace_file(folder, name, b"new", durable=False)
+    atomic_file.replace(folder, name, b"new", durable=False)
 
 
 @pytest.mark.parametrize("change", [replace, lambda folder: (folder / "db.grant").unlink()])

@@ -1,0 +1,56 @@
+"""Replaces a small file so that a reader sees either the old content or the new content.
+
+`host.disk` does the same below a directory that no name may escape, and `new_file` never replaces a file. The
+installer has its own copy, because it runs without this package.
+"""
+
+import contextlib
+import os
+import pathlib
+
+
+def replace(
+    folder: pathlib.Path,
+    name: str,
+    data: bytes,
+    *,
+    durable: bool,
+    mode: int = 0o600,
+    owner: tuple[int, int] | None = None,
+) -> None:
+    """Write `NAME.new` and rename it to `name`, without following a link that another user has placed.
+
+    With `durable`, the new content survives a power cut once the function has returned. `owner` is a user ID and a
+    group ID. Only one thread at a time may replace a file. Raises `OSError` on failure, and leaves no temporary file.
+    """
+    path = f"{folder}/{name}"  # some files are replaced every second, and pathlib would double the cost
+    temporary = f"{path}.new"
+    with contextlib.suppress(FileNotFoundError):
+        os.unlink(temporary)  # noqa: PTH108 as above
+    try:
+        _write(temporary, data, mode, owner, durable=durable)
+        os.replace(temporary, path)  # noqa: PTH105 as above
+    except OSError:
+        with contextlib.suppress(OSError):  # the disk may be full and need the space
+            os.unlink(temporary)  # noqa: PTH108 as above
+        raise
+    if durable:
+        descriptor = os.open(folder, os.O_RDONLY)
+        try:
+            os.fsync(descriptor)
+        finally:
+            os.close(descriptor)
+
+
+def _write(path: str, data: bytes, mode: int, owner: tuple[int, int] | None, *, durable: bool) -> None:
+    descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+    try:
+        if owner is not None:
+            os.fchown(descriptor, *owner)
+        os.fchmod(descriptor, mode)
+        while data:
+            data = data[os.write(descriptor, data) :]
+        if durable:
+            os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
