@@ -490,6 +490,7 @@ ATTRIBUTES: dict[str, str] = {
     "coordinator.apitypes.programs:History": "coordinator.support.program_messages:History",
     "coordinator.apitypes.programs:LogLine": "coordinator.support.program_messages:LogLine",
     "coordinator.apitypes.programs:LogPage": "coordinator.support.program_messages:LogPage",
+    "nodeagent.supervision.active_state:replace_file": "coordinator.support.atomic_file:replace",
     "nodeagent.supervision.exits:Exit": "coordinator.support.program_messages:Exit",
     "nodeagent.supervision.exits:History": "coordinator.support.program_messages:History",
     "nodeagent.supervision.log_reader:Wanted": "coordinator.support.program_messages:LogRange",

@@ -37,7 +37,7 @@ from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import effective, join_messages, messages
 from coordinator.propagation.protocol import events as hop
 from coordinator.propagation.transfer import encoding
-from coordinator.support import machine_facts, measurements, redaction
+from coordinator.support import atomic_file, machine_facts, measurements, redaction
 from coordinator.trust import authority, signing
 from nodeagent.servershell import (
     certificate_renewal,
@@ -695,10 +695,8 @@ class ServerShell:
         """Write the identity of a new worker process to its directory, so that a restarted server agent can adopt
         the process. If the write fails, kill the process and raise the `OSError`.
         """
-        temporary = directory / f"{PROCESS_FILE}.new"
         try:
-            temporary.write_bytes(msgspec.json.encode(process))
-            temporary.replace(directory / PROCESS_FILE)
+            atomic_file.replace(directory, PROCESS_FILE, msgspec.json.encode(process), durable=False)
         except OSError:
             self._place.launcher.kill(process, machine.SIGKILL, group=True)
             self._tasks.start_soon(self._place.launcher.wait, process)

@@ -11,7 +11,6 @@ which advances while the machine is suspended. A state is valid only while the p
 grant with a finite lease is valid only until the machine restarts.
 """
 
-import contextlib
 import enum
 import functools
 import os
@@ -24,6 +23,7 @@ import msgspec
 from coordinator import effects, names
 from coordinator.config import active_references, standby
 from coordinator.host import procfs
+from coordinator.support import atomic_file
 
 FOLDER = "active"
 FOLLOWED = "active.json"
@@ -224,7 +224,7 @@ def write_followed(server: pathlib.Path, active: Mapping[str, standby.Instance |
     """Replace `active.json`, the server's list of active instances. The write is durable, because a server that
     restarts while offline relies on the file. Raises `OSError` on failure.
     """
-    replace_file(server, FOLLOWED, msgspec.json.encode(active), durable=True)
+    atomic_file.replace(server, FOLLOWED, msgspec.json.encode(active), durable=True)
 
 
 def note_followed(server: pathlib.Path, active: Mapping[str, Followed], *, complete: bool) -> None:
@@ -272,30 +272,7 @@ def _is_running(process: effects.ProcessId) -> bool:
 def _write(node: pathlib.Path, name: str, data: bytes, *, durable: bool) -> None:
     folder = path_in(node, FOLDER)
     try:
-        replace_file(folder, name, data, durable=durable)
+        atomic_file.replace(folder, name, data, durable=durable)
     except FileNotFoundError:
         folder.mkdir(mode=0o700, exist_ok=True)
-        replace_file(folder, name, data, durable=durable)
-
-
-def replace_file(folder: pathlib.Path, name: str, data: bytes, *, durable: bool, mode: int = 0o600) -> None:
-    """Replace a file atomically, without following a link that another user has placed. Raises `OSError` on
-    failure.
-    """
-    path = f"{folder}/{name}"  # leases are renewed every second, and pathlib would double the cost
-    temporary = f"{path}.new"
-    with contextlib.suppress(FileNotFoundError):
-        os.unlink(temporary)  # noqa: PTH108 as above
-    with open(temporary, "xb", buffering=0) as file:  # noqa: PTH123 as above
-        os.fchmod(file.fileno(), mode)
-        while data:
-            data = data[os.write(file.fileno(), data) :]
-        if durable:
-            os.fsync(file.fileno())
-    os.replace(temporary, path)  # noqa: PTH105 as above
-    if durable:
-        descriptor = os.open(folder, os.O_RDONLY)
-        try:
-            os.fsync(descriptor)
-        finally:
-            os.close(descriptor)
+        atomic_file.replace(folder, name, data, durable=durable)

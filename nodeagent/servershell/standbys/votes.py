@@ -32,7 +32,7 @@ from coordinator.propagation.failover import (
     voting,
 )
 from coordinator.propagation.protocol import activity
-from coordinator.support import disk_thread, redaction
+from coordinator.support import atomic_file, disk_thread, redaction
 from nodeagent.servershell.standbys import active_roles
 from nodeagent.supervision import active_state
 
@@ -355,7 +355,7 @@ class Votes:
         data = msgspec.msgpack.encode(content)
         try:
             await anyio.to_thread.run_sync(
-                lambda: active_state.replace_file(self._layout.root, FILE, data, durable=True)
+                lambda: atomic_file.replace(self._layout.root, FILE, data, durable=True)
             )
         except OSError as error:
             _LOG.warning("cannot store the votes about standbys", reason=redaction.reason(error))

@@ -12,6 +12,7 @@ from coordinator.config import standby
 from coordinator.host import settings
 from coordinator.propagation.failover import records
 from coordinator.propagation.protocol import activity, orders
+from coordinator.support import atomic_file
 from nodeagent.servershell.standbys import active_roles, promotion, votes
 from nodeagent.supervision import active_state
 
@@ -154,7 +155,7 @@ async def test_a_holder_with_a_full_disk_stays_silent_after_its_lease_has_expire
     assert await exchange()
     assert mode(tmp_path) == "active"
     with monkeypatch.context() as disk:
-        disk.setattr(active_state, "replace_file", full)
+        disk.setattr(atomic_file, "replace", full)
         clock[0] += 1
         assert not await exchange()
         clock[0] += 60
