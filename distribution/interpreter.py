@@ -150,10 +150,16 @@ def copy(python: Interpreter, target: pathlib.Path) -> None:
 
 
 def strip(binaries: Iterable[pathlib.Path]) -> None:
-    """Remove the debugging symbols, which are most of a binary's size, if this machine has a `strip` that can."""
-    if program := shutil.which("strip"):
-        for binary in binaries:
-            subprocess.run([program, "--strip-unneeded", binary], capture_output=True, check=False)  # noqa: S603 a file of the release
+    """Remove the debugging symbols, which are most of a binary's size, if this machine has a `strip` that can. A binary
+    of another architecture needs the `strip` of that architecture's binutils.
+    """
+    names = ("strip", *(f"{architecture}-linux-gnu-strip" for architecture in _SUBDIRS))
+    programs = list(filter(None, map(shutil.which, names)))
+    for binary in binaries:
+        for program in programs:
+            command = [program, "--strip-unneeded", str(binary)]
+            if not subprocess.run(command, capture_output=True, check=False).returncode:  # noqa: S603 a file of the release
+                break
 
 
 def check_copy(python: Interpreter, target: pathlib.Path) -> None:
