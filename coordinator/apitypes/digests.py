@@ -58,17 +58,19 @@ def exported(file: people.Carried) -> bytes:
 
 
 def _plain(value: Any) -> Any:  # noqa: ANN401 whatever a request holds
-    if isinstance(value, tuple | list):
-        return [_plain(item) for item in value]
+    if isinstance(value, (tuple, list)):
+        return [item if type(item) in sparse.SCALARS else _plain(item) for item in value]
     if not isinstance(value, msgspec.Struct):
         return value
     config, first = value.__struct_config__, FIRST_FIELDS.get(type(value), 0)
-    fields = _fields(type(value))
-    is_set = [not sparse.is_default(field, getattr(value, field.name)) for field in fields]
+    fields, values = _fields(type(value)), msgspec.structs.astuple(value)
     if config.array_like:
-        size = max((number for number, item in enumerate(is_set, 1) if item), default=0)
-        items = [_plain(getattr(value, field.name)) for field in fields[: max(size, first)]]
-        return items if config.tag is None else [config.tag, *items]
+        size = len(fields)
+        while size > first and sparse.is_default(fields[size - 1], values[size - 1]):
+            size -= 1
+        return _plain(values[:size] if config.tag is None else (config.tag, *values[:size]))
     result = {} if config.tag_field is None else {config.tag_field: config.tag}
-    counted = (field for number, field in enumerate(fields) if number < first or is_set[number])
-    return result | {field.encode_name: _plain(getattr(value, field.name)) for field in counted}
+    for number, (field, item) in enumerate(zip(fields, values, strict=True)):
+        if number < first or not sparse.is_default(field, item):
+            result[field.encode_name] = _plain(item)
+    return result

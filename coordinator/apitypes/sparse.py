@@ -10,6 +10,8 @@ from typing import Any
 
 import msgspec
 
+SCALARS = frozenset({str, bytes, int, float, bool, type(None)})
+
 
 def encode(request: msgspec.Struct) -> bytes:
     """Encode a request as JSON, omitting the fields that have their default value."""
@@ -35,10 +37,9 @@ def _declared_fields(kind: type[msgspec.Struct]) -> tuple[msgspec.structs.FieldI
 def _fields(request: msgspec.Struct) -> dict[str, Any]:
     config = request.__struct_config__
     result = {} if config.tag_field is None else {config.tag_field: config.tag}
-    for field in _declared_fields(type(request)):
-        value = getattr(request, field.name)
-        if not is_default(field, value):
-            result[field.encode_name] = _sparse(value)
+    for field, value in zip(_declared_fields(type(request)), msgspec.structs.astuple(request), strict=True):
+        if value is not field.default and not is_default(field, value):
+            result[field.encode_name] = value if type(value) in SCALARS else _sparse(value)
     return result
 
 

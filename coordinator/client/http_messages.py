@@ -10,6 +10,7 @@ from coordinator import errors
 HEAD_BYTES = 64 * 1024
 _TARGET = re.compile(r"[!-~]+")
 _STATUS = re.compile(r"HTTP/1\.([01]) (\d{3})(?: .*)?")
+_HEADER = re.compile(r"^([^:\n]*):(.*)", re.MULTILINE)
 _LENGTH = re.compile(r"[0-9]{1,18}")
 _CHUNK_SIZE = re.compile(rb"([0-9a-fA-F]{1,15})[ \t]*(?:;.*)?\r?\n")
 _HEAD_END = re.compile(rb"\r?\n\r?\n")
@@ -76,14 +77,14 @@ class Response:
             if len(self._received) >= HEAD_BYTES or not b"HTTP/".startswith(self._received[:5]):
                 raise NotHttpError
             return False
-        first, *lines = self._received[: end.start()].decode("latin-1").split("\n")
+        first, _, lines = self._received[: end.start()].decode("latin-1").partition("\n")
         del self._received[: end.end()]
         if (status := _STATUS.fullmatch(first.rstrip("\r"))) is None:
             raise NotHttpError
         if status[2].startswith("1"):  # an interim response
             return True
-        fields = (line.partition(":") for line in lines)
-        self.status, self.headers = int(status[2]), {name.lower(): value.strip() for name, _, value in fields}
+        self.status = int(status[2])
+        self.headers = {name.lower(): value.strip() for name, value in _HEADER.findall(lines)}
         self._choose_framing()
         closes = status[1] == "0" or "close" in self.headers.get("connection", "").lower()
         self._is_last = closes or self._remaining is None

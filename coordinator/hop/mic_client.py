@@ -7,6 +7,7 @@ disk. It also receives no configuration, because the role uses the configuration
 Invariant: every request completes. If there is no connection, the request fails immediately as `unreachable`.
 """
 
+import asyncio
 from collections.abc import Callable
 
 import anyio
@@ -177,26 +178,26 @@ class Upstream:
         """Send a request to the coordinator and return its (code, data). The code is empty on success. Raises
         `NoCoordinatorError` if no coordinator responds.
         """
-        with anyio.move_on_after(LINK_WAIT_S):
-            await self._up.wait()
+        if not self.linked:
+            with anyio.move_on_after(LINK_WAIT_S):
+                await self._up.wait()
         if not self.linked:
             hint = "running roles are not affected; try again shortly"
             raise errors.NoCoordinatorError("no coordinator is responding", hint=hint)
         self._numbers += 1
-        number, done = self._numbers, anyio.Event()
-        result: list[tuple[str, bytes]] = []
+        number = self._numbers
+        result: asyncio.Future[tuple[str, bytes]] = asyncio.get_running_loop().create_future()
 
         def answered(code: str, answer: bytes) -> None:
-            result.append((code, answer))
-            done.set()
+            if not result.done():
+                result.set_result((code, answer))
 
         self._answers[number] = answered
         try:
             self.driver.act(self._machine.ask(number, verb, data, self._clock.monotonic()))
-            await done.wait()
+            return await result
         finally:
             self._answers.pop(number, None)
-        return result[0]
 
     def _perform(self, output: object) -> None:
         match output:

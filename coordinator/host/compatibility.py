@@ -41,7 +41,10 @@ _DIFFERING = re.compile(rf"(?<![{{$%])\{{state\}}|[$%]{_BRACED}|\{{{_BRACED}\}}"
 
 def oldest(*modes: str) -> str:
     """Return the mode that includes all of `modes`. An unknown value counts as `OFF`."""
-    return next((mode for mode in MODES if mode in modes), OFF)
+    for mode in MODES:
+        if mode in modes:
+            return mode
+    return OFF
 
 
 def known(value: str) -> str:
@@ -66,7 +69,8 @@ def recorded(directory: str | pathlib.Path) -> str | None:
     mode.
     """
     try:
-        return oldest(pathlib.Path(directory, MARKER).read_bytes().decode(errors="replace"))
+        with open(f"{directory}/{MARKER}", "rb") as file:  # noqa: PTH123 cheaper, and the web role asks for every response
+            return oldest(file.read().decode(errors="replace"))
     except OSError:
         return None
 

@@ -1,6 +1,7 @@
 """Maps each API operation to its handler function, as listed in the route table `apitypes.routes`."""
 
 import importlib
+import re
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 
 import msgspec
@@ -15,6 +16,10 @@ from coordinator.mic.upgrades import installs
 from coordinator.support import redaction
 
 MOST = 2**63  # the largest number that store and links can encode
+SEARCHED_BYTES = (
+    4096  # in a body up to this size, a search for digits is faster than a walk through the request
+)
+_LONG_NUMBER = re.compile(rb"[0-9]{19}")
 
 Verb = Callable[[context.RequestContext, context.Caller, bytes], Awaitable[msgspec.Struct]]
 """A handler that takes the request as JSON and returns the response, or raises `TiercastError`."""
@@ -36,7 +41,8 @@ def _verb(route: routes.Route) -> Verb:
             request = msgspec.json.decode(body, type=route.request)
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
             raise errors.UsageError(f"invalid request: {redaction.reason(error)}") from error
-        if not all(-MOST <= number < MOST for number in _numbers(request)):
+        is_suspect = len(body) > SEARCHED_BYTES or _LONG_NUMBER.search(body)
+        if is_suspect and not all(-MOST <= number < MOST for number in _numbers(request)):
             raise errors.UsageError(
                 "a number in the request is too large", hint=f"use numbers from {-MOST} to {MOST - 1}"
             )

@@ -1,5 +1,6 @@
 """Writes one log line and updates two metrics for each request. Queries, bodies and tokens are never logged."""
 
+import functools
 import logging
 
 from aiohttp import http_exceptions, web
@@ -40,12 +41,13 @@ class Observed:
 
     def __init__(self, meters: metrics.Metrics) -> None:
         self.meters = meters
-        self._requests = meters.counter(
+        requests = meters.counter(
             "http_requests_total", "HTTP requests answered", ("method", "path", "status")
         )
-        self._seconds = meters.histogram(
+        seconds = meters.histogram(
             "http_request_seconds", "Time taken to respond", ("path",), buckets=_SECONDS
         )
+        self._requests, self._seconds = functools.cache(requests.labels), functools.cache(seconds.labels)
 
     def answered(
         self, request: web.Request, request_id: str, response: web.StreamResponse, span_s: float
@@ -54,8 +56,8 @@ class Observed:
         resource = request.match_info.route.resource
         path_pattern = resource.canonical if resource is not None else "unknown"
         method = request.method if request.method in {"GET", "HEAD", "POST", "DELETE"} else "other"
-        self._requests.labels(method, path_pattern, str(response.status)).inc()
-        self._seconds.labels(path_pattern).observe(span_s)
+        self._requests(method, path_pattern, str(response.status)).inc()
+        self._seconds(path_pattern).observe(span_s)
         _LOG.info(
             "request answered",
             method=method,

@@ -325,9 +325,10 @@ async def _add_security_headers(_request: web.Request, response: web.StreamRespo
     """Add the security headers to a response. Headers that the response already has, such as the web UI's own
     content security policy, are kept.
     """
+    headers = response.headers
     for name, value in _HEADERS.items():
-        response.headers.setdefault(name, value)
-    response.headers[hdrs.SERVER] = _HEADERS[hdrs.SERVER]
+        headers.setdefault(name, value)
+    headers[hdrs.SERVER] = _HEADERS[hdrs.SERVER]
 
 
 async def _serve_index(web_ui: pages.Pages, text: str, request: web.Request) -> web.Response:

@@ -77,6 +77,11 @@ async def read(request: web.Request, body: routes.Body) -> bytes:
     if request.headers.get(hdrs.EXPECT, "").lower() == "100-continue":
         await request.writer.write(b"HTTP/1.1 100 Continue\r\n\r\n")
         request.writer.output_size = 0  # the headers of the answer are still to be sent
+    if request.content.is_eof():  # a small body arrives with the headers, and needs no timer
+        data = request.content.read_nowait()
+        if len(data) > body.size_bytes:
+            raise _too_large(len(data), body.size_bytes)
+        return data
     try:
         with anyio.fail_after(READ_S):
             async for chunk in request.content.iter_chunked(CHUNK_BYTES):

@@ -6,14 +6,13 @@ instead of suspending, so `run` completes such a coroutine in one step and needs
 
 from __future__ import annotations
 
-import selectors
+import select
 import socket
 import time
 from collections.abc import Coroutine, Sequence
 from typing import Any, Protocol, TypeVar, cast
 
 _T = TypeVar("_T")
-_SELECTOR = getattr(selectors, "PollSelector", selectors.SelectSelector)  # neither needs a descriptor
 
 
 class Runtime(Protocol):
@@ -35,10 +34,15 @@ class Blocking:
         time.sleep(duration_s)  # noqa: ASYNC251 this runtime has no event loop
 
     async def wait(self, connection: socket.socket, timeout_s: float | None, *, write: bool = False) -> None:
-        with _SELECTOR() as selector:
-            selector.register(connection, selectors.EVENT_WRITE if write else selectors.EVENT_READ)
-            if not selector.select(timeout_s):
-                raise TimeoutError("timed out")
+        if hasattr(select, "poll"):
+            poller = select.poll()
+            poller.register(connection, select.POLLOUT if write else select.POLLIN)
+            is_ready = bool(poller.poll(None if timeout_s is None else 1000 * max(0.0, timeout_s)))
+        else:  # Windows reports a failed connection only in the third list
+            wanted = ([], [connection], [connection]) if write else ([connection], [], [])
+            is_ready = any(select.select(*wanted, timeout_s))
+        if not is_ready:
+            raise TimeoutError("timed out")
 
     async def resolve(self, host: str, port: int) -> Sequence[tuple[Any, ...]]:
         return socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
