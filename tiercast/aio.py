@@ -12,7 +12,7 @@ import functools
 import inspect
 import os
 import socket
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Mapping, Sequence
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
 import msgspec
@@ -284,6 +284,11 @@ class Local:
         retry: float = agent.RESTART_S,
     ) -> kv.LocalWrite:
         return await local.send(agent.Sending(_ASYNCIO, self.blocking.path, wait, retry), prefix, value, id)
+
+    async def send_many(
+        self, prefix: str, entries: Mapping[str, str | bytes], *, retry: float = agent.RESTART_S
+    ) -> list[kv.LocalWrite]:
+        return await local.send_many(agent.Sending(_ASYNCIO, self.blocking.path, 0.0, retry), prefix, entries)
 
     async def watch(self, key: str, *, prefix: bool = False) -> AsyncIterator[kv.LocalChanges]:
         """Yield the current published keys and then their changes. This is the asyncio form of

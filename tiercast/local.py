@@ -3,7 +3,7 @@ outbox entries to it, without a token.
 """
 
 import os
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import Any
 
 import msgspec
@@ -67,6 +67,16 @@ class Local:
         """
         return runtimes.run(send(agent.Sending(runtimes.BLOCKING, self.path, wait, retry), prefix, value, id))
 
+    def send_many(
+        self, prefix: str, entries: Mapping[str, str | bytes], *, retry: float = agent.RESTART_S
+    ) -> list[kv.LocalWrite]:
+        """Append several entries, given by their IDs, in order and with far fewer disk writes than `send` needs. If the
+        call fails, leading entries may have been stored, and you can safely repeat the whole call.
+        """
+        return runtimes.run(
+            send_many(agent.Sending(runtimes.BLOCKING, self.path, 0.0, retry), prefix, entries)
+        )
+
     def _write(self, kind: str, key: str, value: str | bytes, wait_s: float) -> kv.LocalWrite:
         return runtimes.run(write(runtimes.BLOCKING, self.path, kind, key, value, wait_s))
 
@@ -99,6 +109,15 @@ async def send(
     transactions.check_key(prefix)
     with local_socket.converting_errors():
         return msgspec.json.decode(await sending.send(prefix, value, sender_id), type=kv.LocalWrite)
+
+
+async def send_many(
+    sending: agent.Sending, prefix: str, entries: Mapping[str, str | bytes]
+) -> list[kv.LocalWrite]:
+    transactions.check_key(prefix)
+    with local_socket.converting_errors():
+        lines = await sending.send_many(prefix, entries)
+    return [written for line in lines for written in msgspec.json.decode(line, type=list[kv.LocalWrite])]
 
 
 async def view(runtime: runtimes.Runtime, path: str, *, document: bool) -> dict[str, Any]:

@@ -18,7 +18,7 @@ LINE = model.Line(0.6, 256 * 125)
 SLOW_ENTRIES = 1000
 SYSTEMS = {"tiercast": ("", ours.drain), "etcd": ("etcd", peers.etcd), "nats": ("nats-server", peers.nats)}
 FLOWS = {"tiercast": ours.flow, "nats": peers.nats_flow}
-PARTS = ("drain", "flow", "line", "memory")
+PARTS = ("drain", "flow", "batches", "line", "memory")
 
 
 @click.command()
@@ -41,14 +41,24 @@ PARTS = ("drain", "flow", "line", "memory")
     help="Run only this measurement.",
 )
 @click.option(
+    "--system",
+    "wanted",
+    type=click.Choice(tuple(SYSTEMS)),
+    multiple=True,
+    default=tuple(SYSTEMS),
+    help="Measure only this system.",
+)
+@click.option(
     "-o", "--output", "form", type=click.Choice(("table", "json")), default="table", show_default=True
 )
-def outbox(entries: int, branches: int, parts: Sequence[str], form: str) -> int:
+def outbox(
+    entries: int, branches: int, parts: Sequence[str], form: str, wanted: Sequence[str] = tuple(SYSTEMS)
+) -> int:
     """Measure how fast branches deliver their backlogs, and compare that with etcd and NATS.
 
     `drain` delivers all entries on loopback, and then takes them. `flow` measures from the first `send` to the last
-    finished handler. `line` delivers 1,000 entries from one branch over 256 kbit/s with a round
-    trip of 600 ms, and needs root. `memory` gives all entries to one branch.
+    finished handler, and `batches` does so with 100 entries at a time. `line` delivers 1,000 entries from one branch
+    over 256 kbit/s with a round trip of 600 ms, and needs root. `memory` gives all entries to one branch.
     """
     if "line" in parts:
         lines_command.enter_private_network()
@@ -56,13 +66,20 @@ def outbox(entries: int, branches: int, parts: Sequence[str], form: str) -> int:
     loads = {
         "drain": (workload.Load(branches, each, each), tuple(SYSTEMS)),
         "flow": (workload.Load(branches, each, each, is_live=True), tuple(FLOWS)),
+        "batches": (
+            workload.Load(branches, each, each, is_live=True, at_once=workload.SENT_AT_ONCE),
+            tuple(FLOWS),
+        ),
         "line": (workload.Load(1, SLOW_ENTRIES, SLOW_ENTRIES, is_slow=True), ("tiercast", "nats")),
         "memory": (
             workload.Load(1, entries, entries // 2),
             ("tiercast",),
         ),  # the store takes 64 MiB of one outbox
     }
-    return showing.run(showing.Showing(form, None), _measure([loads[part] for part in parts]))
+    chosen = [
+        (load, [one for one in systems if one in wanted]) for load, systems in map(loads.__getitem__, parts)
+    ]
+    return showing.run(showing.Showing(form, None), _measure(chosen))
 
 
 async def _measure(
@@ -90,6 +107,7 @@ async def _figures(system: str, load: workload.Load) -> list[measures.Measure]:
         showing.message(f"{program} is not installed, so it is not measured")
         return []
     case = f"{system}, {load.branches} x {load.entries} entries{f', {LINE}' if load.is_slow else ''}"
+    case += f", {load.at_once} at a time" if load.at_once > 1 else ""
     showing.progress(case)
     watch = cpu_load.Watch()
     drained = await (FLOWS[system] if load.is_live else drain)(load)

@@ -162,8 +162,13 @@ async def flow(load: workload.Load) -> workload.Drained:
         await asyncio.to_thread(_prepare, world, branches, msgspec.structs.replace(load, entries=0))
         await asyncio.to_thread(_apply, world, _document(branches, is_slow=False, has_outbox=True), "all")
         tills = [aio.Local(world.directory(one.name)) for one in branches]
+
+        async def send(branch: int, entries: dict[str, bytes]) -> None:
+            if load.at_once > 1:
+                await tills[branch].send_many("sales/", entries)
+            else:
+                await tills[branch].send("sales/", *entries.values())
+
         with contextlib.closing(aio.Client(tiercast.Client(retry=story.READY_S))) as client:
             consume = client.take("sales/", handle, follow=True, batch=workload.BATCH)
-            return await handler.time(
-                load, lambda branch, value: tills[branch].send("sales/", value), consume
-            )
+            return await handler.time(load, send, consume)

@@ -5,7 +5,7 @@ import contextlib
 import pathlib
 import tempfile
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import Any
 
 import msgspec
@@ -53,15 +53,18 @@ class _Client(nats_clients.Connection):
     """Publishes with confirmation, or consumes with an acknowledgement for each message."""
 
     _confirmed: asyncio.Future[None] | None = None
+    _unconfirmed = 0
     _handle: Callable[[bytes], None]
 
-    async def publish(self, subject: str, value: bytes) -> None:
-        self._confirmed = asyncio.get_running_loop().create_future()
-        self.put(subject, value)
+    async def publish(self, subject: str, values: Collection[bytes]) -> None:
+        self._confirmed, self._unconfirmed = asyncio.get_running_loop().create_future(), len(values)
+        for value in values:
+            self.put(subject, value)
         await self._confirmed
 
     def was_put(self) -> None:
-        if self._confirmed is not None:
+        self._unconfirmed -= 1
+        if self._confirmed is not None and not self._unconfirmed:
             self._confirmed.set_result(None)
 
     async def consume(self, handle: Callable[[bytes], None]) -> None:
@@ -128,7 +131,7 @@ async def nats_flow(load: workload.Load) -> workload.Drained:
         await _collect(hub, load)
         consume = hub.consume(handler.handle)
         return await handler.time(
-            load, lambda branch, value: leaves[branch].publish(f"sales.{branch}", value), consume
+            load, lambda branch, entries: leaves[branch].publish(f"sales.{branch}", entries.values()), consume
         )
 
 

@@ -13,6 +13,7 @@ BEHIND_LINE = "198.18.0.1"
 POLL_S, LONGEST_S = 0.05, 900.0
 BATCH = 1000
 """The entries that a consumer fetches at a time."""
+SENT_AT_ONCE = 100
 _PART_ENTRIES = 1000
 
 
@@ -25,6 +26,8 @@ class Load(msgspec.Struct, frozen=True):
     is_slow: bool = False
     is_live: bool = False
     """Whether the entries are sent during the measurement."""
+    at_once: int = 1
+    """How many entries a branch sends before it waits for their confirmation."""
 
     def parts(self) -> Iterator[list[bytes]]:
         """Yield one branch's entries. They are random, so that compression does not help."""
@@ -56,15 +59,16 @@ class Handler:
     async def time(
         self,
         load: Load,
-        send: Callable[[int, bytes], Awaitable[object]],
+        send: Callable[[int, dict[str, bytes]], Awaitable[object]],
         consume: Coroutine[None, None, object],
     ) -> Drained:
-        """Measure from the first `send` until the last entry is handled. Each branch awaits one entry after the other."""
+        """Measure from the first `send` until the last entry is handled. `send` gets a branch and values by their IDs."""
         backlogs = [[value for part in load.parts() for value in part] for _ in range(load.branches)]
 
         async def sell(branch: int) -> None:
-            for value in backlogs[branch]:
-                await send(branch, value)
+            for first in range(0, load.entries, load.at_once):
+                values = enumerate(backlogs[branch][first : first + load.at_once], first)
+                await send(branch, {str(number): value for number, value in values})
 
         async with asyncio.timeout(LONGEST_S), asyncio.TaskGroup() as tasks:
             began, consumer = time.monotonic(), tasks.create_task(consume)

@@ -11,7 +11,7 @@ import base64
 import json
 import os
 import pathlib
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple, NoReturn
 
 from . import agent, runtimes
@@ -129,6 +129,17 @@ class Local:
         sending = agent.Sending(runtimes.BLOCKING, self.path, wait, retry)
         return _written(runtimes.run(sending.send(_key(prefix), value, id)))
 
+    def send_many(
+        self, prefix: str, entries: Mapping[str, str | bytes], *, retry: float = agent.RESTART_S
+    ) -> list[LocalWrite]:
+        """Append several entries, given by their IDs, in order and with far fewer disk writes than `send` needs. If the
+        call fails, leading entries may have been stored, and you can safely repeat the whole call.
+        """
+        lines = runtimes.run(
+            agent.Sending(runtimes.BLOCKING, self.path, 0.0, retry).send_many(_key(prefix), entries)
+        )
+        return [_confirmation(written) for line in lines for written in json.loads(line)]
+
     def _write(self, kind: str, key: str, value: str | bytes, wait_s: float) -> LocalWrite:
         request = agent.write_request(kind, _key(key), value, wait_s)
         return _written(runtimes.run(agent.write(runtimes.BLOCKING, self.path, request, wait_s)))
@@ -165,7 +176,10 @@ def _item(item: dict[str, Any]) -> Item:
 
 
 def _written(line: bytes) -> LocalWrite:
-    written = json.loads(line)
+    return _confirmation(json.loads(line))
+
+
+def _confirmation(written: Mapping[str, Any]) -> LocalWrite:
     return LocalWrite(**{name: written[name] for name in LocalWrite._fields if name in written})
 
 

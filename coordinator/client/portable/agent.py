@@ -20,6 +20,7 @@ RETRY_S = 0.5
 RESTART_S = 30.0  # how long `send` waits for a server agent that is not running
 _QUEUE_FULL_S, _RESEND_S = 0.01, 0.1
 _REUSE_S = 1.0  # the agent closes an idle connection after 5 s
+_BATCH_ENTRIES, _BATCH_BYTES = 1000, 1024 * 1024  # in one request
 _ERRORS = {kind.code: kind for kind in exceptions.TiercastError.__subclasses__()}
 
 
@@ -158,13 +159,16 @@ def write_request(kind: str, key: str, value: str | bytes, wait_s: float) -> dic
     """Build the request that writes a reported key or an outbox entry, and that waits up to `wait_s` seconds for the
     coordinator to commit it.
     """
+    return {"write": kind, "key": key, "value": _coded(value), "encoding": "base64", "wait_s": wait_s}
+
+
+def _coded(value: str | bytes) -> str:
     if not isinstance(value, (str, bytes, bytearray, memoryview)):
         raise exceptions.UsageError(
             f"a value must be a str or bytes, not {type(value).__name__}",
             hint="convert the object first, for example with str() or json.dumps()",
         )
-    coded = base64.b64encode(value.encode() if isinstance(value, str) else value).decode()
-    return {"write": kind, "key": key, "value": coded, "encoding": "base64", "wait_s": wait_s}
+    return base64.b64encode(value.encode() if isinstance(value, str) else value).decode()
 
 
 async def write(runtime: runtimes.Runtime, place: str, request: Mapping[str, object], wait_s: float) -> bytes:
@@ -195,12 +199,33 @@ async def write(runtime: runtimes.Runtime, place: str, request: Mapping[str, obj
     return line
 
 
-def _is_printable(text: object) -> bool:
-    return isinstance(text, str) and bool(text) and text.isprintable()
+def _check_id(sender_id: object) -> None:
+    if not (isinstance(sender_id, str) and sender_id and sender_id.isprintable()):
+        raise exceptions.UsageError("the ID of an entry must be printable text, and must not be empty")
+
+
+def _batches(entries: Mapping[str, str | bytes]) -> list[dict[str, str]]:
+    """Encode all entries, and divide them among requests."""
+    if not isinstance(entries, Mapping):
+        raise exceptions.UsageError(
+            f"the entries must be a mapping from IDs to values, not {type(entries).__name__}",
+            hint='give each entry its own ID, as in {"receipt-1042": value}',
+        )
+    batches: list[dict[str, str]] = []
+    size_bytes = 0
+    for sender_id, value in entries.items():
+        _check_id(sender_id)
+        coded = _coded(value)
+        if not batches or len(batches[-1]) == _BATCH_ENTRIES or size_bytes + len(coded) > _BATCH_BYTES:
+            batches.append({})
+            size_bytes = 0
+        batches[-1][sender_id] = coded
+        size_bytes += len(coded)
+    return batches
 
 
 class Sending:
-    """Appends one outbox entry, exactly once even if the server agent restarts during the call."""
+    """Appends outbox entries, each exactly once even if the server agent restarts during the call."""
 
     def __init__(
         self, runtime: runtimes.Runtime, place: str, wait_s: float, retry_s: float, *, keep: bool = True
@@ -214,13 +239,20 @@ class Sending:
         """Return the last confirmation. Raises the errors of `write`, and `ConflictError` if `sender_id` was used for
         another value.
         """
-        if sender_id is not None and not _is_printable(sender_id):
-            raise exceptions.UsageError("the ID of an entry must be printable text, and must not be empty")
+        if sender_id is not None:
+            _check_id(sender_id)
         request = write_request("send", prefix, value, self._wait_s)
         line = await self._append(
             request, {"id": sender_id} if sender_id else {"request": os.urandom(16).hex()}
         )
         return await self._await_commit(line) if self._wait_s else line
+
+    async def send_many(self, prefix: str, entries: Mapping[str, str | bytes]) -> list[bytes]:
+        """Append entries in their order, and return the response to each request, which is a list of confirmations.
+        Raises the errors of `send`, after which leading entries may have been stored.
+        """
+        request = write_request("send", prefix, b"", 0.0)
+        return [await self._append(request, {"entries": batch}) for batch in _batches(entries)]
 
     async def _append(self, request: dict[str, object], origin: dict[str, object]) -> bytes:
         """Repeat the request until the agent responds. The agent recognises a repetition by its `origin`."""

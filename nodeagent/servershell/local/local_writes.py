@@ -3,7 +3,7 @@
 import base64
 import contextlib
 import functools
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import Literal
 
 import anyio
@@ -22,6 +22,7 @@ from nodeagent.servershell.outbox import log, spool, uplink
 
 Kind = Literal["put", "delete", "send"]
 ID_CHARACTERS = 200
+BATCH_ENTRIES = 1000  # which keep the server agent busy for some tens of milliseconds
 _NO_ORIGIN = log.Origin()
 
 
@@ -78,27 +79,13 @@ class LocalWrites:
         Raises `UsageError` if the key is not this server's, `NotAllowedError` if it is not the program's,
         `TooLargeError`, and the errors of `Spool`.
         """
-        if len(value) > limits.OUTBOX_ENTRY_BYTES:
-            raise errors.TooLargeError(
-                f"the value is too large: {len(value)} bytes (limit {units.written_size(limits.OUTBOX_ENTRY_BYTES)})"
-            )
+        _check_sizes(value, origin.id)
         key, stored = published_keys.absolute(name), self._spool
         if origin.id and kind != "send":
             raise errors.UsageError("only an outbox entry can have an ID")
-        if len(origin.id) > ID_CHARACTERS:
-            raise errors.UsageError(
-                f"the ID is too long: {len(origin.id)} characters (limit {ID_CHARACTERS})"
-            )
         if kind == "send":
-            prefix = self._outbox_for(key)
-            listed = self._outboxes[prefix]
-            _check_permission(prefix, allowed)
-            template, position, is_repeated = await stored.send(listed, value, origin)
-            prefix = prefix if template == listed else self._prefix(template)
-            result = kv.LocalWrite(
-                key=prefix.decode() + position.id, id=position.id, repeated=is_repeated and bool(origin.id)
-            )
-            return result, lambda: stored.logs[template].is_delivered(position)
+            ((result, appended),) = await self._append(key, [(value, origin)], allowed)
+            return result, lambda: stored.logs[appended.template].is_delivered(appended.position)
         prefix = self._report_for(key)
         template = self._reports[prefix]
         _check_permission(key, allowed)
@@ -107,6 +94,38 @@ class LocalWrites:
         )
         result = kv.LocalWrite(key=key.decode(), deleted=int(existed and kind == "delete"))
         return result, lambda: template in stored.confirmed and stored.confirmed[template].version >= version
+
+    async def send_many(
+        self, name: str, entries: Sequence[tuple[str, bytes]], allowed: tuple[bytes, ...]
+    ) -> list[kv.LocalWrite]:
+        """Append several entries, each with the sender's ID, in one write. Raises the errors of `write`."""
+        if len(entries) > BATCH_ENTRIES:
+            raise errors.TooLargeError(
+                f"too many entries in one request: {len(entries)} (limit {BATCH_ENTRIES})"
+            )
+        for sender_id, value in entries:
+            if not sender_id:
+                raise errors.UsageError("every entry of a batch must have an ID")
+            _check_sizes(value, sender_id)
+        writes = [(value, log.Origin(sender_id)) for sender_id, value in entries]
+        return [result for result, _ in await self._append(published_keys.absolute(name), writes, allowed)]
+
+    async def _append(
+        self, key: bytes, entries: Sequence[tuple[bytes, log.Origin]], allowed: tuple[bytes, ...]
+    ) -> list[tuple[kv.LocalWrite, spool.Appended]]:
+        prefix = self._outbox_for(key)
+        listed, results = self._outboxes[prefix], []
+        _check_permission(prefix, allowed)
+        for (_, origin), one in zip(entries, await self._spool.send_many(listed, entries), strict=True):
+            beginning, entry_id = (
+                prefix if one.template == listed else self._prefix(one.template),
+                one.position.id,
+            )
+            is_repeated = one.is_repeated and bool(origin.id)
+            results.append(
+                (kv.LocalWrite(key=beginning.decode() + entry_id, id=entry_id, repeated=is_repeated), one)
+            )
+        return results
 
     async def find(self, name: str, allowed: tuple[bytes, ...]) -> tuple[kv.LocalWrite, Callable[[], bool]]:
         """Like `write`, for the key of an entry that is already stored. Raises `UsageError` if there is no such entry."""
@@ -183,6 +202,15 @@ def decoded(value: str, encoding: kv.Encoding) -> bytes:
         return base64.b64decode(value, validate=True) if encoding else value.encode()
     except ValueError:
         raise errors.UsageError(f"the value is not valid {encoding or 'UTF-8'}") from None
+
+
+def _check_sizes(value: bytes, sender_id: str) -> None:
+    if len(value) > limits.OUTBOX_ENTRY_BYTES:
+        raise errors.TooLargeError(
+            f"the value is too large: {len(value)} bytes (limit {units.written_size(limits.OUTBOX_ENTRY_BYTES)})"
+        )
+    if len(sender_id) > ID_CHARACTERS:
+        raise errors.UsageError(f"the ID is too long: {len(sender_id)} characters (limit {ID_CHARACTERS})")
 
 
 def _key(item: kv.Item) -> bytes:

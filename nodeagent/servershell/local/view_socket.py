@@ -14,6 +14,7 @@ Invariants:
 import contextlib
 import functools
 import os
+import re
 import select
 import socket
 import struct
@@ -40,6 +41,7 @@ HANG_UP_S = 2.0  # how often a client that has ended its input is checked
 ASK_BYTES = 8 * limits.STORE_KEY_BYTES  # a key, escaped as JSON
 WRITE_BYTES = ASK_BYTES + 6 * limits.OUTBOX_ENTRY_BYTES  # a value, escaped as JSON
 
+_VALUES = re.compile(rb'"value"|"entries"')
 _GONE = (anyio.EndOfStream, anyio.BrokenResourceError, anyio.ClosedResourceError, OSError)
 """The exceptions that mean that the client has disconnected or did not read in time. `OSError` includes
 `TimeoutError`.
@@ -73,6 +75,8 @@ class Asked(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Whether `key` is that of an entry which is already stored, so that the request only waits for its commit."""
     keep: bool = False
     """Whether the client may send another request on this connection after a write without `wait_s`."""
+    entries: dict[str, str] | None = None
+    """Instead of `value` and `id`, the values of several outbox entries by their IDs. The response is a list."""
 
 
 class Refused(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -213,6 +217,9 @@ class Window:
             raise errors.UsageError("this socket cannot write the requested keys")
         value = local_writes.decoded(request.value, request.encoding)
         allowed = (b"",) if uid is None else self._keys.granted(uid)
+        if request.entries is not None:
+            await _send(stream, await writes.send_many(request.key, _batch(request), allowed))
+            return
         if request.stored:
             written, is_committed = await writes.find(request.key, allowed)
         else:
@@ -239,6 +246,13 @@ class Window:
                 await changed.wait()
 
 
+def _batch(request: Asked) -> list[tuple[str, bytes]]:
+    if request.write != "send" or request.value or request.id or request.wait_s or request.stored:
+        raise errors.UsageError("only a `send` without `value`, `id` and `wait_s` can have `entries`")
+    entries = (request.entries or {}).items()
+    return [(sender_id, local_writes.decoded(value, request.encoding)) for sender_id, value in entries]
+
+
 def _uid_of(connection: socket.socket) -> int:
     credentials = struct.Struct("3i")  # pid, uid, gid
     return int(
@@ -246,7 +260,7 @@ def _uid_of(connection: socket.socket) -> int:
     )
 
 
-async def _send(stream: anyio.abc.SocketStream, response: msgspec.Struct) -> None:
+async def _send(stream: anyio.abc.SocketStream, response: msgspec.Struct | list[kv.LocalWrite]) -> None:
     with anyio.fail_after(STUCK_S):
         await stream.send(msgspec.json.encode(response) + b"\n")
 
@@ -271,9 +285,13 @@ async def _read_request(stream: anyio.abc.SocketStream, part: bytes = b"") -> As
     """Read and validate the client's request. Raises `UsageError` if the request is malformed."""
     data = bytearray(part)
     try:
-        with anyio.fail_after(ASK_S), contextlib.suppress(anyio.EndOfStream):  # the last newline is optional
-            while b"\n" not in part and len(data) <= (WRITE_BYTES if b'"value"' in data else ASK_BYTES):
-                data += (part := await stream.receive())
+        if b"\n" not in part:
+            with (
+                anyio.fail_after(ASK_S),
+                contextlib.suppress(anyio.EndOfStream),
+            ):  # the last newline is optional
+                while b"\n" not in part and len(data) <= (WRITE_BYTES if _VALUES.search(data) else ASK_BYTES):
+                    data += (part := await stream.receive())
         request = msgspec.json.decode(data.partition(b"\n")[0], type=Asked)
     except (*_GONE, msgspec.DecodeError, UnicodeDecodeError) as error:
         reason = "no request arrived in time" if isinstance(error, _GONE) else redaction.reason(error)

@@ -5,7 +5,7 @@ import errno
 import os
 import pathlib
 import zlib
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import NamedTuple, TypeVar
 
 import anyio
@@ -38,9 +38,16 @@ class Appended(NamedTuple):
 _Outcome = Appended | errors.TiercastError
 
 
+class _Call(msgspec.Struct):
+    """What the writes of one call share. After one of them has failed, the later ones fail too."""
+
+    failure: errors.TiercastError | None = None
+
+
 class _Write(msgspec.Struct):
     value: bytes
     origin: log.Origin
+    call: _Call
     outcome: _Outcome | None = None
 
 
@@ -84,9 +91,13 @@ class Spool:
     async def use(self, work: Callable[[], _T]) -> _T:
         """Call a function that uses the files. Raises `NoSpaceError` or `DamagedError` if the disk fails."""
         async with self._lock:
-            return await self._in_thread(work)
+            with anyio.CancelScope(shield=True):
+                result = await self._in_thread(work)
+        return result
 
     async def _in_thread(self, work: Callable[[], _T]) -> _T:
+        """Call a function in the thread. The caller holds the lock, and is shielded from cancellation."""
+
         def run() -> _T:
             if not self._is_loaded:
                 self._load()
@@ -94,15 +105,13 @@ class Spool:
 
         self._worker = self._worker or disk_thread.Worker("outbox")
         try:
-            with anyio.CancelScope(shield=True):
-                result = await self._worker.run(run)
+            return await self._worker.run(run)
         except OSError as error:
             kind = errors.NoSpaceError if errors.lacking(error) else errors.DamagedError
             raise kind(
                 f"the server cannot use its outbox in {self._root}: {redaction.reason(error)}",
                 hint="check the free space and the state of the server's disk",
             ) from error
-        return result
 
     async def load(self) -> None:
         """Read the directory, if it exists and has not been read yet. Raises the errors of `use`."""
@@ -158,16 +167,20 @@ class Spool:
         Raises `NoSpaceError` if the outbox is full, `ConflictError` if the earlier entry has another value, and the
         errors of `use`.
         """
-        write = _Write(value, origin)
-        self._waiting.setdefault(template, []).append(write)
-        with anyio.CancelScope(shield=True):  # other callers depend on this write
+        return (await self.send_many(template, [(value, origin)]))[0]
+
+    async def send_many(self, template: str, entries: Sequence[tuple[bytes, log.Origin]]) -> list[Appended]:
+        """Like `send`, for several entries in their order. If one fails, only those before it may have been appended."""
+        call = _Call()
+        writes = [_Write(value, origin, call) for value, origin in entries]
+        self._waiting.setdefault(template, []).extend(writes)
+        with anyio.CancelScope(shield=True):  # other callers depend on these writes
             async with self._lock:
-                while write.outcome is None:
+                while writes and writes[-1].outcome is None:
                     await self._flush(template, self._waiting[template])
-        if isinstance(write.outcome, errors.TiercastError):
-            raise write.outcome
-        assert write.outcome is not None
-        return write.outcome
+        if call.failure is not None:
+            raise call.failure
+        return [write.outcome for write in writes if isinstance(write.outcome, Appended)]
 
     async def _flush(self, template: str, waiting: list[_Write]) -> None:
         group, origins, size_bytes = list[_Write](), set[str](), 0
@@ -184,7 +197,9 @@ class Spool:
         except errors.TiercastError as error:
             failure = error
         for write in group:
-            write.outcome = write.outcome or failure or _full(template)
+            write.outcome = write.outcome or failure or write.call.failure or _full(template)
+            if isinstance(write.outcome, errors.TiercastError):
+                write.call.failure = write.outcome
         self.notify()
 
     def _append(self, template: str, group: list[_Write]) -> None:
@@ -193,7 +208,9 @@ class Spool:
         """
         former = [one for key, one in self.logs.items() if key != template and key not in self.listed]
         for write in group:
-            write.outcome = self._earlier(template, former, write)
+            write.outcome = write.call.failure or self._earlier(template, former, write)
+            if isinstance(write.outcome, errors.TiercastError):
+                write.call.failure = write.outcome
         new = [write for write in group if write.outcome is None]
 
         def append() -> list[messages.Position]:

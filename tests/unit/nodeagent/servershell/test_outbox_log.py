@@ -291,3 +291,42 @@ async def test_reported_keys_outlast_a_restart_and_have_a_limit(machine, monkeyp
     with pytest.raises(errors.NoSpaceError):
         await stored.report("t", b"door", b"shut")
     assert stored.reports["t"].values == {b"till": b"open"}
+
+
+def batch(**values):
+    return [(value, log.Origin(sender_id)) for sender_id, value in values.items()]
+
+
+@pytest.mark.anyio
+async def test_a_batch_stops_at_a_conflict_and_its_repetition_appends_only_the_rest(machine):
+    stored = spool.Spool(machine.root, machine.clock, machine.random)
+    await stored.send_many(SALES, batch(b=b"2"))
+    with pytest.raises(errors.ConflictError):
+        await stored.send_many(SALES, batch(a=b"1", b=b"other", c=b"3"))
+    assert undelivered(machine.open()) == [b"2", b"1"]
+    appended = await stored.send_many(SALES, batch(a=b"1", b=b"2", c=b"3"))
+    assert [one.is_repeated for one in appended] == [True, True, False]
+    assert undelivered(machine.open()) == [b"2", b"1", b"3"]
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize("file_entries", [1, 100])
+async def test_a_small_entry_does_not_overtake_one_of_its_batch_that_did_not_fit(
+    machine, monkeypatch, file_entries
+):
+    monkeypatch.setattr(limits, "OUTBOX_BYTES", 1000)
+    monkeypatch.setattr(log, "FILE_ENTRIES", file_entries)
+    stored = spool.Spool(machine.root, machine.clock, machine.random)
+    with pytest.raises(errors.NoSpaceError):
+        await stored.send_many(SALES, batch(a=b"1", b=bytes(1000), c=b"3"))
+    assert undelivered(machine.open()) == [b"1"]
+
+
+@pytest.mark.anyio
+async def test_a_batch_that_a_power_cut_has_torn_is_completed_by_its_repetition(machine):
+    entries = batch(a=b"1", b=b"2", c=b"3")
+    await spool.Spool(machine.root, machine.clock, machine.random).send_many(SALES, entries)
+    (file,) = machine.files()
+    os.truncate(file, file.stat().st_size // 2)
+    await spool.Spool(machine.root, machine.clock, machine.random).send_many(SALES, entries)
+    assert undelivered(machine.open()) == [b"1", b"2", b"3"]
