@@ -146,6 +146,21 @@ def test_a_reported_key_reaches_the_store_and_only_its_server_writes_it(world, c
     assert [item.data for item in client.get_prefix("status/")] == [b"\xff"]
 
 
+def test_a_batch_arrives_once_and_in_order_although_it_is_repeated(world, client):
+    till, taken = local(world, "a2"), []
+    entries = {f"batch-{number}": os.urandom(400_000 if number < 3 else 4) for number in range(1100)}
+    for invalid in ([b"no ID"], {"": b"empty ID"}, {"a" * 201: b"long ID"}, {"number": 1}):
+        with pytest.raises(tiercast.UsageError):
+            till.send_many("logs/", invalid)
+    first, again = till.send_many("logs/", entries), till.send_many("logs/", entries)
+    assert [(one.id, one.repeated) for one in again] == [(one.id, not one.repeated) for one in first]
+    town.until(lambda: client.get(first[-1].key), "the delivery", 120)
+    client.take("logs/", taken.append, batch=1000)
+    assert [(one.id, one.data) for one in taken] == [
+        (one.id, value) for one, value in zip(first, entries.values(), strict=True)
+    ]
+
+
 def test_the_largest_entry_arrives_and_a_larger_one_is_rejected(world, client):
     value = bytes(range(256)) * (limits.OUTBOX_ENTRY_BYTES // 256)
     sent = local(world, "a2").send("logs", value, wait=120)
@@ -274,21 +289,6 @@ def test_an_offline_backlog_is_unknown_and_is_delivered_although_its_prefix_was_
     town.until(lambda: not backlog(world, "a2").get("entries"), "the end of the backlog", 120)
     assert "1 entry (4 B) in the store" in run(world, "describe", "a2").out
     assert client.take("logs/", lambda _entry: None) == 1
-
-
-def test_a_batch_arrives_once_and_in_order_although_it_is_repeated(world, client):
-    till, taken = local(world, "a2"), []
-    entries = {f"batch-{number}": os.urandom(400_000 if number < 3 else 4) for number in range(1100)}
-    for invalid in ([b"no ID"], {"": b"empty ID"}, {"a" * 201: b"long ID"}, {"number": 1}):
-        with pytest.raises(tiercast.UsageError):
-            till.send_many("logs/", invalid)
-    first, again = till.send_many("logs/", entries), till.send_many("logs/", entries)
-    assert [(one.id, one.repeated) for one in again] == [(one.id, not one.repeated) for one in first]
-    town.until(lambda: client.get(first[-1].key), "the delivery", 120)
-    client.take("logs/", taken.append, batch=1000)
-    assert [(one.id, one.data) for one in taken] == [
-        (one.id, value) for one, value in zip(first, entries.values(), strict=True)
-    ]
 
 
 def test_entries_are_no_faster_than_the_sites_bandwidth(world):
