@@ -107,6 +107,8 @@ class Plan(apitypes_stages.Options, frozen=True, forbid_unknown_fields=True):
     """Whether the text lists every item instead of shortening long lists."""
     rollback: bool = False
     """Plan a rollback to the revision in `source`, instead of an apply."""
+    application: str = ""
+    """See `Apply.application`. With `rollback`, `source` may be empty, which selects the application's previous version."""
 
 
 class Planned(msgspec.Struct, frozen=True):
@@ -133,6 +135,10 @@ class Planned(msgspec.Struct, frozen=True):
     """
     forecast: apitypes_forecast.Forecast | None = None
     """Which programs will restart where, when and why. It is null if the change is impossible."""
+    applications: tuple[str, ...] = ()
+    """The applications that the change concerns, or nothing for the whole system."""
+    parts: tuple["Planned", ...] = ()
+    """The plan of each release, if the change starts several."""
 
 
 @apitypes_stages.with_options()
@@ -162,6 +168,10 @@ class Apply(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tru
     """How to handle a change that needs a migration. With 0 the change is rejected, with -1 all steps run, and
     with a positive number the migration pauses after that many steps.
     """
+    application: str = ""
+    """Take only this application's section from `source`, and leave the rest of the active document as it is. Revisions
+    that have changed only other applications then satisfy `if_revision`.
+    """
 
 
 # A rollback ignores the document's stages and maintenance window. Its default `keep` comes from the changes that it
@@ -181,6 +191,8 @@ class Rollback(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
     """The maximum number of servers and roles that may be removed; see `Apply.allow_removals`."""
     steps: int = 0
     """How to handle a rollback that needs a migration; see `Apply.steps`."""
+    application: str = ""
+    """Restore only this application's section."""
 
 
 class Applied(msgspec.Struct, frozen=True):
@@ -209,6 +221,12 @@ class Applied(msgspec.Struct, frozen=True):
     """Whether the coordinator watches the servers and reverts the change if one of them fails."""
     forecast: apitypes_forecast.Forecast | None = None
     """Which programs will restart where, when and why."""
+    applications: tuple[str, ...] = ()
+    """The applications that take part in the release, or nothing for the whole system."""
+    parts: tuple["Applied", ...] = ()
+    """The result for each release, if the change has started several. The fields that can describe only one release
+    then describe the first.
+    """
 
 
 class WaitRollout(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -329,6 +347,8 @@ class Status(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     greater index.
     """
     wait_s: float = 0.0
+    application: str = ""
+    """Describe the servers as if they ran only this application."""
 
 
 class ServerView(msgspec.Struct, frozen=True):
@@ -540,6 +560,8 @@ class History(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     greater index.
     """
     wait_s: float = 0.0
+    application: str = ""
+    """If set, list only the revisions that changed this application."""
 
 
 class RevisionView(msgspec.Struct, frozen=True):
@@ -560,6 +582,8 @@ class RevisionView(msgspec.Struct, frozen=True):
     """The revision that this revision replaced, or 0 if the replaced revision is no longer stored."""
     changed: str = ""
     """A summary of what the revision changed on the server that the request named."""
+    applications: tuple[str, ...] = ()
+    """The applications that the revision changed, if the document declares applications."""
 
 
 class HistoryView(msgspec.Struct, frozen=True):

@@ -1,7 +1,7 @@
 """Defines the forecast of a change: which programs will restart where, when and why.
 
 A forecast lists every restart that is still to come after the change, including those for earlier changes. A newer
-forecast therefore replaces an older one.
+forecast therefore replaces an older one, for the applications that it covers.
 """
 
 from typing import Final
@@ -88,6 +88,8 @@ class Restarts(msgspec.Struct, frozen=True, kw_only=True):
     program_count: int = 0
     servers: tuple[Server, ...] = ()
     """The list is shortened in a very large forecast; see `Forecast.left_out`."""
+    application: str = ""
+    """The application of the programs, if the document declares applications."""
 
 
 class Note(msgspec.Struct, frozen=True):
@@ -125,3 +127,5 @@ class Forecast(msgspec.Struct, frozen=True, kw_only=True):
     """The number of servers that `restarts` counts but does not list."""
     postponed_fixes: tuple[str, ...] = ()
     """The sites that still owe an urgent change, and that cannot get it without a later release."""
+    applications: tuple[str, ...] = ()
+    """The applications whose restarts the forecast lists. It is empty if the document declares none."""

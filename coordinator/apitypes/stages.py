@@ -129,6 +129,10 @@ class Look(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True
     wait_s: float = 0.0
     any_kind: bool = False
     """Return the current rollout of any kind, including a plain apply, instead of the most recent staged one."""
+    application: str = ""
+    """Return the rollout of this application. By default, the oldest rollout in progress is returned."""
+    revision: int = 0
+    """Return the rollout of the applications whose release began with this revision."""
 
 
 class Steering(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -144,6 +148,8 @@ class Steering(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
     """With the action `skip`, the name of a server that may restart although too few replicas of its site are up."""
     dry_run: bool = False
     """With the action `abort`, only return the forecast."""
+    application: str = ""
+    """Act only on the releases of this application."""
 
 
 class Steer(Steering, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -223,6 +229,8 @@ class Release(msgspec.Struct, frozen=True, kw_only=True):
     reason: str = ""
     """Why the release is paused or has stopped."""
     auto_revert: bool = False
+    applications: tuple[str, ...] = ()
+    """The applications that take part in the release, or nothing for the whole system."""
 
 
 class StagesView(msgspec.Struct, frozen=True):
@@ -274,6 +282,8 @@ class StagesView(msgspec.Struct, frozen=True):
     """The ID of the release, which stays the same when the release gets a new revision."""
     releases: tuple[Release, ...] = ()
     """All unfinished releases, oldest first. A release is unfinished until its last server has started it."""
+    applications: tuple[str, ...] = ()
+    """The applications that take part in the rollout, or nothing for the whole system."""
 
 
 class Confirm(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -48,12 +48,15 @@ Facts = server_facts.Facts
 _APPLYING, _CONVERGED = Sync.APPLYING, Sync.CONVERGED
 _READY, _OK = messages.Level.READY, messages.Outcome.OK
 _PROGRESS = (messages.Level.ACCEPTED, messages.Level.APPLIED, _READY)
+_LAST_CONDITIONS = frozenset({restarts.Reason.DATA.value, restarts.Reason.CONFLICT.value})
 
 
 class Convergence:
     """Tracks the progress of every server with the current rollout."""
 
-    def __init__(self) -> None:
+    def __init__(self, applications: frozenset[str] = frozenset()) -> None:
+        """`applications` are those that the acks describe, unless they describe whole servers."""
+        self._applications = applications
         self.facts: dict[names.ServerId, Facts] = {}
         self.asked: dict[names.ServerId, Asked] = {}
         self.version = names.NO_VERSION
@@ -94,7 +97,7 @@ class Convergence:
         """Record which servers should run a revision other than the active revision, as during a staged rollout.
         The caller must call `activate` afterwards.
         """
-        before, self.expected = self.expected, expected.Expected(target)
+        before, self.expected = self.expected, expected.Expected(target, self._applications)
         self._has_window = target is not None and target.window is not None
         self._recovered = () if target is None else target.recovered
         targeted = ((server, item.site) for server, item in self.asked.items())
@@ -422,6 +425,13 @@ class Convergence:
         reached = self._reached(server, facts.ack, leaving=request.leaving)
         if self.expected:
             reached = self._staged_state(server, facts.ack, request, reached)
+        if (
+            reached is Sync.CONVERGED
+            and facts.ack is not None
+            and facts.ack.applications
+            and self.defers(server)
+        ):
+            reached = Sync.APPLYING  # one application is a canary that has not started the prepared revision
         if self.defers(server) and reached in {Sync.APPLYING, Sync.LEAVING}:
             assert facts.ack is not None
             reached = Sync.HELD if facts.ack.outcome is _OK else Sync.FAILED
@@ -625,7 +635,7 @@ class Convergence:
                 return "not connected; it has the revision and was still waiting to start it"
             case Sync.PENDING:
                 return "not connected"
-            case _ if ack is not None and (self.defers(server) or ack.wait_reason == restarts.Reason.DATA):
+            case _ if ack is not None and (self.defers(server) or ack.wait_reason in _LAST_CONDITIONS):
                 return ack.detail
             case Sync.REVERTED if ack is not None:
                 return ack.detail

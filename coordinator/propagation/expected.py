@@ -9,11 +9,11 @@ Invariants:
   against the active revision.
 """
 
-from collections.abc import Container, Iterable, Mapping
+from collections.abc import Collection, Container, Iterable, Mapping
 
 from coordinator import names
 from coordinator.propagation import server_facts, sync_words
-from coordinator.propagation.protocol import effective, messages, objects
+from coordinator.propagation.protocol import by_application, effective, messages, objects
 
 Runs = tuple[names.Version, names.Digest]
 
@@ -23,8 +23,15 @@ class Expected:
     every server should run the active revision.
     """
 
-    def __init__(self, target: objects.Target | None = None) -> None:
-        staged = target is not None and (target.early is not None or target.unconfirmed is not None)
+    def __init__(self, target: objects.Target | None = None, applications: Collection[str] = ()) -> None:
+        """A server is expected to run the prepared revision if all the `applications` must. The default is every one."""
+        wanted = applications or by_application.listed(target) or ("",)
+        self._views = (
+            () if target is None else tuple(by_application.target_of(target, name) for name in wanted)
+        )
+        staged = target is not None and (
+            all(one.early for one in self._views) or target.unconfirmed is not None
+        )
         self._target = target if staged else None
         self._ahead: dict[names.ServerId, tuple[sync_words.Sync, bool]] = {}
         """The servers that a staged rollout has reached, each with its rollout state and whether it is reachable."""
@@ -44,7 +51,9 @@ class Expected:
         rollouts.
         """
         target = self._target
-        if target is None or target.prepared is None or not effective.is_early(target, server, site):
+        if target is None or target.prepared is None:
+            return None
+        if not all(effective.is_early(one, server, site) for one in self._views):
             return None
         if ack is not None and ack.speaks < effective.SINCE:
             return None

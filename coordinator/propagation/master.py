@@ -16,7 +16,7 @@ import msgspec
 
 from coordinator import errors, limits, names
 from coordinator.config import core_params, expansion, site_heartbeat, topology
-from coordinator.propagation import convergence, mirror, operations, store_signs
+from coordinator.propagation import application_convergence, convergence, mirror, operations, store_signs
 from coordinator.propagation.parent import (
     authorization,
     drain,
@@ -136,7 +136,7 @@ class Master:
     ) -> None:
         self.served = served
         self.shelf = shelf
-        self._convergence = convergence.Convergence()
+        self._convergence = application_convergence.Convergence()
         self._served_at: float | None = None
         """The time of the last `serve` call, if `convergence` has not been recomputed since that call."""
         self.sightings = parked_servers.Sightings()
@@ -253,7 +253,7 @@ class Master:
         return (events.Send((link,), messages.Newest(objects.Numbers())),) if is_connected else ()
 
     @property
-    def convergence(self) -> convergence.Convergence:
+    def convergence(self) -> application_convergence.Convergence:
         """Return the rollout state of all servers.
 
         The state is recomputed lazily, on its first use after `serve`, so that the computation does not delay

@@ -34,6 +34,12 @@ def differing(one: _Files, other: _Files) -> frozenset[str]:
     return frozenset((*model.differing(old.sections, new.sections), *rest))
 
 
+def has_shared_part(files: _Files) -> bool:
+    """Return whether the files have any content besides `schema` and the sections of applications."""
+    bare = (f"{KEY}: {{}}", f"schema: {model.SOURCE_SCHEMA}")
+    return all(applications.DEFAULT in differing(files, (("", text),)) for text in bare)
+
+
 def with_sections(base: _Files, other: _Files, wanted: Collection[str]) -> Files:
     """Return the files of `base` with the sections of the `wanted` applications from `other`. A section that `other`
     lacks is removed. `other` may be a whole document, or only its key `applications`.

@@ -61,13 +61,13 @@ async def _needed_by(ctx: context.RequestContext, revision: int, subject: str) -
 
 def _needed_revisions(ctx: context.RequestContext) -> Iterator[tuple[int, str]]:
     yield ctx.state.version.revision, "active"
-    target, rollout = ctx.state.content.target, ctx.state.latest_rollout.in_progress
+    target = ctx.state.content.target
     for pointer in () if target is None else effective.others(target.content):
         yield (
             pointer.revision,
             "prepared" if target and pointer is target.content.prepared else "needed to revert",
         )
-    if rollout is not None:
+    for rollout in ctx.state.rollouts_in_progress:
         yield rollout.base.revision, "needed to revert"
 
 

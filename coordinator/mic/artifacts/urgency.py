@@ -24,7 +24,10 @@ class _Cache:
 
 def rank(ctx: context.RequestContext, site: names.SiteName, digest: str) -> admission.Rank:
     """Return the rank of the transfer of an artifact to a site."""
-    record, now = ctx.state.latest_rollout.record, ctx.clock.wall()
+    record, now = (
+        next((one for one in ctx.state.rollouts_in_progress if not one.activated), None),
+        ctx.clock.wall(),
+    )
     cache = _cache(ctx, record)
     if record is not None and site in cache.stages and not site_access.is_active(ctx, site, digest):
         period = record.policy.window

@@ -197,7 +197,7 @@ async def _compare_with_source(
         or not kept_source.differ(await kept_source.current(ctx), ready.texts)
     ):
         return ready
-    if ctx.state.latest_rollout.in_progress is not None:
+    if ctx.root.state.rollouts_in_progress:
         message = "only the source text differs from the active revision, and the new text cannot be stored while a rollout is in progress"
         return with_warning(ready, message, "apply the document again after the rollout has ended")
     message = "only the source text differs from the active revision; applying the document stores the text as a new revision and restarts nothing"
@@ -279,12 +279,26 @@ def as_written_now(ctx: context.RequestContext, ready: Prepared) -> Prepared:
     return ready if document is ready.document else _with_document(ctx, ready, document)
 
 
-async def _load_source(ctx: context.RequestContext, source: base.Source) -> Prepared:
+def _check_source(source: base.Source) -> None:
     fields_set = [bool(source.files), bool(source.draft), bool(source.revision)]
     if sum(fields_set) != 1:
         raise errors.UsageError(
             f"the request must set exactly one of the fields files, draft and revision, but sets {sum(fields_set)}"
         )
+
+
+async def files_of(ctx: context.RequestContext, source: base.Source) -> tuple[records.Text, ...]:
+    """Return the files that a request refers to, without compiling them. Raises the same errors as `prepared`."""
+    _check_source(source)
+    if source.revision:
+        return (await kept_revision(ctx, source.revision)).texts
+    files = await draft(ctx, source.draft) if source.draft else source.files
+    _check_names([file.name for file in files])
+    return tuple(records.Text(file.name, file.text) for file in files)
+
+
+async def _load_source(ctx: context.RequestContext, source: base.Source) -> Prepared:
+    _check_source(source)
     if source.revision:
         return await of_revision(ctx, source.revision)
     if source.draft:
@@ -304,13 +318,14 @@ async def of_draft(ctx: context.RequestContext, draft_id: str) -> Prepared:
     if body is None or model.digest(body) != record.digest:
         return valid(await read(ctx, files))
     document = await ctx.decoded(body)
-    if document.sites.keys() - ctx.state.document.sites.keys() or await _validated(ctx, document):
+    if document.sites.keys() - ctx.state.document.sites.keys() or await findings_of(ctx, document):
         return valid(await read(ctx, files))
     uploaded_files = tuple(records.Text(file.name, file.text) for file in files)
     return Prepared(document, body, record.digest, (), uploaded_files)
 
 
-async def _validated(ctx: context.RequestContext, document: model.Document) -> tuple[findings.Finding, ...]:
+async def findings_of(ctx: context.RequestContext, document: model.Document) -> tuple[findings.Finding, ...]:
+    """Validate a flat document without blocking the event loop."""
     memo = ctx.component(compiling.Workspace).memo.validated
     return await anyio.to_thread.run_sync(
         functools.partial(validation.validate, document, ctx.catalogue, memo=memo)
@@ -369,7 +384,7 @@ async def of_revision(ctx: context.RequestContext, revision: int) -> Prepared:
             hint="apply the document of that revision again",
         )
     document = await ctx.decoded(body)
-    result = await _validated(ctx, document)
+    result = await findings_of(ctx, document)
     if findings.invalid(result):
         raise InvalidError(f"revision {revision} is no longer valid", faults(result))
     return Prepared(

@@ -9,7 +9,7 @@ from coordinator.apitypes import base, kv, views
 from coordinator.config import model
 from coordinator.config import schema as document_schema
 from coordinator.mic.config import document_source, kept_source, revision_changes
-from coordinator.mic.request import context, idempotency, long_poll, rollout
+from coordinator.mic.request import context, idempotency, long_poll, rollout, tracks
 from coordinator.mic.state import chunks, keys, records
 from coordinator.propagation.protocol import objects
 from coordinator.store import commands
@@ -118,6 +118,13 @@ async def history(
     await long_poll.until_above(ctx, request.index, request.wait_s)
     limit = min(max(request.limit, 1), PAGE)
     result = sorted((n for n in ctx.state.records if not request.before or n < request.before), reverse=True)
+    if request.application:
+        ctx = tracks.named(ctx, request.application)
+        result = [
+            number
+            for number in result
+            if request.application in (_applications(ctx, number) or (request.application,))
+        ]
     if request.server not in {"", "*"}:
         return await _history_of(ctx, request.server, result, limit)
     page = result[:limit]
@@ -168,13 +175,25 @@ def _revision(ctx: context.RequestContext, record: objects.Record) -> base.Revis
         issued=record.issued,
         outcome=rollout.outcome(ctx, record.revision) or _staged_rollout_state(ctx, version),
         parent=rollout.parent(ctx, record.revision),
+        applications=_applications(ctx, record.revision),
     )
+
+
+def _applications(ctx: context.RequestContext, revision: int) -> tuple[str, ...]:
+    """Return the applications that a revision has changed or stages."""
+    staged = [
+        one
+        for one in ctx.root.state.rollouts_in_progress
+        if not one.activated and one.version.revision == revision
+    ]
+    entries = (one for one in ctx.state.rollouts.values() if one.version.revision == revision)
+    return tuple(sorted({name for one in staged or entries for name in one.applications}))
 
 
 def _staged_rollout_state(ctx: context.RequestContext, version: names.Version) -> str:
     """Return the state of the staged rollout of a revision that has not become active."""
-    record = ctx.state.latest_rollout.record
-    return record.state if record is not None and record.is_staged and record.version == version else ""
+    records = filter(None, (latest.record for latest in ctx.root.state.tracks.values()))
+    return next((one.state for one in records if one.is_staged and one.version == version), "")
 
 
 def _state(ctx: context.RequestContext, version: names.Version) -> str:
@@ -184,7 +203,7 @@ def _state(ctx: context.RequestContext, version: names.Version) -> str:
     """
     if version == ctx.state.version:
         return "active"
-    prepared = ctx.state.prepared
+    prepared = ctx.root.state.prepared
     if prepared is not None and prepared.record.revision == version.revision:
         return "prepared"
     is_withdrawn = version.revision > ctx.state.version.revision or rollout.was_never_active(

@@ -112,7 +112,7 @@ def _candidates(ctx: context.RequestContext) -> dict[tuple[int, int], frozenset[
     awaited = {
         view.asked[server].name: restarts.awaited_revision(facts.ack)
         for server in waiting
-        if (facts := view.facts[server]).links and facts.ack is not None
+        if (facts := view.facts[server]).links and facts.ack is not None and not facts.ack.applications
     }
     if not awaited:
         return {(oldest, min(latest, oldest)): servers for oldest, servers in ranges(ctx).items()}
@@ -131,6 +131,7 @@ async def held(ctx: context.RequestContext, restored: int = 0) -> dict[int, froz
 
     If a change restores the revision `restored`, only the revisions that were active since then are listed.
     """
+    ctx = ctx.root  # the rules concern whole servers
     result: dict[int, frozenset[names.ServerName]] = {}
     active, stored_revisions = ctx.state.version.revision, sorted(ctx.state.records)
     if restored:
@@ -270,7 +271,7 @@ async def plan(
         today=dt.datetime.fromtimestamp(ctx.clock.wall(), dt.UTC).date(),
         entry=entry or document_pair.Entry(),
         older=known_versions.older(ctx),
-        stepping=ctx.state.latest_rollout.migration is not None,
+        stepping=ctx.root.state.latest_rollout.migration is not None,
     )
     inputs = (prepared_document.digest, compute.args[0], compute.keywords)
     result = await once(ctx, "plan", inputs, lambda: beside(larger(ctx, prepared_document), compute))

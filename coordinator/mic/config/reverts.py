@@ -40,6 +40,7 @@ class Revert(msgspec.Struct, frozen=True):
     changes: Mapping[names.RoleName, tuple[str, ...]] = {}
     """For each role that failed, the fingerprints of the parameters that the revision had changed."""
     is_settled: bool = False
+    applications: tuple[str, ...] = ()
 
 
 class _Cache:
@@ -51,7 +52,7 @@ class _Cache:
 
 async def _load(ctx: context.RequestContext) -> tuple[Revert, ...]:
     """Return the stored reverts, oldest first. The store is read only if the coordinator's state has changed."""
-    cache, state = ctx.component(_Cache), ctx.state
+    cache, state = ctx.component(_Cache), ctx.root.state
     if cache.state is not state:
         items = (await ctx.store.scan(KEY)).items
         cache.reverts = msgspec.msgpack.decode(items[0].value, type=tuple[Revert, ...]) if items else ()
@@ -88,16 +89,27 @@ async def noting(
         changes = dict(changed[:ROLES])
     known = ctx.state.records.get(revision)
     digest = record.migration.goal if record.migration else known.digest if known else names.Digest("")
-    revert = Revert(record.first_version.revision, digest, reason, ctx.clock.wall(), changes)
+    revert = Revert(
+        record.first_version.revision,
+        digest,
+        reason,
+        ctx.clock.wall(),
+        changes,
+        applications=record.applications,
+    )
     return _put((*await _load(ctx), revert)[-KEPT:])
 
 
-async def settling(ctx: context.RequestContext) -> tuple[commands.Operation, ...]:
-    """Return the writes that settle all reverts, because the user has applied a document."""
+async def settling(ctx: context.RequestContext, application: str = "") -> tuple[commands.Operation, ...]:
+    """Return the writes that settle the reverts, because the user has applied a document or an application's section."""
     reverts = await _load(ctx)
-    if all(one.is_settled for one in reverts):
-        return ()
-    return (_put(tuple(msgspec.structs.replace(one, is_settled=True) for one in reverts)),)
+    settled = tuple(
+        msgspec.structs.replace(one, is_settled=True)
+        if not application or one.applications == (application,)
+        else one
+        for one in reverts
+    )
+    return () if settled == reverts else (_put(settled),)
 
 
 async def warnings(

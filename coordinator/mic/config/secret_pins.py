@@ -51,6 +51,25 @@ async def pinned(
     return msgspec.structs.replace(ready, generated=(*inherited, *ready.generated))
 
 
+def with_pins_of(
+    ctx: context.RequestContext,
+    ready: document_source.Prepared,
+    origins: tuple[model.Document, ...],
+    rotations: tuple[versions.Rotation, ...],
+) -> document_source.Prepared:
+    """Pin each secret to its rotated version, or else to its version in the last of `origins` that uses the secret."""
+    if not secret_references.may_be_in(ready.body):
+        return ready
+    pins = {
+        name: reference.pin
+        for origin in origins
+        for name, reference in secret_references.newest(expansion.expand(origin)).items()
+    }
+    pins |= {rotation.secret.name: rotation.version.pin for rotation in rotations}
+    document = secret_references.pinned(expansion.expand(ready.document), pins, ctx.catalogue)
+    return document_source.of_document(document, ready.texts)
+
+
 def _pin_versions(
     ctx: context.RequestContext,
     ready: document_source.Prepared,

@@ -27,7 +27,7 @@ _validity = functools.lru_cache(maxsize=2)(certificates.validity)
 def found(ctx: context.RequestContext, store: port.StoreStatus | None) -> Iterator[_Problem]:
     """Yield the problems. `store` is the store's last known status."""
     wall = ctx.clock.wall()
-    for record in ctx.state.latest_rollout.unfinished:
+    for record in ctx.state.unfinished_releases:
         yield from () if record.is_replaced else _of_rollout(record)
     yield from map(_of_revert, reverts.unsettled(ctx))
     yield from urgent_fixes.open_problems(ctx)

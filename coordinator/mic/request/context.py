@@ -127,6 +127,9 @@ class RequestContext:
     """Whether the store is moving to other members. If so, the coordinator commits nothing more, and steps down
     after sending its last responses.
     """
+    track = state.JOINT
+    applications: frozenset[str] = frozenset()
+    """The track and the applications to which a view of the context is limited; see `tracks`."""
 
     def __init__(  # noqa: PLR0913 each part of the startup state by name
         self,
@@ -185,11 +188,17 @@ class RequestContext:
 
     # --- state ----------------------------------------------------------------------------------------------------
 
+    @property
+    def root(self) -> "RequestContext":
+        """The context of the whole system, even in the view of a track."""
+        return self
+
     def component(self, kind: type[_Component]) -> _Component:
         """Return this coordinator's single instance of a class, and create the instance on first use.
 
         A module that needs to keep state in memory defines its own class for that state and obtains the instance
-        here. Other modules must not change that instance.
+        here. Other modules must not change that instance. If the class sets `is_per_track`, each view of a track has
+        its own instance.
         """
         if kind not in self._components:
             self._components[kind] = kind()

@@ -4,12 +4,14 @@ Invariant: the health describes the revision that a server runs, so a revision t
 """
 
 import collections
+from collections.abc import Iterator
 
 from coordinator import names
-from coordinator.config import expansion, topology
-from coordinator.mic.request import context
+from coordinator.config import applications, expansion, topology
+from coordinator.mic.request import context, tracks
+from coordinator.mic.state import rollout_record
 from coordinator.propagation import convergence, role_states
-from coordinator.propagation.protocol import messages, objects
+from coordinator.propagation.protocol import by_application, messages, objects
 from coordinator.support import conditions
 
 REVISIONS = 4  # documents in memory; on a server with a rarer revision, every role counts as scheduled
@@ -19,6 +21,8 @@ _CONVERGED = convergence.Sync.CONVERGED
 class _Lookups:
     """Caches two sets of servers, each until its source is replaced."""
 
+    is_per_track = True
+
     def __init__(self) -> None:
         self.sources: tuple[object, object] = (None, None)
         self.installed: frozenset[str] = frozenset()
@@ -26,12 +30,12 @@ class _Lookups:
         a recovery may have lost.
         """
         self.staged: frozenset[names.ServerId] = frozenset()
+        """The servers that a staged rollout has yet to reach."""
 
 
 def _lookups(ctx: context.RequestContext) -> _Lookups:
     cache, admissions = ctx.component(_Lookups), ctx.state.content.admissions
-    record = ctx.state.latest_rollout.in_progress
-    if cache.sources[0] is not admissions or cache.sources[1] is not record:
+    if cache.sources[0] is not admissions:
         cache.installed = frozenset(
             admission.name
             for admission in (one.content for one in admissions.values())
@@ -39,9 +43,24 @@ def _lookups(ctx: context.RequestContext) -> _Lookups:
             or admission.earlier
             or admission.generation < ctx.state.version.generation
         )
-        cache.staged = frozenset(() if record is None or record.activated else record.servers)
-        cache.sources = admissions, record
+    if cache.sources[1] is not ctx.state:
+        cache.staged = frozenset(_awaiting_stages(ctx))
+    cache.sources = admissions, ctx.state
     return cache
+
+
+def _staged_rollouts(ctx: context.RequestContext) -> list[rollout_record.Record]:
+    records = (one for one in ctx.root.state.rollouts_in_progress if one.steps and not one.activated)
+    wanted = ctx.applications
+    return [
+        one for one in records if not (wanted and one.applications and wanted.isdisjoint(one.applications))
+    ]
+
+
+def _awaiting_stages(ctx: context.RequestContext) -> Iterator[names.ServerId]:
+    for record in _staged_rollouts(ctx):
+        view = tracks.view(ctx, tracks.JOINT, record.applications).master.convergence
+        yield from (server for server in record.servers if not view.expected.is_ahead(server))
 
 
 def of_server(ctx: context.RequestContext, server: names.ServerId) -> conditions.Condition:
@@ -65,11 +84,7 @@ def is_installed(ctx: context.RequestContext, server: names.ServerId | None) -> 
 
 
 def _awaits_stage(ctx: context.RequestContext, server: names.ServerId) -> bool:
-    return (
-        ctx.state.latest_rollout.in_progress is not None
-        and server in _lookups(ctx).staged
-        and not ctx.master.convergence.expected.is_ahead(server)
-    )
+    return server in _lookups(ctx).staged and not ctx.master.convergence.expected.is_ahead(server)
 
 
 def has_revision(ctx: context.RequestContext, server: names.ServerId, ack: messages.AckState) -> bool:
@@ -107,9 +122,10 @@ async def load_revisions(ctx: context.RequestContext) -> None:
     """Load the documents that `scheduled_roles` needs."""
     cache, observed = ctx.component(_Revisions), ctx.master.convergence
     running = collections.Counter(
-        ack.version.revision
+        version.revision
         for server in observed.asked
         if (ack := observed.facts[server].ack) and of_server(ctx, server).progress == conditions.SCHEDULED
+        for version in by_application.versions(ack)
     )
     wanted = {_next_revision(ctx), *dict(running.most_common(REVISIONS))}
     loaded = {}
@@ -122,8 +138,7 @@ async def load_revisions(ctx: context.RequestContext) -> None:
 
 
 def _next_revision(ctx: context.RequestContext) -> int:
-    record = ctx.state.latest_rollout.in_progress
-    return ctx.state.version.revision if record is None or record.activated else record.version.revision
+    return next((record.version.revision for record in _staged_rollouts(ctx)), ctx.state.version.revision)
 
 
 def scheduled_roles(
@@ -133,11 +148,15 @@ def scheduled_roles(
     one of the two documents is not loaded.
     """
     known = {**ctx.component(_Revisions).expanded, ctx.state.version.revision: ctx.state.expanded}
-    running, awaited = known.get(ack.version.revision), known.get(_next_revision(ctx))
-    if running is None or awaited is None:
-        return None
-    before, after = (
-        {role.name: (node.name, role) for node in topology.nodes(one, name) for role in node.roles}
-        for one in (running, awaited)
-    )
-    return {role: after.get(role) != placed for role, placed in before.items()}
+    awaited, result = known.get(_next_revision(ctx)), dict[names.RoleName, bool]()
+    for application in tracks.listed(ctx.state) or (applications.DEFAULT,):
+        running = known.get(by_application.ack_of(ack, (application,)).version.revision)
+        if running is None or awaited is None:
+            return None
+        before, after = (
+            {role.name: (node.name, role) for node in topology.nodes(one, name) for role in node.roles}
+            for one in (running, awaited)
+        )
+        is_own = applications.membership(running.document, ctx.state.document, (application,))
+        result |= {role: after.get(role) != placed for role, placed in before.items() if is_own(placed[1])}
+    return result

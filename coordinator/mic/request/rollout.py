@@ -6,12 +6,13 @@ active revision is reported with its stored state.
 """
 
 import re
+from collections.abc import Iterator
 
 import msgspec
 
 from coordinator import errors, names
 from coordinator.config import findings
-from coordinator.mic.request import context
+from coordinator.mic.request import context, tracks
 from coordinator.mic.state import records as state_records
 from coordinator.propagation import convergence
 
@@ -151,8 +152,8 @@ def outcome(ctx: context.RequestContext, revision: int) -> str:
     rollout = _of_revision(ctx, revision)
     if rollout is None:
         return ""
-    if is_active(ctx, rollout):
-        return str(now(ctx, rollout).state)
+    if is_active(own := tracks.of_entry(ctx, rollout), rollout):
+        return str(now(own, rollout).state)
     if rollout.overtaken not in _BAD and rollout.converged_ms is not None:
         return str(convergence.RolloutState.CONVERGED)
     is_interrupted = rollout.overtaken == convergence.RolloutState.RUNNING
@@ -206,9 +207,26 @@ def _was_scheduled(rollout: state_records.Rollout | None) -> bool:
 
 
 def back(ctx: context.RequestContext) -> int:
-    """Return the revision that a rollback restores by default, or 0 if there is no revision before the active one.
+    """Return the revision that a rollback restores by default, or 0 if there is no revision before the active one."""
+    return next(earlier_revisions(ctx), 0)
 
-    The function tries these groups in order, and returns the newest revision of the first group that is not empty:
+
+def _with_failed_application(ctx: context.RequestContext, outcomes: dict[int, str]) -> Iterator[int]:
+    """Yield the revisions that still contain the failed change of an application from an earlier revision."""
+    failed: set[str] = set()
+    for entry in reversed(tracks.changes(ctx.state, ()) if tracks.listed(ctx.state) else ()):
+        failed = failed.difference(entry.applications) if entry.applications else set()
+        if outcomes.get(entry.version.revision) in _BAD:
+            failed.update(entry.applications)
+        elif failed:
+            yield entry.version.revision
+
+
+def earlier_revisions(ctx: context.RequestContext) -> Iterator[int]:
+    """Yield the revisions that a rollback may restore, best first. In the view of an application, these are the
+    revisions that have changed the application.
+
+    The revisions come in these groups, and each group begins with its newest revision:
 
     - Revisions with a different document that ran on all reachable servers, or that only waited for a window or a thaw.
       A waiting revision does not count if a later one overwrote a value that no server had started.
@@ -217,15 +235,19 @@ def back(ctx: context.RequestContext) -> int:
 
     Intermediate steps of a migration, and revisions that were never active, are never chosen.
     """
-    active, records = ctx.state.version.revision, ctx.state.records
+    active, records = ctx.state.last_change.revision, ctx.state.records
     steps = {entry.version.revision for entry in ctx.state.rollouts.values() if entry.is_step}
     earlier = {number for number in records if number < active}.difference(steps, _between_steps(ctx))
+    if ctx.applications:
+        earlier &= {entry.version.revision for entry in tracks.changes(ctx.state, ctx.applications)}
     older = sorted((number for number in earlier if not was_never_active(ctx, number)), reverse=True)
     outcomes = {number: outcome(ctx, number) for number in older}
+    if not ctx.applications:
+        outcomes |= dict.fromkeys(outcomes.keys() & set(_with_failed_application(ctx, outcomes)), _FAILED)
     other = [number for number in older if records[number].digest != ctx.state.content.digest]
     candidates = (
         *(one for one in other if outcomes[one] in _GOOD or _was_scheduled(_of_revision(ctx, one))),
         *(number for number in other if outcomes[number] not in _BAD),
         *(number for number in (*other, *older) if outcomes[number] not in _UNDONE),
     )
-    return next(iter(candidates), 0)
+    return iter(dict.fromkeys(candidates))

@@ -3,9 +3,11 @@
 import datetime as dt
 from collections.abc import Collection, Iterable
 
+import msgspec
+
 from coordinator import names
 from coordinator.config import maintenance_windows, rollout_settings
-from coordinator.mic.request import context
+from coordinator.mic.request import context, tracks
 from coordinator.mic.restarts import pending
 from coordinator.propagation import restart_gate
 from coordinator.propagation.protocol import messages, objects, restarts
@@ -74,11 +76,17 @@ def _when(ctx: context.RequestContext, restart: pending.Restart, server: names.S
     return text
 
 
+def _window(ctx: context.RequestContext) -> objects.Window | None:
+    """Return the window settings with the freezes, which the target of the whole system lists by application."""
+    target = (ctx if ctx.applications else tracks.view(ctx, tracks.JOINT)).state.content.target
+    return None if target is None else target.content.window
+
+
 def _situation(
     ctx: context.RequestContext, restart: pending.Restart, server: names.ServerId
 ) -> restart_gate.Situation:
-    target, site = ctx.state.content.target, ctx.master.convergence.asked[server].site
-    window = None if target is None else target.content.window
+    window, site = _window(ctx), ctx.master.convergence.asked[server].site
+    window = window and msgspec.structs.replace(window, hold=window.hold.joined(tracks.outside_hold(ctx)))
     return restart_gate.situation(window, restart.conditions, server, (site,), ctx.state.document)
 
 
@@ -93,8 +101,7 @@ def _reasons(
 
 def frozen_until(ctx: context.RequestContext, owed: objects.Conditions, site: names.SiteName) -> float:
     """Return the Unix time until which a freeze delays a pending restart at a site, or 0."""
-    target = ctx.state.content.target
-    window = None if target is None else target.content.window
+    window = _window(ctx)
     return 0.0 if window is None else restarts.frozen_until(window, owed, site)
 
 
@@ -137,7 +144,7 @@ def left_waiting(ctx: context.RequestContext) -> int:
     view, count = ctx.master.convergence, 0
     for server, restart in pending.owing(ctx).items():
         if view.facts[server].links and view.defers(server) and not view.expected.is_ahead(server):
-            is_earlier = ctx.state.version.revision not in restart.changes
+            is_earlier = ctx.state.last_change.revision not in restart.changes
             reasons = _reasons(ctx, restart, server)
             count += (
                 is_earlier and bool(restart.conditions.period or reasons)

@@ -16,7 +16,7 @@ from coordinator import limits, names
 from coordinator.config import maintenance_windows, model
 from coordinator.mic.request import context
 from coordinator.mic.state import state as mic_state
-from coordinator.propagation.protocol import effective, objects, restarts
+from coordinator.propagation.protocol import by_application, effective, messages, objects, restarts
 
 _ORDER = tuple[int, int]
 _FIX = 0  # the first of the parts into which `compacted` divides a server's changes
@@ -43,12 +43,14 @@ class Restart(msgspec.Struct, frozen=True):
 class _Decoded:
     """Caches the decoded list of the most recent target, because every status request reads it."""
 
+    is_per_track = True
+
     def __init__(self) -> None:
         self.key: object = None
         self.changes: tuple[Owed, ...] = ()
         self.by_server: Mapping[names.ServerName, Sequence[objects.Pending]] = {}
-        self.restarts: dict[names.ServerId, tuple[int, Restart | None]] = {}
-        """The restart of each server, with the running revision for which it was computed."""
+        self.restarts: dict[names.ServerId, tuple[object, Restart | None]] = {}
+        """The restart of each server, with the running revisions for which it was computed."""
         self.site_windows: dict[names.SiteName, str] = {}
 
 
@@ -72,7 +74,7 @@ def _decode(target: objects.Target, document: model.Document) -> tuple[Owed, ...
         )
     ordered = sorted(document.servers)
     return tuple(
-        Owed(objects.Pending(one.revision, one.conditions, one.withdrawn), restarts.selected(one, ordered))
+        Owed(msgspec.structs.replace(one, listed=b"", others=()), restarts.selected(one, ordered))
         for one in window.pending
     )
 
@@ -104,12 +106,22 @@ def encoded(changes: Iterable[Owed], document: model.Document) -> tuple[objects.
     return tuple(restarts.selecting(owed.change, owed.servers, ordered) for owed in listed)
 
 
-def grouped(revision: int, conditions: Mapping[names.ServerName, objects.Conditions]) -> tuple[Owed, ...]:
+def grouped(
+    revision: int, conditions: Mapping[names.ServerName, objects.Conditions], application: str = ""
+) -> tuple[Owed, ...]:
     """Return the entries for one change, with one entry for all servers that have the same conditions."""
     groups: dict[objects.Conditions, set[names.ServerName]] = {}
     for server, own in sorted(conditions.items()):
         groups.setdefault(own, set()).add(server)
-    return tuple(Owed(objects.Pending(revision, own), frozenset(servers)) for own, servers in groups.items())
+    return tuple(
+        Owed(objects.Pending(revision, own, application=application), frozenset(servers))
+        for own, servers in groups.items()
+    )
+
+
+def of_application(owed: Owed, application: str) -> Owed:
+    """Return a copy of an entry for another application."""
+    return Owed(msgspec.structs.replace(owed.change, application=application), owed.servers)
 
 
 def with_conditions(owed: Owed, **changes: object) -> Owed:
@@ -121,12 +133,16 @@ def with_conditions(owed: Owed, **changes: object) -> Owed:
 # --- what one server owes ---------------------------------------------------------------------------------------------
 
 
-def runs(ctx: context.RequestContext, server: names.ServerId) -> int:
+def runs(ctx: context.RequestContext, server: names.ServerId, application: str = "") -> int:
     """Return the revision that a server last reported as running, or 0 if that is unknown. Until a new machine has
-    reported, the server that it replaces counts.
+    reported, the server that it replaces counts. Without an `application`, the result is the oldest revision of the
+    applications of `ctx`.
     """
     facts = ctx.master.convergence.facts[server]
-    oldest = (facts.ack is None and _inherited(ctx, server)) or facts.oldest
+    oldest = (facts.ack is None and _inherited(ctx, server, application)) or facts.oldest
+    if application and facts.ack is not None and facts.ack.applications and facts.ack.version == oldest:
+        own = by_application.ack_of(facts.ack, (application,))
+        oldest = oldest if own.outcome is messages.Outcome.REFUSED else own.version
     return oldest.revision if oldest.generation == ctx.state.version.generation else 0
 
 
@@ -139,32 +155,43 @@ def last_version(ctx: context.RequestContext, server: names.ServerId) -> names.V
 
 
 class _Predecessors:
-    """Caches the last version of the revoked servers by name."""
+    """Caches the membership records of the revoked servers by name."""
 
     def __init__(self) -> None:
         self.admissions: object = None
-        self.versions: dict[names.ServerName, names.Version | None] = {}
+        self.by_name: dict[names.ServerName, objects.Admission] = {}
 
 
-def _inherited(ctx: context.RequestContext, server: names.ServerId) -> names.Version | None:
+def _inherited(
+    ctx: context.RequestContext, server: names.ServerId, application: str = ""
+) -> names.Version | None:
     """Return the last version of the revoked server whose name `server` has taken over."""
     cache, admissions = ctx.component(_Predecessors), ctx.state.content.admissions
     if cache.admissions is not admissions:
-        revoked = (
+        records = (
             one.content for one in admissions.values() if one.content.state is objects.AdmissionState.EXPELLED
         )
         cache.admissions = admissions
-        cache.versions = {one.name: one.last_ran for one in sorted(revoked, key=lambda one: one.serial)}
+        cache.by_name = {one.name: one for one in sorted(records, key=lambda one: one.serial)}
     entry = ctx.master.convergence.asked.get(server)
-    return None if entry is None else cache.versions.get(entry.name)
+    revoked = None if entry is None else cache.by_name.get(entry.name)
+    if revoked is None or revoked.last_ran is None:
+        return None
+    wanted = (application,) if application else ctx.applications
+    return min(
+        (revoked.applications_ran.get(name, revoked.last_ran) for name in wanted), default=revoked.last_ran
+    )
 
 
 def still_running(ctx: context.RequestContext) -> dict[int, set[names.ServerId]]:
     """Return the earlier revisions that servers keep running while they wait for a change, each with its servers."""
     result: dict[int, set[names.ServerId]] = {}
+    ctx = ctx.root
     for server in owing(ctx):
-        if (revision := runs(ctx, server)) in ctx.state.records:
-            result.setdefault(revision, set()).add(server)
+        changes = _decoded(ctx, ctx.state).by_server[ctx.master.convergence.asked[server].name]
+        for application in {change.application for change in changes}:
+            if (revision := runs(ctx, server, application)) in ctx.state.records:
+                result.setdefault(revision, set()).add(server)
     return result
 
 
@@ -177,7 +204,7 @@ def restart_of(
     ctx: context.RequestContext, server: names.ServerId, state: mic_state.State | None = None
 ) -> Restart | None:
     """Return the restart that a server owes under `state`, or None if the server owes no restart with conditions. The
-    default is the committed state.
+    default is the committed state. If several applications owe a restart, one that waits for a window is returned.
     """
     state = state or ctx.state
     return _restart_of(ctx, server, state, _decoded(ctx, state))
@@ -189,17 +216,27 @@ def _restart_of(
     entry, target = ctx.master.convergence.asked.get(server), state.content.target
     if entry is None or target is None or entry.name not in cache.by_server:
         return None
-    since = runs(ctx, server)
+    listed = cache.by_server[entry.name]
+    since = {change.application: runs(ctx, server, change.application) for change in listed}
     if (known := cache.restarts.get(server)) is not None and known[0] == since:
         return known[1]
-    wanted, restart = effective.running(target.content, server, entry.site).revision, None
-    changes = [change for change in cache.by_server[entry.name] if restarts.applying(change, since, wanted)]
-    if (conditions := restarts.combined(change.conditions for change in changes)) is not None:
+    found = []
+    for application, running in since.items():
+        own = by_application.target_of(target.content, application) if application else target.content
+        wanted = effective.running(own, server, entry.site).revision
+        changes = [
+            one
+            for one in listed
+            if one.application == application and restarts.applying(one, running, wanted)
+        ]
+        if (conditions := restarts.combined(change.conditions for change in changes)) is None:
+            continue
         if conditions.period == restarts.DOCUMENT:
             if entry.site not in cache.site_windows:
                 cache.site_windows[entry.site] = restarts.period(conditions, entry.site, state.document)
             conditions = msgspec.structs.replace(conditions, period=cache.site_windows[entry.site])
-        restart = Restart(wanted, conditions, tuple(sorted({change.revision for change in changes})))
+        found.append(Restart(wanted, conditions, tuple(sorted({change.revision for change in changes}))))
+    restart = max(found, key=lambda one: bool(one.conditions.period), default=None)
     cache.restarts[server] = since, restart
     return restart
 
@@ -221,12 +258,10 @@ def outstanding(ctx: context.RequestContext, changes: Sequence[Owed]) -> tuple[O
     if not changes:
         return ()
     view = ctx.master.convergence
-    known = {
-        entry.name: (runs(ctx, server), view.facts[server].links) for server, entry in view.asked.items()
-    }
+    known = {entry.name: server for server, entry in view.asked.items()}
 
     def owes(server: names.ServerName, change: objects.Pending) -> bool:
-        revision, links = known[server]
+        revision, links = runs(ctx, known[server], change.application), view.facts[known[server]].links
         if change.withdrawn:  # an offline canary may have started the revision without reporting it
             return revision == change.revision or (revision < change.revision and not links)
         return revision < change.revision
@@ -249,6 +284,15 @@ def compacted(changes: Sequence[Owed]) -> tuple[Owed, ...]:
     If that leaves too many entries, those with equal conditions are merged under the highest of their revisions. A
     server that has started its own change without reporting it then applies the same conditions to its next restart.
     """
+    applications = sorted({owed.change.application for owed in changes})
+    return tuple(
+        owed
+        for name in applications
+        for owed in _compacted([one for one in changes if one.change.application == name], name)
+    )
+
+
+def _compacted(changes: Sequence[Owed], application: str) -> tuple[Owed, ...]:
     ordered = sorted(
         (owed for owed in changes if not owed.change.withdrawn), key=lambda owed: owed.change.revision
     )
@@ -263,7 +307,8 @@ def compacted(changes: Sequence[Owed]) -> tuple[Owed, ...]:
             merged = revision if part == _FIX else newest[part, conditions]
             groups.setdefault(((part, merged), conditions), set()).update(servers)
     combined = (
-        Owed(objects.Pending(key[0][1], key[1]), frozenset(groups[key])) for key in sorted(groups, key=_order)
+        Owed(objects.Pending(key[0][1], key[1], application=application), frozenset(groups[key]))
+        for key in sorted(groups, key=_order)
     )
     withdrawn = [owed for owed in changes if owed.change.withdrawn]
     return (*withdrawn[-limits.PENDING_CHANGES :], *combined)
@@ -314,5 +359,5 @@ def with_vanishing_windows(
         own = {
             server: msgspec.structs.replace(conditions, period=period) for server, period in periods.items()
         }
-        result += grouped(owed.change.revision, own)
+        result += grouped(owed.change.revision, own, owed.change.application)
     return tuple(result)

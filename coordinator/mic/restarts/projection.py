@@ -5,16 +5,25 @@ the pending changes in the target, through the functions that the server agent u
 `restart_gate.may_restart`.
 """
 
+import copy
 import datetime as dt
 import math
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 
 import msgspec
 
 from coordinator import features, names, role
 from coordinator.apitypes import forecast
-from coordinator.config import active_references, expansion, model, release_labels, rollout_settings, topology
-from coordinator.config.changes import diff
+from coordinator.config import (
+    active_references,
+    applications,
+    expansion,
+    model,
+    release_labels,
+    rollout_settings,
+    topology,
+)
+from coordinator.config.changes import application_changes, diff
 from coordinator.mic.restarts import pending
 from coordinator.mic.state import rollout_record
 from coordinator.propagation import restart_gate
@@ -167,7 +176,17 @@ class Revisions:
         self.digests: dict[int, names.Digest] = {}
         self.documents: dict[names.Digest, model.Document] = {}
         self.differences: dict[_Pair, diff.Difference] = {}
-        self.comparisons: dict[_Pair, Mapping[names.ServerName, Programs]] = {}
+        self.comparisons: dict[
+            tuple[names.Digest, names.Digest, str], Mapping[names.ServerName, Programs]
+        ] = {}
+        self._application = ""
+        self._newest: tuple[model.Document, ...] = ()
+
+    def of_application(self, application: str, *newest: model.Document) -> "Revisions":
+        """Return a view that compares only one application's roles, as the `newest` documents assign them."""
+        view = copy.copy(self)
+        view._application, view._newest = application, newest  # noqa: SLF001 the same class
+        return view
 
     def reuse(self, earlier: "Revisions") -> None:
         """Take over the documents and comparisons that `earlier` has for the revisions in `digests`."""
@@ -175,8 +194,8 @@ class Revisions:
         self.documents = {
             key: one for key, one in earlier.documents.items() if key in needed
         } | self.documents
-        self.comparisons = {
-            key: one for key, one in list(earlier.comparisons.items()) if needed.issuperset(key)
+        self.comparisons |= {
+            key: one for key, one in list(earlier.comparisons.items()) if needed.issuperset(key[:2])
         }
 
     def document(self, revision: int) -> model.Document:
@@ -186,17 +205,20 @@ class Revisions:
         key = self.digests[old], self.digests[new]
         if key not in self.differences:
             self.differences[key] = diff.difference(self.document(old), self.document(new), self._catalogue)
-        return self.differences[key]
+        wanted: Collection[str] = (self._application,) if self._application else ()
+        documents = (self.document(old), self.document(new), *self._newest)
+        return application_changes.restricted(self.differences[key], wanted, *documents)
 
     def programs(self, server: Server, old: int, new: int) -> Programs:
         """Return what happens to the programs of a server that switches from the revision `old` to `new`."""
-        key = self.digests[old], self.digests[new]
+        key = self.digests[old], self.digests[new], self._application
         if key[0] == key[1]:
             return ()
         if key not in self.comparisons:
             before, after = self.document(old), self.document(new)
             found = programs_of(self.difference(old, new), before, after)
-            if release_labels.current(before) != release_labels.current(after):
+            is_upgrade = release_labels.current(before) != release_labels.current(after)
+            if is_upgrade and self._application in {"", applications.DEFAULT}:
                 found |= {name: (*found.get(name, ()), _UPGRADE) for name in topology.places(after)}
             self.comparisons[key] = found
         return self.comparisons[key].get(server.name, ())

@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from coordinator import limits, names
 from coordinator.apitypes import problems
-from coordinator.mic.request import context
+from coordinator.mic.request import context, tracks
 from coordinator.mic.restarts import outlook, pending
 from coordinator.mic.state import state as mic_state
 from coordinator.propagation.protocol import effective, objects, restarts
@@ -23,7 +23,8 @@ def postponed(ctx: context.RequestContext, state: mic_state.State) -> dict[names
     assert state.content.target is not None
     view, target, changes = ctx.master.convergence, state.content.target.content, pending.of(ctx, state)
     fixing = set[str]().union(*(owed.servers for owed in changes if restarts.passes(owed.change.conditions)))
-    hold, result = objects.Hold() if target.window is None else target.window.hold, {}
+    hold = (objects.Hold() if target.window is None else target.window.hold).joined(tracks.outside_hold(ctx))
+    result = {}
     for server, entry in view.asked.items() if fixing else ():
         if entry.name not in fixing or view.facts[server].ack is None:
             continue
@@ -56,7 +57,8 @@ def _has_same_document(state: mic_state.State, one: int, other: int) -> bool:
 def is_blocked(state: mic_state.State) -> bool:
     """Return whether the target has no room for a fix."""
     assert state.content.target is not None
-    return state.prepared is not None or state.content.target.content.unconfirmed is not None
+    target = state.content.target.content
+    return target.unconfirmed is not None or (target.prepared is not None and not offered(target)[0])
 
 
 def offered(target: objects.Target) -> tuple[int, frozenset[names.ServerId]]:
@@ -98,7 +100,11 @@ def undeliverable(ctx: context.RequestContext, state: mic_state.State) -> Mappin
 
 def open_problems(ctx: context.RequestContext) -> Iterator[problems.OpenProblem]:
     """Yield a problem for each site that cannot get its urgent fix alone."""
-    for site, revision in () if ctx.state.content.target is None else undeliverable(ctx, ctx.state).items():
+    views = () if ctx.state.content.target is None else tracks.busy(ctx)
+    single = (one for one in views if one.track or not one.applications)
+    for site, revision in {
+        key: value for one in single for key, value in undeliverable(one, one.state).items()
+    }.items():
         yield problems.OpenProblem(
             f"{PROBLEM}/{site}",
             PROBLEM,

@@ -2,7 +2,7 @@
 the signed target. `pending` keeps the conditions of earlier changes.
 """
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 
 import msgspec
 
@@ -15,10 +15,10 @@ from coordinator.config import (
     references,
     replica_sets,
 )
-from coordinator.config.changes import diff
+from coordinator.config.changes import application_changes, diff
 from coordinator.mic.config import known_versions
 from coordinator.mic.holds import freezes
-from coordinator.mic.request import context
+from coordinator.mic.request import context, tracks
 from coordinator.mic.restarts import pending, rotations
 from coordinator.mic.rollout import windows
 from coordinator.mic.state import membership
@@ -46,6 +46,8 @@ class Change(msgspec.Struct, frozen=True):
     """The servers that do not wait for the offline replicas of their site."""
     staged: frozenset[names.ServerId] = frozenset()
     """The servers that belong to a stage. A server that has joined during the rollout belongs to none."""
+    applications: tuple[str, ...] = ()
+    """The applications that the change concerns, if it is a joint change of only some of them."""
 
 
 def kind_of(policy: Policy) -> str:
@@ -63,7 +65,9 @@ def opens_all_windows(policy: Policy) -> bool:
 def prepared(ctx: context.RequestContext, state: mic_state.State, change: Change) -> objects.Window | None:
     """Return the window settings for a target that distributes the revision of a staged rollout."""
     earlier = [owed for owed in pending.of(ctx, state) if owed.change.revision != change.revision]
-    changes = (*earlier, *_entries(ctx, change, earlier, is_active=False))
+    changes = _by_application(
+        ctx, earlier, lambda own, owed: (*owed, *_entries(own, change, owed, is_active=False))
+    )
     return _for_change(ctx, state, change, changes, state.document)
 
 
@@ -76,25 +80,56 @@ def activated(
     rollout that the change passes.
     """
     listed = [owed for owed in pending.of(ctx, state) if owed.change.revision != undone]
+    changes = _by_application(ctx, listed, lambda own, owed: _activated(own, state, change, owed, staged))
+    return _for_change(ctx, state, change, changes, change.document)
+
+
+def _by_application(
+    ctx: context.RequestContext,
+    changes: Sequence[pending.Owed],
+    update: Callable[[context.RequestContext, Sequence[pending.Owed]], Sequence[pending.Owed]],
+) -> Sequence[pending.Owed]:
+    """Update the pending changes of each application of a joint change separately."""
+    if len(ctx.applications) <= 1:
+        return update(ctx, changes)
+    return [
+        pending.of_application(owed, name)
+        for own in tracks.each_application(ctx)
+        for name in own.applications
+        for owed in update(
+            own, [pending.of_application(one, "") for one in changes if one.change.application in {"", name}]
+        )
+    ]
+
+
+def _activated(
+    ctx: context.RequestContext,
+    state: mic_state.State,
+    change: Change,
+    listed: Sequence[pending.Owed],
+    staged: int,
+) -> Sequence[pending.Owed]:
+    if ctx.track == tracks.JOINT:  # a joint change passes the staged rollout of a single application
+        own_tracks = (ctx.root.state.application_rollouts.get(name) for name in ctx.applications)
+        staged = next((one.staged.version.revision for one in own_tracks if one and one.staged), staged)
     in_flight = (
         index for index, owed in enumerate(listed) if owed.change.revision in {change.revision, staged}
     )
-    split = next(
-        in_flight, len(listed)
-    )  # the entries after a staged rollout are urgent changes that passed it
+    # The entries after a staged rollout are urgent changes that passed it.
+    split = next(in_flight, len(listed))
     earlier = pending.compacted(pending.outstanding(ctx, listed[:split]))
     later = pending.outstanding(
         ctx, [owed for owed in listed[split:] if owed.change.revision != change.revision]
     )
-    if opens_all_windows(change.policy):
+    is_concerned = not change.applications or not ctx.applications.isdisjoint(change.applications)
+    if opens_all_windows(change.policy) and is_concerned:
         earlier = tuple(opened(earlier, forced=change.policy.forced))
     earlier, later = (
         pending.with_vanishing_windows(ctx, part, state.document, change.document)
         for part in (earlier, later)
     )
     own = _entries(ctx, change, (*earlier, *later), is_active=True)
-    changes = (*earlier, *later, *own) if staged else (*earlier, *own, *later)
-    return _for_change(ctx, state, change, changes, change.document)
+    return (*earlier, *later, *own) if staged else (*earlier, *own, *later)
 
 
 def opened(changes: Iterable[pending.Owed], *, forced: bool) -> Iterable[pending.Owed]:
@@ -120,7 +155,9 @@ def _entries(
     ctx: context.RequestContext, change: Change, earlier: Sequence[pending.Owed], *, is_active: bool
 ) -> tuple[pending.Owed, ...]:
     """Return the entries for the servers that a change affects. A server is left out if it has no conditions."""
-    policy, kind = change.policy, kind_of(change.policy)
+    policy, kind, whole = change.policy, kind_of(change.policy), change.difference
+    own = application_changes.restricted(whole, ctx.applications, ctx.state.document, change.document)
+    change = msgspec.structs.replace(change, difference=own)
     postponing = () if policy.forced else postponing_servers(ctx, change.difference)
     relocating = _relocating_data(ctx, change.difference)
     downloading = rotations.awaiting_downloads(ctx, change.difference)
@@ -137,9 +174,7 @@ def _entries(
     servers = _affected(ctx, change)
     sharing = rotations.sharing(ctx, change.difference, has_stages=bool(policy.stages))
     in_turn = _restarting_in_turn(ctx, change, servers, sharing, is_active=is_active)
-    simultaneous = changed_servers(freezes.indivisible(ctx, change.difference))
-    moves = [one for one in change.difference.roles if one.action is diff.Action.MOVE and not policy.kind]
-    bound = simultaneous | _following_moves(ctx, change.difference, moves)
+    simultaneous, bound = _bound(ctx, whole, policy)
     coordinators = _with_changed_coordinator(ctx, change.difference)
     frozen = freezes.frozen_sites(ctx) if policy.skip_frozen else ()
     overriding = frozenset[names.ServerName]().union(*(owed.servers for owed in earlier))
@@ -176,6 +211,15 @@ def _entries(
                 rotates=entry.name in sharing,
             )
     return pending.grouped(change.revision, rotations.with_partners(ctx, result, earlier))
+
+
+def _bound(
+    ctx: context.RequestContext, difference: diff.Difference, policy: Policy
+) -> tuple[set[names.ServerName], set[names.ServerName]]:
+    """Return the servers that must start a change at the same moment, and those that must start it in the same window."""
+    simultaneous = changed_servers(freezes.indivisible(ctx, difference))
+    moves = [one for one in difference.roles if one.action is diff.Action.MOVE and not policy.kind]
+    return simultaneous, simultaneous | _following_moves(ctx, difference, moves)
 
 
 def _relocating_data(ctx: context.RequestContext, difference: diff.Difference) -> set[names.ServerName]:
@@ -309,7 +353,10 @@ def _period(ctx: context.RequestContext, change: Change, site: names.SiteName, *
     if change.is_opened or not change.policy.from_document:
         return "" if change.is_opened else change.policy.window
     window = window_of(ctx, change.policy, change.document, site)
-    return restarts.DOCUMENT if window and is_active and site in change.document.sites else window
+    is_of_site = (
+        is_active and site in change.document.sites and not windows.of_application(ctx, change.document)
+    )
+    return restarts.DOCUMENT if window and is_of_site else window
 
 
 def window_of(
@@ -318,7 +365,9 @@ def window_of(
     """Return the window in which a site restarts for a change to `document`."""
     if not policy.from_document:
         return policy.window
-    return maintenance_windows.of_change(ctx.state.document, document, site)
+    return windows.of_application(ctx, document) or maintenance_windows.of_change(
+        ctx.state.document, document, site
+    )
 
 
 def _for_change(

@@ -8,12 +8,13 @@ from coordinator.config.migration import kinds
 from coordinator.host import logs
 from coordinator.mic.config import prepare_status, returning, reverts, revision_traces
 from coordinator.mic.migration import actions
-from coordinator.mic.request import context
+from coordinator.mic.request import context, tracks
 from coordinator.mic.request import rollout as history
 from coordinator.mic.restarts import pending, urgent_fixes
 from coordinator.mic.rollout import (
     decide,
     engine,
+    folding,
     observation,
     owed_releases,
     recovered_pause,
@@ -41,11 +42,29 @@ class _Action:
 
 
 async def reconcile(ctx: context.RequestContext) -> float | None:
-    """Take the next action of the rollout in progress, and return the seconds until the next attempt."""
+    """Take the next action of each rollout in progress, and return the seconds until the next attempt."""
+    if folding.is_outdated(ctx.state):
+        async with ctx.write_lock:
+            await transaction.Transaction(ctx, None).commit()
+    views, delays = tracks.busy(ctx), []
+    for own in views:
+        try:
+            delays.append(await _reconcile_track(own))
+        except errors.TiercastError as problem:  # one application must not keep the others from continuing
+            if len(views) == 1:
+                raise
+            _LOG.warning("rollout delayed", reason=problem.message)
+            delays.append(TURNS_POLL_S)
+    return min((delay for delay in delays if delay is not None), default=None)
+
+
+async def _reconcile_track(ctx: context.RequestContext) -> float | None:
     await recovered_pause.restore(ctx)
     await successors.take_places(ctx)
-    is_owed = await _delay_restarts(ctx)
-    is_owed |= await _offer_urgent_fix(ctx)
+    is_owed = False
+    if ctx.track or not ctx.applications:  # the pending changes of a joint release belong to its applications
+        is_owed = await _delay_restarts(ctx)
+        is_owed |= await _offer_urgent_fix(ctx)
     await _watch_owed_releases(ctx)
     if ctx.state.latest_rollout.in_progress is None:
         return TURNS_POLL_S if is_owed or ctx.state.latest_rollout.owed else None
@@ -76,6 +95,8 @@ async def _offer_urgent_fix(ctx: context.RequestContext) -> bool:
     if target is None or not ctx.settled or not (pending.exists(ctx) or target.content.early):
         return False
     async with ctx.write_lock:
+        if not ctx.applications and tracks.listed(ctx.state):
+            return True  # the first revision with applications has just been activated
         txn, wanted = transaction.Transaction(ctx, None), urgent_fixes.to_offer(ctx)
         if wanted != urgent_fixes.offered(txn.target):
             await txn.offer_fix(*wanted)
@@ -92,15 +113,16 @@ async def _watch_owed_releases(ctx: context.RequestContext) -> None:
     async with ctx.write_lock:
         txn = transaction.Transaction(ctx, None)
         for stored in reversed(ctx.state.latest_rollout.owed):
-            record, reaction = await ctx.component(owed_releases.Watcher).watch(ctx, stored)
+            own = tracks.of_record(ctx, stored)
+            record, reaction = await own.component(owed_releases.Watcher).watch(own, stored)
             if record is None:
                 txn.end_owed(stored)
             elif reaction is None:
                 txn.save_owed(record)
             else:
-                await _react(ctx, record, reaction)
+                await _react(tracks.for_change(ctx, stored.applications), record, reaction)
                 return
-        if txn.state is not ctx.state:
+        if txn.state is not txn.ctx.state:
             await txn.commit()
 
 
@@ -114,6 +136,7 @@ async def _react(ctx: context.RequestContext, record: Record, reaction: decide.S
             reverted = msgspec.structs.replace(record, reverted_automatically=True)
             txn.operations.append(await reverts.noting(ctx, record, reason))
             await engine.revert_owed(txn, reverted, message, engine.FAILED)
+            await txn.for_whole_system()
         except (errors.RefusedError, errors.NotFoundError) as problem:
             reason = f"{reason}; the automatic revert is not possible: {problem.message}"
         else:
@@ -138,7 +161,7 @@ async def _reconcile(ctx: context.RequestContext) -> float | None:
         await prepare_status.ask(ctx, prepared)
     async with ctx.write_lock:
         record = ctx.state.latest_rollout.in_progress
-        if record is None:
+        if record is None or tracks.of_record(ctx, record) is not ctx:
             return 0.0
         observed = await ctx.component(observation.Observer).observe(ctx, record)
         if observed.already_failing not in {None, record.already_failing}:
@@ -179,15 +202,15 @@ async def carry_out(
     txn = transaction.Transaction(ctx, operator)
     txn.detail = f"revision {record.version.revision}: skipped a wait"
     try:
-        record = await _apply_decision(txn, record, decision, observed)
+        txn.save(await _apply_decision(txn, record, decision, observed))
+        await txn.for_whole_system()
     except (errors.RefusedError, errors.NotFoundError) as problem:
         is_temporary = isinstance(problem, request.RuledOutError) and returning.concerns(problem.refusals)
         if operator is not None or (is_temporary and returning.present(ctx)):
             raise
         txn = transaction.Transaction(ctx, None)
         prefix = "the automatic revert is not possible: " if isinstance(decision, decide.Revert) else ""
-        record = await _apply_decision(txn, record, decide.Stop(prefix + problem.message), observed)
-    txn.save(record)
+        txn.save(await _apply_decision(txn, record, decide.Stop(prefix + problem.message), observed))
     await txn.commit()
 
 

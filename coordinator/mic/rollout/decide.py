@@ -169,19 +169,9 @@ def decide(record: Record, observed: Observed, now: float) -> Decision:
     """Return the next action of a rollout in progress. `now` is the monotonic time."""
     decision = _next_action(record, observed, now)
     if record.policy.window and observed.servers and isinstance(decision, Wait | Release | Activate):
-        hold = combined_holds(_hold(record, observed), observed.owed_hold)
+        hold = _hold(record, observed).joined(observed.owed_hold)
         return decision if hold == observed.hold else hold
     return observed.owed_hold if _outlives_its_cause(record, observed) else decision
-
-
-def combined_holds(hold: objects.Hold, halt: objects.Hold) -> objects.Hold:
-    """Return a hold that also holds the servers of `halt`."""
-    if halt == objects.Hold():
-        return hold
-    servers = sorted({*hold.servers, *halt.servers})
-    if hold.everyone or halt.everyone or len(servers) > limits.EARLY_SERVERS:
-        return objects.Hold(everyone=True)
-    return objects.Hold(servers=tuple(servers))
 
 
 def _outlives_its_cause(record: Record, observed: Observed) -> bool:

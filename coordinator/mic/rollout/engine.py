@@ -19,8 +19,11 @@ from coordinator.mic.request import context
 from coordinator.mic.request import rollout as history
 from coordinator.mic.restarts import pending
 from coordinator.mic.rollout import (
+    composition,
     conditions,
     faults,
+    folding,
+    renumbering,
     replicas,
     request,
     situation,
@@ -36,6 +39,7 @@ from coordinator.propagation import convergence
 from coordinator.propagation.protocol import effective, objects, restarts
 
 ABORTED, FAILED = "aborted", "failed"
+MISSED_REVISIONS = 8
 
 
 async def begin(txn: transaction.Transaction, record: Record, revision: transaction.Revision) -> Record:
@@ -112,6 +116,19 @@ def _withdraw(txn: transaction.Transaction, record: Record) -> None:
             "", policy.keep, policy.keep_per, restarts.REVERT, forced=is_overdue, overdue=is_overdue
         )
         _add_pending(txn, objects.Pending(revision, undo, withdrawn=True), canaries)
+        for earlier in record.earlier_revisions if txn.ctx.applications else ():
+            if behind := [one for one in canaries if _may_run(txn.ctx, one, earlier, record)]:
+                _add_pending(txn, objects.Pending(earlier, undo, withdrawn=True), behind)
+
+
+def _may_run(ctx: context.RequestContext, canary: names.ServerId, revision: int, record: Record) -> bool:
+    """Return whether a canary may run an earlier revision of its rollout. An offline canary may have received any
+    revision since its last report; the target has room for the first and the last few of them.
+    """
+    reported = pending.runs(ctx, canary)
+    possible = [number for number in record.earlier_revisions if number >= reported]
+    first = possible[:1] if ctx.master.convergence.facts[canary].links else possible[:MISSED_REVISIONS]
+    return revision in first or revision in possible[-MISSED_REVISIONS:]
 
 
 def _is_overdue(txn: transaction.Transaction, record: Record) -> bool:
@@ -122,7 +139,12 @@ def _is_overdue(txn: transaction.Transaction, record: Record) -> bool:
 async def activate_prepared(txn: transaction.Transaction, record: Record) -> Record:
     """Activate the prepared revision. Raises `RefusedError` if a rule or a freeze now forbids the activation."""
     ctx = txn.ctx
-    document = await document_source.of_revision(ctx, record.version.revision)
+    if composition.is_shared_revision(ctx):  # the other applications' releases must not become active
+        document = await composition.staged_document(ctx, record)
+        txn.record_outcome(record, convergence.RolloutState.SUPERSEDED)
+        record = await _prepare_again(txn, record, document, txn.target.early)
+    else:
+        document = await document_source.of_revision(ctx, record.version.revision)
     change_plan = await plan.plan(ctx, document)
     freezes.check(
         ctx,
@@ -166,6 +188,7 @@ def change_of(record: Record, revision: transaction.Revision) -> conditions.Chan
         record.steps[-1].is_gradual,
         record.last_replicas,
         frozenset(record.servers),
+        record.applications,
     )
 
 
@@ -183,7 +206,10 @@ async def activate_alone(
     number = txn.next_version(revision.document.digest).revision
     document, difference = revision.document.document, revision.difference
     announced = replicas.announced(txn.ctx, document, difference, policy)
-    change = conditions.Change(number, document, difference, policy, last_replicas=announced)
+    concerned = txn.concerned(revision)
+    change = conditions.Change(
+        number, document, difference, policy, last_replicas=announced, applications=concerned
+    )
     await txn.activate(
         revision, window=conditions.activated(txn.ctx, txn.state, change, undone=undone, staged=staged)
     )
@@ -203,61 +229,43 @@ async def pass_rollout(
     If the rollout's revision is active, the rollout continues with the change's revision. Otherwise it continues with a
     new revision of the document `staged`.
     """
-    ctx, old, early = txn.ctx, record.version.revision, txn.target.early
+    old, early = record.version.revision, txn.target.early
     if staged is not None:
         txn.record_outcome(record, convergence.RolloutState.SUPERSEDED)
     window = txn.target.window
     await activate_alone(txn, revision, policy, staged=0 if staged is None else old)
     if window is not None:
         txn.change_window(hold=window.hold, exempt=window.exempt)
-    record = _note_offline_canaries(
-        ctx, msgspec.structs.replace(record, first_revision=record.first_version.revision)
-    )
     if staged is None:
-        record = msgspec.structs.replace(record, activated_as=record.activated_as or old)
-        return _with_revision(record, txn.state.version, revision.document.digest, txn.state.rollout)
-    version, detail = txn.next_version(staged.digest), txn.detail
-    renumbered = (
-        pending.Owed(msgspec.structs.replace(owed.change, revision=version.revision), owed.servers)
-        if owed.change.revision == old
-        else owed
-        for owed in pending.of(ctx, txn.state)
-    )
+        return renumbering.of_active(
+            txn.ctx, record, txn.state.version, revision.document.digest, txn.state.rollout
+        )
+    detail = txn.detail
+    record = await _prepare_again(txn, record, staged, early)
+    txn.detail = f"{detail} (the rollout of revision {old} continues as revision {record.version.revision})"
+    return record
+
+
+async def _prepare_again(
+    txn: transaction.Transaction,
+    record: Record,
+    staged: document_source.Prepared,
+    early: objects.Early | None,
+) -> Record:
+    """Continue a staged rollout with a new revision of the document `staged`."""
+    ctx, version = txn.ctx, txn.next_version(staged.digest)
+    changes = renumbering.of_changes(pending.of(ctx, txn.state), record.version.revision, version.revision)
     difference = await plan.beside(
-        staged, diff.difference, revision.document.document, staged.document, ctx.catalogue
+        staged, diff.difference, txn.state.document, staged.document, ctx.catalogue
     )
     await txn.prepare(
         transaction.Revision(staged, difference, record.message),
-        early=early and msgspec.structs.replace(early, hashed_with=record.first_revision),
-        window=conditions.with_changes(txn.state, renumbered),
+        early=renumbering.of_stage(early, record),
+        window=conditions.with_changes(txn.state, changes),
     )
-    txn.detail = f"{detail} (the rollout of revision {old} continues as revision {version.revision})"
-    record = msgspec.structs.replace(
-        record,
-        base=txn.state.version,
-        previous=txn.state.version,
-        earlier_revisions=(*record.earlier_revisions, old),
-    )
-    return _with_revision(record, version, staged.digest, strategy.rollout_id(ctx, version.revision))
-
-
-def _with_revision(
-    record: Record, version: names.Version, digest: names.Digest, rollout: names.RolloutId
-) -> Record:
-    renumbered = tuple(msgspec.structs.replace(step, version=version, digest=digest) for step in record.steps)
-    return msgspec.structs.replace(record, steps=renumbered, rollout=rollout)
-
-
-def _note_offline_canaries(ctx: context.RequestContext, record: Record) -> Record:
-    """Record which servers are offline when a rollout gets a new revision, which cannot have cut them off."""
-    facts = ctx.master.convergence.facts
-    offline = (
-        server
-        for server in record.servers
-        if server in facts and not facts[server].links and facts[server].sync is not convergence.Sync.LOST
-    )
-    return msgspec.structs.replace(
-        record, released_offline=tuple(dict.fromkeys((*record.released_offline, *offline)))
+    prepared = txn.state.records[version.revision]
+    return renumbering.of_staged(
+        ctx, record, txn.state.version, prepared, strategy.rollout_id(ctx, version.revision)
     )
 
 
@@ -402,10 +410,9 @@ async def revert_owed(txn: transaction.Transaction, record: Record, reason: str,
     """
     ctx, running = txn.ctx, txn.state.latest_rollout.in_progress
     if record.version != txn.state.version:
-        record = msgspec.structs.replace(
-            record, first_revision=record.first_version.revision, activated_as=record.own_revision
+        record = renumbering.of_active(
+            ctx, record, txn.state.version, txn.state.content.digest, txn.state.rollout
         )
-        record = _with_revision(record, txn.state.version, txn.state.content.digest, txn.state.rollout)
     document, staged = await urgent.without_owed_release(ctx, record)
     txn.end_owed(record)
     if running is None:
@@ -463,6 +470,8 @@ async def _revert_in_steps(
     `RefusedError` if no migration is possible either.
     """
     ctx = txn.ctx
+    if ctx.track or folding.staged_elsewhere(ctx):  # a migration concerns the whole system
+        raise request.RuledOutError(refusals, "apply the earlier document, which needs a migration")
     way = await way_to(ctx, document.document, (), is_abort=True)
     if way.refusals or not way.steps:
         raise request.RuledOutError(steps.standing(way, refusals) or refusals)
@@ -470,7 +479,9 @@ async def _revert_in_steps(
     record = rollout_record.aborted(record, reason)
     txn.summarise(record)
     migration = rollout_record.Migration(ctx.state.content.digest, document.digest)
-    record = _going_back(txn, msgspec.structs.replace(record, migration=migration), way.steps, len(way.steps))
+    record = _going_back(
+        txn, msgspec.structs.replace(record, migration=migration, applications=()), way.steps, len(way.steps)
+    )
     txn.save(record, migrations.Documents(ctx.state.document, document.document, (), document.texts))
     return record
 
@@ -483,7 +494,9 @@ def _undo_policy(
     facts = policies.Situation(
         undone=situation.undone_keep(ctx, record.base.revision), implies_keep=history.implies_keep(ctx)
     )
-    return policies.resolve(kind, stage_types.Options(), document, facts)
+    return policies.resolve(
+        kind, stage_types.Options(), situation.settings(document, record.applications), facts
+    )
 
 
 async def _way_back(

@@ -12,9 +12,9 @@ import msgspec
 from coordinator import limits, names
 from coordinator.apitypes import forecast
 from coordinator.config import expansion, model, topology
-from coordinator.config.changes import diff
+from coordinator.config.changes import application_changes, diff
 from coordinator.mic.config import document_source, plan
-from coordinator.mic.request import context, health
+from coordinator.mic.request import context, health, tracks
 from coordinator.mic.request import rollout as history
 from coordinator.mic.restarts import handovers, pending, projection, urgent_fixes
 from coordinator.mic.rollout import (
@@ -45,25 +45,60 @@ async def of(
     """Return the restarts that follow if the state `after` is committed. `proposal` is None for a command that only
     steers a rollout.
     """
-    record = after.latest_rollout.in_progress
-    is_staged = record is not None and bool(record.steps) and not record.activated
-    revision = record.version.revision if record is not None and is_staged else after.version.revision
-    found = [] if ctx.state.content.target is None else await _restarts(ctx, after, proposal)
+    return await _forecast(ctx, after, [(ctx, after)], proposal)
+
+
+async def of_transaction(
+    txn: transaction.Transaction, proposal: request.Proposal | None = None
+) -> forecast.Forecast:
+    """Return the restarts of a transaction's applications that follow if it is committed. Raises the errors of
+    `Transaction.for_whole_system`.
+    """
+    if not txn.ctx.applications:
+        return await of(txn.ctx, txn.state, proposal)
+    whole, views = (await txn.for_whole_system()).state, []
+    for name in sorted(txn.ctx.applications):
+        own = whole.application_rollouts.get(name)
+        ctx = tracks.view(txn.ctx, name if own is not None and own.staged else txn.ctx.track, (name,))
+        after = tracks.projected(whole, ctx.track, frozenset((name,)))
+        views.append((ctx, msgspec.structs.replace(after, prepared=whole.prepared)))
+    return await _forecast(txn.ctx, txn.state, views, proposal)
+
+
+async def _forecast(
+    ctx: context.RequestContext,
+    after: mic_state.State,
+    views: Sequence[tuple[context.RequestContext, mic_state.State]],
+    proposal: request.Proposal | None,
+) -> forecast.Forecast:
+    """`views` holds the view of each application, with its state after the change."""
+    record = after.latest_rollout.staged
+    revision = after.version.revision if record is None else record.version.revision
+    found, groups, left_out = list[projection.Restart](), list[forecast.Restarts](), 0
+    revisions = projection.Revisions(ctx.catalogue)
+    for own, state in () if ctx.state.content.target is None else views:
+        restarts = await _restarts(own, state, proposal, revisions)
+        grouped, more = await plan.beside(after, _grouped, restarts)
+        groups += (msgspec.structs.replace(one, application="".join(own.applications)) for one in grouped)
+        found, left_out = found + restarts, left_out + more
+    revisions.differences.clear()
+    is_lasting = any(one.timing.at or not one.server.online for one in found)
+    ctx.component(_Recent).revisions = revisions if is_lasting else None
     settings = () if proposal is None or proposal.is_unchanged else policy.settings(proposal.policy)
-    groups, left_out = await plan.beside(after, _grouped, found)
     waiting = {number for group in groups for number in group.waiting_revisions}
     records = (ctx.state.records[number] for number in sorted(waiting & ctx.state.records.keys()))
     return forecast.Forecast(
         revision=revision,
         policy=tuple(forecast.Setting(*setting) for setting in settings),
-        restarts=groups,
+        restarts=tuple(groups),
         notes=tuple(forecast_notes.of(ctx, after, found, proposal)),
         early=_early(found, proposal),
         messages={one.revision: one.message for one in records if one.message},
         left_out=left_out,
         postponed_fixes=()
         if after.content.target is None
-        else tuple(sorted(urgent_fixes.undeliverable(ctx, after))),
+        else tuple(sorted({site for view in views for site in urgent_fixes.undeliverable(*view)})),
+        applications=tuple(sorted(ctx.applications)),
     )
 
 
@@ -71,10 +106,14 @@ async def of(
 
 
 async def _restarts(
-    ctx: context.RequestContext, after: mic_state.State, proposal: request.Proposal | None
+    ctx: context.RequestContext,
+    after: mic_state.State,
+    proposal: request.Proposal | None,
+    revisions: projection.Revisions,
 ) -> list[projection.Restart]:
     before, servers = ctx.state, list(_servers(ctx))
-    revisions = await _revisions(ctx, after, servers, proposal)
+    await _load(ctx, after, servers, proposal, revisions)
+    revisions = revisions.of_application("".join(ctx.applications), after.document)
     old, new = (_instructions(ctx, _target(state), state.document) for state in (before, after))
     staged = await _staged(ctx, after, revisions)
     joining = [] if staged is None else list(_joining(ctx, after, staged.record, revisions))
@@ -104,12 +143,7 @@ async def _restarts(
         found += (restart for step in steps for restart in projection.in_step(step, servers))
         return [*found, *handovers.followers(found, servers, _documents(revisions, servers, final), standbys)]
 
-    found = await plan.beside(max(before, after, key=lambda state: len(state.body)), project)
-    revisions.differences.clear()
-    ctx.component(_Recent).revisions = (
-        revisions if any(one.timing.at or not one.server.online for one in found) else None
-    )
-    return found
+    return await plan.beside(max(before, after, key=lambda state: len(state.body)), project)
 
 
 def _documents(
@@ -188,15 +222,16 @@ def _probable_revision(ctx: context.RequestContext, server: names.ServerId) -> i
     )
 
 
-async def _revisions(
+async def _load(
     ctx: context.RequestContext,
     after: mic_state.State,
     servers: Sequence[projection.Server],
     proposal: request.Proposal | None,
-) -> projection.Revisions:
+    revisions: projection.Revisions,
+) -> None:
     """Load the documents that the servers run or will run. The active document stands in for one that is lost."""
-    before, revisions = ctx.state, projection.Revisions(ctx.catalogue)
-    revisions.documents = {state.content.digest: state.document for state in (before, after)}
+    before = ctx.state
+    revisions.documents |= {state.content.digest: state.document for state in (before, after)}
     if proposal is not None:
         revisions.differences[before.content.digest, proposal.document.digest] = proposal.plan.difference
         revisions.documents |= {
@@ -204,7 +239,7 @@ async def _revisions(
         }
     targets = (_target(before), _target(after))
     pointers = (pointer for target in targets for pointer in (target.active, target.prepared) if pointer)
-    revisions.digests = {number: before.records[number].digest for number in {one.runs for one in servers}}
+    revisions.digests |= {number: before.records[number].digest for number in {one.runs for one in servers}}
     revisions.digests |= {pointer.revision: pointer.digest for pointer in pointers}
     if (recent := ctx.component(_Recent).revisions) is not None:
         revisions.reuse(recent)
@@ -213,7 +248,6 @@ async def _revisions(
         if digest not in revisions.documents:
             body = prepared.body if prepared and prepared.record.digest == digest else await ctx.body(number)
             revisions.documents[digest] = before.document if body is None else await ctx.decoded(body)
-    return revisions
 
 
 def _instructions(
@@ -226,7 +260,10 @@ def _instructions(
             objects.Freeze(hold.until, (names.SiteName(hold.site),) if hold.site else ())
             for hold in holds.in_force(ctx.state.holds, wall, holds.FREEZE)
         )
-        target = msgspec.structs.replace(target, window=msgspec.structs.replace(target.window, frozen=frozen))
+        hold = target.window.hold.joined(tracks.outside_hold(ctx))
+        target = msgspec.structs.replace(
+            target, window=msgspec.structs.replace(target.window, frozen=frozen, hold=hold)
+        )
     return projection.Instructions(target, active, ctx.state.document, wall)
 
 
@@ -288,7 +325,9 @@ async def _later_steps(
         number = migration.done + is_staged + 1 + index - has_begun
         if step.plan is not None and index >= has_begun:
             revision = max(after.records) + number
-            difference = step.plan.difference
+            difference = application_changes.restricted(
+                step.plan.difference, ctx.applications, previous[index], step.document
+            )
             programs = await plan.beside(
                 after, projection.programs_of, difference, previous[index], step.document
             )

@@ -4,20 +4,22 @@ A guard raises a `TiercastError` to reject the change. An apply, a rollback, a p
 the same list. To add a check, write a function and add it to `GUARDS`.
 """
 
+import re
 from collections.abc import Callable
 
 import msgspec
 
 from coordinator import errors
 from coordinator.config import expansion, published_keys
-from coordinator.config.changes import removal_guard, transition
+from coordinator.config.changes import application_changes, diff, removal_guard, transition
 from coordinator.config.migration import rendering
 from coordinator.host import compatibility
 from coordinator.mic.artifacts import pinning
 from coordinator.mic.config import known_versions, renames
 from coordinator.mic.holds import freezes
-from coordinator.mic.request import context
-from coordinator.mic.rollout import request, windows
+from coordinator.mic.request import context, tracks
+from coordinator.mic.restarts import pending
+from coordinator.mic.rollout import composition, request, routing, windows
 from coordinator.mic.state import rollout_record
 from coordinator.support import wording
 
@@ -71,7 +73,12 @@ def _applicable(proposal: request.Proposal) -> list[Guard]:
 
 
 def _expected_base(ctx: context.RequestContext, proposal: request.Proposal) -> None:
-    expected, active = proposal.request, ctx.state.version
+    check_base(ctx, proposal.request, proposal.requested.digest)
+
+
+def check_base(ctx: context.RequestContext, expected: request.ChangeRequest, digest: str) -> None:
+    """Raise `ConflictError` unless the active revision and the new document's `digest` are those of the request's plan."""
+    active = ctx.state.version
     is_other_generation = expected.if_generation not in {0, active.generation}
     if is_other_generation or expected.if_revision not in {0, active.revision}:
         generation = f" of generation {expected.if_generation}" if expected.if_generation else ""
@@ -80,7 +87,7 @@ def _expected_base(ctx: context.RequestContext, proposal: request.Proposal) -> N
             hint=PLAN_AGAIN,
         )
     for subject, planned, actual in (
-        ("document", expected.if_digest, proposal.requested.digest),
+        ("document", expected.if_digest, digest),
         ("active document", expected.if_base_digest, ctx.state.content.digest),
     ):
         if planned not in {"", actual}:
@@ -138,6 +145,53 @@ def _no_rollout_in_progress(_ctx: context.RequestContext, proposal: request.Prop
         raise _with_way_past(conflict(record), record, proposal.request)
 
 
+def _no_application_in_progress(ctx: context.RequestContext, proposal: request.Proposal) -> None:
+    """Reject a joint change that cannot pass or follow the rollout of one of its applications."""
+    change, documents = proposal.request, (ctx.state.document, proposal.document.document)
+    for name, record in (
+        () if change.options.replace else routing.rollouts_beside(ctx, change.applications).items()
+    ):
+        if not record.activated:
+            is_rewritten = name in change.sections - {composition.SHARED} or not change.sections
+            is_allowed = proposal.passes and not is_rewritten and composition.are_sources(proposal.document)
+        elif not change.applications:
+            is_allowed = record.is_replaceable or change.is_rollback
+        else:
+            own = application_changes.restricted(proposal.plan.difference, (name,), *documents)
+            only_adds = all(one.action is diff.Action.START for one in own.roles)
+            is_allowed = record.is_replaceable or only_adds or change.options.urgent or change.is_rollback
+        if not is_allowed:
+            error = conflict(record, ", and this change needs a joint release with that application")
+            raise (
+                _with_way_past(error, record, change)
+                if change.applications and not change.rotations
+                else error
+            )
+
+
+def _applications_agree(ctx: context.RequestContext, proposal: request.Proposal) -> None:
+    """Reject the move of a template to another application while the two may run different revisions on a server. The
+    role would jump from one revision to the other, regardless of windows and stages.
+    """
+    known, active = tracks.listed(ctx.root.state), ctx.state.expanded
+    for template, sides in application_changes.reassigned(
+        active.document, proposal.document.document
+    ).items():
+        roles = (active.roles[name] for name, role in active.document.roles.items() if role.like == template)
+        servers = {role.server for role in roles} if known else set()
+        for own in (tracks.view(ctx, name) for name in sides if name in known):
+            asked, staged = own.master.convergence.asked, own.state.latest_rollout.staged
+            owing = (*pending.owing(own), *(() if staged is None else staged.servers))
+            if sites := sorted(
+                {asked[one].site for one in owing if one in asked and asked[one].name in servers}
+            ):
+                raise errors.RefusedError(
+                    f"the template {template} cannot move from the application {sides[0]} to {sides[1]}, because "
+                    f"{wording.listing(sites)} must still start a release of {own.track}",
+                    hint=f"wait until `tiercast rollout --app {own.track}` shows no unfinished release",
+                )
+
+
 def _with_way_past(
     error: errors.ConflictError, record: rollout_record.Record, change: request.ChangeRequest
 ) -> errors.ConflictError:
@@ -157,15 +211,19 @@ def conflict(record: rollout_record.Record, detail: str = "") -> errors.Conflict
             "confirm the change with `tiercast rollout confirm`",
             detail or " and needs a confirmation",
         )
+    hint = f"{next_command}, undo it with `tiercast rollout abort`, or override it with `--replace`"
+    if len(record.applications) == 1:
+        hint = re.sub(r"(`tiercast rollout[a-z ]*)`", rf"\1 --app {record.applications[0]}`", hint)
     return request.InProgressError(
         f"{describe(record)} is {'in progress' if record.state == 'running' else record.state}{detail}",
-        hint=f"{next_command}, undo it with `tiercast rollout abort`, or override it with `--replace`",
+        hint=hint,
     )
 
 
 def describe(record: rollout_record.Record) -> str:
     """Name a rollout in a sentence, as in `the staged rollout of revision 43 by ada (new prices)`."""
     subject = f"{'staged ' if record.is_staged else ''}rollout of revision {record.first_version.revision}"
+    subject += f" for {wording.listing(record.applications)}" if record.applications else ""
     if record.migration is not None:
         subject = f"migration {record.id}"
     return f"the {subject} by {record.author}" + (f" ({record.message})" if record.message else "")
@@ -264,6 +322,8 @@ GUARDS: tuple[Guard, ...] = (
     Guard(_renames_are_clear),
     Guard(_removals_are_not_renames, in_plan=renames.RULE),
     Guard(_rules_of_change, in_plan=""),
+    Guard(_no_application_in_progress, in_plan="waits"),
+    Guard(_applications_agree, in_plan="applications"),
     Guard(_removals_are_allowed, in_plan=""),
     Guard(_can_be_reverted),
     Guard(windows.check),

@@ -2,17 +2,20 @@
 
 import math
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 
 import msgspec
 
 from coordinator import names
+from coordinator.apitypes import prepare
+from coordinator.config import applications
+from coordinator.config.changes import diff
 from coordinator.config.migration import kinds, steps, ways_in
 from coordinator.mic.config import plan, prepare_status, returning
 from coordinator.mic.holds import freezes
 from coordinator.mic.migration import observe
 from coordinator.mic.migration import ways_in as admin_access
-from coordinator.mic.request import context
+from coordinator.mic.request import context, tracks
 from coordinator.mic.rollout import decide, faults, owed_releases, replicas, scopes, turns
 from coordinator.mic.state import holds, rollout_record
 from coordinator.mic.state.rollout_record import Record
@@ -48,6 +51,8 @@ class Observer:
     """Collects the state of the servers for rollout decisions. The observer remembers how long each server has been
     healthy, and caches the migration planner's last result.
     """
+
+    is_per_track = True
 
     def __init__(self) -> None:
         self._version = self._first_version = names.NO_VERSION
@@ -137,6 +142,8 @@ class Observer:
         """
         is_passed = record.first_version == self._first_version
         passing = await scopes.of_revision(ctx, ctx.state.version.revision) if is_passed else None
+        if is_passed and tracks.listed(ctx.state) and ctx.state.last_change <= self._version:
+            passing = scopes.Scope(diff.Difference())  # only other applications have changed
         asked = ctx.master.convergence.asked
         self._earlier_s = {
             server: healthy_s
@@ -349,6 +356,20 @@ def needs_checks(ctx: context.RequestContext, record: Record) -> bool:
     return is_untried and record.current is not None and not record.activated
 
 
+async def _own_troubles(
+    ctx: context.RequestContext, record: Record, server: prepare.Checked
+) -> Sequence[prepare.Trouble]:
+    """Return why a server cannot run the prepared revision, without the faults of other applications' roles."""
+    if not ctx.applications:
+        return server.troubles
+    document = (await turns.expanded_revision(ctx, ctx.state, record.version.revision)).document
+    return [
+        one
+        for one in server.troubles
+        if not one.role or applications.of_role(document, names.RoleName(one.role)) in ctx.applications
+    ]
+
+
 async def _servers_can_run_it(
     ctx: context.RequestContext, record: Record, observed: decide.Observed
 ) -> decide.Wait | decide.Stop | None:
@@ -356,8 +377,8 @@ async def _servers_can_run_it(
         return None
     every = sorted(prepare_status.servers(ctx, ctx.state.prepared), key=lambda server: server.server)
     for server in every:
-        if server.state == "refused":
-            causes = "; ".join(trouble.message for trouble in server.troubles)
+        if server.state == "refused" and (troubles := await _own_troubles(ctx, record, server)):
+            causes = "; ".join(trouble.message for trouble in troubles)
             return decide.Stop(f"{server.server} ({server.site}) cannot run the revision: {causes}")
     if rollout_record.Precondition.DOWNLOAD in record.steps[record.step].preconditions:
         affected: dict[str, names.ServerId] = {

@@ -11,7 +11,7 @@ import msgspec
 
 from coordinator import limits, names
 from coordinator.config import expansion
-from coordinator.mic.request import context
+from coordinator.mic.request import context, tracks
 from coordinator.mic.restarts import pending
 from coordinator.mic.rollout import conditions, decide, faults, scopes
 from coordinator.mic.state import state as mic_state
@@ -72,13 +72,13 @@ async def after_activation(ctx: context.RequestContext, state: mic_state.State) 
     """Return the owed releases of `state`, noting which of them its active document has replaced."""
     result = []
     for record in state.latest_rollout.owed:
-        scope = await scopes.of_revision(ctx, record.own_revision)
+        scope = await scopes.of_revision(tracks.of_record(ctx, record), record.own_revision)
         is_replaced = scope is not None and scope.is_replaced(state.expanded)
         result.append(msgspec.structs.replace(record, is_replaced=is_replaced))
     return tuple(result)
 
 
-def _held(view: convergence.Convergence, state: mic_state.State) -> frozenset[names.ServerId]:
+def _held(ctx: context.RequestContext, state: mic_state.State) -> frozenset[names.ServerId]:
     """Return the servers that owe a paused or stopped release. A paused release by site finishes the sites that it
     has begun.
     """
@@ -86,6 +86,7 @@ def _held(view: convergence.Convergence, state: mic_state.State) -> frozenset[na
     for record in state.latest_rollout.owed:
         if not record.is_halted or record.is_replaced:
             continue
+        view = tracks.of_record(ctx, record).master.convergence
         servers, begun = unstarted(view, record, record.owing), set[str]()
         if record.policy.by_site and record.state is State.PAUSED:
             acks = ((server, view.facts[server].ack) for server in record.servers if server in view.asked)
@@ -100,7 +101,7 @@ def _held(view: convergence.Convergence, state: mic_state.State) -> frozenset[na
 
 def hold(ctx: context.RequestContext, state: mic_state.State) -> objects.Hold:
     """Return the hold that the owed releases need, whatever the rollout in progress does."""
-    servers = _held(ctx.master.convergence, state)
+    servers = _held(ctx, state)
     if len(servers) > limits.EARLY_SERVERS:
         return objects.Hold(everyone=True)
     return objects.Hold(servers=tuple(sorted(servers)))
@@ -112,7 +113,7 @@ def with_pending_changes(ctx: context.RequestContext, state: mic_state.State) ->
     """
     assert state.content.target is not None
     view = ctx.master.convergence
-    free = [server for server in _held(view, state) if pending.restart_of(ctx, server, state) is None]
+    free = [server for server in _held(ctx, state) if pending.restart_of(ctx, server, state) is None]
     changes = pending.of(ctx, state)
     added = frozenset(view.asked[one].name for one in free if pending.runs(ctx, one) < state.version.revision)
     if not added:
@@ -147,6 +148,8 @@ def continued(view: convergence.Convergence, record: Record, reason: str) -> Rec
 
 class Watcher:
     """Judges the servers that start an owed release, and remembers since when each of them has been healthy."""
+
+    is_per_track = True
 
     def __init__(self) -> None:
         self._healthy_since: dict[tuple[str, names.ServerId], float] = {}

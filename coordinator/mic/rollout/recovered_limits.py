@@ -13,7 +13,7 @@ from coordinator.config import model
 from coordinator.mic.rollout import policy
 from coordinator.mic.state import holds, records
 from coordinator.propagation import mirror
-from coordinator.propagation.protocol import effective, objects, restarts
+from coordinator.propagation.protocol import by_application, effective, objects, restarts
 
 AUTHOR = "store recover"
 _REASON = "a freeze from before the recovery"
@@ -46,10 +46,48 @@ def all_holds(
 
 
 def is_halted(target: objects.Target) -> bool:
-    """Return whether a target holds servers back from its active revision, because the rollout is paused or has stopped."""
-    hold = objects.Hold() if target.window is None else target.window.hold
-    is_staged = target.prepared is not None and target.prepared.revision > target.active.revision
-    return hold.is_halt and not is_staged
+    """Return whether a target holds servers back from its active revision, because a rollout is paused or has stopped."""
+    return any(map(holds_back, _views(target)))
+
+
+def _views(target: objects.Target) -> list[objects.Target]:
+    """Return the target as each application sees it, or else the target itself."""
+    views = [
+        msgspec.structs.replace(by_application.target_of(target, one.name), applications=(one,))
+        for one in target.applications
+    ]
+    return views or [target]
+
+
+def holds_back(target: objects.Target) -> bool:
+    """Return whether the view of one track holds servers back from the active revision."""
+    settings, prepared = target.window or objects.Window(""), target.prepared
+    is_staged = prepared is not None and prepared.revision > target.active.revision
+    if (
+        prepared is not None and is_staged and target.applications
+    ):  # the revision may belong to another application
+        is_staged = target.early is not None or any(
+            one.revision == prepared.revision for one in settings.pending or ()
+        )
+    return settings.hold.is_halt and not is_staged
+
+
+def applications(
+    target: objects.Target, frozen: tuple[objects.Freeze, ...]
+) -> tuple[objects.Application, ...]:
+    """Return the parts of the applications with which a target's active revision is issued again. Each application
+    takes over the hold of a joint release.
+    """
+    result = []
+    for one, view in zip(target.applications, _views(target), strict=False):
+        settings = window(view) or objects.Window("")
+        hold = view.window.hold if view.window and holds_back(view) else objects.Hold()
+        result.append(
+            objects.Application(
+                one.name, window=msgspec.structs.replace(settings, hold=hold, pending=(), frozen=frozen)
+            )
+        )
+    return tuple(result)
 
 
 def window(target: objects.Target) -> objects.Window | None:
@@ -59,7 +97,7 @@ def window(target: objects.Target) -> objects.Window | None:
     listed = target.window.pending
     return msgspec.structs.replace(
         target.window,
-        hold=target.window.hold if is_halted(target) else objects.Hold(),
+        hold=target.window.hold if is_halted(target) and not target.applications else objects.Hold(),
         pending=listed and tuple(one for one in listed if one.revision <= target.active.revision),
         queued=(),
     )
@@ -75,6 +113,18 @@ def with_way_back(
     """Add the conditions under which servers return from the revisions of the target `lost` to the `restored` revision,
     whose document is `document`. Healthy replicas return in turn if they had started in turn.
     """
+    for view in _views(lost):
+        settings = _with_way_back(settings, view, restored, document, admissions)
+    return settings
+
+
+def _with_way_back(
+    settings: objects.Window | None,
+    lost: objects.Target,
+    restored: objects.Pointer,
+    document: model.Document,
+    admissions: Mapping[names.ServerId, mirror.SignedAdmission],
+) -> objects.Window | None:
     is_replaced = lost.active.digest != restored.digest and lost.active.revision > restored.revision
     keeps = (*_keeps(lost, restored), *([policy.keep_of(document)] if is_replaced else ()))
     keep = max(keeps, key=lambda one: one.replicas, default=policy.Keep())
@@ -89,7 +139,9 @@ def with_way_back(
     conditions = objects.Conditions(
         "", keep.replicas, keep.per, restarts.REVERT, forced=is_overdue, overdue=is_overdue
     )
-    change = objects.Pending(_EARLIER_GENERATION, conditions, withdrawn=True)
+    change = objects.Pending(
+        _EARLIER_GENERATION, conditions, withdrawn=True, application="".join(by_application.listed(lost))
+    )
     listed = (restarts.selecting(change, servers, sorted(document.servers)), *settings_or_new.pending)
     return msgspec.structs.replace(settings_or_new, pending=listed)
 

@@ -40,7 +40,7 @@ async def pause_adoption(ctx: context.RequestContext, revision: int) -> bool:
 
 def _lacks_rollout(ctx: context.RequestContext) -> bool:
     target = ctx.state.content.target
-    is_held = target is not None and recovered_limits.is_halted(target.content)
+    is_held = target is not None and recovered_limits.holds_back(target.content)
     latest = ctx.state.latest_rollout
     is_explained = any(record.is_halted for record in latest.owed)
     return is_held and latest.in_progress is None and not is_explained
@@ -52,6 +52,7 @@ def _record(ctx: context.RequestContext) -> rollout_record.Record:
     changes = [owed.change for owed in pending.of(ctx, state) if not owed.change.withdrawn]
     held = max((one.revision for one in changes if not restarts.passes(one.conditions)), default=0)
     is_passed = any(one.revision > held for one in changes)  # by an urgent change
+    is_passed |= bool(ctx.track) and 0 < held < state.version.revision  # or by another application
     first = held if is_passed else state.version.revision
     base = names.Version(
         state.version.generation, history.parent(ctx, first) if first in state.records else 0
@@ -70,4 +71,5 @@ def _record(ctx: context.RequestContext) -> rollout_record.Record:
         activated=True,
         rollout=state.rollout,
         activated_as=first if is_passed else 0,
+        applications=(ctx.track,) if ctx.track else (),
     )

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 from coordinator import names
 from coordinator.apitypes import stages
-from coordinator.mic.request import context, health
+from coordinator.mic.request import context, health, tracks
 from coordinator.mic.restarts import outlook, pending
 from coordinator.mic.rollout import decide, faults, scopes
 from coordinator.mic.state import records
@@ -28,12 +28,19 @@ async def unfinished(ctx: context.RequestContext) -> tuple[stages.Release, ...]:
     """Describe the releases that servers still owe, oldest first. A migration has its own view."""
     latest = ctx.state.latest_rollout
     described = [
-        await _of_record(ctx, one)
+        await _of_record(tracks.of_record(ctx, one), one)
         for one in latest.unfinished
         if one.steps and not one.is_replaced and not one.migration
     ]
     current = None if latest.in_progress is None else latest.in_progress.id
     return tuple(one for one in described if one.id == current or one.sites.waiting or one.sites.failed)
+
+
+async def of_system(ctx: context.RequestContext, application: str = "") -> tuple[stages.Release, ...]:
+    """Describe the unfinished releases of all tracks, or those in which an application takes part, oldest first."""
+    found = [one for own in tracks.busy(ctx) for one in await unfinished(own)]
+    wanted = (one for one in found if not application or application in (one.applications or (application,)))
+    return tuple(sorted(wanted, key=lambda one: one.revision)) if tracks.listed(ctx.state) else tuple(wanted)
 
 
 async def _of_record(ctx: context.RequestContext, record: Record) -> stages.Release:
@@ -48,6 +55,7 @@ async def _of_record(ctx: context.RequestContext, record: Record) -> stages.Rele
         sites=_sites(ctx, attribution),
         reason=record.reason if record.is_halted else "",
         auto_revert=record.policy.auto_revert,
+        applications=record.applications,
     )
 
 
@@ -105,6 +113,7 @@ async def of_active_change(ctx: context.RequestContext, entry: records.Rollout) 
         programs=_programs(scope),
         state=stages.RUNNING if is_open else min(states, key=_WORST_FIRST.index),
         sites=_sites(ctx, attribution),
+        applications=entry.applications,
     )
 
 
@@ -147,15 +156,16 @@ def _hurried(ctx: context.RequestContext) -> set[names.ServerName]:
     """Return the servers that start earlier changes together with the active revision, without a window. The active
     revision answers for those changes too.
     """
-    active, target = ctx.state.version.revision, ctx.state.content.target
+    active, target = ctx.state.last_change.revision, ctx.state.content.target
     result = set()
     for server, listed in (
         () if target is None else pending.by_server(target.content, ctx.state.document).items()
     ):
-        changes = [change for change in listed if change.revision <= active]
-        owed = restarts.combined(change.conditions for change in changes)
-        if owed is not None and not owed.period and any(change.revision < active for change in changes):
-            result.add(server)
+        for application in {change.application for change in listed}:
+            changes = [one for one in listed if one.revision <= active and one.application == application]
+            owed = restarts.combined(change.conditions for change in changes)
+            if owed is not None and not owed.period and any(change.revision < active for change in changes):
+                result.add(server)
     return result
 
 
@@ -175,7 +185,7 @@ def _wait(ctx: context.RequestContext, server: names.ServerId) -> str:
         return stages.FROZEN
     if restart.conditions.period and ack.code == messages.WINDOW_CLOSED:
         return stages.SCHEDULED
-    is_halted = any(one.is_halted for one in ctx.state.latest_rollout.unfinished)
+    is_halted = any(one.is_halted for one in ctx.root.state.unfinished_releases)
     return (
         stages.PAUSED
         if is_halted and restarts.wait_reason(ack) is restarts.Reason.ROLLOUT

@@ -51,6 +51,14 @@ class ChangeRequest(msgspec.Struct, frozen=True, kw_only=True):
     """These two fields follow `kind`. Programs for releases before 0.5.0 set them instead of `kind`."""
     has_keep: bool = False
     """Accepted for the same programs, and not used. `options.keep` is None unless the request sets it."""
+    application: str = ""
+    """The application whose section the request names."""
+    applications: tuple[str, ...] = ()
+    """The applications of the release that `routing` has made of the request, or nothing for the whole system."""
+    sections: frozenset[str] = frozenset()
+    """The sections of the source that this release changes."""
+    repeats_rollout: bool = False
+    """Whether the document is known to be that of the staged rollout in progress, although their digests may differ."""
 
     def __post_init__(self) -> None:
         kinds = {"is_rollback": policies.Kind.ROLLBACK, "prepare_only": policies.Kind.PREPARE}
@@ -62,6 +70,16 @@ class ChangeRequest(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def stranded(self) -> tuple[names.ServerName, ...]:
         return tuple(sorted(set(map(names.ServerName, self.options.strand))))
+
+
+def ending_rollout(change: ChangeRequest, application: str) -> ChangeRequest:
+    """Return the request with which a joint change replaces the rollout of a single application."""
+    return ChangeRequest(
+        source=base.Source(),
+        options=stage_types.Options(replace=True),
+        dry_run=change.dry_run,
+        applications=(application,),
+    )
 
 
 class Proposal(msgspec.Struct, frozen=True, kw_only=True):
@@ -115,9 +133,12 @@ class Proposal(msgspec.Struct, frozen=True, kw_only=True):
             or self.passes
         ):
             return False
-        return running.steps[0].digest == self.document.digest and bool(
-            self.policy.stages or self.policy.window
-        )
+        is_same = self.request.repeats_rollout or running.steps[0].digest == self.document.digest
+        return is_same and bool(self.policy.stages or self.policy.window)
+
+    @property
+    def applications(self) -> tuple[str, ...]:
+        return self.request.applications
 
     @property
     def migration_steps(self) -> tuple[steps.Step, ...]:

@@ -7,10 +7,10 @@ import functools
 from collections.abc import Iterator, Mapping, Sequence
 
 from coordinator import names
-from coordinator.config import active_references, expansion, references, release_labels
-from coordinator.config.changes import diff
+from coordinator.config import active_references, expansion, model, references, release_labels
+from coordinator.config.changes import application_changes, diff
 from coordinator.mic.config import plan
-from coordinator.mic.request import context
+from coordinator.mic.request import context, tracks
 from coordinator.mic.request import rollout as history
 from coordinator.mic.state import state as mic_state
 
@@ -23,21 +23,31 @@ class Scope:
     """The difference between a revision and its parent."""
 
     def __init__(self, difference: diff.Difference) -> None:
-        self._difference = difference
+        self.difference = difference
         self.servers = difference.affected_servers
+        self._parts: dict[frozenset[str], Scope] = {}
+
+    def has_part(self, wanted: frozenset[str]) -> bool:
+        return wanted in self._parts
+
+    def of_applications(self, wanted: frozenset[str], *documents: model.Document) -> "Scope":
+        """Return the part of the scope that concerns some applications; see `application_changes.restricted`."""
+        if wanted not in self._parts:
+            self._parts[wanted] = Scope(application_changes.restricted(self.difference, wanted, *documents))
+        return self._parts[wanted]
 
     @functools.cached_property
     def roles(self) -> Mapping[names.RoleName, diff.RoleChange]:
-        return {change.role: change for change in self._difference.roles}
+        return {change.role: change for change in self.difference.roles}
 
     @functools.cached_property
     def programs(self) -> tuple[str, ...]:
         """The templates of the changed roles, and the names of the changed roles that have no template."""
-        return tuple(sorted({change.template or change.role for change in self._difference.roles}))
+        return tuple(sorted({change.template or change.role for change in self.difference.roles}))
 
     @functools.cached_property
     def _changed_servers(self) -> Mapping[str, diff.ItemChange]:
-        return {item.name: item for item in self._difference.servers}
+        return {item.name: item for item in self.difference.servers}
 
     def causes(
         self, role: names.RoleName, server: names.ServerName, expanded: expansion.Expanded
@@ -72,7 +82,7 @@ class Scope:
     @functools.cached_property
     def _values(self) -> Mapping[_Value, Sequence[diff.RoleChange]]:
         result: dict[_Value, list[diff.RoleChange]] = {}
-        for change in self._difference.roles:
+        for change in self.difference.roles:
             paths = [(one.path, index) for one in change.changes for index in _positions(one)]
             of_params = [path for path in paths if path[0].startswith("params.")]
             for path, index in of_params or [("", _WHOLE)]:
@@ -145,10 +155,11 @@ class _Scopes(dict[tuple[str, str], Scope]):
 
 def remember(ctx: context.RequestContext, differences: Mapping[int, diff.Difference]) -> None:
     """Keep the differences of newly committed revisions, and forget the scopes that are no longer needed."""
-    known, state = ctx.component(_Scopes), ctx.state
+    known, state = ctx.component(_Scopes), ctx.root.state
     for revision, difference in differences.items():
         known[_key(state, revision)] = Scope(difference)
-    needed = {state.version.revision, *(one.own_revision for one in state.latest_rollout.unfinished)}
+    needed = {state.version.revision, *(one.own_revision for one in state.unfinished_releases)}
+    needed.update(tracks.view(ctx, name).state.last_change.revision for name in tracks.listed(state))
     for key in known.keys() - {_key(state, revision) for revision in needed & state.records.keys()}:
         del known[key]
 
@@ -158,7 +169,9 @@ def _key(state: mic_state.State, revision: int) -> tuple[str, str]:
 
 
 async def of_revision(ctx: context.RequestContext, revision: int) -> Scope | None:
-    """Return the scope of a committed revision, or None if its document or that of its parent is not stored."""
+    """Return the scope of a committed revision, or None if its document or that of its parent is not stored. In the
+    view of a track, the scope covers only the track's applications.
+    """
     state, known = ctx.state, ctx.component(_Scopes)
     if revision not in state.records:
         return None
@@ -168,4 +181,21 @@ async def of_revision(ctx: context.RequestContext, revision: int) -> Scope | Non
         if before is None or after is None:
             return None
         scope = known[key] = Scope(await plan.beside(state, diff.difference, before, after, ctx.catalogue))
-    return scope
+    return (
+        scope.of_applications(ctx.applications, *await _documents(ctx, revision))
+        if ctx.applications
+        else scope
+    )
+
+
+async def _documents(ctx: context.RequestContext, revision: int) -> Sequence[model.Document]:
+    """Return the documents that assign the roles of a revision to applications. The active one suffices, unless a
+    release adds or removes a whole template.
+    """
+    active, known = ctx.state.document, ctx.component(_Scopes)[_key(ctx.state, revision)]
+    if known.has_part(ctx.applications) or all(
+        one.template in active.templates for one in known.difference.roles if one.template
+    ):
+        return (active,)
+    found = [await ctx.document(number) for number in (history.parent(ctx, revision), revision)]
+    return (*filter(None, found), active)

@@ -1,24 +1,60 @@
 """Collects the facts about the running system that `policy.resolve` needs."""
 
-from coordinator.config import maintenance_windows, model, topology
-from coordinator.config.changes import diff
-from coordinator.mic.request import context
+from collections.abc import Collection
+
+import msgspec
+
+from coordinator.config import maintenance_windows, model, rollout_settings, topology
+from coordinator.config.changes import diff, transition
+from coordinator.mic.request import context, tracks
 from coordinator.mic.request import rollout as history
 from coordinator.mic.restarts import pending
-from coordinator.mic.rollout import owed_releases, policy, scopes
+from coordinator.mic.rollout import owed_releases, policy, request, scopes, windows
+
+
+async def of_change(
+    ctx: context.RequestContext,
+    change: request.ChangeRequest,
+    document: model.Document,
+    plan: transition.Plan,
+) -> policy.Situation:
+    """Return the facts that do not depend on the rollout in progress or on the caller."""
+    restored = change.source.revision if change.is_rollback else 0
+    return policy.Situation(
+        undone=undone_keep(ctx, restored) if change.is_rollback else policy.Keep(),
+        awaited_window=windows.awaited(ctx) if change.rotations else "",
+        site_windows=site_windows(ctx, document, plan.difference, change.applications),
+        affects_service=any(map(ctx.state.expanded.by_server.get, plan.difference.affected_servers)),
+        needs_migration=bool(plan.refusals),
+        restores_untried=bool(restored) and await restores_untried(ctx, restored),
+        implies_keep=history.implies_keep(ctx),
+    )
+
+
+def settings(document: model.Document, applications: Collection[str]) -> model.Document:
+    """Return a document whose `rollout` section is the one for a change of these applications. A joint change uses the
+    document's own section.
+    """
+    own = document.applications.get(next(iter(applications))) if len(applications) == 1 else None
+    if own is None or (own.rollout is None and not own.window):
+        return document
+    common = rollout_settings.of(document)
+    section = msgspec.structs.replace(own.rollout or common, window=own.window or common.window)
+    return msgspec.structs.replace(document, rollout=section)
 
 
 def undone_keep(ctx: context.RequestContext, since: int) -> policy.Keep:
     """Return how many replicas stay up while the revisions after `since` are undone. The numbers come from the rollouts
     of those revisions, or else from the changes that servers still owe, or else from the active document.
     """
-    undone = (entry for entry in ctx.state.rollouts.values() if entry.version.revision > since)
+    later = (entry for entry in ctx.state.rollouts.values() if entry.version.revision > since)
+    undone = (entry for entry in later if tracks.concerns(entry, ctx.applications))
     owed = (one.change.conditions for one in pending.outstanding(ctx, pending.of(ctx, ctx.state)))
     for changes in (undone, owed):
         keeps = (policy.Keep(change.keep, change.keep_per) for change in changes if change.keep)
         if strictest := max(keeps, key=lambda keep: keep.replicas, default=None):
             return strictest
-    return policy.keep_of(ctx.state.document, implied=history.implies_keep(ctx))
+    return policy.keep_of(settings(ctx.state.document, ctx.applications), implied=history.implies_keep(ctx))
 
 
 async def restores_untried(ctx: context.RequestContext, restored: int) -> bool:
@@ -38,12 +74,19 @@ async def restores_untried(ctx: context.RequestContext, restored: int) -> bool:
 
 
 def site_windows(
-    ctx: context.RequestContext, document: model.Document, difference: diff.Difference
+    ctx: context.RequestContext,
+    document: model.Document,
+    difference: diff.Difference,
+    applications: Collection[str] = (),
 ) -> frozenset[str]:
-    """Return the windows of the sites that a change affects, or nothing if no site has a window of its own."""
+    """Return the windows of the sites and of the `applications` that a change affects, or nothing if none of them has a
+    window of its own.
+    """
     active = ctx.state.document
-    if not any(map(maintenance_windows.has_site_windows, (document, active))):
-        return frozenset()
+    entries = (document.applications.get(name) or active.applications.get(name) for name in applications)
+    own = frozenset("" if one is None else one.window for one in entries)
+    if (own and all(own)) or not any(map(maintenance_windows.has_site_windows, (document, active))):
+        return own - {""}
     places = topology.places(active)
     sites = {places[server] for server in difference.affected_servers if server in places}
-    return frozenset(maintenance_windows.of_change(active, document, site) for site in sites)
+    return (own - {""}).union(maintenance_windows.of_change(active, document, site) for site in sites)

@@ -7,8 +7,9 @@ import msgspec
 from coordinator import errors, names
 from coordinator.apitypes import forecast as forecast_types
 from coordinator.apitypes import migration, prepare, stages
-from coordinator.mic.request import context, idempotency
+from coordinator.mic.request import context, idempotency, tracks
 from coordinator.mic.rollout import (
+    combined_responses,
     controller,
     decide,
     engine,
@@ -17,6 +18,7 @@ from coordinator.mic.rollout import (
     observation,
     owed_releases,
     release_views,
+    selection,
     transaction,
     undo_notes,
     views,
@@ -49,38 +51,70 @@ async def steer(
         raise errors.UsageError("only the action abort has a dry run")
     async with ctx.write_lock:
         ctx.may_change()
-        record = views.selected(ctx, any_kind=request.any_kind)
-        owed = await _owed_to_steer(ctx, record, request)
-        is_current = _has_revision(record, request.revision) and record not in ctx.state.latest_rollout.owed
-        if not (owed or is_current or request.action == "skip" or request.now):
-            raise _no_such_release(ctx, record, request)
-        predicted = None
-        if owed and request.action == "abort":
-            predicted = await _abort_owed(ctx, caller, owed[0], dry_run=request.dry_run)
-        else:
-            await _steer_owed(ctx, caller, owed, request.action)
-            # Once an owed release has taken the action, a current rollout that cannot take it is no error.
-            if not owed or (is_current and _can_take(ctx, record, request.action)):
-                predicted = await _steer_current(ctx, caller, record, request)
-        if request.now:
-            txn = transaction.Transaction(ctx, caller)
-            engine.open_window(txn)
-            predicted = await forecast.of(ctx, txn.state)
-            await txn.commit()
-        view = await views.current(ctx, any_kind=request.any_kind)
+        chosen = await _tracks_to_steer(ctx, request)
+        predicted = combined_responses.forecasts([await _steer_track(own, caller, request) for own in chosen])
+        view = await views.current(chosen[0], any_kind=request.any_kind, application=request.application)
         return msgspec.structs.replace(view, forecast=predicted or msgspec.UNSET)
 
 
-def _has_revision(record: Record, revision: int) -> bool:
-    """Return whether a request for a revision refers to a rollout. Revision 0 refers to any rollout."""
-    numbers = {
-        0,
-        record.version.revision,
-        record.first_revision,
-        record.activated_as,
-        *record.earlier_revisions,
-    }
-    return revision in numbers
+async def _tracks_to_steer(
+    ctx: context.RequestContext, request: stages.Steer
+) -> list[context.RequestContext]:
+    """Return the tracks that a request acts on. Raises `ConflictError` if an abort or a skip could mean several, or if a
+    request for one application would act on others too.
+    """
+    default = selection.of_request(ctx, request.application, request.revision)
+    if request.application and default.applications != {request.application}:
+        joint = default.state.latest_rollout.unfinished[-1]
+        raise errors.ConflictError(
+            f"{request.application} takes part in {guards.describe(joint)}, which is a joint release",
+            hint=f"to act on all its applications, use --revision {joint.first_version.revision} instead of --app",
+        )
+    if request.application or request.revision or not default.applications:
+        return [default]
+    found, allowed = [], _TRANSITIONS[request.action][0]
+    for own in tracks.busy(ctx):
+        listed = {one.id for one in await release_views.unfinished(own)}
+        latest = own.state.latest_rollout
+        records = [one for one in latest.unfinished if one.id in listed or one is latest.in_progress]
+        if request.action == "skip" and request.server:
+            is_chosen = bool(own.track) and request.server in _blocked(own)
+        else:
+            is_chosen = any(one.state in allowed for one in records) or (
+                request.now and bool(own.track or records)
+            )
+        if is_chosen:
+            found.append((own, records))
+    if len(found) > 1 and request.action in {"abort", "skip"} and not request.server:
+        records = [one for _, own_records in found for one in own_records]
+        raise selection.ambiguous(records, "several applications have unfinished releases")
+    return [own for own, _ in found] or [default]
+
+
+async def _steer_track(
+    ctx: context.RequestContext, caller: context.Caller, request: stages.Steer
+) -> forecast_types.Forecast | None:
+    record = views.selected(ctx, any_kind=request.any_kind)
+    owed = await _owed_to_steer(ctx, record, request)
+    is_current = (
+        selection.has_revision(record, request.revision) and record not in ctx.state.latest_rollout.owed
+    )
+    if not (owed or is_current or request.action == "skip" or request.now):
+        raise _no_such_release(ctx, record, request)
+    predicted = None
+    if owed and request.action == "abort":
+        predicted = await _abort_owed(ctx, caller, owed[0], dry_run=request.dry_run)
+    else:
+        await _steer_owed(ctx, caller, owed, request.action)
+        # Once an owed release has taken the action, a current rollout that cannot take it is no error.
+        if not owed or (is_current and _can_take(ctx, record, request.action)):
+            predicted = await _steer_current(ctx, caller, record, request)
+    if request.now:
+        txn = transaction.Transaction(ctx, caller)
+        engine.open_window(txn)
+        predicted = await forecast.of_transaction(txn)
+        await txn.commit()
+    return predicted
 
 
 def _can_take(ctx: context.RequestContext, record: Record, action: str) -> bool:
@@ -91,7 +125,7 @@ def _no_such_release(
     ctx: context.RequestContext, record: Record, request: stages.Steer
 ) -> errors.ConflictError:
     for one in (record, *ctx.state.latest_rollout.owed):
-        if _has_revision(one, request.revision) and not one.is_replaced:
+        if selection.has_revision(one, request.revision) and not one.is_replaced:
             return _nothing_to_do(ctx, one, request.action)
     return errors.ConflictError(
         f"the current rollout is for revision {record.version.revision}, not {request.revision}",
@@ -114,7 +148,7 @@ async def _owed_to_steer(ctx: context.RequestContext, current: Record, request: 
             result,
         }  # a repeated request succeeds, unless that would hide the current rollout's error
     if request.action != "abort" or request.revision:
-        return [one for one in owed if _has_revision(one, request.revision) and one.state in allowed]
+        return [one for one in owed if selection.has_revision(one, request.revision) and one.state in allowed]
     others = [one for one in owed if one.id != current.id]
     if others and await _is_ambiguous(ctx, current, others):
         choices = (
@@ -138,7 +172,7 @@ async def _is_ambiguous(ctx: context.RequestContext, current: Record, others: li
 async def _steer_current(
     ctx: context.RequestContext, caller: context.Caller, record: Record, request: stages.Steer
 ) -> forecast_types.Forecast | None:
-    if not _has_revision(record, request.revision):
+    if not selection.has_revision(record, request.revision):
         raise _no_such_release(ctx, record, request)
     if request.action != "abort" and views.is_only_prepared(ctx, record):
         raise errors.ConflictError(
@@ -169,7 +203,9 @@ async def _steer_owed(
     reason = f"{_PAST_TENSE[action]} by {caller.name}"
     for record in changing:
         if result is State.RUNNING:
-            txn.save_owed(owed_releases.continued(ctx.master.convergence, record, reason))
+            txn.save_owed(
+                owed_releases.continued(tracks.of_record(ctx, record).master.convergence, record, reason)
+            )
         else:
             txn.save_owed(rollout_record.with_state(record, result, reason))
         txn.announce(record, result, reason)
@@ -180,9 +216,9 @@ async def _steer_owed(
 async def _abort_owed(
     ctx: context.RequestContext, caller: context.Caller, record: Record, *, dry_run: bool
 ) -> forecast_types.Forecast:
-    txn = transaction.Transaction(ctx, caller)
+    txn = transaction.Transaction(tracks.for_change(ctx, record.applications), caller)
     await engine.revert_owed(txn, record, f"aborted by {caller.name}", engine.ABORTED)
-    predicted = undo_notes.of_abort(ctx, await forecast.of(ctx, txn.state), record, txn.state)
+    predicted = undo_notes.of_abort(ctx, await forecast.of_transaction(txn), record, txn.state)
     if not dry_run:
         await txn.commit()
     return predicted
@@ -204,7 +240,7 @@ async def steer_migration(
         action = "abort" if request.act == "cancel" else request.act
         if action in {"resume", "retry"}:  # this operation has always treated the two alike
             action = "retry" if record.state is State.STOPPED else "resume"
-        await _act(ctx, caller, record, action)
+        await _act(tracks.joint(ctx), caller, record, action)
     return await views.migration_view(ctx)
 
 
@@ -234,7 +270,7 @@ async def _act(
     txn.save(record)
     predicted = None
     if result is State.ABORTED:
-        predicted = undo_notes.of_abort(ctx, await forecast.of(ctx, txn.state), before, txn.state)
+        predicted = undo_notes.of_abort(ctx, await forecast.of_transaction(txn), before, txn.state)
     if not dry_run:
         await txn.commit()
     return predicted
@@ -269,12 +305,9 @@ async def _skip(ctx: context.RequestContext, caller: context.Caller, record: Rec
     await controller.carry_out(ctx, record, decision.override, observed, caller)
 
 
-async def _exempt(ctx: context.RequestContext, caller: context.Caller, name: str) -> None:
-    """Let one server restart although too few other replicas are up. The operator must name the server, because
-    the restart may take the last replica of its site down.
-    """
+def _blocked(ctx: context.RequestContext) -> dict[names.ServerName, names.ServerId]:
+    """Return the connected servers that wait for other replicas."""
     blocked = {ctx.master.convergence.asked[server].name: server for server in windows.short_of_replicas(ctx)}
-    record = ctx.state.latest_rollout.in_progress
     target = ctx.state.content.target
     hold = target.content.window.hold if target and target.content.window else None
     if hold is not None and hold.for_replicas:
@@ -284,10 +317,21 @@ async def _exempt(ctx: context.RequestContext, caller: context.Caller, name: str
             if server in hold.servers
         }
     view = ctx.master.convergence
-    stopped = [one for one in ctx.state.latest_rollout.owed if one.state is State.STOPPED]
-    for release in stopped:  # the failure that has stopped it may be that of the other replica
+    for release in _stopped(ctx):  # the failure that has stopped it may be that of the other replica
         held = owed_releases.unstarted(view, release, release.owing)
         blocked |= {view.asked[server].name: server for server in held if view.facts[server].links}
+    return blocked
+
+
+def _stopped(ctx: context.RequestContext) -> list[Record]:
+    return [one for one in ctx.state.latest_rollout.owed if one.state is State.STOPPED]
+
+
+async def _exempt(ctx: context.RequestContext, caller: context.Caller, name: str) -> None:
+    """Let one server restart although too few other replicas are up. The operator must name the server, because
+    the restart may take the last replica of its site down.
+    """
+    blocked, record = _blocked(ctx), ctx.state.latest_rollout.in_progress
     if (server := blocked.get(names.ServerName(name))) is None:
         waiting = (
             f"these servers are waiting for other replicas of their site: {wording.listing(sorted(blocked))}"
@@ -301,7 +345,7 @@ async def _exempt(ctx: context.RequestContext, caller: context.Caller, name: str
     txn = transaction.Transaction(ctx, caller)
     txn.detail = f"{name} may restart regardless of --keep"
     exempt = engine.exempt(txn, (server,))
-    for release in stopped:
+    for release in _stopped(ctx):
         txn.save_owed(msgspec.structs.replace(release, exempt=(*release.exempt, server)))
     if record is not None:
         txn.save(msgspec.structs.replace(record, exempt=exempt))
@@ -372,8 +416,9 @@ async def withdraw(
                 f"the prepared revision is {prepared.revision}, not {request.revision}",
                 hint=views.SHOW_HISTORY,
             )
-        if ctx.state.latest_rollout.in_progress is not None:
-            raise guards.conflict(ctx.state.latest_rollout.in_progress)
+        for latest in ctx.state.tracks.values():
+            if running := latest.staged or ctx.state.latest_rollout.in_progress:
+                raise guards.conflict(running)
         txn = transaction.Transaction(ctx, caller, digest)
         txn.remember(names.Version(prepared.generation, prepared.revision), prepared.digest)
         txn.detail = f"revision {prepared.revision} withdrawn"

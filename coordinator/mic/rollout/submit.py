@@ -7,11 +7,11 @@ write lock either, because read-only users may request a plan.
 
 import datetime as dt
 import functools
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 import msgspec
 
-from coordinator import errors
+from coordinator import errors, names
 from coordinator.apitypes import base, forecast_text, stages
 from coordinator.apitypes import forecast as forecast_types
 from coordinator.apitypes import prepare as prepare_types
@@ -31,22 +31,25 @@ from coordinator.mic.config import (
 from coordinator.mic.config import plan as planning
 from coordinator.mic.migration import merging, plan_pages
 from coordinator.mic.outbox import backlogs
-from coordinator.mic.request import context, idempotency
+from coordinator.mic.request import context, idempotency, tracks
 from coordinator.mic.request import rollout as history
 from coordinator.mic.restarts import pending
 from coordinator.mic.rollout import (
+    combined_responses,
+    composition,
     conditions,
     engine,
+    folding,
     forecast,
     guards,
     policy,
     request,
+    routing,
     situation,
     strategy,
     transaction,
     undo_notes,
     urgent,
-    windows,
 )
 from coordinator.mic.rollout.policy import Kind
 from coordinator.mic.state import membership, migrations, rollout_record
@@ -130,7 +133,7 @@ async def _submit(
     if earlier := earlier_response(ctx, caller, change):
         return idempotency.kept_response(ctx, caller) or earlier
     document = change.adopted
-    if not (document or change.is_rollback or change.rotations):
+    if not (document or change.is_rollback or change.rotations or change.application):
         document = await _resolve(ctx, change.source)
     async with ctx.write_lock:
         ctx.may_change()
@@ -141,32 +144,114 @@ async def _submit(
         record = ctx.state.latest_rollout.in_progress
         if change.rotations:
             document = await secret_pins.active_document(ctx)
-        if document is None and record is not None and record.migration and not change.options.replace:
+        if (
+            document is None
+            and not change.application
+            and record
+            and record.migration
+            and not change.options.replace
+        ):
             txn = transaction.Transaction(ctx, caller, change.digest)
-            response = await _abort_migration(txn, record, change)
+            response = await _finish(txn, change, await _abort_migration(txn, record, change))
         else:
             if document is None:
-                change, document = await _resolve_rollback(ctx, change)
-            proposal = await _propose(ctx, caller, change, document)
-            await planning.pause(proposal.document)
-            guards.check(ctx, proposal)
-            await planning.pause(proposal.document)
-            built = await build(ctx, proposal)
-            txn, response = built.txn, await _with_plan(ctx, proposal, built)
-        if change.dry_run and not response.unchanged:  # nothing was started
-            return msgspec.structs.replace(
-                response, version=ctx.state.version, rollout="", traceparent="", migration="", staged=False
-            )
+                change, document = await _resolve_stored(ctx, change)
+            change = await _without_expectations(ctx, caller, change, document)
+            response = await _start_all(ctx, caller, await routing.parts(ctx, caller, change, document))
         if not change.dry_run:
-            await planning.pause(txn.state)
-            await (_commit_apply(txn) if change.kind is Kind.APPLY else txn.commit())
             idempotency.keep_response(ctx, caller, response)
         return response
 
 
-async def _commit_apply(txn: transaction.Transaction) -> None:
+async def _start_all(
+    ctx: context.RequestContext, caller: context.Caller, parts: Sequence[routing.Part]
+) -> base.Applied:
+    """Start the releases of a change, one transaction each, if all of them pass their checks. Only the last one stores
+    the idempotency key, so that a retry completes an interrupted change.
+    """
+    if len(parts) == 1:
+        return await _start(caller, parts[0])
+    trials = (
+        msgspec.structs.replace(one, change=msgspec.structs.replace(one.change, dry_run=True))
+        for one in parts
+    )
+    responses = [await _start(caller, one) for one in trials]
+    if parts[0].change.dry_run:
+        return combined_responses.applied(responses)
+    active, responses = await secret_pins.active_document(ctx), []
+    for part in parts:
+        author = caller if part is parts[-1] else msgspec.structs.replace(caller, request="")
+        try:
+            responses.append(await _start(author, await routing.rebased(ctx, part, active)))
+        except errors.TiercastError as error:
+            if started := [name for one in responses if not one.unchanged for name in one.applications]:
+                error.message += f"; the release of {wording.listing(started)} has started nevertheless"
+            raise
+    return combined_responses.applied(responses)
+
+
+async def _start(caller: context.Caller, part: routing.Part) -> base.Applied:
+    ctx = part.ctx
+    proposal = await _propose(ctx, caller, part.change, part.document)
+    await planning.pause(proposal.document)
+    guards.check(ctx, proposal)
+    await planning.pause(proposal.document)
+    built = await build(ctx, proposal)
+    return await _finish(built.txn, part.change, await _with_plan(ctx, proposal, built))
+
+
+async def _finish(
+    txn: transaction.Transaction, change: request.ChangeRequest, response: base.Applied
+) -> base.Applied:
+    if not change.dry_run:
+        await planning.pause(txn.state)
+        await (_commit_apply(txn, change.application) if change.kind is Kind.APPLY else txn.commit())
+    elif not response.unchanged:  # nothing was started
+        return msgspec.structs.replace(
+            response, version=txn.ctx.state.version, rollout="", traceparent="", migration="", staged=False
+        )
+    return response
+
+
+async def _without_expectations(
+    ctx: context.RequestContext,
+    caller: context.Caller,
+    change: request.ChangeRequest,
+    document: document_source.Prepared,
+) -> request.ChangeRequest:
+    """In a system with applications, check the base that a request expects, and return the request without it. A request
+    for one application is not disturbed by the revisions of others.
+    """
+    if not tracks.listed(ctx.state):
+        return change
+    expected, planned = change, ctx.state.records.get(change.if_revision)
+    if change.application and planned is not None and change.if_revision < ctx.state.version.revision:
+        basis = await document_source.kept_revision(ctx, change.if_revision)
+        is_same_base = change.if_base_digest in {"", planned.digest} and composition.are_sources(basis)
+        if (
+            is_same_base
+            and tracks.view(ctx, change.application).state.last_change.revision <= change.if_revision
+        ):
+            expected = msgspec.structs.replace(change, if_revision=0, if_base_digest="")
+            if change.if_digest:
+                texts = await composition.spliced(basis.texts, document.texts, (change.application,))
+                document = await composition.compiled(ctx, texts)
+    guards.check_base(ctx, expected, await _digest(ctx, caller, change, document) if change.if_digest else "")
+    return msgspec.structs.replace(change, if_revision=0, if_generation=0, if_digest="", if_base_digest="")
+
+
+async def _digest(
+    ctx: context.RequestContext,
+    caller: context.Caller,
+    change: request.ChangeRequest,
+    document: document_source.Prepared,
+) -> names.Digest:
+    return (change.adopted or await secret_pins.pinned(ctx, document, change.rotations, caller.name)).digest
+
+
+async def _commit_apply(txn: transaction.Transaction, application: str) -> None:
     """Commit an apply. It settles the automatic reverts, even if the corrected document is the active one."""
-    settling = await reverts.settling(txn.ctx)
+    settling = await reverts.settling(txn.ctx, application)
     txn.operations += settling
     if settling and txn.state is txn.ctx.state:  # a transaction that keeps the state would not be committed
         txn.state, txn.detail = msgspec.structs.replace(txn.state), "settled the automatic revert"
@@ -185,9 +270,33 @@ async def plan(ctx: context.RequestContext, caller: context.Caller, arguments: b
         options=options,
         steps=-1,
         kind=Kind.ROLLBACK if arguments.rollback else Kind.APPLY,
+        application=arguments.application,
     )
     policy.check_options(change.kind, change.options)
-    document = await _resolve(ctx, change.source)
+    if change.application:
+        change, document = await _resolve_stored(ctx, change)
+    else:
+        document = await _resolve(ctx, change.source)
+    parts = await routing.parts(ctx, caller, change, document)
+    plans = [await _plan(caller, part, arguments) for part in parts]
+    if not tracks.listed(ctx.state):
+        return plans[0]
+    planned = plans[0]
+    if len(plans) > 1:
+        whole = await planning.plan(
+            ctx, await routing.without_staged(ctx, caller, change, document), caller.entry
+        )
+        content = await planning.beside(
+            planning.larger(ctx, document), excerpt.plan, whole, full=arguments.full
+        )
+        planned = combined_responses.planned(
+            plans, msgspec.structs.replace(plans[-1], verdict=whole.verdict, plan=content.data)
+        )
+    return msgspec.structs.replace(planned, digest=await _digest(ctx, caller, change, document))
+
+
+async def _plan(caller: context.Caller, part: routing.Part, arguments: base.Plan) -> base.Planned:
+    ctx, change, document = part.ctx, part.change, part.document
     proposal = await _propose(ctx, caller, change, document)
     if _depends_on_returning(ctx, proposal) and await returning.waited(ctx):
         proposal = await _propose(ctx, caller, change, document)
@@ -199,6 +308,8 @@ async def plan(ctx: context.RequestContext, caller: context.Caller, arguments: b
     warnings = (*change_plan.warnings, *rejections, *exposures)
     change_plan = msgspec.structs.replace(change_plan, warnings=warnings, refusals=proposal.refusals)
     is_possible = proposal.migration_steps or not proposal.plan.refusals
+    if routing.rollouts_beside(ctx, change.applications) and any(one.rule == "waits" for one in rejections):
+        is_possible = False
     predicted = await _forecast(ctx, (await build(ctx, proposal)).txn, proposal) if is_possible else None
     content = await planning.beside(
         planning.larger(ctx, document), excerpt.plan, change_plan, full=arguments.full
@@ -213,6 +324,7 @@ async def plan(ctx: context.RequestContext, caller: context.Caller, arguments: b
         findings=proposal.document.warnings,
         left_out=content.left_out,
         forecast=predicted,
+        applications=change.applications,
     )
     if migration is not None and proposal.migration_steps:
         opens = conditions.opens_all_windows(proposal.policy)
@@ -253,20 +365,23 @@ def earlier_response(
     ctx: context.RequestContext, caller: context.Caller, change: request.ChangeRequest
 ) -> base.Applied | None:
     """Return the response to an earlier attempt of the same request. Raises `ReusedKeyError` if its content differs."""
-    record = ctx.state.latest_rollout.record
-    if (
-        record is not None
-        and caller.request
-        and (record.request, record.author) == (caller.request, caller.name)
-    ):
-        if record.request_digest != change.digest:
-            raise idempotency.reused(f"the earlier request started {guards.describe(record)}")
-        return _response(caller, record, ctx.state.rollout)
+    for record in filter(None, (latest.record for latest in ctx.state.tracks.values())):
+        if caller.request and (record.request, record.author) == (caller.request, caller.name):
+            if record.request_digest != change.digest:
+                raise idempotency.reused(f"the earlier request started {guards.describe(record)}")
+            return _response(caller, record, ctx.state.rollout)
     if preparation := idempotency.preparation(ctx, caller, change.digest):
         return base.Applied(preparation.version, preparation.digest, "", unchanged=False)
     if entry := idempotency.activation(ctx, caller, change.digest):
         traceparent = trace_context.of_rollout(caller.trace, entry.id)
-        return base.Applied(entry.version, entry.digest, entry.id, unchanged=False, traceparent=traceparent)
+        return base.Applied(
+            entry.version,
+            entry.digest,
+            entry.id,
+            unchanged=False,
+            traceparent=traceparent,
+            applications=entry.applications,
+        )
     return None
 
 
@@ -274,9 +389,16 @@ async def _resolve(ctx: context.RequestContext, source: base.Source) -> document
     return await pinning.resolve(ctx, await document_source.prepared(ctx, source))
 
 
-async def _resolve_rollback(
+async def _resolve_stored(
     ctx: context.RequestContext, change: request.ChangeRequest
 ) -> tuple[request.ChangeRequest, document_source.Prepared]:
+    """Return the document of a request that depends on the stored revisions: a rollback, or a change of one application."""
+    if change.application:
+        if change.is_rollback:
+            revision = change.source.revision or await routing.revision_to_restore(ctx, change.application)
+            message = change.message or f"rollback of {change.application} to revision {revision}"
+            change = msgspec.structs.replace(change, message=message, source=base.Source(revision=revision))
+        return change, await routing.with_section(ctx, change.application, change.source)
     revision = change.source.revision or history.back(ctx)
     if not revision:
         raise errors.NotFoundError("there is no revision before the active one")
@@ -305,25 +427,22 @@ async def _propose(
     is_known = restored and not history.was_never_active(ctx, restored)
     change_plan = await planning.plan(ctx, document, caller.entry, restored=restored if is_known else 0)
     change_plan = await _with_warnings(ctx, change, document, change_plan)
+    passes = passes or urgent.passes_applications(ctx, change, document, change_plan.difference)
     way = None
     if change_plan.refusals and merged is None and not passes and not change.prepare_only:
         way = await engine.way_to(ctx, document.document, change.stranded, caller)
     change_plan, way = renames.announce(requested.inferred, change_plan, way)
-    facts = policy.Situation(
-        undone=situation.undone_keep(ctx, restored) if change.is_rollback else policy.Keep(),
-        awaited_window=windows.awaited(ctx) if change.rotations else "",
-        site_windows=situation.site_windows(ctx, requested.document, change_plan.difference),
+    facts = msgspec.structs.replace(
+        await situation.of_change(ctx, change, requested.document, change_plan),
         passes_rollout=passes,
-        affects_service=any(map(ctx.state.expanded.by_server.get, change_plan.difference.affected_servers)),
         joins_migration=merged is not None,
-        needs_migration=bool(change_plan.refusals),
         is_irreversible=way is not None and any(step.final or step.action for step in way.steps),
         is_mode_0_2=bool(ctx.mode(caller)),
-        restores_untried=bool(restored) and await situation.restores_untried(ctx, restored),
-        implies_keep=history.implies_keep(ctx),
     )
     kind = Kind.SOURCE if requested.has_new_source and not change.prepare_only else change.kind
-    resolved = policy.resolve(kind, change.options, requested.document, facts)
+    resolved = policy.resolve(
+        kind, change.options, situation.settings(requested.document, change.applications), facts
+    )
     warnings = (
         *change_plan.warnings,
         *known_versions.rollout_warnings(ctx, resolved, change_plan.difference),
@@ -363,7 +482,10 @@ async def _with_warnings(
         )
     if change_plan.verdict != "unchanged":
         warnings += tuple(await reverts.warnings(ctx, document))
-    warnings += tuple(backlogs.of_removal(ctx, document.document))
+    warnings += (
+        *backlogs.of_removal(ctx, document.document),
+        *routing.joint_warnings(ctx, change, change_plan),
+    )
     return msgspec.structs.replace(change_plan, warnings=warnings)
 
 
@@ -428,6 +550,7 @@ def _record(ctx: context.RequestContext, proposal: request.Proposal) -> rollout_
         request=proposal.caller.request,
         request_digest=change.digest,
         confirmation=rollout_record.Confirmation() if proposal.policy.confirm_s else None,
+        applications=change.applications,
     )
     if not proposal.migration_steps:
         is_urgent = change.is_rollback or change.options.urgent or proposal.policy.forced
@@ -452,8 +575,7 @@ async def build(ctx: context.RequestContext, proposal: request.Proposal) -> Buil
     """
     change, document, running = proposal.request, proposal.document, proposal.running
     txn = transaction.Transaction(ctx, proposal.caller, change.digest)
-    for rotation in (*change.rotations, *proposal.requested.generated):
-        txn.operations += rotation.operations
+    txn.store_secrets((*change.rotations, *proposal.requested.generated))
     revision = transaction.Revision(document, proposal.plan.difference, change.message)
     if change.options.replace:
         engine.end_halts(txn)
@@ -465,8 +587,11 @@ async def build(ctx: context.RequestContext, proposal: request.Proposal) -> Buil
         if _opens_window(ctx, proposal):
             engine.open_window(txn)
         return Built(txn, base.Applied(ctx.state.version, document.digest, ctx.state.rollout, unchanged=True))
-    if running is not None and proposal.passes:
-        txn.save(await engine.pass_rollout(txn, running, revision, proposal.policy, proposal.staged))
+    if proposal.passes:
+        if running is None:
+            await engine.activate_alone(txn, revision, proposal.policy)
+        else:
+            txn.save(await engine.pass_rollout(txn, running, revision, proposal.policy, proposal.staged))
         state = txn.state
         traceparent = trace_context.of_rollout(proposal.caller.trace, state.rollout)
         response = base.Applied(state.version, document.digest, state.rollout, False, traceparent=traceparent)
@@ -483,7 +608,7 @@ async def build(ctx: context.RequestContext, proposal: request.Proposal) -> Buil
 async def _forecast(
     ctx: context.RequestContext, txn: transaction.Transaction, proposal: request.Proposal
 ) -> forecast_types.Forecast:
-    predicted = await forecast.of(ctx, txn.state, proposal)
+    predicted = await forecast.of_transaction(txn, proposal)
     if proposal.request.is_rollback and not proposal.is_unchanged:
         return undo_notes.of_rollback(ctx, predicted, proposal.request.source.revision)
     return predicted
@@ -503,6 +628,7 @@ async def _with_plan(ctx: context.RequestContext, proposal: request.Proposal, bu
         forecast=predicted,
         left_out=page.left_out,
         warnings=(*_warnings(txn, proposal), *response.warnings),
+        applications=proposal.applications,
     )
 
 
@@ -511,6 +637,8 @@ async def _begin(
 ) -> rollout_record.Record:
     ctx, record = txn.ctx, _record(txn.ctx, proposal)
     await planning.pause(revision.document)
+    if record.is_staged and ctx.applications:
+        record = await _with_shared_part(ctx, record, revision.document)
     if record.migration is None:
         record = await engine.begin(txn, record, revision)
         if record.is_staged or record.current or record.confirmation:  # otherwise the history says everything
@@ -527,6 +655,17 @@ async def _begin(
         txn.set_window(conditions.with_changes(txn.state, opened))
     txn.save(record, documents)
     return record
+
+
+async def _with_shared_part(
+    ctx: context.RequestContext, record: rollout_record.Record, document: document_source.Prepared
+) -> rollout_record.Record:
+    """Note whether a staged release changes the shared part. Raises `ConflictError` if another one does so too."""
+    if not await composition.changes_shared_part(await secret_pins.active_document(ctx), document):
+        return record
+    if other := next((one for one in folding.staged_elsewhere(ctx) if one.changes_shared_part), None):
+        raise guards.conflict(other, ", and both changes edit the document outside `applications`")
+    return msgspec.structs.replace(record, changes_shared_part=True)
 
 
 async def _prepare(txn: transaction.Transaction, revision: transaction.Revision) -> base.Applied:
@@ -585,7 +724,7 @@ async def _abort_migration(
     txn.detail = f"migration {record.id}: cancel"
     txn.save(await engine.revert(txn, record, f"aborted by {txn.caller.name}", engine.ABORTED))
     state, warning = txn.state, f"{guards.describe(record)} is returning to revision {start}"
-    predicted = await forecast.of(txn.ctx, state)
+    predicted = await forecast.of_transaction(txn)
     response = base.Applied(state.version, state.content.digest, state.rollout, False, warnings=(warning,))
     text = forecast_text.after("", predicted).lstrip()
     return msgspec.structs.replace(response, plan_text=text, migration=record.id, forecast=predicted)
@@ -594,7 +733,11 @@ async def _abort_migration(
 def _response(caller: context.Caller, record: rollout_record.Record, active_rollout: str) -> base.Applied:
     traceparent = trace_context.of_rollout(caller.trace, record.rollout) if record.rollout else ""
     response = functools.partial(
-        base.Applied, unchanged=False, traceparent=traceparent, auto_revert=record.policy.auto_revert
+        base.Applied,
+        unchanged=False,
+        traceparent=traceparent,
+        auto_revert=record.policy.auto_revert,
+        applications=record.applications,
     )
     if record.migration is not None:
         version = record.version if record.activated else record.base

@@ -5,32 +5,36 @@ changed since the action was planned. A revision number is never issued twice, a
 have run stays in the history. The caller must hold `write_lock`.
 """
 
-from collections.abc import Collection, Mapping
+import copy
+from collections.abc import Collection, Iterable, Mapping
 from typing import Any
 
 import msgspec
 
-from coordinator import names
+from coordinator import errors, names
 from coordinator.config import expansion, identities
-from coordinator.config.changes import change_summary, diff
+from coordinator.config.changes import application_changes, change_summary, diff
 from coordinator.mic.config import document_source, kept_source, plan, revision_changes, revision_traces
 from coordinator.mic.members import prepare as store_members
-from coordinator.mic.request import change_events, context, idempotency
+from coordinator.mic.request import change_events, context, idempotency, tracks
 from coordinator.mic.request import rollout as history
 from coordinator.mic.restarts import pending
 from coordinator.mic.rollout import (
-    decide,
+    composition,
     faults,
+    folding,
     owed_releases,
     recovered_limits,
+    renumbering,
     scopes,
     strategy,
     turns,
     windows,
 )
-from coordinator.mic.secrets import upkeep
+from coordinator.mic.secrets import upkeep, versions
 from coordinator.mic.servers import admissions
 from coordinator.mic.state import (
+    application_rollouts,
     chunks,
     holds,
     keys,
@@ -50,6 +54,7 @@ from coordinator.support import trace_context
 
 EVENT_KIND = "stages"
 FAILING_ROLES = 256  # in a history entry
+APPLICATION_REVISIONS = 4  # of each application stay in the history, however often the others change
 _ENDED_BADLY = frozenset({rollout_record.State.STOPPED, rollout_record.State.ABORTED})
 
 
@@ -68,13 +73,17 @@ class Transaction:
         self, ctx: context.RequestContext, caller: context.Caller | None, request_digest: str = ""
     ) -> None:
         """Start an empty transaction. `caller` is recorded in the audit log and is the author of new revisions."""
-        self.ctx = ctx
+        self.ctx = tracks.view(ctx, ctx.track, ctx.applications)
+        """The view of the track on which the transaction acts; see `request.tracks`."""
         self.caller = caller
-        self.state = ctx.state
+        self.state = self.ctx.state
         self.detail = ""
         """The text of the audit entry."""
         self.operations: list[commands.Operation] = []
         self.request_digest = request_digest
+        self.secrets: tuple[versions.Rotation, ...] = ()
+        """The new versions of secrets that the transaction stores."""
+        self._documents: dict[names.Digest, document_source.Prepared] = {}
         self._events: list[records.Event] = []
         self._second_schema: dict[int, bool] = {}
         self._differences: dict[int, diff.Difference] = {}
@@ -172,17 +181,40 @@ class Transaction:
             return
         self.set_window(owed_releases.with_pending_changes(self.ctx, self.state))
         if (window := self.target.window) is not None:
-            self.change_window(hold=decide.combined_holds(window.hold, hold))
+            self.change_window(hold=window.hold.joined(hold))
 
     async def delay_restarts(self) -> None:
         """Update the servers and sites whose pending restarts wait for other replicas or for the end of a freeze."""
-        if (window := self.target.window) is not None and window.pending:
+        is_joint = self.ctx.applications and self.ctx.track == tracks.JOINT  # see `_delay_applications`
+        if (window := self.target.window) is not None and window.pending and not is_joint:
             self.set_window(await turns.updated(self.ctx, self.state, window))
+
+    def store_secrets(self, rotations: tuple[versions.Rotation, ...]) -> None:
+        """Store new versions of secrets."""
+        self.secrets += rotations
+        self.operations += (operation for rotation in rotations for operation in rotation.operations)
+
+    def concerned(self, revision: Revision) -> tuple[str, ...]:
+        """Return the applications that an activation changes, or nothing if the system has none. Raises `RefusedError`
+        if it would alter the roles of an application that does not take part in the track's release.
+        """
+        if not self.ctx.applications:
+            return ()
+        documents = self.ctx.state.document, revision.document.document
+        own = application_changes.restricted(revision.difference, self.ctx.applications, *documents)
+        if len(own.roles) < len(revision.difference.roles):
+            other = min({one.role for one in revision.difference.roles} - {one.role for one in own.roles})
+            raise errors.RefusedError(
+                f"the change would also alter {other}, which belongs to another application",
+                hint="apply the wanted document instead, which starts a joint release",
+            )
+        if self.ctx.track:
+            return (self.ctx.track,)
+        return tuple(sorted(application_changes.concerned(revision.difference, *documents)))
 
     def next_version(self, digest: names.Digest) -> names.Version:
         """Return the version that the document with this digest gets in this transaction."""
-        is_first = self.state.version == self.ctx.state.version
-        return strategy.next_version(self.ctx, digest, self.ctx.state if is_first else self.state)
+        return strategy.next_version(self.ctx, digest, self.state if self._documents else self.ctx.state)
 
     def withdraw(self) -> None:
         """Withdraw the prepared revision. Servers that run it return to the active revision."""
@@ -227,6 +259,7 @@ class Transaction:
         confirmed in time. `window` holds the conditions under which the servers restart (see `conditions`).
         """
         ctx, before, document = self.ctx, self.state, revision.document
+        concerned = self.concerned(revision)
         signed, _ = await self._store(revision)
         record, expanded = signed.content, expansion.expand(document.document)
         rollout = rollout or strategy.rollout_id(ctx, record.revision)
@@ -241,13 +274,13 @@ class Transaction:
         )
         seated = admissions.signed(ctx, membership.seated(before.content, expanded))
         content = before.content.take_all((signed, target, *seated))
-        self._supersede_active()
+        self._supersede_active(concerned)
         self._update(content=content, body=document.body, expanded=expanded, prepared=None)
         self._rename_holds(identities.renamed_sites(before.expanded, expanded))
         await self._mark_never_run()
         entry = self._history_entry(rollout, content.version, record.digest)
         failing = faults.already_failing(ctx, revision.difference)[:FAILING_ROLES]
-        self.add_to_history(msgspec.structs.replace(entry, already_failing=failing))
+        self.add_to_history(msgspec.structs.replace(entry, already_failing=failing, applications=concerned))
         self.set_owed(await owed_releases.after_activation(ctx, self.state))
         self._hold_for_owed()
         pruned, self.state = state.prune(
@@ -261,10 +294,19 @@ class Transaction:
         self.detail = f"revision {record.revision}{self._trace}: {record.message}".removesuffix(": ")
 
     def _needed_revisions(self) -> set[int]:
-        """Return the revisions that an abort of an unfinished release needs, and those of the pending changes."""
-        unfinished, window = self.state.latest_rollout.unfinished, self.target.window
+        """Return the revisions that an abort of an unfinished release needs, those of the pending changes, and the last
+        ones of each application, which a rollback of that application needs.
+        """
+        whole = self.ctx.root.state
+        others = (latest for name, latest in whole.tracks.items() if name != self.ctx.track)
+        unfinished = [one for latest in (self.state.latest_rollout, *others) for one in latest.unfinished]
         needed = {number for one in unfinished for number in (one.previous.revision, one.own_revision)}
-        return needed.union(change.revision for change in (window and window.pending) or ())
+        for name in tracks.listed(whole):
+            needed.update(
+                entry.version.revision for entry in tracks.changes(whole, (name,))[:APPLICATION_REVISIONS]
+            )
+        windows = (self.target.window, folding.target_of(whole).window if self.ctx.applications else None)
+        return needed.union(change.revision for one in windows for change in (one and one.pending) or ())
 
     async def _mark_never_run(self) -> None:
         """If the new document overwrites a value of a waiting release before any server has started that value, note
@@ -273,7 +315,7 @@ class Transaction:
         for record in self.state.latest_rollout.unfinished:
             if await owed_releases.is_overwritten_untried(self.ctx, record, self.state.expanded):
                 for entry in self.state.rollouts.values():
-                    if record.is_in(entry.version):
+                    if record.is_in(entry.version) and tracks.concerns(entry, record.applications):
                         self.add_to_history(msgspec.structs.replace(entry, was_scheduled=False))
 
     def _rename_holds(self, sites: Mapping[names.SiteName, names.SiteName]) -> None:
@@ -321,7 +363,11 @@ class Transaction:
         signed = mirror.SignedRecord(ctx.sign(objects.Kind.RECORD, record), record)
         self._update(records={**self.state.records, record.revision: record})
         self._differences[record.revision] = revision.difference
-        forgotten, self.state = state.forget_unused(self.state, self.state.version.revision, record.revision)
+        self._documents[record.digest] = document
+        staged = [one.version.revision for one in folding.staged_elsewhere(ctx)]
+        forgotten, self.state = state.forget_unused(
+            self.state, self.state.version.revision, record.revision, staged
+        )
         summary = await plan.beside(plan.larger(ctx, document), change_summary.summary, revision.difference)
         self.operations += (
             *forgotten,
@@ -369,23 +415,34 @@ class Transaction:
                 request=record.request,
                 request_digest=record.request_digest,
                 state=convergence.RolloutState.ABORTED,
+                applications=record.applications,
             )
         # The revisions from before an urgent change that passed the rollout contain the rollout's change too.
+        # A release of one application stays in the revisions of the others, but it is not their outcome.
         passed = range(record.activated_as or record.version.revision, record.version.revision)
         earlier = [item for item in self.state.rollouts.values() if item.version.revision in passed]
         for item in (*earlier, entry):
-            self.add_to_history(msgspec.structs.replace(item, overtaken=outcome))
+            if tracks.concerns(item, record.applications):
+                self.add_to_history(msgspec.structs.replace(item, overtaken=outcome))
 
-    def _supersede_active(self) -> None:
-        """Record the final outcome of the revision that was active until now."""
-        entry = self.state.rollouts.get(self.state.rollout)
-        if entry is not None:
+    def _supersede_active(self, applications: tuple[str, ...]) -> None:
+        """Record the final outcome of the revision that was active until now, or of the last one of each of the
+        `applications`.
+        """
+        views = [tracks.view(self.ctx, name) for name in applications]
+        for rollout, ctx in {one.state.rollout: one for one in views}.items() or (
+            (self.state.rollout, self.ctx),
+        ):
+            if (entry := self.state.rollouts.get(rollout)) is None:
+                continue
             record = self.state.latest_rollout.record
-            has_ended_badly = (
-                record is not None and record.version == entry.version and record.state in _ENDED_BADLY
-            )
-            is_scheduled = not has_ended_badly and windows.is_scheduled(self.ctx)
-            self.add_to_history(history.superseded(self.ctx, entry, is_scheduled=is_scheduled))
+            is_own = record is not None and entry.version.revision in {
+                record.version.revision,
+                record.activated_as if applications else 0,
+            }
+            has_ended_badly = record is not None and is_own and record.state in _ENDED_BADLY
+            is_scheduled = not has_ended_badly and windows.is_scheduled(ctx)
+            self.add_to_history(history.superseded(ctx, entry, is_scheduled=is_scheduled))
 
     def _mark_step(self, record: rollout_record.Record) -> None:
         """Note in the history if the active revision is an intermediate document of the record's migration."""
@@ -441,19 +498,91 @@ class Transaction:
             )
         )
 
+    async def for_whole_system(self) -> "Transaction":
+        """Return a copy of this transaction whose state is that of the whole system. Raises `RefusedError` if the
+        releases of other applications cannot continue beside it.
+        """
+        if not folding.is_needed(self.ctx, self.state):
+            return self
+        whole = copy.copy(self)
+        whole.ctx, whole.state = self.ctx.root, await folding.folded(self.ctx, self.state)
+        whole.operations, whole._second_schema = list(self.operations), dict(self._second_schema)  # noqa: SLF001 a copy
+        whole._documents, whole._differences = dict(self._documents), dict(self._differences)  # noqa: SLF001 a copy
+        if folding.moves_documents(self.ctx, self.state) and folding.staged_elsewhere(self.ctx):
+            own = self.state.prepared.record.digest if self.state.prepared else self.state.content.digest
+            document = await composition.prepared_document(self.ctx, self._documents.get(own), self.secrets)
+            await whole._prepare_for_all(document)  # noqa: SLF001 a copy
+        return whole
+
+    async def _prepare_for_all(self, document: document_source.Prepared) -> None:
+        """Prepare the revision that carries all staged releases, and let each of them continue with it."""
+        staged = {name: record for name, latest in self.state.tracks.items() if (record := latest.staged)}
+        for record in staged.values():
+            self.record_outcome(record, convergence.RolloutState.SUPERSEDED)
+        self.store_secrets(document.generated)
+        difference = await plan.beside(
+            document, diff.difference, self.state.document, document.document, self.ctx.catalogue
+        )
+        self._update(prepared=None)
+        self._documents[document.digest] = (
+            document  # the revision gets a new number, even for the same document
+        )
+        signed, _ = await self._store(Revision(document, difference, folding.message(staged.values())))
+        prepared = state.Prepared(signed.content, document.body)
+        renumbered = {
+            name: renumbering.of_staged(
+                self.ctx,
+                record,
+                self.state.version,
+                signed.content,
+                strategy.rollout_id(self.ctx, signed.content.revision),
+            )
+            for name, record in staged.items()
+        }
+        self.state = folding.with_prepared(self.ctx, self.state, prepared, renumbered)
+
+    async def _delay_applications(self, applications: Collection[str]) -> None:
+        """Do what `delay_restarts` does for each application of a joint change."""
+        for name in applications:
+            own = tracks.projected(self.state, name, frozenset((name,)))
+            if (window := folding.target_of(own).window) is not None and window.pending:
+                window = await turns.updated(tracks.view(self.ctx, name), own, window)
+                self.state = folding.with_window(self.state, name, window)
+
+    def _sign(self) -> None:
+        """Sign the folded target, unless it is the current one."""
+        current = self.ctx.state.content.target
+        assert current is not None
+        if msgspec.structs.replace(self.target, seq=current.content.seq) == current.content:
+            self._update(content=self.state.content.take(current))
+        else:
+            self.retarget()
+
     async def commit(self) -> None:
         """Commit the transaction, and send the new state to the servers. Raises the same errors as
-        `RequestContext.commit`.
+        `RequestContext.commit` and `for_whole_system`.
         """
         self._hold_for_owed()
         await self.delay_restarts()
         adopted = self.ctx.master.offers.adopted_as(self.state.content.digest)
         if adopted is not None and self.target.unconfirmed is None:
             self.release_newer_sites(adopted.content)
-        ctx, before, after = self.ctx, self.ctx.state, self.state
-        if after is before:
+        if self.state is self.ctx.state and not folding.is_outdated(self.ctx.root.state):
             return
-        operations = [*self.operations, *rollout_store.writes(before.latest_rollout, after.latest_rollout)]
+        whole = await self.for_whole_system()
+        if whole is not self:
+            is_joint = self.ctx.track == tracks.JOINT and self.ctx.applications
+            await whole._delay_applications(self.ctx.applications if is_joint else ())  # noqa: SLF001 a copy
+            whole._sign()  # noqa: SLF001 a copy
+        await whole._write()  # noqa: SLF001 a copy
+
+    async def _write(self) -> None:
+        ctx, before, after = self.ctx, self.ctx.state, self.state
+        operations = [
+            *_without_repeats(self.operations),
+            *rollout_store.writes(before.latest_rollout, after.latest_rollout),
+            *application_rollouts.writes(before.application_rollouts, after.application_rollouts),
+        ]
         if after.holds is not before.holds:
             operations.append(commands.put(keys.HOLDS, msgspec.msgpack.encode(after.holds)))
         operations += await upkeep.on_activation(ctx, after)
@@ -473,11 +602,20 @@ class Transaction:
         await change_events.commit(ctx, change, tuple(self._events))
         plan.forget(ctx)
         scopes.remember(ctx, self._differences)
-        ctx.rollout_progress.follow(after.latest_rollout.in_progress, ctx.clock)
+        for name, latest in after.tracks.items():
+            if not after.application_rollouts or latest != before.tracks.get(name):
+                tracks.progress(ctx, name).follow(latest.in_progress, ctx.clock)
         if self._moves_store:
             ctx.moves()
         elif self._removes_entry:
             ctx.publish_after_response()
+
+
+def _without_repeats(operations: Iterable[commands.Operation]) -> Iterable[commands.Operation]:
+    """Keep only the last write of each key. A transaction may prepare a revision and then activate it."""
+    return {
+        one.key if isinstance(one, commands.Put) else number: one for number, one in enumerate(operations)
+    }.values()
 
 
 def _removes_entry(expanded: expansion.Expanded, caller: context.Caller) -> bool:

@@ -11,9 +11,9 @@ from collections.abc import Collection, Iterable, Mapping
 import msgspec
 
 from coordinator import limits, names
-from coordinator.config import expansion, replica_sets, topology
+from coordinator.config import applications, expansion, replica_sets, topology
 from coordinator.mic.config import plan
-from coordinator.mic.request import context
+from coordinator.mic.request import context, tracks
 from coordinator.mic.restarts import pending
 from coordinator.mic.rollout import replicas
 from coordinator.mic.state import failover, holds, records
@@ -34,6 +34,8 @@ class _Documents(dict[names.Digest, expansion.Expanded]):
 
 class _GaveWay(dict[names.ServerId, int]):
     """The servers that have given up their turn because of `restart_when`, each with the revision that it awaited."""
+
+    is_per_track = True
 
 
 def remark(ctx: context.RequestContext, server: names.ServerId) -> str:
@@ -87,7 +89,8 @@ class _Round:
         window: objects.Window,
         owing: Mapping[names.ServerId, pending.Restart],
     ) -> None:
-        self._ctx, self._state, self._window, self._view = ctx, state, window, ctx.master.convergence
+        self._ctx, self._state, self._view = ctx, state, ctx.master.convergence
+        self._window = msgspec.structs.replace(window, hold=window.hold.joined(tracks.outside_hold(ctx)))
         acks = {server: self._view.facts[server].ack for server in owing if self._view.facts[server].links}
         self._acks = {server: ack for server, ack in acks.items() if ack is not None}
         self._owing = {
@@ -277,6 +280,9 @@ async def _changing(
     current = await expanded_revision(ctx, state, pending.runs(ctx, server))
     wanted = await expanded_revision(ctx, state, restart.revision)
     stops = replica_sets.changing(current, wanted, name)
+    if ctx.applications:
+        is_own = applications.membership(current.document, state.document, ctx.applications)
+        stops = tuple(stop for stop in stops if is_own(current.roles[stop[0]]))
     vacated = {replica_set for role, replica_set in stops if role not in wanted.roles}
     added = (role for role in wanted.by_server.get(name, ()) if vacated and role.name not in current.roles)
     successors = ((role.name, replica_sets.name_of(wanted, role)) for role in added)

@@ -25,7 +25,7 @@ from coordinator.mic.artifacts import pinning
 from coordinator.mic.config import document_source, kept_source, plan, secret_pins
 from coordinator.mic.migration import merging
 from coordinator.mic.request import context
-from coordinator.mic.rollout import policy, request
+from coordinator.mic.rollout import composition, policy, request, routing
 from coordinator.mic.secrets import records as secret_records
 from coordinator.mic.secrets import revisions, versions
 from coordinator.mic.state.rollout_record import Record
@@ -53,7 +53,7 @@ async def as_addition(
     record = ctx.state.latest_rollout.in_progress
     if record is None or not _may_be_addition(record, change):
         return None
-    if requested.digest in {ctx.state.content.digest, record.steps[0].digest}:
+    if change.repeats_rollout or requested.digest in {ctx.state.content.digest, record.steps[0].digest}:
         return None
     now, later = requested, None
     if not record.activated:
@@ -65,6 +65,22 @@ async def as_addition(
     if change_plan.refusals or change_plan.verdict == "unchanged":
         return None
     return (now, later) if _only_adds(ctx, record, requested.document, change_plan.difference) else None
+
+
+def passes_applications(
+    ctx: context.RequestContext,
+    change: request.ChangeRequest,
+    document: _Prepared,
+    difference: diff.Difference,
+) -> bool:
+    """Return whether a joint change passes staged rollouts of the applications that it concerns."""
+    staged = [one for one in routing.rollouts_beside(ctx, change.applications).values() if not one.activated]
+    if not staged or not change.applications or change.options.replace:
+        return False
+    is_addition = _may_be_addition(staged[0], change) and _only_adds(
+        ctx, staged[0], document.document, difference
+    )
+    return is_addition or passes(staged[0], change)
 
 
 def _may_be_addition(record: Record, change: request.ChangeRequest) -> bool:
@@ -114,7 +130,7 @@ async def separated(
     change and the rollout modify the same values.
     """
     active = await secret_pins.active_document(ctx)
-    staged = await document_source.kept_revision(ctx, record.version.revision)
+    staged = await composition.staged_document(ctx, record)
     result, overlap = await plan.beside(
         requested, merge.merged, active.document, staged.document, active.document, requested.document
     )
@@ -136,7 +152,9 @@ async def separated(
     await merging.check_groups(ctx, now.document, later.document)
     now = msgspec.structs.replace(await secret_pins.pinned(ctx, now, rotations), warnings=requested.warnings)
     later = await plan.beside(later, document_source.with_release_of, ctx, later, staged.document)
-    return now, await plan.beside(later, _with_pins, ctx, later, (now, staged), rotations)
+    return now, await plan.beside(
+        later, secret_pins.with_pins_of, ctx, later, (now.document, staged.document), rotations
+    )
 
 
 def _shared_values(
@@ -186,31 +204,24 @@ async def _with_source(
     return await document_source.generated(ctx, document, texts)
 
 
-def _with_pins(
-    ctx: context.RequestContext,
-    ready: _Prepared,
-    origins: tuple[_Prepared, ...],
-    rotations: tuple[versions.Rotation, ...],
-) -> _Prepared:
-    """Pin each secret to its rotated version, or else to its version in the last of `origins` that uses the secret."""
-    if not secret_references.may_be_in(ready.body):
-        return ready
-    pins = {
-        name: reference.pin
-        for origin in origins
-        for name, reference in secret_references.newest(expansion.expand(origin.document)).items()
-    }
-    pins |= {rotation.secret.name: rotation.version.pin for rotation in rotations}
-    document = secret_references.pinned(expansion.expand(ready.document), pins, ctx.catalogue)
-    return document_source.of_document(document, ready.texts)
-
-
 async def without_rollout(ctx: context.RequestContext, record: Record) -> _Prepared:
     """Return the document that undoes an activated rollout. It keeps the changes that have passed the rollout,
     as far as they can be separated from it.
     """
     previous = await document_source.kept_revision(ctx, record.previous.revision)
-    return (record.activated_as and await _separate_undo(ctx, record, previous)) or previous
+    if not ctx.applications or record.own_revision == ctx.state.version.revision:
+        return (record.activated_as and await _separate_undo(ctx, record, previous)) or previous
+    # Restoring `previous` would undo the later releases of other applications.
+    if (document := await _separate_undo(ctx, record, previous)) is None:
+        raise _inseparable(record, "later changes depend on it")
+    return document
+
+
+def _inseparable(record: Record, cause: str) -> errors.RefusedError:
+    return errors.RefusedError(
+        f"revision {record.first_version.revision} cannot be undone on its own, because {cause}",
+        hint="apply a document without that change, or hold it back with `tiercast rollout pause`",
+    )
 
 
 async def without_owed_release(
@@ -232,10 +243,7 @@ async def without_owed_release(
         except merging.OverlapError as overlap:
             document, cause = None, overlap.message
     if document is None or document.digest == ctx.state.content.digest:
-        raise errors.RefusedError(
-            f"revision {record.first_version.revision} cannot be undone on its own, because {cause}",
-            hint="apply a document without that change, or hold it back with `tiercast rollout pause`",
-        )
+        raise _inseparable(record, cause)
     pinning.check(ctx, document)
     await _check_secrets(ctx, record, document)
     return document, staged
@@ -261,10 +269,14 @@ async def _separate_undo(
     ctx: context.RequestContext, record: Record, previous: _Prepared
 ) -> _Prepared | None:
     """Return the active document without the change of a rollout, or None if that document would be invalid."""
-    if (own := await ctx.document(record.activated_as)) is None:
+    if (own := await ctx.document(record.own_revision)) is None:
         return None
-    released = await document_source.kept_revision(ctx, record.activated_as)
+    released = await document_source.kept_revision(ctx, record.own_revision)
     active = await secret_pins.active_document(ctx)
+    if record.applications and own.applications and previous.document.applications:
+        with contextlib.suppress(merging.OverlapError):
+            if undone := await composition.without_release(ctx, record, (released, previous), active):
+                return undone
     from_sources = await _from_sources(ctx, released, previous, active)
     is_upgrade = release_labels.of(previous.document) != release_labels.of(own)
     versioned = previous if is_upgrade else active  # the document whose release of Tiercast stays
@@ -280,5 +292,7 @@ async def _separate_undo(
             separate = await plan.beside(
                 from_sources, document_source.with_release_of, ctx, from_sources, versioned.document
             )
-            return await plan.beside(separate, _with_pins, ctx, separate, (previous, merged), ())
+            return await plan.beside(
+                separate, secret_pins.with_pins_of, ctx, separate, (previous.document, merged.document), ()
+            )
     return None

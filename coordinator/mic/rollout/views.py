@@ -7,10 +7,10 @@ from coordinator.apitypes import base, migration, prepare, stages
 from coordinator.mic.artifacts import usage
 from coordinator.mic.config import prepare_status
 from coordinator.mic.migration import outdated
-from coordinator.mic.request import context, health, long_poll
+from coordinator.mic.request import context, health, long_poll, tracks
 from coordinator.mic.request import rollout as history
 from coordinator.mic.restarts import pending
-from coordinator.mic.rollout import cohorts, observation, release_views
+from coordinator.mic.rollout import cohorts, observation, release_views, selection
 from coordinator.mic.state import membership, rollout_progress, rollout_record, rollout_summaries
 from coordinator.mic.state.rollout_record import Record, State
 from coordinator.mic.views import status
@@ -48,9 +48,15 @@ def selected(ctx: context.RequestContext, *, any_kind: bool) -> Record:
     if record is not None and record.in_progress:
         return record
     halted = [one for one in state.latest_rollout.owed if one.is_halted and not one.is_replaced]
-    if record is not None and record.last_revision == state.version.revision and state.prepared is None:
+    if record is not None and _is_latest(ctx, record) and state.prepared is None:
         return next((one for one in halted if one.id == record.id), record)
     return halted[-1] if halted and state.prepared is None else _from_history(ctx)
+
+
+def _is_latest(ctx: context.RequestContext, record: Record) -> bool:
+    """Return whether no revision has changed the applications of a track since its record was written."""
+    state = ctx.state
+    return state.last_change.revision <= record.last_revision <= state.version.revision
 
 
 def _from_history(ctx: context.RequestContext) -> Record:
@@ -58,7 +64,9 @@ def _from_history(ctx: context.RequestContext) -> Record:
     prepared revision, because the coordinator stores no rollout record in these cases.
     """
     state, is_active = ctx.state, ctx.state.prepared is None
-    revision = state.records.get(state.version.revision) if state.prepared is None else state.prepared.record
+    revision = (
+        state.records.get(state.last_change.revision) if state.prepared is None else state.prepared.record
+    )
     if revision is None:
         raise errors.NotFoundError(
             "no revision is active", hint="run `tiercast status` to see the state of the system"
@@ -79,6 +87,7 @@ def _from_history(ctx: context.RequestContext) -> Record:
         previous=parent,
         activated=is_active,
         rollout=state.rollout if is_active else names.RolloutId(f"r{revision.revision}"),
+        applications=entry.applications if is_active and (entry := state.rollouts.get(state.rollout)) else (),
     )
 
 
@@ -94,9 +103,9 @@ def _outcome(ctx: context.RequestContext, record: Record) -> str:
 
     Return an empty string if the rollout is not complete, or if its revision is not the active one.
     """
-    if record.state is not State.DONE or record.version != ctx.state.version:
+    if record.state is not State.DONE or not ctx.state.last_change <= record.version <= ctx.state.version:
         return ""
-    return history.outcome(ctx, record.version.revision)
+    return history.outcome(ctx, ctx.state.last_change.revision)
 
 
 def is_unfinished(ctx: context.RequestContext, record: Record) -> bool:
@@ -114,12 +123,13 @@ async def look(
     describe the rollout. Raises `NotFoundError` if there is no rollout to report.
     """
     await long_poll.until_above(ctx, request.index, request.wait_s)
-    return await current(ctx, any_kind=request.any_kind)
+    own = selection.of_request(ctx, request.application, request.revision)
+    return await current(own, any_kind=request.any_kind, application=request.application)
 
 
-async def current(ctx: context.RequestContext, *, any_kind: bool) -> stages.StagesView:
-    """Describe the `selected` rollout, together with all unfinished releases."""
-    releases = await release_views.unfinished(ctx)
+async def current(ctx: context.RequestContext, *, any_kind: bool, application: str = "") -> stages.StagesView:
+    """Describe the `selected` rollout, together with the unfinished releases of all applications or of one."""
+    releases = await release_views.of_system(ctx, application)
     described = view(ctx, selected(ctx, any_kind=any_kind), any_kind=any_kind)
     return msgspec.structs.replace(described, releases=releases)
 
@@ -158,6 +168,7 @@ def view(ctx: context.RequestContext, record: Record, *, any_kind: bool) -> stag
         auto_revert=record.policy.auto_revert,
         first_revision=record.first_revision,
         id=record.id,
+        applications=record.applications,
         downloads=usage.downloads(ctx, ctx.master.convergence.asked),
         confirmation=None if record.confirmation is None else status.confirmation(ctx, record),
         migration=None
@@ -242,11 +253,14 @@ async def look_at_revision(
     ctx: context.RequestContext, caller: context.Caller, request: base.WaitRollout
 ) -> base.RolloutView:
     """Return the response of `status.rollout`. For the active revision, add the progress of its own change."""
+    entry = history.find(ctx, request.rollout)
+    if request.rollout != history.ACTIVE:  # the releases of other applications neither delay nor supersede it
+        ctx = tracks.of_entry(ctx, entry)
     response = await status.rollout(ctx, caller, request)
-    entry = ctx.state.rollouts.get(ctx.state.rollout)
-    if entry is None or entry.id != response.id or not _may_differ_from_change(ctx, response.state):
+    entry = ctx.state.rollouts.get(names.RolloutId(response.id), entry)
+    if entry.id != ctx.state.rollout or not _may_differ_from_change(ctx, response.state):
         return response
-    change, releases = await release_views.of_active_change(ctx, entry), await release_views.unfinished(ctx)
+    change, releases = await release_views.of_active_change(ctx, entry), await release_views.of_system(ctx)
     return msgspec.structs.replace(response, change=change, releases=releases)
 
 
@@ -254,7 +268,7 @@ def _may_differ_from_change(ctx: context.RequestContext, state: str) -> bool:
     """Return whether the `state` of all servers may say something else than that of the active revision's change."""
     if state == convergence.RolloutState.RUNNING and not pending.exists(ctx):
         return False
-    return state != convergence.RolloutState.CONVERGED or ctx.state.prepared is not None
+    return state != convergence.RolloutState.CONVERGED or ctx.root.state.prepared is not None
 
 
 async def look_at_migration(

@@ -32,6 +32,15 @@ class CannotWaitError(errors.RefusedError):
     """The servers of a change could not safely restart at different times."""
 
 
+def of_application(ctx: context.RequestContext, document: model.Document) -> str:
+    """Return the window that a document gives the one application of a view, or an empty string. An application that
+    the document removes keeps its window.
+    """
+    name = next(iter(ctx.applications)) if len(ctx.applications) == 1 else ""
+    own = document.applications.get(name) or ctx.state.document.applications.get(name)
+    return "" if own is None else own.window
+
+
 def promoted(ctx: context.RequestContext) -> tuple[names.ServerName, ...]:
     """Return the servers on which a standby has taken over as the active instance of its program."""
     states = ctx.component(failover.Board).instances
@@ -61,7 +70,7 @@ def is_scheduled(ctx: context.RequestContext) -> bool:
     """Return whether the active revision only waits for windows and thaws. That is not the case while a server that
     had to start the revision immediately is not ready.
     """
-    view, active = ctx.master.convergence, ctx.state.version.revision
+    view, active = ctx.master.convergence, ctx.state.last_change.revision
     immediate = {
         server
         for owed in pending.of(ctx, ctx.state)
@@ -151,6 +160,10 @@ def check_urgent(ctx: context.RequestContext, proposal: request.Proposal) -> Non
 def _obstacles(ctx: context.RequestContext, proposal: request.Proposal) -> Iterator[str]:
     difference, active = proposal.plan.difference, ctx.state.expanded
     wanted = proposal.document.document
+    own = (wanted.applications.get(name) for name in proposal.applications)
+    has_moves = bool(difference.count(diff.Action.MOVE))
+    if has_moves and proposal.policy.from_document and len({one.window if one else "" for one in own}) > 1:
+        yield "a role moves, and the applications that the change concerns have different windows"
     for change in difference.roles:
         if (
             change.placed or active.roles[change.role]

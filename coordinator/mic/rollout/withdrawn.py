@@ -7,7 +7,7 @@ the withdrawn change again, which it has never started.
 from collections.abc import Mapping
 
 from coordinator import names
-from coordinator.config import expansion, topology
+from coordinator.config import applications, expansion, topology
 from coordinator.mic.config import plan
 from coordinator.mic.request import context
 from coordinator.mic.request import rollout as history
@@ -38,9 +38,17 @@ async def by(ctx: context.RequestContext, revision: int, servers: frozenset[name
                 None if document is None else await plan.beside(ctx.state, expansion.expand, document)
             )
         before = documents[first]
-        if before and topology.nodes(before, server) == topology.nodes(ctx.state.expanded, server):
+        if before and _own_nodes(ctx, before, server) == _own_nodes(ctx, ctx.state.expanded, server):
             result[server] = conditions
     return result
+
+
+def _own_nodes(
+    ctx: context.RequestContext, expanded: expansion.Expanded, server: names.ServerName
+) -> list[topology.Node]:
+    is_own = applications.membership(expanded.document, ctx.state.document, ctx.applications)
+    nodes = topology.nodes(expanded, server)
+    return [node for node in nodes if not ctx.applications or any(map(is_own, node.roles))]
 
 
 def restored(

@@ -129,8 +129,9 @@ async def live(ctx: context.RequestContext) -> tuple[expansion.Expanded, ...]:
     latest, result = ctx.state.latest_rollout, list(await distributed(ctx))
     if latest.documents is not None:
         result += [await anyio.to_thread.run_sync(expansion.expand, latest.documents.goal)]
-    if latest.in_progress is not None and (base := await expanded(ctx, latest.in_progress.base.revision)):
-        result.append(base)
+    for revision in {record.base.revision for record in ctx.root.state.rollouts_in_progress}:
+        if base := await expanded(ctx, revision):
+            result.append(base)
     return tuple(result)
 
 

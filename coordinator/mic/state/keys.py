@@ -37,6 +37,8 @@ Release 0.2.0 does not read this key, so the rollout is also summarised under `M
 """
 OWED_RELEASES = b"/private/owed-releases/"
 """The records of the releases that servers still owe after their rollout, by ID. Releases up to 0.5.0 ignore these keys."""
+APPLICATION_ROLLOUTS = b"/private/application-rollouts/"
+"""The most recent rollout and the owed releases of each application."""
 MIGRATION = b"/private/migration"
 """The current or most recent migration. Release 0.1.0 ignores this key."""
 MIGRATION_DOCUMENTS = b"/private/migration-documents/"

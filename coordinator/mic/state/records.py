@@ -52,6 +52,8 @@ class Rollout(msgspec.Struct, frozen=True, array_like=True):
     """Whether the system has run release 0.5.0, in which `auto_revert` alone makes replicas restart in turn. Each entry
     inherits the value from the one before. It is None in the entries of older releases.
     """
+    applications: tuple[str, ...] = ()
+    """The applications that the revision has changed, or nothing if the system had no applications."""
 
 
 class Draft(msgspec.Struct, frozen=True, array_like=True):

@@ -204,6 +204,15 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
     """In an owed release, the servers that have yet to start the release and stay healthy."""
     is_replaced: bool = False
     """In an owed release, whether later changes have overwritten all its values."""
+    applications: tuple[str, ...] = ()
+    """The applications that take part in the release, or nothing for the whole system."""
+    changes_shared_part: bool = False
+    """Whether a staged release changes the document outside the sections of its applications."""
+
+    @property
+    def is_system_wide(self) -> bool:
+        """Whether the rollout needs the target for itself, so that no application can be released beside it."""
+        return self.migration is not None or self.awaits_confirmation
 
     @property
     def in_progress(self) -> bool:

@@ -45,6 +45,12 @@ class Latest(msgspec.Struct, frozen=True):
         return self.record if self.record is not None and self.record.in_progress else None
 
     @property
+    def staged(self) -> rollout_record.Record | None:
+        """The rollout in progress, if its revision is not active yet."""
+        record = self.in_progress
+        return record if record is not None and record.steps and not record.activated else None
+
+    @property
     def migration(self) -> rollout_record.Migration | None:
         """The migration in progress."""
         return None if self.in_progress is None else self.in_progress.migration

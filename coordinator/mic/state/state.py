@@ -4,19 +4,23 @@ commit.
 Invariant: after a commit, the state in memory equals the result of reloading the store.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 
 import anyio.to_thread
 import msgspec
 
 from coordinator import errors, limits, names
 from coordinator.config import expansion, model
-from coordinator.mic.state import chunks, keys, rollout_store
+from coordinator.mic.state import application_rollouts as application_store
+from coordinator.mic.state import chunks, keys, rollout_record, rollout_store
 from coordinator.mic.state import records as state_records
 from coordinator.propagation import mirror
 from coordinator.propagation.protocol import objects
 from coordinator.store import commands, port
 from coordinator.trust import signing
+
+JOINT = ""
+"""The name of the track for the releases that belong to no single application; see `request.tracks`."""
 
 
 class Prepared(msgspec.Struct, frozen=True):
@@ -48,6 +52,30 @@ class State(msgspec.Struct, frozen=True):
     latest_rollout: rollout_store.Latest = rollout_store.Latest()
     holds: tuple[state_records.Hold, ...] = ()
     """The maintenance periods and freezes, including those that have just expired."""
+    application_rollouts: application_store.Rollouts = {}
+    """The releases of single applications. `latest_rollout` holds all other releases."""
+
+    @property
+    def tracks(self) -> Mapping[str, rollout_store.Latest]:
+        """The releases of the whole system, by track."""
+        return {JOINT: self.latest_rollout, **self.application_rollouts}
+
+    @property
+    def rollouts_in_progress(self) -> list[rollout_record.Record]:
+        """The rollouts in progress on all tracks, oldest first."""
+        found = filter(None, (latest.in_progress for latest in self.tracks.values()))
+        return sorted(found, key=lambda record: record.first_version)
+
+    @property
+    def unfinished_releases(self) -> list[rollout_record.Record]:
+        """The owed releases and the rollouts in progress on all tracks."""
+        return [record for latest in self.tracks.values() for record in latest.unfinished]
+
+    @property
+    def last_change(self) -> names.Version:
+        """The active revision or, in the view of a track, the last one that has changed the track's applications."""
+        entry = self.rollouts.get(self.rollout)
+        return entry.version if entry is not None and entry.version < self.version else self.version
 
     @property
     def version(self) -> names.Version:
@@ -110,6 +138,7 @@ async def load(store: port.Store, cluster: names.ClusterId) -> State | None:
         preparations=await _preparations(store),
         latest_rollout=await rollout_store.load(store, content.target.content),
         holds=await _holds(store),
+        application_rollouts=await application_store.load(store, content.target.content),
     )
 
 
@@ -202,13 +231,16 @@ def prune(past: State, held: frozenset[int]) -> tuple[tuple[commands.Operation, 
     return _without(past, [revision for revision in past.records if revision not in retained])
 
 
-def forget_unused(after: State, active: int, new: int) -> tuple[tuple[commands.Operation, ...], State]:
+def forget_unused(
+    after: State, active: int, new: int, staged: Collection[int] = ()
+) -> tuple[tuple[commands.Operation, ...], State]:
     """Delete the prepared revisions that were withdrawn. Return the store operations and the resulting state. Call
     this function when revision `new` is issued.
 
-    Only revisions newer than `active` are deleted. An aborted revision is kept, because servers may have run it.
+    Only revisions newer than `active` are deleted. An aborted revision is kept, because servers may have run it. So
+    are the `staged` revisions of other applications.
     """
-    retained = {new, *(rollout.version.revision for rollout in after.rollouts.values())}
+    retained = {new, *staged, *(rollout.version.revision for rollout in after.rollouts.values())}
     return _without(
         after, [revision for revision in after.records if revision > active and revision not in retained]
     )

@@ -75,7 +75,7 @@ def _has_weekly_window(document: model.Document) -> bool:
 
 def _unfinished(ctx: context.RequestContext) -> Iterator[Obstacle]:
     state, view = ctx.state, ctx.master.convergence
-    if (record := state.latest_rollout.in_progress) is not None:
+    if (record := next(iter(state.rollouts_in_progress), None)) is not None:
         hint = "let it finish, or run `tiercast rollout abort --any-kind`"
         yield Obstacle("rollout", f"{guards.describe(record)} is in progress", hint)
     elif state.prepared is not None:

@@ -19,7 +19,7 @@ from coordinator.mic.config import compatibility_mode, revision_traces
 from coordinator.mic.holds import verbs
 from coordinator.mic.outbox import backlogs, untaken
 from coordinator.mic.problems import tracking
-from coordinator.mic.request import context, health, long_poll, other_names, server_requests
+from coordinator.mic.request import context, health, long_poll, other_names, server_requests, tracks
 from coordinator.mic.request import rollout as request_rollout
 from coordinator.mic.restarts import outlook, pending
 from coordinator.mic.servers import unplaced
@@ -199,7 +199,12 @@ def reason(ctx: context.RequestContext, server: names.ServerId) -> str:
         maintenance = holds.over(ctx.state.holds, observed.asked[server], ctx.clock.wall())
         return "" if maintenance is None else holds.told(maintenance)
     if observed.facts[server].links:
-        owes = ctx.rollout_progress.replica_remarks.get(server, "") if observed.defers(server) else ""
+        timers = (
+            tracks.progress(ctx, name)
+            for name in ctx.applications or tracks.listed(ctx.state) or (tracks.JOINT,)
+        )
+        remarks = (one.replica_remarks.get(server, "") for one in timers) if observed.defers(server) else ()
+        owes = "; ".join(filter(None, remarks))
     else:
         owes = outlook.of_server(ctx, server)
     return "; ".join(filter(None, (observed.reason(server), owes)))
@@ -223,10 +228,14 @@ def confirmation(ctx: context.RequestContext, record: rollout_record.Record) -> 
 
 
 def _next_revision(ctx: context.RequestContext) -> base.NextRevision | None:
-    """Describe the revision of the staged rollout in progress, if any."""
-    record = ctx.state.latest_rollout.in_progress
-    if record is None or record.activated or not record.steps:
+    """Describe the revision of the oldest staged rollout in progress, if any."""
+    found = ctx.root.state.tracks.items()
+    staged = [(one, name) for name, latest in found if (one := latest.staged) is not None]
+    staged = [one for one in staged if not ctx.track or ctx.track in (one[0].applications or (ctx.track,))]
+    if not staged:
         return None
+    record, track = min(staged, key=lambda one: one[0].first_version)
+    ctx = tracks.view(ctx, track, record.applications)
     counts, (blocking, absent) = ctx.master.convergence.expected.ahead, _missing(ctx, ahead=True)
     worst = min((one.sync for one in (*blocking[:1], *absent[:1])), key=_WORDS.__getitem__, default=_WELL)
     return base.NextRevision(
@@ -257,10 +266,11 @@ async def status(
     coordinator's state to change since the `index` in the request. Raises `NotFoundError` for an unknown site.
     """
     await long_poll.until_above(ctx, request.index, request.wait_s)
+    ctx = tracks.named(ctx, request.application)
     sites = {site: servers for site, servers in by_site(ctx).items() if only is None or site in only}
     wanted = sorted(name_lists.split(request.site) or sites)
     _require_sites(wanted, sites)
-    entry, record = ctx.state.rollouts.get(ctx.state.rollout), ctx.state.latest_rollout.in_progress
+    entry, record = ctx.state.rollouts.get(ctx.state.rollout), ctx.root.state.latest_rollout.in_progress
     budget = _ListingBudget(DETAILED if request.details or request.not_converged else 0)
     site_views = tuple(_site(ctx, names.SiteName(site), sites, (request, budget)) for site in wanted)
     parked, expelled = ((), ()) if request.site or only is not None else (unplaced.views(ctx), _expelled(ctx))
@@ -268,7 +278,7 @@ async def status(
     failed_jobs = ctx.component(job_table.Table).failed(ctx.state.expanded, frozenset(wanted))
     old_workers, low_disks = _with_old_workers(ctx, wanted, sites), machines.low_disks(ctx, frozenset(wanted))
     board, shown = ctx.component(failover.Board), set(wanted) if only is not None or request.site else None
-    groups, problems = board.states(shown), tracking.current(ctx, shown)
+    groups, problems = board.states(shown), tracking.current(ctx.root, shown)
     return base.StatusView(
         version=ctx.state.version,
         digest=ctx.state.content.digest,

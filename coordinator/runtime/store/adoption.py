@@ -179,6 +179,7 @@ def _reissue(
         window=_recovered_window(result, wall),
         recovered=result.recovered,
         freezes=holds.for_target(result.holds(wall), wall),
+        applications=recovered_limits.applications(old_target, holds.for_target(result.holds(wall), wall)),
     )
     signed = mirror.SignedRecord(signer.sign(objects.Kind.RECORD, objects.encode(record)), record)
     return signed, signed_revision.sign_target(signer, target, signed)

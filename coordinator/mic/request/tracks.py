@@ -1,0 +1,253 @@
+"""Gives the rollout engine a view of the system in which only some applications exist.
+
+A *track* is a sequence of releases, of which one at a time is in progress. Each application has its own track, and the
+*joint* track carries the changes that concern several. A view of a track is a `RequestContext` whose state has only that
+track's records, pending changes and stages, and whose convergence has only the acks of its applications. The engine
+runs unchanged on a view, and `rollout.folding` writes the result back into the state of the whole system.
+
+Without applications, there is only the joint track, and its view is the coordinator's own context.
+"""
+
+from collections.abc import Collection, Iterator
+from typing import Any, TypeVar, cast
+
+import msgspec
+
+from coordinator import errors, names
+from coordinator.config import findings
+from coordinator.mic.request import context
+from coordinator.mic.state import records, rollout_progress, rollout_record, rollout_store
+from coordinator.mic.state import state as mic_state
+from coordinator.propagation import convergence, mirror
+from coordinator.propagation.protocol import by_application, objects
+
+JOINT = mic_state.JOINT
+_Component = TypeVar("_Component")
+
+
+class _Master:
+    """The coordinator's connections, with the convergence of some applications."""
+
+    def __init__(self, root: context.RequestContext, applications: frozenset[str]) -> None:
+        self._root, self._applications = root, applications
+
+    def __getattr__(self, name: str) -> Any:  # noqa: ANN401 any member of the master
+        return getattr(self._root.master, name)
+
+    @property
+    def convergence(self) -> convergence.Convergence:
+        return self._root.master.convergence.of(self._applications)
+
+
+class _View:
+    """Stands in for the coordinator's context, to which it passes everything that does not depend on the track."""
+
+    def __init__(self, root: context.RequestContext, track: str, applications: frozenset[str]) -> None:
+        self.root, self.track, self.applications = root, track, applications
+        self.master = _Master(root, applications)
+        self.rollout_progress = progress(root, track)
+        self._components: dict[type, Any] = {}
+        self._projected: tuple[mic_state.State, mic_state.State] | None = None
+
+    def __getattr__(self, name: str) -> Any:  # noqa: ANN401 any member of the context
+        return getattr(self.root, name)
+
+    @property
+    def state(self) -> mic_state.State:
+        whole = self.root.state
+        if self._projected is None or self._projected[0] is not whole:
+            self._projected = whole, projected(whole, self.track, self.applications)
+        return self._projected[1]
+
+    def component(self, kind: type[_Component]) -> _Component:
+        if not getattr(kind, "is_per_track", False):
+            return self.root.component(kind)
+        if kind not in self._components:
+            self._components[kind] = kind()
+        instance: _Component = self._components[kind]
+        return instance
+
+
+class _Views(dict[tuple[str, frozenset[str]], _View]):
+    """The views that have been used, by track and applications."""
+
+
+class _Timers(dict[str, rollout_progress.Progress]):
+    """The timers of each application's track."""
+
+
+def progress(ctx: context.RequestContext, track: str) -> rollout_progress.Progress:
+    """Return the timers of a track."""
+    root, timers = ctx.root, ctx.component(_Timers)
+    if track == JOINT:
+        return root.rollout_progress
+    if track not in timers:
+        timers[track] = rollout_progress.Progress()
+        timers[track].activated_at = root.rollout_progress.activated_at
+        timers[track].follow(root.state.tracks.get(track, rollout_store.Latest()).in_progress, root.clock)
+    return timers[track]
+
+
+def listed(state: mic_state.State) -> tuple[str, ...]:
+    """Return the applications that are released independently, or an empty tuple if the system has none."""
+    return by_application.listed(None if state.content.target is None else state.content.target.content)
+
+
+def view(
+    ctx: context.RequestContext, track: str, applications: Collection[str] = ()
+) -> context.RequestContext:
+    """Return the view of a track. The joint track is limited to `applications`, if any are given."""
+    root = ctx.root
+    if not (known := listed(root.state)):
+        return root
+    key, views = (track, frozenset((track,) if track else applications or known)), root.component(_Views)
+    if key not in views:
+        views[key] = _View(root, *key)
+    return cast("context.RequestContext", views[key])
+
+
+def named(ctx: context.RequestContext, application: str) -> context.RequestContext:
+    """Return the view of the application that a request names, or `ctx` if it names none. Raises `NotFoundError` if
+    there is no such application.
+    """
+    if not application:
+        return ctx
+    if application not in (known := listed(ctx.root.state)):
+        hint = (
+            f"the applications are {', '.join(known)}"
+            if known
+            else "the active document declares no applications"
+        )
+        raise errors.NotFoundError(
+            f"there is no application {application[:64]}", hint=findings.near(application[:64], known, hint)
+        )
+    return view(ctx, application)
+
+
+def of_record(ctx: context.RequestContext, record: rollout_record.Record) -> context.RequestContext:
+    """Return the view in which to observe a release of the track of `ctx`."""
+    return view(ctx, ctx.track, record.applications)
+
+
+def for_change(ctx: context.RequestContext, applications: Collection[str]) -> context.RequestContext:
+    """Return the view in which to change these applications on the track of `ctx`, beside its rollout in progress."""
+    running = ctx.state.latest_rollout.in_progress
+    is_everything = not applications or (running is not None and not running.applications)
+    return view(
+        ctx, ctx.track, () if is_everything else {*applications, *(running.applications if running else ())}
+    )
+
+
+def of_entry(ctx: context.RequestContext, entry: records.Rollout) -> context.RequestContext:
+    """Return the view in which the rollout of a revision is judged."""
+    if not entry.applications:
+        return ctx.root
+    return view(ctx, entry.applications[0] if len(entry.applications) == 1 else JOINT, entry.applications)
+
+
+def joint(ctx: context.RequestContext) -> context.RequestContext:
+    """Return the view of the joint track for its most recent release."""
+    latest = ctx.root.state.latest_rollout
+    record = latest.in_progress or (latest.owed[-1] if latest.owed else latest.record)
+    return view(ctx, JOINT, () if record is None else record.applications)
+
+
+def each_application(ctx: context.RequestContext) -> Iterator[context.RequestContext]:
+    """Yield a view of the track of `ctx` for each of its applications, or `ctx` itself if it has none."""
+    if not ctx.applications:
+        yield ctx
+    for name in sorted(ctx.applications):
+        yield view(ctx, ctx.track, (name,))
+
+
+def busy(ctx: context.RequestContext) -> list[context.RequestContext]:
+    """Return the view of the joint track, and of each application that has an unfinished release or a pending change."""
+    state = ctx.root.state
+    assert state.content.target is not None or not listed(state)
+    window = state.content.target.content.window if state.content.target else None
+    owing = {change.application for change in (window and window.pending) or ()}
+    parts = state.content.target.content.applications if state.content.target else ()
+    found = (
+        one.name
+        for one in parts
+        if owing & {one.name, ""}
+        or one.early
+        or state.tracks.get(one.name, rollout_store.Latest()).unfinished
+    )
+    return [joint(ctx), *(view(ctx, name) for name in found)]
+
+
+def outside_hold(ctx: context.RequestContext) -> objects.Hold:
+    """Return the servers that another track holds back for the one application of a view."""
+    target = ctx.root.state.content.target
+    if target is None or len(ctx.applications) != 1:
+        return objects.Hold()
+    own = next((one for one in target.content.applications if one.name in ctx.applications), None)
+    if own is None:
+        return objects.Hold()
+    return own.joint_hold if ctx.track else objects.Hold() if own.window is None else own.window.hold
+
+
+def concerns(entry: records.Rollout, applications: Collection[str]) -> bool:
+    """Return whether the revision of a history entry has changed one of these applications. No names stand for all."""
+    return not (entry.applications and applications) or any(
+        name in applications for name in entry.applications
+    )
+
+
+def changes(state: mic_state.State, applications: Collection[str]) -> list[records.Rollout]:
+    """Return the history entries of the active and formerly active revisions that changed these applications, newest
+    first.
+    """
+    found = (
+        entry
+        for entry in state.rollouts.values()
+        if entry.version <= state.version
+        and entry.state != convergence.RolloutState.ABORTED
+        and concerns(entry, applications)
+    )
+    return sorted(found, key=lambda entry: entry.version, reverse=True)
+
+
+def projected(state: mic_state.State, track: str, applications: frozenset[str]) -> mic_state.State:
+    """Return the state of the whole system as a track sees it. In the view of a single application, the pending changes
+    name no application.
+    """
+    signed = state.content.target
+    if signed is None or not signed.content.applications:
+        return state
+    target, latest = signed.content, state.tracks.get(track, rollout_store.Latest())
+    pending = by_application.pending_of(target, applications)
+    if len(applications) == 1:
+        pending = tuple(msgspec.structs.replace(change, application="") for change in pending)
+    parts = [one for one in target.applications if one.name in applications]
+    window: objects.Window | None
+    if track == JOINT:
+        early, window = target.early, _joint_window(target, parts)
+    else:
+        own = parts[0] if parts else objects.Application(track)
+        early, window = own.early, own.window or (objects.Window("") if pending else None)
+    newest = next(iter(changes(state, applications)), None)
+    content = msgspec.structs.replace(
+        target,
+        early=early,
+        window=window and msgspec.structs.replace(window, pending=pending),
+        rollout=target.rollout if newest is None else names.RolloutId(newest.id),
+    )
+    is_own = latest.staged is not None or not any(one.staged for one in state.tracks.values())
+    return msgspec.structs.replace(
+        state,
+        content=state.content.take(mirror.SignedTarget(signed.raw, content)),
+        latest_rollout=latest,
+        prepared=state.prepared if is_own else None,
+    )
+
+
+def _joint_window(target: objects.Target, parts: Collection[objects.Application]) -> objects.Window:
+    """Return the settings of the joint track, with the queues and the freezes that its applications maintain."""
+    windows = [one.window for one in parts if one.window is not None]
+    return msgspec.structs.replace(
+        target.window or objects.Window(""),
+        queued=tuple(sorted({server for window in windows for server in window.queued})),
+        frozen=tuple(dict.fromkeys(freeze for window in windows for freeze in window.frozen)),
+    )

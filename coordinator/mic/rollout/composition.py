@@ -1,0 +1,263 @@
+"""Combines the parts of documents that belong to different releases.
+
+An application's part is its section of the source, and its roles in the flat document. The rest of the source is the
+*shared* part, which also defines the application `default`. The prepared revision is the active one with the parts of
+all staged releases, of which at most one may change the shared part.
+"""
+
+from collections.abc import Collection, Iterable
+
+import anyio.to_thread
+
+from coordinator import errors
+from coordinator.apitypes import base
+from coordinator.config import (
+    application_parts,
+    applications,
+    expansion,
+    model,
+    release_labels,
+    secret_references,
+)
+from coordinator.config.reading import application_sections
+from coordinator.mic.artifacts import pinning
+from coordinator.mic.config import document_source, kept_source, plan, secret_pins
+from coordinator.mic.migration import merging
+from coordinator.mic.request import context, tracks
+from coordinator.mic.secrets import versions
+from coordinator.mic.state import records
+from coordinator.mic.state.rollout_record import Record
+from coordinator.support import wording
+
+SHARED = applications.DEFAULT
+"""The name that stands for the shared part in a set of sections."""
+
+_Prepared = document_source.Prepared
+_Texts = kept_source.Texts
+
+
+def _pairs(texts: Iterable[records.Text | base.File]) -> tuple[tuple[str, str], ...]:
+    return tuple((file.name, file.text) for file in texts)
+
+
+def are_sources(*documents: _Prepared) -> bool:
+    """Return whether all these documents have `tiercast/2` source files."""
+    return all(kept_source.is_source(one.texts) for one in documents)
+
+
+async def declared(texts: Iterable[records.Text | base.File]) -> frozenset[str]:
+    """Return the applications that have a section in some source files. Raises `UsageError` for unreadable text."""
+    return await anyio.to_thread.run_sync(application_sections.declared, _pairs(texts))
+
+
+async def has_shared_part(texts: _Texts) -> bool:
+    """Return whether source files have any content besides `schema` and the sections of applications."""
+    return await anyio.to_thread.run_sync(application_sections.has_shared_part, _pairs(texts))
+
+
+async def differing(one: _Texts, other: _Texts) -> frozenset[str]:
+    """Return the sections in which two sources differ, which may include `SHARED`."""
+    if not kept_source.differ(one, other):
+        return frozenset()
+    return await anyio.to_thread.run_sync(application_sections.differing, _pairs(one), _pairs(other))
+
+
+async def spliced(
+    onto: Iterable[records.Text | base.File],
+    origin: Iterable[records.Text | base.File],
+    sections: Collection[str],
+) -> _Texts:
+    """Return the source `onto` with some sections, which may include `SHARED`, taken from the source `origin`."""
+    first, second = _pairs(onto), _pairs(origin)
+
+    def splice() -> tuple[tuple[str, str], ...]:
+        if SHARED not in sections:
+            return application_sections.with_sections(first, second, sections)
+        others = application_sections.differing(first, second).difference(sections)
+        return application_sections.with_sections(second, first, others) if others else second
+
+    return tuple(records.Text(name, text) for name, text in await anyio.to_thread.run_sync(splice))
+
+
+async def compiled(ctx: context.RequestContext, texts: _Texts) -> _Prepared:
+    """Compile a combined source as if a user had uploaded it. Raises `InvalidError` if it has errors."""
+    files = tuple(base.File(text.name, text.text) for text in texts)
+    return await pinning.resolve(ctx, await document_source.prepared(ctx, base.Source(files=files)))
+
+
+async def with_section(
+    ctx: context.RequestContext, current: _Texts, given: _Texts, application: str
+) -> _Prepared:
+    """Compile the source `current` with one section from the source `given`. Raises `InvalidError` if the result has
+    errors, which point into the files that the user knows.
+    """
+    texts = await spliced(current, given, (application,))
+    try:
+        return await compiled(ctx, texts)
+    except document_source.InvalidError as error:
+        if application == SHARED:
+            raise
+        reading = await document_source.read(ctx, [base.File(one.name, one.text) for one in texts])
+        located = await anyio.to_thread.run_sync(
+            application_sections.located,
+            reading.findings,
+            *map(_pairs, (texts, current, given)),
+            (application,),
+        )
+        if located:
+            error.findings = document_source.faults(located, dict(_pairs(given)))
+        raise
+
+
+async def changes_shared_part(old: _Prepared, new: _Prepared) -> bool:
+    """Return whether a change alters anything that belongs to no application's section."""
+    if application_parts.shares_differ(old.document, new.document):
+        return True
+    return are_sources(old, new) and SHARED in await differing(old.texts, new.texts)
+
+
+async def with_shared_edits(common: _Texts, one: _Texts, other: _Texts) -> _Texts:
+    """Return the source `other` with the edits that `one` has made to the shared part of `common`. Return nothing if
+    the edits conflict.
+    """
+    sections = (await differing(common, one) | await differing(common, other)) - {SHARED}
+    alike = [await spliced(texts, other, sections) for texts in (common, one)]
+    files = await anyio.to_thread.run_sync(lambda: merging.merged_files(*alike, other))
+    return tuple(records.Text(file.name, file.text) for file in files)
+
+
+async def transplanted(
+    ctx: context.RequestContext,
+    onto: _Prepared,
+    change: tuple[_Prepared, _Prepared],
+    moved: Collection[str],
+    *,
+    with_shared: bool,
+    secrets: tuple[versions.Rotation, ...] = (),
+) -> _Prepared:
+    """Return the document `onto`, with what a `change` from one document to another does to the `moved` applications,
+    and optionally to the shared part. `secrets` are the versions that the transaction is about to store.
+
+    Raises `OverlapError` if the result is invalid, or if both have edited the same lines of the shared part.
+    """
+    common, origin = change
+    sections = {*moved, SHARED} if with_shared else set(moved) - {SHARED}
+    flat = await plan.beside(
+        onto, application_parts.composed, onto.document, origin.document, moved, with_shared=with_shared
+    )
+    is_upgrade = with_shared and release_labels.of(origin.document) != release_labels.of(common.document)
+    flat = release_labels.with_releases(flat, release_labels.of((origin if is_upgrade else onto).document))
+    if not are_sources(onto, common, origin):
+        return await _checked(ctx, flat, ())
+    if SHARED not in await differing(common.texts, onto.texts):
+        return await _checked(ctx, flat, await spliced(onto.texts, origin.texts, sections))
+    # The sites or the shared variables have changed, so the roles of the moved applications must be compiled again.
+    shared = await with_shared_edits(common.texts, origin.texts, onto.texts) if with_shared else onto.texts
+    if not shared:
+        raise merging.OverlapError("both changes edit the same lines outside `applications`")
+    try:
+        result = await compiled(ctx, await spliced(shared, origin.texts, sections - {SHARED}))
+        result = await secret_pins.pinned(ctx, result, secrets)
+    except document_source.InvalidError as error:
+        causes = (finding.message for finding in error.findings if finding.severity == "error")
+        raise merging.OverlapError(f"their combination is invalid: {next(causes, error.message)}") from None
+    result = await plan.beside(result, document_source.with_release_of, ctx, result, flat)
+    pinned = await plan.beside(result, secret_pins.with_pins_of, ctx, result, (result.document, flat), ())
+    return document_source.Prepared(
+        pinned.document, pinned.body, pinned.digest, (), pinned.texts, generated=result.generated
+    )
+
+
+async def _checked(ctx: context.RequestContext, document: model.Document, texts: _Texts) -> _Prepared:
+    result = await document_source.generated(ctx, document, texts)
+    findings = await document_source.findings_of(ctx, result.document)
+    if error := next((finding for finding in findings if finding.severity == "error"), None):
+        raise merging.OverlapError(f"their combination is invalid: {error.message}")
+    return result
+
+
+def members(ctx: context.RequestContext, record: Record) -> tuple[str, ...]:
+    """Return the applications of a release."""
+    return record.applications or tracks.listed(ctx.root.state)
+
+
+def is_shared_revision(ctx: context.RequestContext) -> bool:
+    """Return whether the prepared revision carries the releases of several tracks."""
+    return sum(latest.staged is not None for latest in ctx.root.state.tracks.values()) > 1
+
+
+async def staged_document(ctx: context.RequestContext, record: Record) -> _Prepared:
+    """Return the active document with the change of one staged rollout, and without those of other tracks. Raises
+    `RefusedError` if that document is invalid.
+    """
+    staged = await document_source.kept_revision(ctx, record.version.revision)
+    if not is_shared_revision(ctx):
+        return staged
+    active = await secret_pins.active_document(ctx)
+    try:
+        return await transplanted(
+            ctx, active, (active, staged), members(ctx, record), with_shared=record.changes_shared_part
+        )
+    except merging.OverlapError as overlap:
+        raise errors.RefusedError(
+            f"revision {record.first_version.revision} no longer fits the active revision: {overlap.message}",
+            hint="undo it with `tiercast rollout abort`",
+        ) from None
+
+
+async def without_release(
+    ctx: context.RequestContext, record: Record, undo: tuple[_Prepared, _Prepared], active: _Prepared
+) -> _Prepared | None:
+    """Return the active document with the parts that a release has replaced. `undo` holds the release's own document
+    and the one before. Return None if a later change has altered those parts too. Raises what `transplanted` raises.
+    """
+    released, previous = undo
+    if not are_sources(released, previous, active):
+        return None
+    later = await differing(released.texts, active.texts)
+    if SHARED not in later:  # a rotation changes roles without changing their source
+        later = await plan.beside(active, application_parts.differing, released.document, active.document)
+    else:
+        later = later - {SHARED} | await plan.beside(
+            active, _with_other_secrets, released.document, active.document
+        )
+    if not later.isdisjoint(record.applications):
+        return None
+    with_shared = await changes_shared_part(previous, released)
+    return await transplanted(ctx, active, undo, record.applications, with_shared=with_shared)
+
+
+def _with_other_secrets(old: model.Document, new: model.Document) -> frozenset[str]:
+    """Return the applications that use a secret whose version differs between two documents."""
+    before = secret_references.newest(expansion.expand(old))
+    users = secret_references.users(expansion.expand(new))
+    return frozenset(
+        applications.of_role(new, role.name) for used, role in users if before.get(used.name, used) != used
+    )
+
+
+async def prepared_document(
+    ctx: context.RequestContext, own: _Prepared | None, secrets: tuple[versions.Rotation, ...]
+) -> _Prepared:
+    """Return the document that carries the staged releases of the other tracks. `own` is the document that the track of
+    `ctx` is about to activate or prepare, or None if it withdraws its revision. Raises `RefusedError` if they conflict.
+    """
+    others = [
+        latest.staged for name, latest in ctx.root.state.tracks.items() if name != ctx.track and latest.staged
+    ]
+    active = await secret_pins.active_document(ctx)
+    change = active, await document_source.kept_revision(ctx, others[0].version.revision)
+    moved = {name for record in others for name in members(ctx, record)}
+    with_shared = any(record.changes_shared_part for record in others)
+    try:
+        return await plan.once(
+            ctx,
+            "prepared document",
+            (own and (own.digest, own.texts), change[1].digest, moved),
+            lambda: transplanted(ctx, own or active, change, moved, with_shared=with_shared, secrets=secrets),
+        )
+    except merging.OverlapError as overlap:
+        raise errors.RefusedError(
+            f"the change conflicts with the staged release of {wording.listing(sorted(moved))}: {overlap.message}",
+            hint="wait for that release to end, or undo it with `tiercast rollout abort`",
+        ) from None

@@ -1,0 +1,333 @@
+"""Divides a configuration change into one release for each application that it changes, and chooses their tracks.
+
+The sections of the source that differ are released separately if each of them is valid on its own and alters the roles
+of other applications than the rest. The remaining sections form one joint release.
+"""
+
+import contextlib
+from collections.abc import Collection, Iterable
+
+import msgspec
+
+from coordinator import errors
+from coordinator.apitypes import base
+from coordinator.config import application_parts
+from coordinator.config.changes import application_changes, diff, transition
+from coordinator.mic.config import document_source, kept_source, plan, secret_pins
+from coordinator.mic.request import context, tracks
+from coordinator.mic.request import rollout as history
+from coordinator.mic.rollout import composition, policy, request, scopes
+from coordinator.mic.state.rollout_record import Record
+from coordinator.support import wording
+
+_Prepared = document_source.Prepared
+_SHARED = composition.SHARED
+_UPGRADES = frozenset({policy.Kind.UPGRADE, policy.Kind.UPGRADE_ROLLBACK})
+
+
+class Part(msgspec.Struct, frozen=True):
+    """One release of a change."""
+
+    ctx: context.RequestContext
+    """The view of the release's track."""
+    change: request.ChangeRequest
+    document: _Prepared
+    """The active document with this release."""
+
+
+class _Group(msgspec.Struct, frozen=True):
+    """Sections that are released together, and what they do to the active document."""
+
+    sections: frozenset[str]
+    document: _Prepared
+    difference: diff.Difference
+    applications: frozenset[str]
+
+    @property
+    def only_adds(self) -> bool:
+        roles = self.difference.roles
+        return bool(self.difference.servers) and all(one.action is diff.Action.START for one in roles)
+
+
+async def parts(
+    ctx: context.RequestContext, caller: context.Caller, change: request.ChangeRequest, requested: _Prepared
+) -> list[Part]:
+    """Return the releases of a change, in the order in which they start. There is at least one."""
+    if not tracks.listed(ctx.state):
+        return [Part(ctx, change, requested)]
+    active, joint = await secret_pins.active_document(ctx), ctx.state.latest_rollout.in_progress
+    is_system_wide = change.options.confirm_s or change.prepare_only or change.kind is policy.Kind.ADOPTION
+    if is_system_wide or (joint is not None and joint.is_system_wide) or not active.document.applications:
+        return _system_wide(ctx, change, requested, active)
+    new, repeated = await _without_staged(ctx, change, requested, active)
+    pinned = await secret_pins.pinned(ctx, new, change.rotations, caller.name) if change.rotations else new
+    if pinned.digest == active.digest:
+        return await _unchanged(ctx, change, new, repeated)
+    restored = change.source.revision if change.is_rollback else 0
+    restored = 0 if restored and history.was_never_active(ctx, restored) else restored
+    whole = await plan.plan(ctx, pinned, caller.entry, restored=restored)
+    if whole.refusals:
+        return _system_wide(ctx, change, requested, active)
+    concerned = await plan.beside(
+        pinned, application_changes.concerned, whole.difference, active.document, pinned.document
+    )
+    groups = [_Group(concerned, new, whole.difference, concerned)]
+    if len(concerned) > 1 and composition.are_sources(active, new):
+        sections = await composition.differing(active.texts, new.texts)
+        groups = await _groups(ctx, active, msgspec.structs.replace(groups[0], sections=sections))
+    result: list[Part] = []
+    for group in groups:
+        part = await _part(ctx, change, group)
+        if change.options.replace and any(one is part.ctx.state.latest_rollout.staged for one in repeated):
+            part = msgspec.structs.replace(part, document=requested)  # it replaces a rollout that it contains
+        result += (*_replaced(ctx, part, active), part)
+    return result
+
+
+async def without_staged(
+    ctx: context.RequestContext, caller: context.Caller, change: request.ChangeRequest, requested: _Prepared
+) -> _Prepared:
+    """Return the active document with all releases of a change, and with its secrets pinned."""
+    new, _ = await _without_staged(ctx, change, requested, await secret_pins.active_document(ctx))
+    return await secret_pins.pinned(ctx, new, change.rotations, caller.name)
+
+
+def joint_warnings(
+    ctx: context.RequestContext, change: request.ChangeRequest, planned: transition.Plan
+) -> Iterable[transition.Warned]:
+    """Yield a warning if a change alters running roles, and ties several applications together until it has ended."""
+    names = change.applications or tracks.listed(ctx.root.state)
+    if len(names) > 1 and any(one.action is not diff.Action.START for one in planned.difference.roles):
+        cause = "they share a value, a port or a placement that changes"
+        if not change.applications:
+            cause = "a migration, --confirm, --prepare and an adoption concern the whole system"
+        yield transition.Warned(
+            "joint", f"{wording.listing(names)} are released, paused and undone together, because {cause}"
+        )
+
+
+async def rebased(ctx: context.RequestContext, part: Part, earlier: _Prepared) -> Part:
+    """Return a part for the active document, which earlier parts of its change have made of the document `earlier`."""
+    active = await secret_pins.active_document(ctx)
+    if active.digest == earlier.digest:
+        return part
+    if part.document.digest == earlier.digest:
+        return msgspec.structs.replace(part, document=active)
+    texts = await composition.spliced(active.texts, part.document.texts, part.change.sections)
+    return msgspec.structs.replace(part, document=await composition.compiled(ctx, texts))
+
+
+def _system_wide(
+    ctx: context.RequestContext, change: request.ChangeRequest, requested: _Prepared, active: _Prepared
+) -> list[Part]:
+    part = Part(tracks.view(ctx, tracks.JOINT), change, requested)
+    return [*_replaced(ctx, part, active), part]
+
+
+def rollouts_beside(ctx: context.RequestContext, applications: Collection[str]) -> dict[str, Record]:
+    """Return the rollouts in progress of the single applications that a joint change concerns. No names stand for all."""
+    found = () if ctx.track != tracks.JOINT else ctx.root.state.application_rollouts.items()
+    return {
+        name: latest.in_progress
+        for name, latest in found
+        if latest.in_progress is not None and (not applications or name in applications)
+    }
+
+
+def _replaced(ctx: context.RequestContext, part: Part, active: _Prepared) -> Iterable[Part]:
+    """Yield the parts with which `--replace` ends the rollouts of single applications before a joint change."""
+    if part.change.options.replace:
+        for name, record in rollouts_beside(part.ctx, part.change.applications).items():
+            if not record.is_replaceable:
+                yield Part(tracks.view(ctx, name), request.ending_rollout(part.change, name), active)
+
+
+async def _without_staged(
+    ctx: context.RequestContext, change: request.ChangeRequest, requested: _Prepared, active: _Prepared
+) -> tuple[_Prepared, list[Record]]:
+    """Return a document without the staged releases that it merely contains, and the records of those releases. The
+    user's files usually contain them, because they describe the state that is wanted in the end.
+    """
+    staged = [record for latest in ctx.state.tracks.values() if (record := latest.staged) is not None]
+    if not staged or change.adopted or change.rotations or not composition.are_sources(requested, active):
+        return requested, []
+    prepared = await kept_source.of_revision(ctx, staged[0].version.revision)
+    if not kept_source.is_source(prepared):
+        return requested, []
+    of_rollouts = await composition.differing(active.texts, prepared)
+    of_request, texts, repeated = await composition.differing(prepared, requested.texts), requested.texts, []
+    for record in staged:
+        own = of_rollouts.intersection(composition.members(ctx, record)) - {_SHARED}
+        if not own.isdisjoint(of_request):
+            continue
+        before = texts
+        texts = await composition.spliced(texts, active.texts, own) if own else texts
+        if record.changes_shared_part and _SHARED in of_rollouts:
+            texts = await composition.with_shared_edits(prepared, active.texts, texts) or before
+        if texts is not before and await composition.differing(before, texts):
+            repeated.append(record)
+    if repeated:
+        with contextlib.suppress(document_source.InvalidError):  # the change depends on a staged release
+            return await composition.compiled(ctx, texts), repeated
+    return requested, []
+
+
+async def _unchanged(
+    ctx: context.RequestContext, change: request.ChangeRequest, document: _Prepared, repeated: list[Record]
+) -> list[Part]:
+    """Return the parts of a request that brings no new change. It can still repeat, hurry or replace earlier releases."""
+    result = []
+    for name, latest in ctx.state.tracks.items():
+        if (record := latest.staged) is not None and any(record is one for one in repeated):
+            own = tracks.view(ctx, name, record.applications)
+            again = msgspec.structs.replace(change, repeats_rollout=True, applications=record.applications)
+            result.append(Part(own, again, await composition.staged_document(own, record)))
+    if change.application:
+        views = [tracks.view(ctx, change.application)]
+    elif change.options.at_once or change.options.replace:
+        views = [one for one in tracks.busy(ctx) if one.track or one.state.latest_rollout.unfinished]
+    else:
+        views = []
+    taken = {part.ctx.track for part in result}
+    views = [one for one in views if one.track not in taken] or (
+        [] if result else [tracks.view(ctx, tracks.JOINT)]
+    )
+    return result + [
+        Part(one, msgspec.structs.replace(change, applications=(one.track,) if one.track else ()), document)
+        for one in views
+    ]
+
+
+async def _group(
+    ctx: context.RequestContext, active: _Prepared, new: _Prepared, sections: frozenset[str]
+) -> _Group | None:
+    """Return the release of some sections of the document `new`, or None if they are invalid without the others."""
+    try:
+        document = await composition.compiled(
+            ctx, await composition.spliced(active.texts, new.texts, sections)
+        )
+    except (document_source.InvalidError, errors.UsageError):
+        return None
+    difference = await plan.beside(
+        document, diff.difference, active.document, document.document, ctx.catalogue
+    )
+    concerned = await plan.beside(
+        document, application_changes.concerned, difference, active.document, document.document
+    )
+    return _Group(sections, document, difference, concerned)
+
+
+async def _groups(ctx: context.RequestContext, active: _Prepared, whole: _Group) -> list[_Group]:
+    """Divide a change into the largest number of independent releases."""
+    if len(whole.sections) <= 1:
+        return [whole]
+    alone = {
+        name: await _group(ctx, active, whole.document, frozenset((name,))) for name in sorted(whole.sections)
+    }
+    valid = {
+        name: one for name, one in alone.items() if one is not None and one.document.digest != active.digest
+    }
+    bound = {name for name, one in alone.items() if one is None}
+    bound |= {_SHARED} & whole.sections if bound else set()
+    for name, one in valid.items():
+        others = (other for other in valid.values() if other is not one and not other.only_adds)
+        if not one.only_adds and any(not one.applications.isdisjoint(other.applications) for other in others):
+            bound.add(name)
+    groups = [one for name, one in valid.items() if name not in bound]
+    idle = whole.sections - bound - valid.keys()  # their edits change nothing, so any release can carry them
+    if idle and not bound and groups:
+        bound = set(groups.pop().sections)
+    if not groups:
+        return [whole]
+    if bound:
+        joint = await _group(ctx, active, whole.document, frozenset(bound | idle))
+        taken = {name for one in groups if not one.only_adds for name in one.applications}
+        if joint is None or not taken.isdisjoint(joint.applications):
+            return [whole]
+        groups.append(joint)
+    return sorted(groups, key=lambda one: (_SHARED not in one.sections, sorted(one.applications)))
+
+
+async def _part(ctx: context.RequestContext, change: request.ChangeRequest, group: _Group) -> Part:
+    names = tuple(sorted(group.applications))
+    change = msgspec.structs.replace(change, applications=names, sections=group.sections)
+    if len(names) == 1 and change.kind not in _UPGRADES and not await _follows_joint(ctx, change, names[0]):
+        return Part(tracks.view(ctx, names[0]), change, group.document)
+    return Part(tracks.for_change(ctx, names), change, group.document)
+
+
+async def _follows_joint(
+    ctx: context.RequestContext, change: request.ChangeRequest, application: str
+) -> bool:
+    """Return whether a change of one application must pass, replace or wait for the joint rollout in progress."""
+    record = ctx.state.latest_rollout.in_progress
+    if record is None or application not in (record.applications or (application,)):
+        return False
+    if not record.activated:
+        return True
+    if record.is_replaceable or (change.options.urgent and not change.options.replace):
+        return False
+    scope = await scopes.of_revision(tracks.view(ctx, application), record.own_revision)
+    return scope is None or any(one.action is not diff.Action.START for one in scope.difference.roles)
+
+
+# --- a request for one application ------------------------------------------------------------------------------------
+
+
+async def with_section(ctx: context.RequestContext, application: str, source: base.Source) -> _Prepared:
+    """Return the active document with one application's section from another source. Raises `UsageError` if that source
+    has no such section, `RefusedError` if the active revision has no source, and the errors of an invalid document.
+    """
+    current = await kept_source.current(ctx)
+    if not kept_source.is_source(current):
+        raise errors.RefusedError(
+            "the active revision has no tiercast/2 source in which an application's section could be replaced",
+            hint="apply the whole document without --app",
+        )
+    given = await document_source.files_of(ctx, source)
+    declared = await composition.declared(given)
+    if application != _SHARED and application not in declared:
+        where = f"revision {source.revision}" if source.revision else "the document"
+        raise errors.UsageError(
+            f"{where} has no section applications.{application[:64]}",
+            hint=f"it declares {', '.join(sorted(declared))}" if declared else "it declares no applications",
+        )
+    result = await composition.with_section(ctx, current, given, application)
+    staged = (
+        await kept_source.of_revision(ctx, ctx.state.prepared.record.revision)
+        if ctx.state.prepared
+        else current
+    )
+    ignored = declared | ({_SHARED} if await composition.has_shared_part(given) else set())
+    for known in () if source.revision else (current, staged or current):
+        ignored &= await composition.differing(known, given)
+    if source.revision or not (ignored := ignored - {application}):
+        return result
+    names = ", ".join("the part outside `applications`" if one == _SHARED else one for one in sorted(ignored))
+    return document_source.with_warning(
+        result,
+        f"only the section of {application} is applied, although the file also differs in: {names}",
+        "",
+    )
+
+
+async def revision_to_restore(ctx: context.RequestContext, application: str) -> int:
+    """Return the revision whose section a rollback of one application restores by default. Raises `NotFoundError` if
+    there is none, and `RefusedError` if the application's last change lies outside its section.
+    """
+    own, active = tracks.named(ctx, application), await secret_pins.active_document(ctx)
+    last = own.state.last_change.revision
+    for revision in history.earlier_revisions(own):
+        earlier = await document_source.kept_revision(ctx, revision)
+        if not earlier.document.applications or not composition.are_sources(active, earlier):
+            continue
+        if application in await composition.differing(active.texts, earlier.texts):
+            return revision
+        scope = await scopes.of_revision(own, last)
+        is_altered = scope is not None and any(one.old and one.new for one in scope.difference.roles)
+        if is_altered and application in application_parts.differing(active.document, earlier.document):
+            raise errors.RefusedError(
+                f"revision {last} has changed {application} outside its section, so --app cannot undo it",
+                hint="run `tiercast rollback` without --app, or name an earlier revision with --to",
+            )
+    raise errors.NotFoundError(f"no stored revision has another section for the application {application}")

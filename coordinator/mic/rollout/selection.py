@@ -1,0 +1,93 @@
+"""Finds the track that a request about rollouts refers to; see `request.tracks`."""
+
+from coordinator import errors
+from coordinator.mic.request import context, tracks
+from coordinator.mic.rollout import guards
+from coordinator.mic.state.rollout_record import Record
+
+
+def has_revision(record: Record, revision: int) -> bool:
+    """Return whether a request for a revision refers to a rollout. Revision 0 refers to any rollout."""
+    return revision in {
+        0,
+        record.version.revision,
+        record.first_revision,
+        record.activated_as,
+        *record.earlier_revisions,
+    }
+
+
+def of_application(ctx: context.RequestContext, application: str) -> context.RequestContext:
+    """Return the track on which an application's unfinished release runs. That is its own, unless it only takes part
+    in a joint release. Raises `NotFoundError` if there is no such application.
+    """
+    own = tracks.named(ctx, application)
+    joint = ctx.state.latest_rollout.in_progress
+    if joint is None or own.state.latest_rollout.in_progress is not None:
+        return own
+    return tracks.of_record(ctx, joint) if application in (joint.applications or (application,)) else own
+
+
+def of_revision(ctx: context.RequestContext, revision: int) -> context.RequestContext:
+    """Return the track of the release that began with a revision, or else has it now. Raises `ConflictError` if several
+    releases share the revision.
+    """
+    found = [
+        (name, record)
+        for name, latest in ctx.state.tracks.items()
+        for record in (*latest.owed, *filter(None, (latest.record,)))
+        if has_revision(record, revision)
+    ]
+    found = [one for one in found if one[1].first_version.revision == revision] or found
+    entry = next((one for one in tracks.changes(ctx.state, ()) if one.version.revision == revision), None)
+    if entry is not None and not any(
+        revision in {one.first_version.revision, one.own_revision} for _, one in found
+    ):
+        return tracks.of_entry(ctx, entry) if entry.applications else tracks.joint(ctx)
+    if len({name for name, _ in found}) > 1:
+        raise ambiguous([record for _, record in found], f"revision {revision} carries several releases")
+    return tracks.view(ctx, found[0][0], found[0][1].applications) if found else current(ctx)
+
+
+def current(ctx: context.RequestContext) -> context.RequestContext:
+    """Return the track of the oldest rollout in progress, or else of the oldest halted release, or else of the last change."""
+    state = ctx.state
+    running = [
+        (name, one) for name, latest in state.tracks.items() if (one := latest.in_progress) is not None
+    ]
+    halted = [
+        (name, one)
+        for name, latest in state.tracks.items()
+        for one in latest.owed
+        if one.is_halted and not one.is_replaced
+    ]
+    if found := running or halted:
+        name, record = min(found, key=lambda one: one[1].first_version)
+        return tracks.view(ctx, name, record.applications)
+    ended = [(name, one) for name, latest in state.tracks.items() if (one := latest.record) is not None]
+    if (
+        recent := [one for one in ended if one[1].last_revision == state.version.revision]
+    ) and state.prepared is None:
+        name, record = max(recent, key=lambda one: one[1].version)
+        return tracks.view(ctx, name, record.applications)
+    entry = state.rollouts.get(state.rollout)
+    is_single = state.prepared is None and entry is not None and entry.applications
+    return tracks.of_entry(ctx, entry) if entry is not None and is_single else tracks.view(ctx, tracks.JOINT)
+
+
+def of_request(ctx: context.RequestContext, application: str, revision: int) -> context.RequestContext:
+    """Return the track that a request names through a revision or an application, or else the `current` one."""
+    if not tracks.listed(ctx.state):
+        return tracks.named(ctx, application)
+    if application:
+        return tracks.named(ctx, application) if revision else of_application(ctx, application)
+    return of_revision(ctx, revision) if revision else current(ctx)
+
+
+def ambiguous(records: list[Record], cause: str) -> errors.ConflictError:
+    """Return the error for a request that must name one of several releases."""
+    choices = (f"--revision {one.first_version.revision} for {guards.describe(one)}" for one in records)
+    return errors.ConflictError(
+        f"{cause}, so the command must name one",
+        hint=f"add --app with its application, or {', or '.join(choices)}",
+    )

@@ -1,0 +1,199 @@
+"""Each application has its own releases, and nothing done to one restarts, delays, reverts or unpauses another."""
+
+import pytest
+
+from coordinator.apitypes import base
+from tests.support import two_teams
+from tests.support.two_teams import BROKEN, CANARY, NIGHT, settings, source
+
+pytestmark = pytest.mark.anyio
+Verb = base.Verb
+STAGED = {"rollout": CANARY}
+AT_NIGHT = {"rollout": NIGHT}
+OTHER_REGION = {"variables": {"region": "us"}}
+NEW_BRANCH = {"sites": {"west": two_teams.site(3)}}
+
+
+async def teams_with(*changes, **options):
+    return await two_teams.Teams().open(source("1", "1", *changes, **options))
+
+
+def both(teams):
+    return teams.versions("shop"), teams.versions("signs")
+
+
+async def test_an_urgent_change_leaves_the_waiting_release_of_another_application_alone():
+    teams = await teams_with(AT_NIGHT)
+    await teams.change(source("2", "1", AT_NIGHT))
+    response = await teams.change(source("2", "2", AT_NIGHT), urgent=True)
+    assert (both(teams), response["applications"]) == (("1 1", "2 2"), ["signs"])
+    rollout = await teams.answer(Verb.ROLLOUT, base.WaitRollout(rollout=response["rollout"]))
+    assert (rollout["state"], await teams.releases()) == ("converged", [("shop", "running")])
+    await teams.open_windows("shop")
+    assert (both(teams), await teams.releases()) == (("2 2", "2 2"), [])
+
+
+@pytest.mark.parametrize("shop_in_file", ["1", "2"])
+async def test_two_staged_releases_run_side_by_side_and_keep_their_own_timers(shop_in_file):
+    teams = await teams_with(STAGED)
+    await teams.change(source("2", "1", STAGED), 14)
+    await teams.change(source(shop_in_file, "2", STAGED), 6)
+    assert both(teams) == ("2 1", "2 1")
+    await teams.run(10)
+    assert both(teams) == ("2 2", "2 1")
+    await teams.run(50)
+    assert (both(teams), await teams.releases()) == (("2 2", "2 2"), [])
+    assert await teams.text() == source("2", "2", STAGED)
+
+
+async def test_one_apply_starts_a_release_for_each_application_with_its_own_settings():
+    own = settings(shop=STAGED, signs=NIGHT)
+    teams = await teams_with(own)
+    planned = await teams.answer(Verb.PLAN, base.Plan(source=two_teams.files(source("2", "2", own))))
+    response = await teams.change(source("2", "2", own), if_digest=planned["digest"])
+    assert [one["applications"] for one in response["parts"]] == [["shop"], ["signs"]]
+    assert {(one["application"], one["when"]) for one in planned["forecast"]["restarts"]} >= {
+        ("shop", "stage")
+    }
+    assert {one["window"] for one in planned["forecast"]["restarts"] if one["application"] == "signs"} == {
+        NIGHT["window"]
+    }
+    await teams.run(60)
+    assert both(teams) == ("2 2", "1 1")
+    await teams.open_windows("signs")
+    assert both(teams) == ("2 2", "2 2")
+
+
+@pytest.mark.parametrize("policy", [CANARY, {"auto_revert": True, "stage_time": "20s"}])
+async def test_a_broken_release_is_reverted_without_the_release_of_another_application(policy):
+    own = settings(shop={"rollout": policy, **NIGHT}, signs=STAGED)
+    teams = await teams_with(own)
+    await teams.change(source(BROKEN, "1", own))
+    await teams.change(source(BROKEN, "2", own), 60)
+    await teams.open_windows("shop", seconds=10)
+    assert (both(teams), await teams.text()) == (("1 1", "2 2"), source("1", "2", own))
+    history = await teams.answer(Verb.HISTORY, base.History(application="signs"))
+    assert history["revisions"][0]["outcome"] == "converged"
+
+
+async def test_a_pause_holds_only_its_application_and_outlasts_a_failover():
+    teams = await teams_with(AT_NIGHT)
+    await teams.change(source("2", "2", AT_NIGHT))
+    assert (await teams.steer("pause", application="shop"))[0] == ""
+    await teams.run(2)
+    await teams.change(source("2", "3", AT_NIGHT), at_once=True)
+    await teams.fail_over()
+    await teams.open_windows("shop", "signs")
+    assert (both(teams), await teams.releases()) == (("1 1", "3 3"), [("shop", "paused")])
+    assert (await teams.steer("resume"))[0] == ""
+    await teams.open_windows("shop")
+    assert both(teams) == ("2 2", "3 3")
+
+
+async def test_an_abort_must_name_one_of_several_releases():
+    teams = await teams_with(STAGED)
+    await teams.change(source("2", "2", STAGED))
+    assert (await teams.steer("abort"))[0] == "conflict"
+    assert (await teams.steer("abort", application="shop"))[0] == ""
+    await teams.run(4)
+    assert both(teams) == ("1 1", "2 1")
+    await teams.run(50)
+    assert both(teams) == ("1 1", "2 2")
+
+
+async def test_a_request_for_one_application_takes_only_its_section_and_names_what_it_ignores():
+    teams = await teams_with()
+    stale = two_teams.files(source("0", "2", OTHER_REGION))
+    planned = await teams.answer(Verb.PLAN, base.Plan(source=stale, application="signs"))
+    await teams.change(source("2", "1"))
+    expected = {"if_revision": planned["base"][1], "if_digest": planned["digest"]}
+    response = await teams.answer(Verb.APPLY, base.Apply(source=stale, application="signs", **expected))
+    await teams.run(4)
+    assert (both(teams), await teams.text()) == (("2 2", "2 2"), source("2", "2"))
+    assert any("shop" in warning and "outside" in warning for warning in response["warnings"])
+    assert (await teams.apply(source("2", "3"), application="signs", **expected))[0] == "conflict"
+    assert (await teams.apply(source(), application="tills"))[0] == "usage"
+
+
+async def test_a_rollback_of_one_application_skips_the_revisions_of_others():
+    teams = await teams_with()
+    for shop, signs in ("21", "22", "23"):
+        await teams.change(source(shop, signs))
+    await teams.change(source("2", "3", NEW_BRANCH))
+    await teams.answer(Verb.ROLLBACK, base.Rollback(application="shop"))
+    await teams.run(4)
+    assert (both(teams), await teams.text()) == (("1 1", "3 3"), source("1", "3", NEW_BRANCH))
+
+
+async def test_a_new_branch_passes_the_staged_releases_of_all_applications():
+    teams = await teams_with(STAGED)
+    await teams.change(source("2", "2", STAGED))
+    await teams.change(source("2", "2", STAGED, NEW_BRANCH))
+    active = teams.ctx.state.expanded.roles["west-shop"].params["command"]
+    assert (both(teams), active[1]) == (("2 1", "2 1"), "1")
+    await teams.run(60)
+    assert (both(teams), await teams.text()) == (("2 2", "2 2"), source("2", "2", STAGED, NEW_BRANCH))
+
+
+async def test_a_shared_value_makes_a_joint_release_that_the_plan_names():
+    teams = await teams_with(STAGED)
+    response = await teams.change(source("1", "1", STAGED, OTHER_REGION))
+    assert any(warning.startswith("joint:") for warning in response["warnings"])
+    assert (teams.versions("shop", 2), teams.versions("signs", 2)) == ("us eu", "us eu")
+    assert (await teams.apply(source("2", "1", STAGED, OTHER_REGION)))[0] == "conflict"
+    assert (await teams.steer("pause", application="shop"))[0] == "conflict"
+    await teams.run(60)
+    assert (teams.versions("shop", 2), teams.versions("signs", 2)) == ("us us", "us us")
+
+
+async def test_a_joint_change_waits_for_the_staged_release_of_one_of_its_applications():
+    teams = await teams_with(STAGED)
+    await teams.change(source("2", "1", STAGED))
+    assert (await teams.apply(source("2", "1", STAGED, OTHER_REGION)))[0] == "conflict"
+    await teams.change(source("2", "1", STAGED, OTHER_REGION), urgent=True)
+    assert (teams.versions("shop"), teams.versions("shop", 2)) == ("2 1", "us us")
+
+
+async def test_an_edit_outside_the_sections_belongs_to_the_application_whose_roles_it_alters():
+    own = {"site_templates": {"branch": {"roles": {"shop": {"params": {"command": ["shop", "2"]}}}}}}
+    teams = await teams_with(STAGED)
+    assert (await teams.change(source("1", "1", STAGED, own)))["applications"] == ["shop"]
+    await teams.change(source("1", "2", STAGED, own), at_once=True)
+    assert both(teams) == ("2 1", "2 2")
+    await teams.run(60)
+    assert (both(teams), await teams.text()) == (("2 2", "2 2"), source("1", "2", STAGED, own))
+
+
+async def test_a_release_that_waits_when_the_applications_are_declared_goes_to_its_application():
+    teams = await teams_with(AT_NIGHT, is_declared=False)
+    await teams.change(source("2", "1", AT_NIGHT, is_declared=False))
+    await teams.change(source("2", "1", AT_NIGHT))
+    await teams.change(source("2", "2", AT_NIGHT), urgent=True)
+    assert (both(teams), await teams.releases()) == (("1 1", "2 2"), [("shop", "running")])
+    assert (await teams.steer("abort", application="shop"))[0] == ""
+    await teams.open_windows("shop")
+    assert both(teams) == ("1 1", "2 2")
+
+
+async def test_the_key_can_be_removed_only_when_no_server_owes_a_release():
+    teams = await teams_with(AT_NIGHT)
+    await teams.change(source("2", "1", AT_NIGHT))
+    assert (await teams.apply(source("2", "1", AT_NIGHT, is_declared=False)))[0] == "refused"
+    await teams.open_windows("shop")
+    await teams.change(source("2", "1", AT_NIGHT, is_declared=False))
+    assert teams.ctx.state.content.target.content.applications == ()
+
+
+async def test_an_offline_branch_keeps_each_applications_pause_and_revert():
+    own = {"rollout": {**NIGHT, "auto_revert": True, "stage_time": "4s"}}
+    teams = await teams_with(own)
+    teams.servers["south-a"].is_online = False
+    await teams.run(40)
+    await teams.change(source("2", "2", own))
+    await teams.open_windows("shop", "signs", seconds=20, servers=["north-a"])
+    assert await teams.releases() == [("shop", "running"), ("signs", "running")]
+    assert (await teams.steer("abort", application="shop"))[0] == ""
+    assert (await teams.steer("pause", application="signs"))[0] == ""
+    teams.servers["south-a"].is_online = True
+    await teams.open_windows("shop", "signs")
+    assert both(teams) == ("1 1", "2 1")
