@@ -98,11 +98,9 @@ async def with_section(
         if application == SHARED:
             raise
         reading = await document_source.read(ctx, [base.File(one.name, one.text) for one in texts])
+        files = _pairs(texts), _pairs(current), _pairs(given)
         located = await anyio.to_thread.run_sync(
-            application_sections.located,
-            reading.findings,
-            *map(_pairs, (texts, current, given)),
-            (application,),
+            application_sections.located, reading.findings, *files, (application,)
         )
         if located:
             error.findings = document_source.faults(located, dict(_pairs(given)))

@@ -505,14 +505,19 @@ class Transaction:
         if not folding.is_needed(self.ctx, self.state):
             return self
         whole = copy.copy(self)
-        whole.ctx, whole.state = self.ctx.root, await folding.folded(self.ctx, self.state)
-        whole.operations, whole._second_schema = list(self.operations), dict(self._second_schema)  # noqa: SLF001 a copy
-        whole._documents, whole._differences = dict(self._documents), dict(self._differences)  # noqa: SLF001 a copy
-        if folding.moves_documents(self.ctx, self.state) and folding.staged_elsewhere(self.ctx):
-            own = self.state.prepared.record.digest if self.state.prepared else self.state.content.digest
-            document = await composition.prepared_document(self.ctx, self._documents.get(own), self.secrets)
-            await whole._prepare_for_all(document)  # noqa: SLF001 a copy
+        await whole._fold()  # noqa: SLF001 the same class
         return whole
+
+    async def _fold(self) -> None:
+        view, after = self.ctx, self.state
+        self.ctx, self.state = view.root, await folding.folded(view, after)
+        self.operations, self._second_schema = list(self.operations), dict(self._second_schema)
+        self._documents, self._differences = dict(self._documents), dict(self._differences)
+        if folding.moves_documents(view, after) and folding.staged_elsewhere(view):
+            own = self._documents.get(
+                after.prepared.record.digest if after.prepared else after.content.digest
+            )
+            await self._prepare_for_all(await composition.prepared_document(view, own, self.secrets))
 
     async def _prepare_for_all(self, document: document_source.Prepared) -> None:
         """Prepare the revision that carries all staged releases, and let each of them continue with it."""
@@ -569,12 +574,12 @@ class Transaction:
             self.release_newer_sites(adopted.content)
         if self.state is self.ctx.state and not folding.is_outdated(self.ctx.root.state):
             return
-        whole = await self.for_whole_system()
-        if whole is not self:
-            is_joint = self.ctx.track == tracks.JOINT and self.ctx.applications
-            await whole._delay_applications(self.ctx.applications if is_joint else ())  # noqa: SLF001 a copy
-            whole._sign()  # noqa: SLF001 a copy
-        await whole._write()  # noqa: SLF001 a copy
+        if folding.is_needed(self.ctx, self.state):
+            joint = self.ctx.applications if self.ctx.track == tracks.JOINT else ()
+            await self._fold()
+            await self._delay_applications(joint)
+            self._sign()
+        await self._write()
 
     async def _write(self) -> None:
         ctx, before, after = self.ctx, self.ctx.state, self.state

@@ -1,0 +1,298 @@
+"""Builds the transaction that starts a planned change, and the response to its request."""
+
+import datetime as dt
+import functools
+from collections.abc import Iterator
+
+import msgspec
+
+from coordinator.apitypes import base, forecast_text
+from coordinator.apitypes import forecast as forecast_types
+from coordinator.config import topology
+from coordinator.config.changes import rendering, transition
+from coordinator.mic.config import (
+    document_source,
+    secret_pins,
+)
+from coordinator.mic.config import plan as planning
+from coordinator.mic.migration import plan_pages
+from coordinator.mic.request import context
+from coordinator.mic.restarts import pending
+from coordinator.mic.rollout import (
+    composition,
+    conditions,
+    engine,
+    folding,
+    forecast,
+    guards,
+    request,
+    strategy,
+    transaction,
+    undo_notes,
+)
+from coordinator.mic.state import membership, migrations, rollout_record
+from coordinator.support import trace_context, wording
+
+MIGRATION_ID_BYTES = 3
+WARNINGS = 40  # listed in one response; the rest are counted
+SOURCE_ONLY = "unchanged: the new source compiles to the active document"
+
+
+class Built(msgspec.Struct, frozen=True):
+    """A change whose transaction is ready to commit."""
+
+    txn: transaction.Transaction
+    """The transaction, whose `state` is the state after the commit."""
+    response: base.Applied
+
+
+def _record(ctx: context.RequestContext, proposal: request.Proposal) -> rollout_record.Record:
+    """Return the record of the proposed rollout. Raises the errors of `strategy.with_steps` if the stages do not
+    fit the change.
+    """
+    change, state = proposal.request, ctx.state
+    record = rollout_record.Record(
+        id="",
+        author=proposal.caller.name,
+        message=change.message,
+        started=ctx.clock.wall(),
+        base=state.version,
+        policy=proposal.policy,
+        request=proposal.caller.request,
+        request_digest=change.digest,
+        confirmation=rollout_record.Confirmation() if proposal.policy.confirm_s else None,
+        applications=change.applications,
+    )
+    if not proposal.migration_steps:
+        is_urgent = change.is_rollback or change.options.urgent or proposal.policy.forced
+        return strategy.with_steps(
+            ctx, record, proposal.document, proposal.plan.difference, waits_for_downloads=not is_urgent
+        )
+    strategy.check_stages(ctx, proposal.policy, proposal.document, proposal.plan.difference)
+    migration = rollout_record.Migration(
+        proposal.document.digest,
+        state.content.digest,
+        total=len(proposal.migration_steps),
+        pause_after=max(0, change.steps),
+        stranded=proposal.stranded,
+    )
+    migration_id = f"m{state.version.revision}-{ctx.deps.random.token(MIGRATION_ID_BYTES)}"
+    return msgspec.structs.replace(record, id=migration_id, migration=migration)
+
+
+async def build(ctx: context.RequestContext, proposal: request.Proposal) -> Built:
+    """Build the transaction that starts a change, without committing it. A plan, a dry run and an apply all use this
+    function, so they describe the same state.
+    """
+    change, document, running = proposal.request, proposal.document, proposal.running
+    txn = transaction.Transaction(ctx, proposal.caller, change.digest)
+    txn.store_secrets((*change.rotations, *proposal.requested.generated))
+    revision = transaction.Revision(document, proposal.plan.difference, change.message)
+    if change.options.replace:
+        engine.end_halts(txn)
+    if running is not None and (proposal.merged is not None or proposal.repeats_running):
+        return Built(txn, await _join(txn, running, proposal))
+    if proposal.is_unchanged:
+        if running is not None and change.options.replace:
+            engine.supersede(txn, running, None)
+        if _opens_window(ctx, proposal):
+            engine.open_window(txn)
+        return Built(txn, base.Applied(ctx.state.version, document.digest, ctx.state.rollout, unchanged=True))
+    if proposal.passes:
+        if running is None:
+            await engine.activate_alone(txn, revision, proposal.policy)
+        else:
+            txn.save(await engine.pass_rollout(txn, running, revision, proposal.policy, proposal.staged))
+        state = txn.state
+        traceparent = trace_context.of_rollout(proposal.caller.trace, state.rollout)
+        response = base.Applied(state.version, document.digest, state.rollout, False, traceparent=traceparent)
+        return Built(txn, response)
+    if running is not None:
+        engine.supersede(txn, running, document)
+    if change.prepare_only:
+        return Built(txn, await _prepare(txn, revision))
+    record = await _begin(txn, proposal, revision)
+    await planning.pause(document)
+    return Built(txn, response_for(proposal.caller, record, txn.state.rollout))
+
+
+async def forecast_of(
+    ctx: context.RequestContext, txn: transaction.Transaction, proposal: request.Proposal
+) -> forecast_types.Forecast:
+    """Return the forecast of a change whose transaction has been built."""
+    predicted = await forecast.of_transaction(txn, proposal)
+    if proposal.request.is_rollback and not proposal.is_unchanged:
+        return undo_notes.of_rollback(ctx, predicted, proposal.request.source.revision)
+    return predicted
+
+
+async def with_plan(ctx: context.RequestContext, proposal: request.Proposal, built: Built) -> base.Applied:
+    """Return the response to a change, with the text of its plan and its warnings."""
+    txn, response, document = built.txn, built.response, proposal.document
+    predicted = None if proposal.request.prepare_only else await forecast_of(ctx, txn, proposal)
+    if proposal.way is not None:
+        page, _ = await plan_pages.page(ctx, proposal.way, full=False)
+    else:
+        page = await planning.beside(planning.larger(ctx, document), rendering.plan_page, proposal.plan)
+    return msgspec.structs.replace(
+        response,
+        plan_text=forecast_text.after(SOURCE_ONLY if proposal.stores_only_source else page.text, predicted),
+        forecast=predicted,
+        left_out=page.left_out,
+        warnings=(*_warnings(txn, proposal), *response.warnings),
+        applications=proposal.applications,
+    )
+
+
+async def _begin(
+    txn: transaction.Transaction, proposal: request.Proposal, revision: transaction.Revision
+) -> rollout_record.Record:
+    ctx, record = txn.ctx, _record(txn.ctx, proposal)
+    await planning.pause(revision.document)
+    if record.is_staged and ctx.applications:
+        record = await _with_shared_part(ctx, record, revision.document)
+    if record.migration is None:
+        record = await engine.begin(txn, record, revision)
+        if record.is_staged or record.current or record.confirmation:  # otherwise the history says everything
+            txn.save(record)
+        return record
+    documents = migrations.Documents(revision.document.document, ctx.state.document, revision.document.texts)
+    first, txn.detail = proposal.migration_steps[0], f"migration {record.id}: {record.message}"
+    if first.action is None and all(gate.is_open for gate in first.gates):
+        record = await engine.begin_migration_step(txn, record, first, documents)
+    elif conditions.opens_all_windows(
+        record.policy
+    ):  # the first step may wait for the servers that wait for a window
+        opened = conditions.opened(pending.of(ctx, txn.state), forced=record.policy.forced)
+        txn.set_window(conditions.with_changes(txn.state, opened))
+    txn.save(record, documents)
+    return record
+
+
+async def _with_shared_part(
+    ctx: context.RequestContext, record: rollout_record.Record, document: document_source.Prepared
+) -> rollout_record.Record:
+    """Note whether a staged release changes the shared part. Raises `ConflictError` if another one does so too."""
+    if not await composition.changes_shared_part(await secret_pins.active_document(ctx), document):
+        return record
+    if other := next((one for one in folding.staged_elsewhere(ctx) if one.changes_shared_part), None):
+        raise guards.conflict(other, ", and both changes edit the document outside `applications`")
+    return msgspec.structs.replace(record, changes_shared_part=True)
+
+
+async def _prepare(txn: transaction.Transaction, revision: transaction.Revision) -> base.Applied:
+    digest, prepared = revision.document.digest, txn.state.prepared
+    version = txn.next_version(digest)
+    is_prepared = prepared is not None and prepared.record.digest == digest
+    if not is_prepared:
+        txn.remember(version, digest)
+        await txn.prepare(revision)
+    return base.Applied(version, digest, "", unchanged=is_prepared)
+
+
+async def _join(
+    txn: transaction.Transaction, record: rollout_record.Record, proposal: request.Proposal
+) -> base.Applied:
+    """Handle a request that becomes part of the rollout in progress instead of starting a new rollout. Such a
+    request either repeats that rollout's change, or is merged into a migration.
+    """
+    document, merged = proposal.document, proposal.merged
+    if record.migration is None or merged is None:
+        return msgspec.structs.replace(
+            response_for(proposal.caller, record, txn.state.rollout), unchanged=True
+        )
+    is_goal = rollout_record.has_arrived(record, proposal.requested.digest)
+    stranded = tuple(sorted({*record.migration.stranded, *proposal.stranded}))
+    if not proposal.is_unchanged:
+        revision = transaction.Revision(document, proposal.plan.difference, proposal.request.message)
+        await engine.activate_alone(txn, revision, proposal.policy)
+    if not proposal.is_unchanged or stranded != record.migration.stranded:
+        txn.detail = txn.detail or f"migration {record.id}: does not wait for {', '.join(proposal.stranded)}"
+        txn.save(rollout_record.with_migration(record, stranded=stranded), merged)
+    return base.Applied(
+        txn.state.version,
+        document.digest,
+        txn.state.rollout,
+        proposal.is_unchanged,
+        warnings=()
+        if is_goal
+        else (f"{guards.describe(record)} continues, and its result includes this change",),
+        traceparent=trace_context.of_rollout(proposal.caller.trace, txn.state.rollout),
+        migration=record.id if is_goal else "",
+    )
+
+
+async def abort_migration(
+    txn: transaction.Transaction, record: rollout_record.Record, change: request.ChangeRequest
+) -> base.Applied:
+    """Abort the migration in progress in response to a rollback request. Raises `ConflictError` if the request
+    names a revision from before the start of the migration.
+    """
+    start = record.base.revision
+    if 0 < change.source.revision < start:
+        raise guards.conflict(
+            record,
+            f", and revision {change.source.revision} is older than revision {start}, from which the migration started",
+        )
+    assert txn.caller is not None
+    txn.detail = f"migration {record.id}: cancel"
+    txn.save(await engine.revert(txn, record, f"aborted by {txn.caller.name}", engine.ABORTED))
+    state, warning = txn.state, f"{guards.describe(record)} is returning to revision {start}"
+    predicted = await forecast.of_transaction(txn)
+    response = base.Applied(state.version, state.content.digest, state.rollout, False, warnings=(warning,))
+    text = forecast_text.after("", predicted).lstrip()
+    return msgspec.structs.replace(response, plan_text=text, migration=record.id, forecast=predicted)
+
+
+def response_for(caller: context.Caller, record: rollout_record.Record, active_rollout: str) -> base.Applied:
+    """Return the response to the request that has started a rollout, without its plan."""
+    traceparent = trace_context.of_rollout(caller.trace, record.rollout) if record.rollout else ""
+    response = functools.partial(
+        base.Applied,
+        unchanged=False,
+        traceparent=traceparent,
+        auto_revert=record.policy.auto_revert,
+        applications=record.applications,
+    )
+    if record.migration is not None:
+        version = record.version if record.activated else record.base
+        return response(version, record.migration.goal, active_rollout, migration=record.id)
+    rollout = record.rollout if record.activated else ""
+    return response(record.version, record.steps[0].digest, rollout, staged=record.is_staged)
+
+
+def _warnings(txn: transaction.Transaction, proposal: request.Proposal) -> Iterator[str]:
+    findings = (finding for finding in proposal.document.warnings if finding.severity == "warning")
+    yield from (f"{finding.rule}: {finding.message}" for finding in findings)
+    warnings: tuple[transition.Warned, ...] = () if proposal.way else proposal.plan.warnings
+    yield from (f"{warning.rule}: {warning.message}" for warning in warnings[:WARNINGS])
+    if len(warnings) > WARNINGS:
+        yield wording.and_more(len(warnings) - WARNINGS, "warning")
+    if (
+        proposal.is_unchanged
+        and proposal.request.options.urgent
+        and (proposal.running or pending.owing(txn.ctx))
+    ):
+        yield "--urgent found nothing to change; to hurry the waiting change itself, use --replace or `tiercast rollout resume --now`"
+    enrolled = membership.by_name(txn.ctx.state.content)
+    if missing := sorted(topology.places(proposal.document.document).keys() - enrolled.keys()):
+        yield f"not installed yet: {wording.listing(missing)}; each server receives the revision when it joins"
+    record = txn.state.latest_rollout.in_progress
+    if record is None or record.confirmation is None or not record.awaits_confirmation:
+        return
+    if proposal.is_unchanged and record.confirmation.until:
+        deadline = dt.datetime.fromtimestamp(record.confirmation.until, dt.UTC)
+        yield f"revision {record.version.revision} is reverted at {deadline:%H:%M:%S} UTC unless you run `tiercast confirm`"
+    elif record.policy.window:
+        yield "the --confirm timer keeps running while servers wait for the maintenance window"
+    elif sum(step.healthy_s for step in record.steps[:-1]) >= record.policy.confirm_s:
+        yield "the --confirm timer expires before the last stage begins, so confirm while the stages are running"
+
+
+def _opens_window(ctx: context.RequestContext, proposal: request.Proposal) -> bool:
+    """Return whether the request reapplies the active document with `--now`. Such a request lets servers that are
+    waiting for their maintenance window restart immediately.
+    """
+    running = ctx.state.latest_rollout.in_progress
+    is_same = proposal.plan.verdict == "unchanged"
+    return is_same and proposal.policy.forced and (running is None or running.activated)
