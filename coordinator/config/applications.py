@@ -54,8 +54,12 @@ def membership(
     The active document decides for each role whose identity it still contains. A role therefore belongs to one
     application in all revisions that a server may run, even in those from before the application was declared.
     """
-    current = _by_identity(active)
-    return lambda placed: (current.get(placed.identity) or of_role(document, placed.name)) in wanted
+    return lambda placed: owner(document, active, placed) in wanted
+
+
+def owner(document: model.Document, active: model.Document, placed: expansion.PlacedRole) -> str:
+    """Return the application of a role of `document`; see `membership`."""
+    return _by_identity(active).get(placed.identity) or of_role(document, placed.name)
 
 
 @model.derived

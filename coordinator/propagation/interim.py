@@ -82,6 +82,7 @@ def delivery(
         unconfirmed=None,
         window=objects.Window("", hold=objects.Hold(everyone=True), pending=pending),
         second_schema=(document.revision,) if document.is_second_schema else (),
+        applications=(),
     )
     raws = (signed.raw, signed_revision.sign_target(signer, target, signed).raw)
     return Delivery(server.server_id, raws, tuple(_chunks(document)))

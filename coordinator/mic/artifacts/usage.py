@@ -6,6 +6,7 @@ role's artifact version is reported as unknown.
 """
 
 import collections
+import dataclasses
 from collections.abc import Container, Iterable, Iterator, Mapping
 
 import anyio.to_thread
@@ -13,12 +14,12 @@ import msgspec
 
 from coordinator import limits, names
 from coordinator.apitypes import artifacts
-from coordinator.config import artifact_references, expansion, model
+from coordinator.config import applications, artifact_references, expansion, model
 from coordinator.config.artifact_references import Reference
 from coordinator.mic.artifacts import catalogue
 from coordinator.mic.request import context
 from coordinator.propagation import convergence, server_facts
-from coordinator.propagation.protocol import messages
+from coordinator.propagation.protocol import by_application, messages
 
 UNKNOWN = Reference("unknown")
 
@@ -44,32 +45,36 @@ class _Layouts:
 
     def __init__(self) -> None:
         self.by_digest: dict[names.Digest, Layout] = {}
+        self.owners: dict[names.Digest, Mapping[names.RoleName, str]] = {}
+        """The application of each role that has artifacts, if the document has applications."""
 
 
 async def layout(ctx: context.RequestContext, revision: int) -> Layout:
     """Return the artifacts that a revision refers to, by server and role. The result is empty if the revision has
     been pruned.
     """
-    record, cache = ctx.state.records.get(revision), ctx.component(_Layouts).by_digest
+    record, layouts = ctx.state.records.get(revision), ctx.component(_Layouts)
     if record is None:
         return {}
-    if record.digest not in cache:
+    if record.digest not in layouts.by_digest:
         body = await ctx.body(revision) or b""
         has_any = artifact_references.may_be_in(body)
-        result = await anyio.to_thread.run_sync(_layout, await ctx.decoded(body)) if has_any else {}
-        for digest in cache.keys() - {stored_record.digest for stored_record in ctx.state.records.values()}:
-            del cache[digest]
-        cache[record.digest] = result
-    return cache[record.digest]
+        result = await anyio.to_thread.run_sync(_layout, await ctx.decoded(body)) if has_any else ({}, {})
+        for digest in layouts.by_digest.keys() - {one.digest for one in ctx.state.records.values()}:
+            del layouts.by_digest[digest], layouts.owners[digest]
+        layouts.by_digest[record.digest], layouts.owners[record.digest] = result
+    return layouts.by_digest[record.digest]
 
 
-def _layout(document: model.Document) -> Layout:
+def _layout(document: model.Document) -> tuple[Layout, Mapping[names.RoleName, str]]:
     expanded = expansion.expand(document)
-    return {
+    by_server = {
         server: roles
         for server in expanded.by_server
         if (roles := artifact_references.on_server(expanded, server))
     }
+    listed = (role for roles in by_server.values() for role in roles) if document.applications else ()
+    return by_server, {role: applications.of_role(document, role) for role in listed}
 
 
 async def uses(ctx: context.RequestContext, sites: Container[str] | None = None) -> list[Use]:
@@ -82,12 +87,39 @@ async def uses(ctx: context.RequestContext, sites: Container[str] | None = None)
         for server, entry in view.asked.items()
         if sites is None or entry.site in sites
     ]:
-        acked = (await layout(ctx, _running_revision(facts))).get(entry.name, {})
-        is_ahead = (
-            facts.ack is not None and facts.ack.version > ctx.state.version and facts.sync != "reverted"
-        )
-        result += _on_server(entry, facts, acked if is_ahead else active.get(entry.name, {}), acked)
+        if facts.ack is None or not facts.ack.applications:
+            result += await _of_server(ctx, entry, facts, active)
+            continue
+        for part in facts.ack.applications:
+            wanted = part.applications or (applications.DEFAULT,)
+            ack, before = (
+                one and by_application.ack_of(one, wanted) for one in (facts.ack, facts.before_stop)
+            )
+            found = await _of_server(
+                ctx, entry, dataclasses.replace(facts, ack=ack, before_stop=before), active
+            )
+            result += (use for use in found if _belongs_to(ctx, use.role, part, facts.ack))
     return result
+
+
+async def _of_server(
+    ctx: context.RequestContext, entry: convergence.Asked, facts: convergence.Facts, active: Layout
+) -> Iterator[Use]:
+    acked = (await layout(ctx, _running_revision(facts))).get(entry.name, {})
+    is_ahead = facts.ack is not None and facts.ack.version > ctx.state.version and facts.sync != "reverted"
+    return _on_server(entry, facts, acked if is_ahead else active.get(entry.name, {}), acked)
+
+
+def _belongs_to(
+    ctx: context.RequestContext, role: names.RoleName, part: messages.ApplicationAck, ack: messages.AckState
+) -> bool:
+    """Return whether this part of a server's ack describes a role."""
+    owner = ctx.component(_Layouts).owners.get(part.digest, {}).get(role, applications.DEFAULT)
+    if role in ctx.state.document.roles:
+        owner = applications.of_role(ctx.state.document, role)
+    if part.applications:
+        return owner in part.applications
+    return not any(owner in other.applications for other in ack.applications)
 
 
 def _running_revision(facts: convergence.Facts) -> int:

@@ -11,12 +11,13 @@ import msgspec
 
 from coordinator import errors, names
 from coordinator.apitypes import base, jobs, routes
+from coordinator.config import applications
 from coordinator.domains import requesters
 from coordinator.mic.jobs import job_events, servers
 from coordinator.mic.programs import places
 from coordinator.mic.request import context, permissions, visibility
 from coordinator.mic.state import job_table
-from coordinator.propagation.protocol import messages
+from coordinator.propagation.protocol import by_application, messages
 from coordinator.store import commands
 from coordinator.support import job_messages, wording
 
@@ -107,10 +108,11 @@ def _deliver_run(
 
 
 def _has_caught_up(ctx: context.RequestContext, job: servers.Job) -> bool:
-    """Return whether the job's server is connected and has processed the active revision. A queued run waits for
-    this, because the job must run with the active revision's parameters.
+    """Return whether the job's server is connected, and the job's application has processed the active revision. A
+    queued run waits for this, because the job must run with the active revision's parameters.
     """
     ack = servers.ack(ctx, job)
+    ack = ack and by_application.ack_of(ack, (applications.of_role(ctx.state.document, job.role),))
     if ack is None or ack.version < ctx.state.version:
         return False
     return ack.level >= messages.Level.APPLIED or ack.outcome is not messages.Outcome.OK

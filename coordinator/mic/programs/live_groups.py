@@ -8,6 +8,7 @@ import msgspec
 
 from coordinator.config import expansion, standby
 from coordinator.mic.request import context
+from coordinator.propagation.protocol import by_application
 
 
 class LiveGroups:
@@ -45,7 +46,7 @@ class LiveGroups:
     def _staged(self) -> bytes | None:
         state = self._ctx.state
         target = state.content.target
-        is_staged = target is not None and target.content.early is not None
+        is_staged = target is not None and by_application.is_staged(target.content)
         return state.prepared.body if is_staged and state.prepared is not None else None
 
     async def _previous_body(self) -> bytes | None:

@@ -6,7 +6,7 @@ explicitly.
 """
 
 import collections
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 
 import anyio.lowlevel
 
@@ -16,8 +16,7 @@ from coordinator.config import expansion, secret_references
 from coordinator.mic.request import context
 from coordinator.mic.secrets import access, records, revisions
 from coordinator.mic.state import secret_index
-from coordinator.propagation import convergence
-from coordinator.propagation.protocol import messages
+from coordinator.propagation.protocol import by_application, messages
 
 Pins = dict[tuple[str, names.RoleName], secret_references.Reference]
 """The secret versions on one server, keyed by secret and role."""
@@ -57,8 +56,8 @@ async def status(
     """Return one row for each secret of each role, with the version that its server last reported."""
     observed, active = ctx.master.convergence, ctx.state.expanded
     facts = {target.name: observed.facts[server] for server, target in observed.asked.items()}
-    acked = {one.ack.version.revision for one in facts.values() if one.ack is not None}
-    documents = {revision: await revisions.expanded(ctx, revision) for revision in acked if revision}
+    acked = {version for one in facts.values() if one.ack for version in by_application.versions(one.ack)}
+    documents = {one: await revisions.expanded(ctx, one.revision) for one in acked if one.revision}
     has_pins = any(role.secrets for one in facts.values() if one.ack is not None for role in one.ack.roles)
     stored = await records.load(ctx) if has_pins else {}
     rows: list[secrets.Use] = []
@@ -66,16 +65,20 @@ async def status(
         if number % limits.SERVERS_PER_TURN == 0:
             await anyio.lowlevel.checkpoint()
         known = facts.get(server)
-        running = documents.get(known.ack.version.revision) if known and known.ack else None
-        rows += _uses(server, known, _pins(active, server), _pins(running, server), stored)
+        ack = None if known is None else known.report
+        running = by_application.running_roles(ack, server, documents, active.document) if ack else ()
+        acks, reported = dict[names.RoleName, messages.AckState](), Pins()
+        for placed, own in running:
+            acks[placed.name], reported = own, reported | _pins((placed,))
+        wanted, is_online = _pins(active.by_server.get(server, ())), bool(known and known.links)
+        rows += _uses(server, acks, (wanted, reported), stored, is_online=is_online)
     visible = (
         row for row in rows if row.name.startswith(arguments.prefix) and access.may_see(caller, row.name)
     )
     return secrets.Status(tuple(sorted(visible, key=lambda row: (row.name, row.server, row.role))))
 
 
-def _pins(expanded: expansion.Expanded | None, server: names.ServerName) -> Pins:
-    roles = () if expanded is None else expanded.by_server.get(server, ())
+def _pins(roles: Iterable[expansion.PlacedRole]) -> Pins:
     return {
         (reference.name, placed.name): reference
         for placed in roles
@@ -86,14 +89,17 @@ def _pins(expanded: expansion.Expanded | None, server: names.ServerName) -> Pins
 
 def _uses(
     server: names.ServerName,
-    facts: convergence.Facts | None,
-    wanted: Pins,
-    reported: Pins,
+    acks: Mapping[names.RoleName, messages.AckState],
+    pins: tuple[Pins, Pins],
     stored: Mapping[str, secret_index.Secret],
+    *,
+    is_online: bool,
 ) -> Iterator[secrets.Use]:
-    ack = None if facts is None else facts.report
+    """`acks` has the ack of each running role's application, and `pins` the wanted and the reported versions."""
+    wanted, reported = pins
     for key in {*wanted, *reported}:
         name, role_name = key
+        ack = acks.get(role_name)
         state, detail = _progress(ack, role_name) if ack and key in reported else ("pending", "")
         version = _listed_version(ack, role_name, stored.get(name)) if state else reported[key].version
         current = wanted[key].version if key in wanted else 0
@@ -105,9 +111,7 @@ def _uses(
                 if _is_ahead(version, current)
                 else "outdated"
             )
-        yield secrets.Use(
-            name, server, role_name, version, current, state, bool(facts and facts.links), detail
-        )
+        yield secrets.Use(name, server, role_name, version, current, state, is_online, detail)
 
 
 def _listed_version(

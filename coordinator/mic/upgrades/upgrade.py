@@ -10,7 +10,7 @@ import msgspec
 from coordinator import errors, features, names
 from coordinator.apitypes import base, stages, upgrades
 from coordinator.artifacts import release
-from coordinator.config import model, release_labels
+from coordinator.config import applications, model, release_labels
 from coordinator.config.artifact_references import Reference
 from coordinator.mic.artifacts import catalogue, releases
 from coordinator.mic.config import document_source, known_versions, secret_pins
@@ -18,7 +18,7 @@ from coordinator.mic.request import context, idempotency
 from coordinator.mic.rollout import policy, request, submit
 from coordinator.mic.state import membership
 from coordinator.mic.upgrades import downgrade, interim_revisions
-from coordinator.propagation.protocol import messages
+from coordinator.propagation.protocol import by_application, messages
 from coordinator.support import wording
 
 CONVERT = "run the line that `tiercast token create --install --server NAME` prints on each of them"
@@ -151,7 +151,7 @@ def _servers(ctx: context.RequestContext, version: str) -> tuple[upgrades.Server
 def _server(ctx: context.RequestContext, server: names.ServerId, version: str) -> upgrades.ServerRelease:
     view = ctx.master.convergence
     entry, facts = view.asked[server], view.facts[server]
-    ack, detail = facts.ack, ""
+    ack, detail = facts.ack and by_application.ack_of(facts.ack, (applications.DEFAULT,)), ""
     if ack is None:
         state = upgrades.OFFLINE if membership.enrolled(server) else upgrades.NOT_ENROLLED
         return upgrades.ServerRelease(entry.name, entry.site, state)

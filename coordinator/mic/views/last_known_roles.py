@@ -2,12 +2,14 @@
 refers to.
 """
 
+import operator
+
 from coordinator import names
 from coordinator.apitypes import base
 from coordinator.config import expansion
 from coordinator.mic.request import context
 from coordinator.propagation import role_states
-from coordinator.propagation.protocol import messages
+from coordinator.propagation.protocol import by_application, messages
 
 
 async def of(ctx: context.RequestContext, name: names.ServerName) -> tuple[base.RoleView, ...]:
@@ -21,16 +23,16 @@ async def of(ctx: context.RequestContext, name: names.ServerName) -> tuple[base.
     )
     if ack is None or not ack.version.revision:
         return ()
-    expanded = ctx.state.expanded
-    if ack.version != ctx.state.version:
-        document = await ctx.document(ack.version.revision)
-        if document is None:
-            return ()
-        expanded = expansion.expand(document)
-    roles = sorted(
-        (role for role in expanded.by_server.get(name, ()) if role.enabled), key=lambda role: role.name
-    )
-    return tuple(_view(role, ack) for role in roles)
+    documents = {version: await _expanded(ctx, version) for version in by_application.versions(ack)}
+    roles = by_application.running_roles(ack, name, documents, ctx.state.document)
+    return tuple(sorted((_view(role, own) for role, own in roles), key=operator.attrgetter("name")))
+
+
+async def _expanded(ctx: context.RequestContext, version: names.Version) -> expansion.Expanded | None:
+    if version == ctx.state.version:
+        return ctx.state.expanded
+    document = await ctx.document(version.revision)
+    return None if document is None else expansion.expand(document)
 
 
 def _view(role: expansion.PlacedRole, ack: messages.AckState) -> base.RoleView:

@@ -15,14 +15,14 @@ import msgspec
 from coordinator import names
 from coordinator import role as role_contract
 from coordinator.apitypes import base, views
-from coordinator.config import expansion, references, selection
+from coordinator.config import applications, expansion, references, selection
 from coordinator.mic.artifacts import usage
 from coordinator.mic.request import context, health, visibility
 from coordinator.mic.servers import unplaced
 from coordinator.mic.state import failover, job_table
 from coordinator.mic.views import machines, placement_index, site_details, status
 from coordinator.propagation import convergence, role_states
-from coordinator.propagation.protocol import messages
+from coordinator.propagation.protocol import by_application, messages
 from coordinator.support import conditions, name_lists
 
 PAGE = 1_000
@@ -283,15 +283,15 @@ def _role_key(row: views.RoleRow) -> _Key:
 def _roles(ctx: context.RequestContext, place: _Place, wanted: str) -> Iterator[views.RoleRow]:
     troubles, documented = _reported_problems(place), ctx.state.expanded.document.roles
     ack = None if place.facts is None else place.facts.ack
-    revision, is_scheduled = (
-        "" if ack is None else str(ack.version),
-        place.condition.progress == conditions.SCHEDULED,
-    )
+    is_scheduled = place.condition.progress == conditions.SCHEDULED
     scheduled = health.scheduled_roles(ctx, place.server, ack) if ack and is_scheduled else None
     for role, kind, node in placement_index.on(ctx, place.server).roles:
         if name_lists.admits(wanted, kind) and (place.only is None or role in place.only):
             state, reason = _state(place, troubles.get(role))
             template = documented[role].like or ""
+            own = ack and by_application.ack_of(
+                ack, (applications.of_template(ctx.state.document, template),)
+            )
             yield views.RoleRow(
                 role,
                 kind,
@@ -301,7 +301,7 @@ def _roles(ctx: context.RequestContext, place: _Place, wanted: str) -> Iterator[
                 state,
                 reason,
                 template=template,
-                revision=revision,
+                revision="" if own is None else str(own.version),
                 online=place.facts is not None and bool(place.facts.links),
                 **_condition(place, role, scheduled)._asdict(),
             )

@@ -4,12 +4,12 @@ Each application on a server behaves like a server of its own: it follows its ow
 revision, and has its own ack. The code for a single release therefore works unchanged on these views.
 """
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 
 import msgspec
 
 from coordinator import limits, names
-from coordinator.config import applications
+from coordinator.config import applications, expansion, model
 from coordinator.propagation.protocol import messages, objects
 
 _FIELDS = messages.ApplicationAck.__struct_fields__[1:]
@@ -32,6 +32,11 @@ def target_of(target: objects.Target, name: str) -> objects.Target:
         window = window or objects.Window("")
         window = msgspec.structs.replace(window, hold=window.hold.joined(own.joint_hold), pending=changes)
     return msgspec.structs.replace(target, early=own.early, window=window, applications=())
+
+
+def is_staged(target: objects.Target) -> bool:
+    """Return whether a staged rollout of the system or of any application has reached some servers."""
+    return target.early is not None or any(one.early is not None for one in target.applications)
 
 
 def pending_of(target: objects.Target, wanted: Collection[str]) -> tuple[objects.Pending, ...]:
@@ -101,3 +106,22 @@ def _summarised(ack: messages.AckState, parts: Sequence[messages.ApplicationAck]
 def versions(ack: messages.AckState) -> Iterable[names.Version]:
     """Return every revision that a server runs for one of its applications."""
     return {ack.version, *(part.version for part in ack.applications)}
+
+
+def running_roles(
+    ack: messages.AckState,
+    server: names.ServerName,
+    documents: Mapping[names.Version, expansion.Expanded | None],
+    active: model.Document,
+) -> Iterator[tuple[expansion.PlacedRole, messages.AckState]]:
+    """Yield each enabled role that a server runs, with the ack of the role's application. `documents` has the documents
+    of the ack's `versions`, and the roles of a missing document are left out.
+    """
+    for version in versions(ack):
+        expanded = documents.get(version)
+        for placed in () if expanded is None else expanded.by_server.get(server, ()):
+            own = ack
+            if ack.applications and expanded is not None:
+                own = ack_of(ack, (applications.owner(expanded.document, active, placed),))
+            if placed.enabled and own.version == version:
+                yield placed, own

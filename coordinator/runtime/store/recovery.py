@@ -27,7 +27,7 @@ from coordinator.mic.rollout import recovered_limits
 from coordinator.mic.state import bootstrap, chunks, keys, membership, records
 from coordinator.propagation import mirror, roll_call
 from coordinator.propagation.parent import authorization
-from coordinator.propagation.protocol import effective, messages, objects
+from coordinator.propagation.protocol import by_application, effective, messages, objects
 from coordinator.runtime import server_state
 from coordinator.runtime.store import engine, etcd, files, fleet_query, handover, listening
 from coordinator.store import commands, mvcc
@@ -64,6 +64,8 @@ class Running(msgspec.Struct, frozen=True):
 
     digest: names.Digest
     target: names.Serial
+    others: frozenset[names.Digest] = frozenset()
+    """The documents that the server runs for its other applications."""
 
 
 class Found(msgspec.Struct, frozen=True, dict=True):
@@ -304,7 +306,14 @@ class _Search:
                 self.sources.append(Source(f"server {reply.server}", content, reply.body, reply.server))
                 if content.target is not None and content.target.content.unconfirmed is None:
                     pointer = effective.running(content.target.content, own.server_id, own.site)
-                    self.running[reply.server] = Running(pointer.digest, content.numbers.target)
+                    views = (
+                        by_application.target_of(content.target.content, one.name)
+                        for one in content.target.content.applications
+                    )
+                    others = frozenset(
+                        effective.running(one, own.server_id, own.site).digest for one in views
+                    )
+                    self.running[reply.server] = Running(pointer.digest, content.numbers.target, others)
 
     def own_address(self, listen: Listening) -> str:
         return listen.address(model.decode(self.best.body or b"").servers[self._coordinator().server])
@@ -341,7 +350,8 @@ class _Search:
         names_by_id = {server: signed.content.name for server, signed in heard.admissions.items()}
         for server, ack in heard.acks.items():
             if server in names_by_id and ack.outcome is not messages.Outcome.REFUSED:
-                self.running[names_by_id[server]] = Running(ack.digest, ack.holds.target)
+                others = frozenset(part.digest for part in ack.applications)
+                self.running[names_by_id[server]] = Running(ack.digest, ack.holds.target, others)
         self.refusals = [
             f"{names_by_id.get(server, server)} ({why})" for server, why in heard.refusals.items()
         ]

@@ -76,7 +76,10 @@ def _sites(result: recovery.Found, document: model.Document) -> str:
 
 def _restarts(result: recovery.Found, expanded: expansion.Expanded) -> Iterator[str]:
     """Yield the lines that say on which servers the recovered revision restarts roles, or may restart them."""
-    digests, recovered = {running.digest for running in result.running.values()}, result.recovered
+    digests, recovered = (
+        {digest for one in result.running.values() for digest in (one.digest, *one.others)},
+        result.recovered,
+    )
     bodies = {
         one.content.digest: one.body for one in result.sources if one.content.digest in digests and one.body
     }
@@ -85,9 +88,10 @@ def _restarts(result: recovery.Found, expanded: expansion.Expanded) -> Iterator[
         server
         for server, running in sorted(result.running.items())
         if not objects.is_unrecovered(running.target, recovered)
-        and (
-            running.digest not in documents
-            or topology.nodes(documents[running.digest], server) != topology.nodes(expanded, server)
+        and any(
+            digest not in documents
+            or topology.nodes(documents[digest], server) != topology.nodes(expanded, server)
+            for digest in (running.digest, *running.others)
         )
     ]
     unknown = sorted(topology.places(expanded.document).keys() - {result.server, *result.running})
