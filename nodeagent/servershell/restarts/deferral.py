@@ -116,6 +116,17 @@ class Deferral:
         self.schedule, self.wait = wanted, None
         self.state, self.deadline = (State.IDLE, None) if wanted is None else (State.UNCHECKED, now)
 
+    def renumber(self, wanted: planning.Schedule) -> None:
+        """Note that the waiting change is now part of another revision, because another application has changed. The
+        server keeps its turn and its permit. Call `follow` afterwards.
+        """
+        if (waiting := self.schedule) is None:
+            return
+        permit = waiting.permit
+        if permit is not None and wanted.permit is not None:
+            permit = msgspec.structs.replace(permit, revision=wanted.revision, digest=wanted.permit.digest)
+        self.schedule = msgspec.structs.replace(waiting, revision=wanted.revision, permit=permit)
+
     def _give_up_turn(self) -> None:
         self._turns_began, self._ask_at, self._silent_since, self._denial = None, -math.inf, math.inf, ""
         self._granted_at.clear()

@@ -69,6 +69,8 @@ class Running:
         self.deferral = deferral.Deferral()
         self.data_guard = data_guard.Guard(accepted.shelf.get, self.documents, application)
         self._conflict: _Conflict | None = None
+        self._change: object = None
+        """The worker processes and the release of Tiercast that this application last wanted."""
         self._viewed: tuple[objects.Target, objects.Target] | None = None
         self.has_data = False
         self.is_cut_off = False
@@ -247,7 +249,7 @@ class Running:
             self.deferral.follow(None, now)
         if self.data_guard.has_lost_patience(now):
             self.deferral.follow(None, now)
-        self.deferral.follow(None if self.lacks_to_revert else self._schedule(own, wanted), now)
+        self._plan(own, wanted, now)
         is_due = self.deferral.schedule is None or self.deferral.is_due
         if is_due and not self.lacks_to_revert and not self._awaits_document(own):
             return wanted if self.data_guard.allows(own, current, wanted, now) else None
@@ -260,6 +262,33 @@ class Running:
                 effective.running(accepted.target.content, self._server, names.SiteName(""), expired=True)
             )
         return None
+
+    def _plan(self, own: objects.Admission | None, wanted: mirror.Content, now: float) -> None:
+        """Pass the conditions of the `wanted` revision to `deferral`. A change to another application gives the waiting
+        change a new revision number, but must not make its wait start again.
+        """
+        waiting, is_renumbered = self.deferral.schedule, False
+        if self.documents.is_divided:
+            if waiting is not None and self._awaits_document(own):
+                return
+            site = (
+                self.documents.site(wanted.digest, own) if self.application == applications.DEFAULT else None
+            )
+            change = (
+                self.documents.nodes(wanted.digest, own, self.application),
+                site and release_labels.current(site.document),
+            )
+            is_renumbered, self._change = waiting is not None and change == self._change, change
+        if (
+            is_renumbered
+            and waiting is not None
+            and self.opened == (wanted.version.generation, waiting.revision)
+        ):
+            self.opened = wanted.version.generation, wanted.version.revision
+        schedule = None if self.lacks_to_revert else self._schedule(own, wanted)
+        if is_renumbered and schedule is not None:
+            self.deferral.renumber(schedule)
+        self.deferral.follow(schedule, now)
 
     def conclude(
         self, own: objects.Admission | None, due: mirror.Content | None, now: float, *, conflict: str = ""
@@ -408,7 +437,7 @@ class Running:
         """Return when the `wanted` revision may start, or None if the revision may start now."""
         if wanted.target is None or own is None or own.state is not objects.AdmissionState.PLACED:
             return None
-        target = self.view(wanted.target.content)
+        target = self._instructions(wanted.target.content, own, wanted.digest)
         if wanted.digest == self.content.digest or (target.window is None and not self.trial.expired):
             return None
         active_body, new_body = map(self._intake.shelf.get, (target.active.digest, wanted.digest))
@@ -444,6 +473,25 @@ class Running:
             is_cut_off=self.is_cut_off,
             stock=self._stock(new),
         )
+
+    def _instructions(
+        self, target: objects.Target, own: objects.Admission, wanted: names.Digest
+    ) -> objects.Target:
+        """Return the view of the target that sets the conditions of a switch. If applications were declared and one of
+        them removed a role while the server was offline, the role's application is unknown, so all changes apply.
+        """
+        view = self.view(target)
+        if self.application != applications.DEFAULT or not target.applications or target.window is None:
+            return view
+        running, site = self.documents.site(self.content.digest, own), self.documents.site(wanted, own)
+        if running is None or site is None or running.document.applications:
+            return view
+        known = {*self.documents.owners, *(placed.identity for placed in site.by_server.get(own.name, ()))}
+        nodes = self.documents.nodes(self.content.digest, own, self.application)
+        if all(placed.identity in known for node in nodes for placed in node.roles):
+            return view
+        window = msgspec.structs.replace(view.window or objects.Window(""), pending=target.window.pending)
+        return msgspec.structs.replace(view, window=window)
 
     def _read_whole(self, body: bytes) -> expansion.Expanded:
         if self._whole is None or self._whole[0] is not body:

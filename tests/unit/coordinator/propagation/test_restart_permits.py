@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from coordinator import names
 from coordinator.config import expansion
 from coordinator.propagation.parent import restart_permits
-from coordinator.propagation.protocol import messages
+from coordinator.propagation.protocol import by_application, messages
 from tests.support import branches
 
 EXPANDED = expansion.expand(branches.document())
@@ -101,3 +101,17 @@ def test_a_moved_replica_counts_once_its_new_server_runs_the_revision(
     target = row(revision)
     rows = {"a1": replace(target, ack=replace(target.ack, wait_reason=reason)), "a2": row()}
     assert bool(restart_permits.Permits().decide("a2", request, EXPANDED, rows.get, 0.0)) is is_denied
+
+
+def test_each_application_has_its_own_permits_and_its_own_progress():
+    def decide(server, application, **rows):
+        request = restart_permits.Request(5, "", 1, ((f"shop{server}", "shop"),), application=application)
+        return permits.decide(server, request, EXPANDED, rows.get, 0.0)
+
+    permits = restart_permits.Permits()
+    assert decide("a1", "shop", a1=row(), a2=row()) == ""
+    assert decide("a2", "signs", a1=row(), a2=row()) == ""
+    assert decide("a2", "shop", a1=row(), a2=row()) == "shopa1 on a1"
+    parts = {"default": row(3).ack, "signs": row(5, Level.APPLIED).ack, "shop": row(5).ack}
+    restarted = replace(row(), ack=by_application.combined(parts))
+    assert decide("a2", "shop", a1=restarted, a2=row()) == ""

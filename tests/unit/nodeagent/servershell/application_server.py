@@ -18,6 +18,7 @@ from tests.security import cluster
 WINDOW = "01:00-02:00"
 CLOSED, OPEN = 12 * 3600.0, 1.5 * 3600.0
 PORTS = {"shop": 9000, "signs": 9001}
+HALT = objects.Window("", hold=objects.Hold(everyone=True))
 EARLY = objects.Early(sites=("north",))
 
 
@@ -54,7 +55,7 @@ class Server:
         self.bodies, self.kept, self.acks = {}, None, []
         self.history = {"shop": [], "signs": []}
         """The versions with which each program has been configured."""
-        self.slow_to_stop = set()
+        self.slow_to_stop, self.holds = set(), set()
         self._numbers = itertools.count(1)
         self._stored = self.made.own("n1").take_all(self._signed(1, body))
         self.boot()
@@ -80,7 +81,7 @@ class Server:
             1, seq, objects.Pointer(revision, digest), prepared, names.RolloutId("r"), 1,
             window=objects.Window("", pending=tuple(pending)) if pending else None,
             applications=tuple(
-                objects.Application(name, EARLY if name in early else None)
+                objects.Application(name, EARLY if name in early else None, HALT if name in self.holds else None)
                 for name in (("default", *declared) if declared else ())
             ),
         )  # fmt: skip
@@ -113,6 +114,12 @@ class Server:
             for link, (worker, _process) in list(self.workers.items()):
                 self._from_worker(link, worker.handle(hop.Tick(), self.now))
             self.feed(hop.Tick())
+
+    def ask_locally(self, operation):
+        link = names.LinkId(next(self._numbers))
+        cluster.come(self.shell, link, "process 1", self.made.hello(cluster.KINDS.LOCAL, ""), self.now)
+        self.feed(hop.Heard(link, messages.Ask(1, operation.name, "", True, b"")))
+        self.wait()
 
     def feed(self, event):
         self._perform(self.shell.handle(event, self.now))

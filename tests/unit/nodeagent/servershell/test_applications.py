@@ -1,9 +1,13 @@
 """Each application on a server behaves like a server of its own."""
 
+import msgspec
 import pytest
 
 from coordinator.config import model
+from coordinator.propagation import operations
 from coordinator.propagation.protocol import messages, restarts
+from nodeagent.servershell import own_report
+from nodeagent.servershell.restarts import peer_replicas
 from tests.unit.nodeagent.servershell.application_server import CLOSED, OPEN, Server, document, owed
 
 SWAPPED = {"shop": 9001, "signs": 9000}
@@ -63,6 +67,40 @@ def test_a_role_from_before_the_applications_is_removed_in_the_window_of_its_app
     assert server.history["shop"] == ["1"]
     server.wait(wall=OPEN)
     assert server.history == {"shop": ["1", None], "signs": ["1"]}
+
+
+def test_an_offline_server_that_misses_the_application_of_a_removed_role_still_waits_for_the_window():
+    server = Server(document(declared=()))
+    server.receive(3, document(shop=None), owed(3, "shop"))
+    assert server.history["shop"] == ["1"]
+    server.wait(wall=OPEN)
+    assert server.history == {"shop": ["1", None], "signs": ["1"]}
+
+
+def test_a_change_to_another_application_does_not_end_the_grace_period_of_a_window():
+    server = Server(document())
+    server.holds = {"shop"}
+    server.receive(2, document(shop="2"), owed(2, "shop"))
+    server.wait(wall=OPEN)
+    server.wait(wall=CLOSED)
+    server.holds = set()
+    server.receive(3, document(shop="2", signs="2"), owed(2, "shop"))
+    assert server.history == {"shop": ["1", "2"], "signs": ["1", "2"]}
+
+
+def test_open_window_starts_every_waiting_application(server):
+    server.receive(3, document(shop="2", signs="2"), owed(2, "shop"), owed(3, "signs"))
+    server.ask_locally(operations.OPEN_WINDOW)
+    assert server.history == {"shop": ["1", "2"], "signs": ["1", "2"]}
+
+
+def test_peers_learn_the_revision_and_the_wait_of_each_application(server):
+    listener = peer_replicas.Listener(None, server.ack, own_report.OwnReport(server.shell))
+    report = msgspec.msgpack.decode(msgspec.msgpack.encode(listener._report()), type=peer_replicas.Report)
+    states = map(report.of, ("", "shop", "signs", "unknown"))
+    assert [(one.version.revision, one.is_waiting, one.progress.reason) for one in states] == [
+        (1, True, "window"), (1, True, "window"), (2, False, ""), (2, False, "")
+    ]  # fmt: skip
 
 
 def test_removing_the_applications_does_not_start_a_waiting_release(server):
