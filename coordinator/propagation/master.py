@@ -27,7 +27,7 @@ from coordinator.propagation.parent import (
     publisher,
     requests,
 )
-from coordinator.propagation.protocol import events, messages, objects, split_acks, versions
+from coordinator.propagation.protocol import by_application, events, messages, objects, split_acks, versions
 from coordinator.propagation.transfer import encoding
 from coordinator.trust import signing
 
@@ -656,7 +656,7 @@ def _is_temporary(content: mirror.Content) -> bool:
     unconfirmed. While a rollback is possible, no server becomes unassigned.
     """
     target = None if content.target is None else content.target.content
-    return target is not None and (target.early is not None or target.unconfirmed is not None)
+    return target is not None and (by_application.is_staged(target) or target.unconfirmed is not None)
 
 
 def _relay_intervals_s(expanded: expansion.Expanded) -> Mapping[names.ServerName, int]:

@@ -10,7 +10,7 @@ import msgspec
 
 from coordinator import names
 from coordinator.mic.config import kept_source
-from coordinator.mic.request import context, copies
+from coordinator.mic.request import context, copies, tracks
 from coordinator.mic.restarts import pending
 from coordinator.mic.rollout import successors
 from coordinator.mic.secrets import delivery
@@ -30,18 +30,21 @@ class _Packages:
 
 
 async def deliver(ctx: context.RequestContext, caller: context.Caller, body: bytes) -> revision_package.Piece:
-    """Respond to a server's request for its last revision. Raises `UnauthenticatedError` unless a current server has
-    signed the request.
+    """Respond to a server's request for the last revision of the application that it names in place of a pin. Raises
+    `UnauthenticatedError` unless a current server has signed the request.
     """
     wanted, signer = secret_transfer.read(ctx.deps.cluster, body)
     server = delivery.authenticate(ctx, wanted.server_id, signer)
     copies.check(ctx, caller, server.server_id)
     is_placed = server.state is objects.AdmissionState.PLACED and wanted.name == revision_package.REQUEST
-    if is_placed and server.server_id in successors.replaced_canaries(ctx).values():
+    application = wanted.pin if wanted.pin in tracks.listed(ctx.state) else ""
+    view = tracks.named(ctx, application)
+    replacing = (successors.replaced_canaries(one).values() for one in (view, tracks.view(ctx, tracks.JOINT)))
+    if is_placed and any(server.server_id in servers for servers in replacing):
         return revision_package.Piece(is_pending=True)
-    if not is_placed or pending.restart_of(ctx, server.server_id) is None:
+    if not is_placed or pending.restart_of(view, server.server_id) is None:
         return revision_package.Piece()
-    revision, start = pending.runs(ctx, server.server_id), max(0, wanted.offset)
+    revision, start = pending.runs(ctx, server.server_id, application), max(0, wanted.offset)
     if (package := await _package(ctx, revision)) is None:
         return revision_package.Piece()
     return revision_package.Piece(
@@ -76,6 +79,7 @@ async def _signed(ctx: context.RequestContext, record: objects.Record) -> mirror
         window=None,
         second_schema=(record.revision,) if is_second_schema else (),
         recovered=(),
+        applications=(),
     )
     signed = mirror.SignedRecord(ctx.sign(objects.Kind.RECORD, record), record)
     return mirror.Content(content.trust, signed_revision.sign_target(ctx.signer, target, signed), signed)

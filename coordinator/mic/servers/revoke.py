@@ -8,7 +8,7 @@ import msgspec
 
 from coordinator import names
 from coordinator.apitypes import base
-from coordinator.mic.request import context
+from coordinator.mic.request import context, tracks
 from coordinator.mic.restarts import pending
 from coordinator.mic.servers import admissions
 from coordinator.mic.state import keys, membership
@@ -47,10 +47,28 @@ def change(
     admission = content.admissions.get(server)
     if admission is not None:
         last_ran = pending.last_version(ctx, server)
-        expelled = msgspec.structs.replace(membership.expelled(admission.content), last_ran=last_ran)
+        expelled = msgspec.structs.replace(
+            membership.expelled(admission.content),
+            last_ran=last_ran,
+            applications_ran=_applications_ran(ctx, server, last_ran),
+        )
         signed += admissions.signed(ctx, membership.numbered(content, (expelled,)))
     new_state = msgspec.structs.replace(ctx.state, content=content.take_all(tuple(signed)))
     return context.Change(puts(signed), new_state, caller=caller, detail=detail, publish=True)
+
+
+def _applications_ran(
+    ctx: context.RequestContext, server: names.ServerId, oldest: names.Version | None
+) -> dict[str, names.Version]:
+    """Return the applications for which a server has last reported another revision than its oldest."""
+    if oldest is None or server not in ctx.master.convergence.facts:
+        return {}
+    revisions = {name: pending.runs(ctx, server, name) for name in tracks.listed(ctx.state)}
+    return {
+        name: names.Version(oldest.generation, revision)
+        for name, revision in revisions.items()
+        if revision > oldest.revision
+    }
 
 
 def trust(ctx: context.RequestContext, body: signing.TrustBody) -> mirror.SignedTrust:

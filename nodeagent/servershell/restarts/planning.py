@@ -68,8 +68,8 @@ class Switch(msgspec.Struct, frozen=True):
     """Decodes the whole wanted document, if `current` and `wanted` are only the excerpts of the server's site."""
     application: str = ""
     """The application whose roles the documents show, or an empty string if they show all roles."""
-    restarts_others: bool = False
-    """Whether the switch upgrades Tiercast on a server that runs the roles of other applications."""
+    is_server_in_use: bool = False
+    """Whether the server runs any role, in which case an application's first role waits too."""
 
     def counting(self, keep_per: str) -> expansion.Expanded:
         """Return enough of the wanted document to count the replicas in the scope `keep_per`."""
@@ -109,7 +109,7 @@ def schedule(
     artifacts and the pins of the stored secrets.
     """
     own, pointer, current, wanted = switch.own, switch.pointer, switch.current, switch.wanted
-    is_in_use = switch.restarts_others or topology.nodes(current, own.name)
+    is_in_use = switch.is_server_in_use or topology.nodes(current, own.name)
     # After a rename of the site, the membership record can arrive before the target that renames the freeze.
     sites = own.site, topology.places(wanted.document).get(own.name, own.site)
     document = wanted.document if own.site in wanted.document.sites else current.document

@@ -464,8 +464,8 @@ class Running:
         pointer = objects.Pointer(wanted.version.revision, wanted.digest)
         switch = planning.Switch(own, pointer, old, new, functools.partial(self._read_whole, new_body))
         if self.documents.is_divided:
-            is_shared = self._upgrades(old, new) and bool(active.by_server.get(own.name))
-            switch = msgspec.structs.replace(switch, application=self.application, restarts_others=is_shared)
+            is_in_use = self.documents.has_nodes(self.content.digest, own)
+            switch = msgspec.structs.replace(switch, application=self.application, is_server_in_use=is_in_use)
         return planning.schedule(
             target.window or objects.Window(""),
             msgspec.structs.replace(owed, period=period),

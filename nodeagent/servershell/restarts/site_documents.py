@@ -85,6 +85,10 @@ class Documents:
         """Return the worker processes that one application has on this server in a document."""
         return self._nodes_of(digest, own).get(application, [])
 
+    def has_nodes(self, digest: names.Digest, own: objects.Admission) -> bool:
+        """Return whether any application has a worker process on this server in a document."""
+        return bool(self._nodes_of(digest, own))
+
     def node(self, digest: names.Digest, own: objects.Admission | None, name: str) -> topology.Node | None:
         """Return a worker process of this server as a document describes it."""
         nodes = (node for group in self._nodes_of(digest, own).values() for node in group)

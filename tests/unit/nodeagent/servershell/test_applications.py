@@ -88,6 +88,14 @@ def test_a_change_to_another_application_does_not_end_the_grace_period_of_a_wind
     assert server.history == {"shop": ["1", "2"], "signs": ["1", "2"]}
 
 
+def test_the_first_role_of_an_application_waits_for_its_window():
+    server = Server(document(signs=None))
+    server.receive(2, document(), owed(2, "signs"))
+    assert server.history["signs"] == []
+    server.wait(wall=OPEN)
+    assert server.history == {"shop": ["1"], "signs": ["1"]}
+
+
 def test_open_window_starts_every_waiting_application(server):
     server.receive(3, document(shop="2", signs="2"), owed(2, "shop"), owed(3, "signs"))
     server.ask_locally(operations.OPEN_WINDOW)
