@@ -28,7 +28,12 @@ def _ordered(document: model.Document) -> dict[str, Any]:
     plain: dict[str, Any] = msgspec.to_builtins(
         document if isinstance(document, source.SourceDocument) else upgrade.printable(document)
     )
-    order = list(model.Document.__struct_fields__)
-    order.insert(order.index("templates"), "variables")
-    order.insert(order.index("sites"), "site_templates")
+    order = list(source.SourceDocument.__struct_fields__)
+    for section, before in (
+        ("variables", "templates"),
+        ("applications", "sites"),
+        ("site_templates", "sites"),
+    ):
+        order.remove(section)
+        order.insert(order.index(before), section)
     return {section: plain[section] for section in order if section in plain}

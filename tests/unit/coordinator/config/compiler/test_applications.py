@@ -75,6 +75,12 @@ def test_the_rollout_is_merged_over_that_of_the_document_without_any_window():
         assert source_documents.check_text(text).document == document
 
 
+def test_formatting_a_source_keeps_every_section():
+    whole = documents.data("{exec: {user: support}, notify: {ops: {url: 'https://ops.example'}}}")
+    written = reading.traced([reading.Source("a", json.dumps(whole).encode())]).written
+    assert json.loads(document_text.json_text(written)) == whole
+
+
 def test_the_variables_of_a_site_follow_its_rename():
     whole = documents.data()
     whole["sites"]["mall"] = whole["sites"].pop("b002")
