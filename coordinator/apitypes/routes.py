@@ -14,6 +14,7 @@ import msgspec
 
 from coordinator import limits
 from coordinator.apitypes import (
+    applications,
     artifacts,
     backups,
     base,
@@ -502,6 +503,10 @@ ROUTES = (
     Route(_V.PREPARED, "GET", CFG + "/prepared", _VIEWER,
           prepare.Look, prepare.PreparedView, "rollout.views:look_at_prepared",
           "Get the progress of the prepared revision and the problems that servers found.",
+          codes=("not_found",)),
+    Route(_V.APPLICATIONS, "GET", CFG + "/applications", _VIEWER,
+          applications.Overview, applications.ApplicationsView, "views.applications:overview",
+          "Return which version of each application runs at which site, and what the sites wait for.",
           codes=("not_found",)),
     Route(_V.STAGES, "GET", CFG + "/stages", _VIEWER,
           stages.Look, stages.StagesView, "rollout.views:look",

@@ -18,6 +18,7 @@ class Verb(enum.StrEnum):
     PREPARED = "cfg.prepared"
     ROLLOUT = "cfg.rollout"
     TRACE = "cfg.trace"
+    APPLICATIONS = "cfg.applications"
     STAGES = "cfg.stages"
     STEER = "cfg.steer"
     CONFIRM = "cfg.confirm"

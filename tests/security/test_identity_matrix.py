@@ -44,6 +44,7 @@ EXPECTED: dict[Verb, Who] = {
     Verb.BASIS: Who(V, True, False),
     Verb.MIGRATION: Who(V, True, False),
     Verb.MIGRATE: Who(A, True, True),
+    Verb.APPLICATIONS: Who(V, True, False),
     Verb.STAGES: Who(V, True, False),
     Verb.STEER: Who(A, True, True),
     Verb.CONFIRM: Who(A, True, True),

@@ -62,6 +62,7 @@ API_MATRIX: dict[tuple[str, str], routes.Permission] = {
     ("POST", "/api/admin/v1/cfg/prepare"): Permission.ADMINISTRATOR,
     ("POST", "/api/admin/v1/cfg/withdraw"): Permission.ADMINISTRATOR,
     ("GET", "/api/admin/v1/cfg/prepared"): Permission.VIEWER,
+    ("GET", "/api/admin/v1/cfg/applications"): Permission.VIEWER,
     ("GET", "/api/admin/v1/cfg/stages"): Permission.VIEWER,
     ("POST", "/api/admin/v1/cfg/stages/{action}"): Permission.ADMINISTRATOR,
     ("POST", "/api/admin/v1/cfg/confirm"): Permission.ADMINISTRATOR,

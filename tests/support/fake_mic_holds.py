@@ -5,7 +5,7 @@ from typing import Any
 import msgspec
 
 from coordinator import names
-from coordinator.apitypes import base, holds, stages
+from coordinator.apitypes import applications, base, holds, stages
 
 N7 = holds.Hold("maintenance", "n7", "", 1_700_007_200.0, 1_700_000_000.0, "ann", "new disk")
 NORTH = holds.Hold("freeze", "", "north", 1_700_010_800.0, 1_700_000_000.0, "ann", "stocktaking")
@@ -32,8 +32,29 @@ STAGED = stages.StagesView(
 STOPPED = msgspec.structs.replace(STAGED, state="stopped", reason="n3 (north): failed, web3 exited with 1")
 DONE = msgspec.structs.replace(STAGED, state="done", stage=3, reason="", rollout="ro-7")
 TRIAL = stages.Trial(names.Version(1, 43), names.Version(1, 42), 1_700_000_300.0, "ann", "waiting")
+SIGNS = applications.Application(
+    name="signs",
+    revision=42,
+    versions=(
+        applications.Version(revision=42, author="ann", message="new banner"),
+        applications.Version(revision=40, author="bob", artifacts=("signs/4",)),
+    ),
+    releases=(),
+    sites=(
+        applications.Site(site="central", state="current", revisions=(42,), online=True),
+        applications.Site(
+            site="north",
+            state="waiting",
+            revisions=(40,),
+            online=False,
+            waits_for="window",
+            until=1_700_010_800.0,
+        ),
+    ),
+)
 
 GOOD: dict[str, Any] = {
+    base.Verb.APPLICATIONS: applications.ApplicationsView((SIGNS,)),
     base.Verb.STAGES: STAGED,
     base.Verb.STEER: msgspec.structs.replace(STAGED, state="paused", reason="paused by ann"),
     base.Verb.CONFIRM: msgspec.structs.replace(TRIAL, state="confirmed", by="bob"),

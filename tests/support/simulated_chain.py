@@ -10,14 +10,15 @@ import pathlib
 import re
 
 import msgspec
+import yaml
 
 from coordinator import limits, names
 from coordinator.apitypes import base, people, programs
-from coordinator.config import initial_document, topology
+from coordinator.config import applications, initial_document, topology
 from coordinator.host import clock, role_types
 from coordinator.mic.request import context
 from coordinator.propagation import operations
-from coordinator.propagation.protocol import effective, messages
+from coordinator.propagation.protocol import by_application, effective, messages
 from coordinator.support import program_messages
 from tests.support import agent_status, mic_world
 
@@ -38,6 +39,23 @@ def source(branches):
     return re.sub(r"(?m)^  b(\d{3}): .*\n", lambda line: line[0] if int(line[1]) <= branches else "", text)
 
 
+def with_applications(branches, shop="1", banner="welcome"):
+    """Return the example as the application shop, with the signs as a second application."""
+    whole = yaml.safe_load(source(branches))
+    signs = {"type": "process", "params": {"command": ["signs", "{var:banner}"]}}
+    whole["applications"] = {
+        "shop": {
+            "variables": whole.pop("variables") | {"version": shop},
+            "templates": whole.pop("templates"),
+        },
+        "signs": {"variables": {"banner": banner}, "templates": {"signs": signs}},
+    }
+    branch = whole["site_templates"]["branch"]
+    branch["roles"]["signs"] = {"like": "signs"}
+    branch["structure"]["a"].append("signs")
+    return yaml.safe_dump(whole)
+
+
 class World(mic_world.World):
     @property
     def means(self):
@@ -46,6 +64,18 @@ class World(mic_world.World):
             mic_world.CLUSTER, mic_world.FIRST, mic_world.C1, self.authority, role_types.load, self.clock,
             self.random, mic_world.CHEAP,
         )  # fmt: skip
+
+
+def _ack(target, pointer, epoch, role):
+    """Return the ack for a revision, in which `role` keeps crashing unless it is None."""
+    level = messages.Level.APPLIED if role else messages.Level.READY
+    outcome = messages.Outcome.FAILED if role else messages.Outcome.OK
+    roles = (messages.RoleAck(role, level, outcome, "crash_loop", CRASH, "failed"),) if role else ()
+    code, detail = ("crash_loop", f"{role} {CRASH}") if role else ("", "")
+    version = effective.version(target, pointer)
+    return messages.AckState(
+        version, pointer.digest, level, outcome, epoch, code, detail, roles, speaks=messages.PROTOCOL
+    )
 
 
 class Chain:
@@ -57,6 +87,8 @@ class Chain:
         self.crashing = {}
         """By server, the role that keeps crashing."""
         self._acks = 0
+        self._parts = {}
+        """By server, the last ack of each application."""
 
     async def call(self, verb, request):
         code, response = await self.world.ask(self.mic, verb, request)
@@ -77,25 +109,24 @@ class Chain:
             self.tree.connect(server)
         self.report()
 
-    def report(self, site=""):
-        """Let every connected server, or those of one site, acknowledge the revision that it is told to run."""
+    def report(self, site="", application=""):
+        """Let every connected server, or those of one site, acknowledge the revision that it is told to run. With
+        `application`, the other applications keep their revisions.
+        """
         state = self.mic.ctx.state
         target, sites = state.content.target.content, topology.places(state.document)
         for name, server in self.ids.items():
             if server not in self.tree.links or site not in {"", sites[name]}:
                 continue
-            pointer = effective.running(target, server, sites[name])
-            role = self.crashing.get(name)
-            level = messages.Level.APPLIED if role else messages.Level.READY
-            outcome = messages.Outcome.FAILED if role else messages.Outcome.OK
-            roles = (messages.RoleAck(role, level, outcome, "crash_loop", CRASH, "failed"),) if role else ()
             self._acks += 1
-            version, epoch = effective.version(target, pointer), names.Epoch(9, self._acks)
-            code, detail = ("crash_loop", f"{role} {CRASH}") if role else ("", "")
-            ack = messages.AckState(
-                version, pointer.digest, level, outcome, epoch, code, detail, roles, speaks=messages.PROTOCOL
-            )
-            self.tree.say(server, ack)
+            epoch, parts = names.Epoch(9, self._acks), self._parts.setdefault(name, {})
+            for one in (application,) if application else by_application.listed(target) or ("default",):
+                own, role = by_application.target_of(target, one), self.crashing.get(name)
+                is_own = role and applications.of_role(state.document, role) == one
+                parts[one] = _ack(
+                    own, effective.running(own, server, sites[name]), epoch, role if is_own else None
+                )
+            self.tree.say(server, msgspec.structs.replace(by_application.combined(parts), epoch=epoch))
         if state.prepared is not None:
             check = {"revision": state.prepared.record.revision, "digest": state.prepared.record.digest}
             self.tree.answers[operations.CHECK.name] = "", json.dumps({**check, "stage": "held"}).encode()
@@ -134,12 +165,12 @@ class Chain:
 
 
 @contextlib.asynccontextmanager
-async def running(branches):
+async def running(branches, text=""):
     first = initial_document.basic_document(
         server=mic_world.C1, address="10.0.0.11", site="hq", master_domain="acme", fqdn="acme.example"
     )
     world = World(clock.SystemClock().wall() - mic_world.Clock(0).wall() - 3600, first)
     async with world.running() as (mic, tree):
         chain = Chain(world, mic, tree)
-        await chain.start(source(branches))
+        await chain.start(text or source(branches))
         yield chain

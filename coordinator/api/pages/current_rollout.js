@@ -9,7 +9,7 @@ import { table } from "./table.js";
 import { badge, count, listing, look, sum, time } from "./words.js";
 
 const IN_PROGRESS = new Set(["running", "paused", "stopped"]);
-const NEXT_ACTION = { running: ["pause", "Pause"], paused: ["resume", "Resume"], stopped: ["retry", "Retry"] };
+export const NEXT_ACTION = { running: ["pause", "Pause"], paused: ["resume", "Resume"], stopped: ["retry", "Retry"] };
 const POLL_MS = { inProgress: 2000, idle: 5000 };
 
 // Offline servers are not working on the change, so they look like the servers that are still waiting.
@@ -40,9 +40,9 @@ function migrationDetails({ waits, waits_for: servers, left_out: more, outdated 
     outdated.map((line) => h("p", { class: "quiet" }, withCode(line)))];
 }
 
-function title({ version, first_revision: first, base, migration }, isPrepared) {
+function title({ version, first_revision: first, base, migration, applications = [] }, isPrepared) {
   if (isPrepared) return `Revision ${version[1]} is prepared`;
-  if (!migration) return `Rollout of revision ${first || version[1]}`;
+  if (!migration) return `Rollout of revision ${first || version[1]}${applications.length ? ` (${listing(applications)})` : ""}`;
   return migration.back ? `Rolling back to revision ${base[1]}` : `Migration: ${migration.done} of ${migration.total} steps complete`;
 }
 
@@ -55,8 +55,8 @@ function situation({ state, reason, hint, confirmation }) {
   ];
 }
 
-function releaseRow({ revision, state, author, message, programs, reason, sites: { running, waiting, failed, offline } }) {
-  return [`Revision ${revision}`, [badge(state), reason && h("small", {}, ` ${reason}`)], `${message || listing(programs)} by ${author}`,
+function releaseRow({ revision, state, author, message, programs, reason, applications = [], sites: { running, waiting, failed, offline } }) {
+  return [[`Revision ${revision}`, applications.length > 0 && h("small", {}, ` ${listing(applications)}`)], [badge(state), reason && h("small", {}, ` ${reason}`)], `${message || listing(programs)} by ${author}`,
     listing(running), [listing(waiting), offline.length > 0 && ` (offline: ${listing(offline)})`], listing(failed)];
 }
 
@@ -102,7 +102,7 @@ export function watchRollout(who, alert, changed) {
       button(`release-${revision}-abort`, "Abort", abort(revision, `This undoes revision ${revision}.`, revision), "danger"));
   };
 
-  const controls = ({ version: [, revision], base: [, base], state, outcome, waiting_for: waitingFor, reason, confirmation, migration }) => {
+  const controls = ({ version: [, revision], base: [, base], state, outcome, waiting_for: waitingFor, reason, confirmation, migration, applications = [] }) => {
     const control = (label, act, kind) => button(`rollout-${label.toLowerCase().replaceAll(" ", "-")}`, label, act, kind);
     const steer = (action) => request(action, migration ? 0 : revision);
     const guarded = (action, question, label, word) => async () => (await confirmed(question, label, word)) && steer(action);
@@ -118,7 +118,7 @@ export function watchRollout(who, alert, changed) {
       hasStepsLeft && state === "running" && waitingFor && waitingFor !== "confirmation" && control("Skip the wait", guarded("skip", `The rollout continues immediately. It is currently held up for this reason: ${reason}`, "Skip the wait", "skip")),
       hasStepsLeft && state === "paused" && control("Resume", () => steer("resume"), "main"),
       hasStepsLeft && state === "stopped" && control("Retry", () => steer("retry")),
-      IN_PROGRESS.has(state) && base > 0 && !migration?.back && control("Abort", abort(migration ? 0 : revision, `All servers return to the configuration of revision ${base}.`, base), "danger"),
+      IN_PROGRESS.has(state) && base > 0 && !migration?.back && control("Abort", abort(migration ? 0 : revision, `${applications.length ? `The roles of ${listing(applications)}` : "All servers"} return to the configuration of revision ${base}.`, base), "danger"),
     ];
   };
 

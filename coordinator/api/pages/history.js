@@ -21,7 +21,8 @@ async function comparison(old, fresh) {
   return card(`Changes from revision ${old} to ${fresh}`, result instanceof Error ? trouble(result) : difference(result.difference, result.text));
 }
 
-export async function history(main, { who }) {
+export async function history(main, { who, query: filters }) {
+  const application = filters.get("application");
   const mayCompare = who.role !== "viewer";
   const [list, result] = [h("div", {}), h("div", { "aria-live": "polite" })];
   const hasChanged = changeDetector();
@@ -38,10 +39,10 @@ export async function history(main, { who }) {
   const row = (entry) => {
     const [, number] = entry.version;
     const box = h("input", { type: "checkbox", value: number, checked: picked.includes(number), "aria-label": `Compare revision ${number}`, onchange: () => pick(number, box.checked) });
-    return [[mayCompare && box, " ", link("revision", number, `Revision ${number}`)], stateOf(entry), time(entry.issued), entry.author, entry.message, entry.changed];
+    return [[mayCompare && box, " ", link("revision", number, `Revision ${number}`), entry.applications?.length > 0 && h("small", {}, ` ${entry.applications.join(", ")}`)], stateOf(entry), time(entry.issued), entry.author, entry.message, entry.changed];
   };
   async function load(before = 0) {
-    const query = { before, limit: 50 };
+    const query = { before, limit: 50, ...(application && { application }) };
     // With server=*, each revision has a summary. The plain request also works with an older coordinator, and may be cached during an outage.
     const page = await get(`${CFG}/revisions`, { ...query, server: "*" }).catch(() => get(`${CFG}/revisions`, query));
     const [newest, oldest] = [before ? before - 1 : Infinity, page.revisions.at(-1)?.version[1] ?? 0];
@@ -53,7 +54,7 @@ export async function history(main, { who }) {
       buttons(next > 0 && h("button", { onclick: tried(result, () => load(next)) }, "Load older revisions")));
   }
   await load();
-  show(main, heading("History", { about: mayCompare && "Select two revisions to compare them." }), result, card("", list));
+  show(main, heading(application ? `History of ${application}` : "History", { about: mayCompare && "Select two revisions to compare them." }), result, card("", list));
   return keepCurrent(main, load);
 }
 

@@ -6,6 +6,7 @@ import { h, show } from "./dom.js";
 import { live } from "./live.js";
 import { login, loginFromAddress } from "./login.js";
 import { access } from "./access.js";
+import { applications } from "./applications.js";
 import { artifact, artifacts } from "./artifacts.js";
 import { audit } from "./audit.js";
 import { change } from "./change.js";
@@ -42,6 +43,7 @@ const SECTIONS = {
     ["tiers", "Topology", tiers, everyone],
   ],
   Configuration: [
+    ["applications", "Applications", applications, masterDomain],
     ["change", "Change", change, masterDomain],
     ["rollout", "Rollout", rollout, masterDomain],
     ["history", "History", history, masterDomain],

@@ -20,7 +20,7 @@ from coordinator.mic.request import rollout as request_rollout
 from coordinator.mic.restarts import outlook
 from coordinator.mic.servers import unplaced
 from coordinator.mic.state import failover, server_counts
-from coordinator.mic.views import lists, machines, status
+from coordinator.mic.views import applications, lists, machines, status
 from coordinator.propagation import convergence, operations
 from coordinator.store import port
 from coordinator.support import conditions, group_states, machine_facts, measurements
@@ -56,7 +56,7 @@ async def metrics(
         return views.MetricsView(tuple(machines.metrics(ctx)))
     await _count(ctx)
     roles = await lists.roles(ctx, caller, views.Roles(limit=1))
-    store = await ctx.store.status()
+    store, of_applications = await ctx.store.status(), await applications.metrics(ctx)
     await plan.pause(ctx.state)
     return views.MetricsView(
         (
@@ -64,6 +64,7 @@ async def metrics(
             *_of_problems(ctx),
             *_of_servers(ctx),
             *_of_rollout(ctx),
+            *of_applications,
             _of_roles(roles),
             *_of_programs(ctx),
             *_of_groups(ctx),

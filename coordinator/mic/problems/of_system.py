@@ -70,7 +70,8 @@ def _of_rollout(record: rollout_record.Record | None) -> Iterator[_Problem]:
         severity,
         f"the rollout of revision {record.first_version.revision} {state}",
         record.reason or "an operator must resume it",
-        "tiercast rollout",
+        f"tiercast rollout{_option(record.applications)}",
+        applications=record.applications,
     )
 
 
@@ -82,9 +83,14 @@ def _of_revert(revert: reverts.Revert) -> _Problem:
         problems.CRITICAL,
         f"{reverted}; correct your document and apply it",
         revert.reason.removeprefix(f"{reverted}: "),
-        "tiercast history",
+        f"tiercast history{_option(revert.applications)}",
         since=revert.time,
+        applications=revert.applications,
     )
+
+
+def _option(applications: tuple[str, ...]) -> str:
+    return f" --app {applications[0]}" if len(applications) == 1 else ""
 
 
 def _of_backups(ctx: context.RequestContext, wall: float) -> Iterator[_Problem]:

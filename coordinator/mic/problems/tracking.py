@@ -45,8 +45,12 @@ def is_warming_up(ctx: context.RequestContext) -> bool:
     return began is not None and ctx.clock.monotonic() - began < WARM_UP_S
 
 
-def current(ctx: context.RequestContext, sites: Container[str] | None = None) -> list[problems.OpenProblem]:
-    """Observe the system, and return its problems or those of some sites, worst first."""
+def current(
+    ctx: context.RequestContext, sites: Container[str] | None = None, application: str = ""
+) -> list[problems.OpenProblem]:
+    """Observe the system, and return its problems or those of some sites, worst first. With `application`, the problems
+    of other applications are left out.
+    """
     tracker, survey = ctx.component(Tracker), of_sites.Survey(ctx)
     known = tracker.register.entries
     is_new = is_warming_up(ctx)
@@ -57,7 +61,10 @@ def current(ctx: context.RequestContext, sites: Container[str] | None = None) ->
     ]
     found += (one.problem for one in known.values() if one.is_listed and survey.is_unresolved(one.problem))
     tracker.register.observe(found, lambda problem: is_new or survey.is_unknown(problem), ctx.clock.wall())
-    return [one for one in tracker.register.listed() if sites is None or one.site in sites]
+    listed = (one for one in tracker.register.listed() if sites is None or one.site in sites)
+    return [
+        one for one in listed if not (application and one.applications) or application in one.applications
+    ]
 
 
 def still_open(ctx: context.RequestContext) -> list[problems.OpenProblem]:

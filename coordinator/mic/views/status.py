@@ -278,7 +278,7 @@ async def status(
     failed_jobs = ctx.component(job_table.Table).failed(ctx.state.expanded, frozenset(wanted))
     old_workers, low_disks = _with_old_workers(ctx, wanted, sites), machines.low_disks(ctx, frozenset(wanted))
     board, shown = ctx.component(failover.Board), set(wanted) if only is not None or request.site else None
-    groups, problems = board.states(shown), tracking.current(ctx.root, shown)
+    groups, problems = board.states(shown), tracking.current(ctx.root, shown, request.application)
     return base.StatusView(
         version=ctx.state.version,
         digest=ctx.state.content.digest,

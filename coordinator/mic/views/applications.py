@@ -1,0 +1,203 @@
+"""Describes which version of each application runs at which site, and what the sites wait for.
+
+A server reports a revision of the whole document. The version of an application in that revision is the last revision
+that changed the application. An application without an unfinished release is described from the acks alone.
+"""
+
+import collections
+from collections.abc import Iterator, Mapping, Sequence
+
+from coordinator import names
+from coordinator.apitypes import applications as api
+from coordinator.apitypes import stages
+from coordinator.config import (
+    applications,
+    artifact_references,
+    expansion,
+    maintenance_windows,
+    model,
+    rollout_settings,
+)
+from coordinator.mic.request import context, health, tracks
+from coordinator.mic.restarts import outlook, pending
+from coordinator.mic.rollout import release_views
+from coordinator.propagation import role_states
+from coordinator.propagation.protocol import by_application, messages
+from coordinator.support import conditions, measurements
+
+_WAITS = ("rollout", "freeze", "window", "stage", "connection", "restart")
+"""What a site can wait for, starting with the longest wait."""
+
+
+class _Artifacts(dict[names.Digest, Mapping[str, tuple[str, ...]]]):
+    """The result of `_artifact_names` for the stored revisions that have been described."""
+
+
+async def overview(
+    ctx: context.RequestContext, _caller: context.Caller, request: api.Overview
+) -> api.ApplicationsView:
+    """Describe the applications. Raises `NotFoundError` if the request names one that does not exist."""
+    tracks.named(ctx, request.application)
+    wanted = (request.application,) if request.application else tracks.listed(ctx.state)
+    releases = await release_views.of_system(ctx, request.application) if wanted else ()
+    result = []
+    for name in wanted:
+        own = _Application(ctx, name, releases)
+        sites = own.sites()
+        revisions = {own.revision, *own.staged, *(revision for site in sites for revision in site.revisions)}
+        versions = [await _version(ctx, name, revision) for revision in sorted(revisions, reverse=True)]
+        result.append(
+            api.Application(
+                name=name, revision=own.revision, versions=tuple(versions), releases=own.releases, sites=sites
+            )
+        )
+    return api.ApplicationsView(tuple(result))
+
+
+async def metrics(ctx: context.RequestContext) -> Sequence[measurements.Family]:
+    """Return the metrics of the applications, or nothing if the document declares none."""
+    if not (listed := tracks.listed(ctx.state)):
+        return ()
+    releases = await release_views.of_system(ctx)
+    revisions, sites = dict[str, float](), list[tuple[Mapping[str, str], float]]()
+    for name in listed:
+        own = _Application(ctx, name, releases)
+        revisions[name], counts = own.revision, collections.Counter(site.state for site in own.sites())
+        sites += (({"application": name, "state": state}, counts[state]) for state in api.STATES)
+    return (
+        measurements.values(
+            "application_revision",
+            "The last active revision that changed an application",
+            "application",
+            revisions,
+        ),
+        measurements.labelled("application_sites", "Number of sites by the state of an application", sites),
+    )
+
+
+class _Application:
+    """Observes one application."""
+
+    def __init__(self, ctx: context.RequestContext, name: str, releases: Sequence[stages.Release]) -> None:
+        self._ctx, self._name = ctx, name
+        self.releases = tuple(one for one in releases if name in (one.applications or (name,)))
+        self._changes = [entry.version for entry in tracks.changes(ctx.state, (name,))]
+        self.revision = self._changes[0].revision if self._changes else 0
+        records = (one for latest in ctx.state.tracks.values() for one in (*latest.owed, latest.record))
+        self._records = [
+            one for one in records if one and one.steps and name in (one.applications or (name,))
+        ]
+        self.staged = [
+            one.first_version.revision for one in self._records if one.in_progress and not one.activated
+        ]
+
+    def sites(self) -> tuple[api.Site, ...]:
+        """Describe the sites that have a role of the application, or that one of its releases concerns."""
+        hosts, asked = (
+            _servers(self._ctx.state.document).get(self._name, ()),
+            self._ctx.master.convergence.asked,
+        )
+        found: dict[str, list[names.ServerId]] = collections.defaultdict(list)
+        others: dict[str, list[names.ServerId]] = collections.defaultdict(list)
+        for server, entry in asked.items():
+            (found if entry.name in hosts else others)[entry.site].append(server)
+        for sites in (one.sites for one in self.releases):
+            found |= {
+                site: others[site]
+                for site in (*sites.running, *sites.waiting, *sites.failed)
+                if site not in found
+            }
+        return tuple(self._site(site, servers) for site, servers in sorted(found.items()))
+
+    def _site(self, site: str, servers: Sequence[names.ServerId]) -> api.Site:
+        facts = self._ctx.master.convergence.facts
+        servers = [server for server in servers if health.is_installed(self._ctx, server)]
+        acks = {one: by_application.ack_of(ack, (self._name,)) for one in servers if (ack := facts[one].ack)}
+        running = filter(None, (self._running(server, acks.get(server)) for server in servers))
+        awaited = [one for one in self.releases if site in one.sites.waiting]
+        has_failed = any(site in one.sites.failed for one in self.releases) or any(
+            role_states.server_health(ack) == conditions.FAILED for ack in acks.values()
+        )
+        revisions = set(map(self._introduced, running))
+        is_waiting = bool(awaited) or not revisions <= {self.revision, *self.staged}
+        applies = (has_failed, is_waiting, bool(servers), True)
+        waits = self._waits(names.SiteName(site), servers, awaited) if is_waiting else ()
+        reason, until = min(waits, key=lambda wait: (_WAITS.index(wait[0]), -wait[1]), default=("", 0.0))
+        return api.Site(
+            site=site,
+            state=api.STATES[applies.index(True)],
+            revisions=tuple(sorted(revisions)),
+            online=bool(servers) and all(facts[server].links for server in servers),
+            waits_for=reason,
+            until=until,
+        )
+
+    def _running(self, server: names.ServerId, ack: messages.AckState | None) -> names.Version | None:
+        if ack is not None and ack.outcome is not messages.Outcome.REFUSED:
+            return ack.version if ack.version.revision else None
+        revision = pending.runs(self._ctx, server, self._name)
+        return names.Version(self._ctx.state.version.generation, revision) if revision else None
+
+    def _introduced(self, running: names.Version) -> int:
+        """Return the revision that introduced the application's version in a revision that a server runs."""
+        change = next((one.revision for one in self._changes if one <= running), 0)
+        for record in self._records:
+            if record.is_in(running) and not record.activated:
+                return record.first_version.revision
+            if record.is_in(running):
+                change = max(change, record.own_revision)
+        return change
+
+    def _waits(
+        self, site: names.SiteName, servers: Sequence[names.ServerId], awaited: Sequence[stages.Release]
+    ) -> Iterator[tuple[str, float]]:
+        """Yield what the servers of a waiting site wait for, each with the end of the wait if that is known."""
+        if any(one.state != stages.RUNNING for one in awaited):
+            yield "rollout", 0.0
+        view, wall = tracks.view(self._ctx, self._name), self._ctx.clock.wall()
+        owing = servers if pending.exists(view) else ()
+        restarts = [one for server in owing if (one := pending.restart_of(view, server))]
+        if not restarts and any(one.revision in self.staged for one in awaited):
+            yield "stage", 0.0
+        facts = self._ctx.master.convergence.facts
+        yield "restart" if all(facts[server].links for server in servers) else "connection", 0.0
+        for restart in restarts:
+            if until := outlook.frozen_until(view, restart.conditions, site):
+                yield "freeze", until
+            if period := restart.conditions.period:
+                window, zone = (
+                    maintenance_windows.Window.parse(period),
+                    rollout_settings.timezone(view.state.document, site),
+                )
+                if not window.is_open(wall, zone):
+                    yield "window", window.next_opening(wall, zone).timestamp()
+
+
+async def _version(ctx: context.RequestContext, application: str, revision: int) -> api.Version:
+    record, known = ctx.state.records.get(revision), ctx.component(_Artifacts)
+    if record is None:
+        return api.Version(revision=revision)
+    if record.digest not in known and (document := await ctx.document(revision)) is not None:
+        for digest in known.keys() - {one.digest for one in ctx.state.records.values()}:
+            del known[digest]
+        known[record.digest] = _artifact_names(document)
+    artifacts = known.get(record.digest, {}).get(application, ())
+    return api.Version(revision=revision, author=record.author, message=record.message, artifacts=artifacts)
+
+
+def _artifact_names(document: model.Document) -> Mapping[str, tuple[str, ...]]:
+    found = collections.defaultdict(set)
+    for role, reference in artifact_references.in_use(expansion.expand(document)):
+        found[applications.of_role(document, role.name)].add(reference.name)
+    return {name: tuple(sorted(used)) for name, used in found.items()}
+
+
+@model.derived
+def _servers(document: model.Document) -> Mapping[str, set[names.ServerName]]:
+    """Return the servers that have an enabled role of each application."""
+    found = collections.defaultdict(set)
+    for server, roles in expansion.expand(document).by_server.items():
+        for role in roles:
+            if role.enabled:
+                found[applications.of_role(document, role.name)].add(server)
+    return dict(found)

@@ -1,0 +1,73 @@
+"""The Applications page with a real coordinator, 100 simulated branches and two applications."""
+
+import datetime as dt
+import functools
+
+import pytest
+from playwright.async_api import expect
+
+from tests.support import browser, mic_world, simulated_chain
+
+pytestmark = [
+    pytest.mark.anyio,
+    pytest.mark.skipif(not browser.CHROMIUM, reason="needs chromium"),
+    pytest.mark.timeout(240),  # on a busy machine, Chromium alone takes half a minute to start
+]
+BRANCHES = 100
+
+
+document = functools.partial(simulated_chain.with_applications, BRANCHES)
+
+
+async def release_both(chain):
+    """Let a release of the shop wait for its window at all branches but one, and release the signs at once."""
+    later = dt.datetime.fromtimestamp(chain.world.clock.wall(), dt.UTC) + dt.timedelta(days=3)
+    window = f"{later:%a} 12:00-13:00"
+    applied = await chain.apply(document("2"), application="shop", window=window, message="<b>prices</b>")
+    shop = applied["version"][1]
+    chain.report()
+    await mic_world.until(lambda: chain.mic.ctx.state.version.revision == shop)
+    chain.report("b001", "shop")
+    chain.disconnect("b005")
+    applied = await chain.apply(document(banner="sale"), application="signs", message="sale")
+    chain.crashing["b003-a"] = "signs-b003"
+    chain.report(application="signs")
+    return shop, applied["version"][1]
+
+
+async def confirm(page, word):
+    await page.get_by_role("dialog").get_by_role("textbox").fill(str(word))
+    await page.keyboard.press("Enter")
+
+
+async def test_the_page_shows_the_versions_of_all_branches_and_controls_one_application(anyio_backend):
+    async with simulated_chain.running(BRANCHES, document()) as chain, browser.opened(chain) as person:
+        page, first = person.page, chain.mic.ctx.state.version.revision
+        shop, signs = await release_both(chain)
+        await person.login()
+        await person.go("applications")
+        shops, banners = (page.get_by_role("list", name=f"Sites of {name}") for name in ("shop", "signs"))
+        await expect(shops.get_by_role("link")).to_have_count(BRANCHES)
+        await expect(shops.get_by_role("link", name=f"b001: r{shop} current")).to_be_visible()
+        await expect(shops.get_by_role("link", name=f"r{first} waiting")).to_have_count(BRANCHES - 1)
+        await expect(banners.get_by_role("link", name=f"r{signs} current")).to_have_count(BRANCHES - 2)
+        await expect(banners.get_by_role("link", name=f"b003: r{signs} failed")).to_be_visible()
+        await expect(banners.get_by_role("link", name=f"b005: r{first} waiting, offline")).to_be_visible()
+        await expect(page.get_by_text("99 sites wait for the maintenance window, until")).to_be_visible()
+        await expect(page.get_by_text(f"Release {shop} is running: <b>prices</b>")).to_be_visible()
+        assert await person.violations() == []
+
+        await page.get_by_role("button", name=f"Pause release {shop} of shop").click()
+        await expect(page.get_by_text("99 sites wait for an operator")).to_be_visible()
+        await page.get_by_role("button", name=f"Resume release {shop} of shop").click()
+        await expect(page.get_by_text("99 sites wait for the maintenance window")).to_be_visible()
+        await page.get_by_role("button", name=f"Undo release {shop} of shop").click()
+        await confirm(page, shop)
+        await expect(page.get_by_text(f"Release {shop} is")).to_have_count(0)
+        templates = chain.mic.ctx.state.document.templates
+        assert ("sale" in str(templates["signs"]), "releases/1/" in str(templates["shop"])) == (True, True)
+
+        await page.get_by_role("button", name="Roll back signs").click()
+        await confirm(page, "signs")
+        await mic_world.until(lambda: "welcome" in str(chain.mic.ctx.state.document.templates["signs"]))
+        assert person.wrong == []

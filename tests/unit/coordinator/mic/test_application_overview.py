@@ -1,0 +1,72 @@
+"""The overview, the metrics and the problems say which version of each application runs at which site."""
+
+import functools
+
+import pytest
+
+from coordinator.apitypes import applications, base, stages, views
+from tests.support import mic_world, simulated_chain
+
+pytestmark = pytest.mark.anyio
+document = functools.partial(simulated_chain.with_applications, 3)
+
+
+async def sites_of(chain, name):
+    (found,) = (await chain.call(base.Verb.APPLICATIONS, applications.Overview(application=name)))[
+        "applications"
+    ]
+    return {one["site"]: (one["state"], *one["revisions"], one["waits_for"]) for one in found["sites"]}
+
+
+async def test_a_canary_keeps_its_version_while_another_application_is_released(anyio_backend):
+    async with simulated_chain.running(3, document()) as chain:
+        first = chain.mic.ctx.state.version.revision
+        applied = await chain.apply(
+            document("2"), application="shop", stages=("site:b001", "rest"), keep=0, stage_s=3600
+        )
+        shop = applied["version"][1]
+        chain.report()
+        await mic_world.until(
+            lambda: any(one.early for one in chain.mic.ctx.state.content.target.content.applications)
+        )
+        chain.report()
+        canary = {
+            "b001": ("current", shop, ""),
+            "b002": ("waiting", first, "stage"),
+            "b003": ("waiting", first, "stage"),
+        }
+        assert await sites_of(chain, "shop") == canary
+
+        chain.disconnect("b003")
+        signs = (await chain.apply(document(banner="sale"), application="signs"))["version"][1]
+        chain.report()
+        assert await sites_of(chain, "shop") == canary
+        assert await sites_of(chain, "signs") == {
+            "b001": ("current", signs, ""), "b002": ("current", signs, ""), "b003": ("waiting", first, "connection"),
+        }  # fmt: skip
+        families = (await chain.call(base.Verb.METRICS, views.Metrics()))["families"]
+        (counts,) = (one["samples"] for one in families if one["name"] == "tiercast_application_sites")
+        assert {"value": 2, "labels": {"application": "shop", "state": "waiting"}} in counts
+
+        chain.crashing["b001-a"] = "shop-b001-a"
+        chain.report()
+        await mic_world.until(lambda: any(one.is_halted for one in chain.mic.ctx.state.rollouts_in_progress))
+        assert (await sites_of(chain, "shop"))["b001"][0] == "failed"
+        assert (await sites_of(chain, "signs"))["b001"][0] == "current"
+        problems = (await chain.call(base.Verb.STATUS, base.Status()))["problems"]
+        assert {one["kind"]: one["applications"] for one in problems if one["applications"]} == {
+            "role": ["shop"],
+            "rollout": ["shop"],
+        }
+        of_signs = (await chain.call(base.Verb.STATUS, base.Status(application="signs")))["problems"]
+        assert [one["kind"] for one in of_signs if one["severity"] != "info"] == ["site_offline"]
+
+        await chain.call(base.Verb.STEER, stages.Steer(action="abort", application="shop", any_kind=True))
+        chain.crashing.clear()
+        chain.report()
+        assert {one[0] for one in (await sites_of(chain, "shop")).values()} == {"current"}
+
+
+async def test_a_document_without_the_key_has_no_applications(anyio_backend):
+    async with simulated_chain.running(1) as chain:
+        assert await chain.call(base.Verb.APPLICATIONS, applications.Overview()) == {"applications": []}
