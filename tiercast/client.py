@@ -150,11 +150,11 @@ class Client:
 
     # --- the configuration --------------------------------------------------------------------------------------------
 
-    def status(self) -> base.StatusView:
+    def status(self, *, application: str | None = None) -> base.StatusView:
         """Return the current state of the system. If no coordinator responds, this method raises an error, whereas
-        `tiercast status` may show cached data.
+        `tiercast status` may show cached data. With `application`, the state covers only that application.
         """
-        return runtimes.run(operations.status(self._api))
+        return runtimes.run(operations.status(self._api, application=application))
 
     def apply(
         self,
@@ -163,23 +163,31 @@ class Client:
         if_revision: int = 0,
         stages: Sequence[str] | str = (),
         steps: int | None = None,
+        application: str | None = None,
     ) -> base.Applied:
         """Apply the document in these files without asking for confirmation. Use `wait` to follow the rollout.
 
         If the change needs a migration, the migration normally starts automatically. However, if the migration
         would wait for an offline server or cannot be undone, this method raises `RefusedError`. If you pass
-        `steps`, the migration always starts, and pauses after that number of steps.
+        `steps`, the migration always starts, and pauses after that number of steps. With `application`, only that
+        application's section is taken from the files.
         """
         return runtimes.run(
             operations.apply(
-                self._api, *paths, message=message, if_revision=if_revision, stages=stages, steps=steps
+                self._api,
+                *paths,
+                message=message,
+                if_revision=if_revision,
+                stages=stages,
+                steps=steps,
+                application=application,
             )
         )
 
     def wait(self, applied: base.Applied, *, timeout: float = 300.0) -> outcome.Outcome:
         """Wait until an applied change has finished or needs an operator, and return its outcome. The wait covers
         all migration steps and rollout stages. If `timeout` seconds pass first, the outcome has the state
-        `running`.
+        `running`. If the change has started the releases of several applications, the outcome is the worst of them.
         """
         from tiercast import rollouts  # noqa: PLC0415 only this method needs the types of rollouts and migrations
 

@@ -3,6 +3,7 @@
 import os
 import pathlib
 import time
+import urllib.parse
 from collections.abc import Sequence
 
 import msgspec
@@ -96,8 +97,15 @@ async def leader(api: transport.Transport, election: str) -> kv.Item | None:
     return min(candidates, key=lambda item: item.create_revision, default=None)
 
 
-async def status(api: transport.Transport) -> base.StatusView:
-    return (await api.send(api_client.Ask(path=f"{api_client.CFG}/status?details=true"))).as_(base.StatusView)
+async def status(api: transport.Transport, *, application: str | None = None) -> base.StatusView:
+    query = urllib.parse.urlencode({"details": "true", **_limited_to(application)})
+    return (await api.send(api_client.Ask(path=f"{api_client.CFG}/status?{query}"))).as_(base.StatusView)
+
+
+def _limited_to(application: str | None) -> dict[str, str]:
+    if application == "":  # probably an unset variable, which must not stand for the whole system
+        raise errors.UsageError("the application is empty", hint="pass a name, or None for the whole system")
+    return {} if application is None else {"application": application}
 
 
 async def apply(
@@ -107,10 +115,12 @@ async def apply(
     if_revision: int = 0,
     stages: Sequence[str] | str = (),
     steps: int | None = None,
+    application: str | None = None,
 ) -> base.Applied:
     source, path = base.Source(files=tuple(map(_file, paths))), f"{api_client.CFG}/apply"
     stages = tuple(stages.split(",") if isinstance(stages, str) and stages else stages)
     request: dict[str, object] = {"source": source, "message": message, "if_revision": if_revision}
+    request |= (own := _limited_to(application))
     if stages:  # an older coordinator rejects fields that it does not know
         request["stages"] = stages
     if steps is not None:
@@ -118,7 +128,7 @@ async def apply(
     try:
         return (await api.submit(path, request)).as_(base.Applied)
     except errors.RefusedError:
-        planned = (await api.submit(f"{api_client.CFG}/plan", {"source": source})).as_(base.Planned)
+        planned = (await api.submit(f"{api_client.CFG}/plan", {"source": source, **own})).as_(base.Planned)
         if not planned.steps:
             raise
     _check_migration(planned)

@@ -12,6 +12,8 @@ from coordinator.host import clock, contexts
 from tiercast import outcome, transport
 
 _LEAST_S = 1.0  # enough for one request, even with a timeout of 0
+_SEVERITIES = {"converged": 0, "reached": 1, "superseded": 2, "running": 3, "paused": 4}
+"""Orders the outcomes as the exit codes do. Every other state is a failure."""
 
 Connect = Callable[[contexts.Context], api_client.Client]
 
@@ -34,14 +36,19 @@ def wait(
             return _of_migration(
                 poller, waiting.Migration(poller, addresses, applied.migration, applied.version), deadline
             )
-        if applied.staged or applied.auto_revert:
-            return _of_stages(poller, applied, deadline)
-        return _of_rollout(poller, applied.rollout, deadline, is_unchanged=applied.unchanged)
+        outcomes = [_of_release(poller, one, deadline) for one in applied.parts or (applied,)]
+        return max(outcomes, key=lambda one: _SEVERITIES.get(one.state, len(_SEVERITIES)))
     except errors.TiercastError as error:
         raise transport.typed(error) from None
     finally:
         if poller.moved:
             on_move(poller.moved)
+
+
+def _of_release(poller: polling.Poller, applied: base.Applied, deadline: float) -> outcome.Outcome:
+    if applied.staged or applied.auto_revert:
+        return _of_stages(poller, applied, max(deadline, poller.clock.monotonic() + _LEAST_S))
+    return _of_rollout(poller, applied.rollout, deadline, is_unchanged=applied.unchanged)
 
 
 def _of_rollout(
@@ -59,14 +66,20 @@ def _of_rollout(
 def _of_stages(poller: polling.Poller, applied: base.Applied, deadline: float) -> outcome.Outcome:
     try:
         for view in waiting.stage_views(
-            poller, applied.version.revision, deadline, any_kind=applied.auto_revert
+            poller,
+            applied.version.revision,
+            deadline,
+            any_kind=applied.auto_revert,
+            path=waiting.stages_path(applied),
         ):
             if waiting.has_passed_stages(view) and view.rollout:
                 return _of_rollout(poller, view.rollout, deadline)
     except errors.ConflictError as error:
         return outcome.Outcome("superseded", error.message)
-    view = waiting.current_stages(poller.client).as_(stages.StagesView)
-    if view.version != applied.version:
+    own = api_client.Ask(path=waiting.stages_path(applied))
+    answer = poller.client.call(own) if applied.applications else waiting.current_stages(poller.client)
+    view = answer.as_(stages.StagesView)
+    if view.version != applied.version and view.first_revision != applied.version.revision:
         return outcome.Outcome("superseded" if view.version > applied.version else "running")
     return outcome.Outcome("running" if view.state == "done" else view.state, view.reason)
 

@@ -157,7 +157,7 @@ def _check_format(name: str, text: str) -> None:
         raise NewerPlanError(newer.message, hint=newer.hint) from None
 
 
-def check(plan: Saved, if_revision: int | None) -> None:
+def check(plan: Saved, if_revision: int | None, *, prepares: bool = False) -> None:
     """Check that a saved plan can be applied. Raises `RefusedError` if the plan was rejected when it was created,
     and `ConflictError` if `--if-revision` contradicts the plan.
     """
@@ -165,6 +165,11 @@ def check(plan: Saved, if_revision: int | None) -> None:
         raise errors.RefusedError(
             "the saved plan cannot be applied, because its change was rejected when the plan was created",
             hint="run `tiercast plan --out` again to create a new plan file",
+        )
+    if prepares and "application" in plan.rollout:
+        raise errors.UsageError(
+            "a plan for one application cannot be prepared, because a prepared revision covers the whole system",
+            hint="omit --prepare",
         )
     if if_revision is not None and if_revision != plan.base[1]:
         raise errors.ConflictError(

@@ -1,6 +1,6 @@
 """Waits until a rollout has passed through all its stages, or until the rollout needs an operator's attention."""
 
-from coordinator.apitypes import stages
+from coordinator.apitypes import base, stages
 from coordinator.cli import exits, polling, rollout_wait, session
 from coordinator.cli.output import releases
 from coordinator.cli.output import stages as stages_text
@@ -14,13 +14,22 @@ class Waiter:
     """Waits for the rollout of one revision and prints its progress."""
 
     def __init__(
-        self, console: session.Session, client: api_client.Client, revision: int, *, any_kind: bool
+        self,
+        console: session.Session,
+        client: api_client.Client,
+        revision: int,
+        *,
+        any_kind: bool,
+        applied: base.Applied | None = None,
     ) -> None:
         """Create a waiter for the rollout of `revision`.
 
         If `any_kind` is set, the rollout does not need to have stages. The waiter follows such a rollout while the
-        coordinator monitors the new revision for failures.
+        coordinator monitors the new revision for failures. `applied` selects the rollout among those of several
+        applications.
         """
+        self._path = "" if applied is None else waiting.stages_path(applied)
+        self._command = f"tiercast rollout{releases.option(() if applied is None else applied.applications)}"
         self._console = console
         self._poller = polling.Poller(console, client)
         self._revision = revision
@@ -44,14 +53,16 @@ class Waiter:
         try:
             return self._until(self._console.clock.monotonic() + timeout_s, level, for_window=for_window)
         except KeyboardInterrupt:
-            self._console.message("detached; the rollout continues; follow it with `tiercast rollout`")
+            self._console.message(f"detached; the rollout continues; follow it with `{self._command}`")
             return exits.Exit.INTERRUPTED, ""
 
     def _until(
         self, deadline: float, level: rollout_wait.Level, *, for_window: bool
     ) -> tuple[exits.Exit, str]:
         last: stages.StagesView | None = None
-        for view in waiting.stage_views(self._poller, self._revision, deadline, any_kind=self._any_kind):
+        for view in waiting.stage_views(
+            self._poller, self._revision, deadline, any_kind=self._any_kind, path=self._path
+        ):
             own = next((one for one in view.releases if one.id == view.id), None)
             self.started, self.sentence = view.started, releases.sentence(own, view.releases) if own else ""
             if waiting.has_passed_stages(view):
@@ -69,7 +80,7 @@ class Waiter:
             last = view
         if last is not None and last.hint:
             self._explain(last)
-        self._console.message("still running; the rollout continues; follow it with `tiercast rollout`")
+        self._console.message(f"still running; the rollout continues; follow it with `{self._command}`")
         return exits.Exit.TIMED_OUT, ""
 
     def _explain(self, view: stages.StagesView) -> None:

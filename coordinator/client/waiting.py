@@ -24,6 +24,24 @@ _ENDED = frozenset({"converged", "failed", "aborted", "superseded"})
 _HALTED = frozenset({"stopped", "aborted", "paused"})
 
 
+def for_application(path: str, application: str) -> str:
+    """Limit a query to one application, if one is given. An older coordinator would reject an empty parameter."""
+    query = urllib.parse.urlencode({"application": application})
+    return f"{path}{'&' if '?' in path else '?'}{query}" if application else path
+
+
+def stages_path(applied: base.Applied) -> str:
+    """Return the query for the rollout that a change has started or joined."""
+    path = f"{STAGES}?any_kind=true" if applied.auto_revert else STAGES
+    if not applied.applications:
+        return path
+    if (
+        applied.unchanged and len(applied.applications) == 1
+    ):  # several releases may share its current revision
+        return for_application(path, applied.applications[0])
+    return f"{path}{'&' if '?' in path else '?'}revision={applied.version.revision}"
+
+
 def rollout_views(  # noqa: PLR0913 released arguments
     poller: polling.Poller,
     rollout: str,
@@ -87,15 +105,17 @@ def is_distributed(poller: polling.Poller) -> bool:
     )
 
 
-def current_stages(client: api_client.Client) -> api_client.Answer:
+def current_stages(client: api_client.Client, application: str = "") -> api_client.Answer:
     """Fetch the state of the current rollout. An older coordinator reports a rollout only if it is staged."""
-    return stages_of_any_kind(client) or client.call(api_client.Ask(path=STAGES))
+    return stages_of_any_kind(client, application) or client.call(
+        api_client.Ask(path=for_application(STAGES, application))
+    )
 
 
-def stages_of_any_kind(client: api_client.Client) -> api_client.Answer | None:
+def stages_of_any_kind(client: api_client.Client, application: str = "") -> api_client.Answer | None:
     """Fetch the state of the current rollout, or return None if the web role or the coordinator is too old for that."""
     try:
-        return client.call(api_client.Ask(path=f"{STAGES}?any_kind=true"))
+        return client.call(api_client.Ask(path=for_application(f"{STAGES}?any_kind=true", application)))
     except errors.TiercastError as error:
         if api_client.code_of(error) != errors.UsageError.code and api_client.unknown_field(error) is None:
             raise
@@ -103,15 +123,15 @@ def stages_of_any_kind(client: api_client.Client) -> api_client.Answer | None:
 
 
 def stage_views(
-    poller: polling.Poller, revision: int, deadline: float, *, any_kind: bool
+    poller: polling.Poller, revision: int, deadline: float, *, any_kind: bool, path: str = ""
 ) -> Iterator[stages.StagesView]:
     """Yield the states of the staged rollout of `revision` until the revision is active, the rollout has halted or
     the monotonic time `deadline` has passed. Raises `ConflictError` if another revision replaces this one.
 
     If `any_kind` is set, the rollout does not need to have stages. Such a rollout lasts while the coordinator
-    monitors the new revision for failures.
+    monitors the new revision for failures. If the system has applications, `path` must come from `stages_path`.
     """
-    path = f"{STAGES}?any_kind=true" if any_kind else STAGES
+    path = path or (f"{STAGES}?any_kind=true" if any_kind else STAGES)
     for view in poller.watch(
         path, stages.StagesView, deadline, lambda: POLL_S, lambda view: view.version.revision >= revision
     ):

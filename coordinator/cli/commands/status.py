@@ -6,10 +6,17 @@ from collections.abc import Iterator, Sequence
 import click
 
 from coordinator import errors
-from coordinator.apitypes import base
+from coordinator.apitypes import applications, base
 from coordinator.cli import completion, exits, options, polling, rollout_wait, session
-from coordinator.cli.output import condition_text, printing, problem_text, rollouts, status_summary
-from coordinator.client import api_client
+from coordinator.cli.output import (
+    application_text,
+    condition_text,
+    printing,
+    problem_text,
+    rollouts,
+    status_summary,
+)
+from coordinator.client import api_client, waiting
 from coordinator.host import durations
 from coordinator.support import states
 
@@ -37,6 +44,9 @@ NOT_CONVERGED = click.option(
     )
 )
 @click.argument("rollout", required=False, callback=options.not_empty, metavar="[ROLLOUT]")
+@options.application(
+    "Show the servers as if they ran only this application, and which site runs which version."
+)
 @SITE
 @NOT_CONVERGED
 @click.option(
@@ -52,8 +62,15 @@ NOT_CONVERGED = click.option(
 )
 @options.system
 @printing.output("table", "wide", "tree", "json", "yaml", "name")
-def status(
-    rollout: str | None, site: str, form: str, *, not_converged: bool, exit_code: bool, watch: bool
+def status(  # noqa: PLR0913 one argument for each option
+    rollout: str | None,
+    site: str,
+    form: str,
+    *,
+    not_converged: bool,
+    exit_code: bool,
+    watch: bool,
+    application: str = "",
 ) -> int:
     """Show the open problems, and whether all servers run the active revision.
 
@@ -63,15 +80,20 @@ def status(
     console = session.current()
     client = console.client()
     if rollout:
-        return of_rollout(console, client, rollout, (form, watch, exit_code))
+        return of_rollout(console, client, rollout_of(client, application, rollout), (form, watch, exit_code))
     details = form in {"wide", "tree"} or bool(site) or not_converged
     query = {"site": site, "not_converged": str(not_converged).lower(), "details": str(details).lower()}
+    query |= {"application": application} if application else {}
     if watch:
         with console.streaming():
             return _watch(console, client, query, (form, details))
     answer = client.call(api_client.Ask(path=f"{api_client.CFG}/status?{urllib.parse.urlencode(query)}"))
     view = answer.as_(base.StatusView)
     _print_status(console, answer, view, (form, details))
+    if application and form in {"table", "wide"} and view.rollout and not (site or answer.as_of):
+        ask = api_client.Ask(path=waiting.for_application(f"{api_client.CFG}/applications", application))
+        for one in client.call(ask).as_(applications.ApplicationsView).applications:
+            console.say_coloured(application_text.table(console, one))
     if exit_code and answer.as_of:
         return exits.Exit.NO_COORDINATOR
     return _system_exit(view, steps_count=not console.mode) if exit_code else exits.Exit.OK
@@ -95,6 +117,19 @@ def _system_exit(view: base.StatusView, *, steps_count: bool) -> exits.Exit:
     if steps_count and (view.staged or view.migration):
         codes.add(exits.Exit.TIMED_OUT)
     return exits.worst(codes)
+
+
+def rollout_of(client: api_client.Client, application: str, which: str) -> str:
+    """Return the rollout that a command names. For an application, `active` stands for its own last rollout."""
+    if not application:
+        return which
+    if which != "active":
+        raise errors.UsageError(
+            "--app cannot be combined with a revision or a rollout", hint="omit one of the two"
+        )
+    ask = api_client.Ask(path=waiting.for_application(f"{api_client.CFG}/status", application))
+    view = client.call(ask).as_(base.StatusView)
+    return which if view.rollout is None else view.rollout.id
 
 
 def of_rollout(

@@ -12,12 +12,20 @@ SITES = 3  # that are named; more are counted
 MESSAGE_CHARACTERS = 40
 
 
+def option(applications: Sequence[str]) -> str:
+    """Return the option that limits a command to the application of a release. A joint release has no such option."""
+    return f" --app {applications[0]}" if len(applications) == 1 and applications[0] else ""
+
+
 def table(console: session.Session, releases: Sequence[stages.Release]) -> list[str]:
     """Format one row for each release, with the sites that run it, wait for it or have failed."""
+    named = any(one.applications for one in releases)
+    head = (*HEAD[:2], "APPLICATION", *HEAD[2:]) if named else HEAD
     rows = [
         (
             str(one.revision),
             one.state,
+            *([", ".join(one.applications) or "all"] if named else []),
             one.author,
             _subject(one),
             wording.listing(one.sites.running, SITES),
@@ -26,7 +34,7 @@ def table(console: session.Session, releases: Sequence[stages.Release]) -> list[
         )
         for one in releases
     ]
-    return printing.painted(console, printing.table(HEAD, rows), 1) if rows else []
+    return printing.painted(console, printing.table(head, rows), 1) if rows else []
 
 
 def _subject(release: stages.Release) -> str:

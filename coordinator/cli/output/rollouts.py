@@ -59,13 +59,13 @@ def waits_for_windows(view: base.RolloutView) -> bool:
     return not view.interrupted and 0 < view.waiting_for_window == view.reachable - view.ready
 
 
-def ways_on(view: base.RolloutView, undo: str = "tiercast rollback") -> str:
+def ways_on(view: base.RolloutView, undo: str = "tiercast rollback", option: str = "") -> str:
     """Return a hint on what to run next if the rollout has failed or is waiting for a maintenance window.
-    Otherwise return an empty string.
+    Otherwise return an empty string. `option` limits a command to the application of the rollout.
     """
     if waits_for_windows(view):
         return (
-            "the servers restart as scheduled; to start all waiting changes now, everywhere, run `tiercast rollout resume --now`; "
+            f"the servers restart as scheduled; to start all waiting changes now, everywhere, run `tiercast rollout resume{option} --now`; "
             "to start a change now, only where it applies, apply it with --urgent"
         )
     if view.state != "failed" or not view.blocking:

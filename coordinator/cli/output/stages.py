@@ -15,6 +15,7 @@ _ABOUT_SERVERS = frozenset({"servers", "reconnect", "pilot", "recovery", "turn",
 def headline(view: stages.StagesView) -> str:
     """Return a line such as `running: rollout of revision 43 by ann (new prices), stage 2 of 3`."""
     subject = f"rollout of {rollouts.revision_of(view.version.revision, view.first_revision)}"
+    subject += f" for {wording.listing(view.applications)}" if view.applications else ""
     position = (
         f", stage {view.stage} of {len(view.stages)}" if len(view.stages) > 1 and view.state != "done" else ""
     )
@@ -99,9 +100,13 @@ def following(view: stages.StagesView) -> str:
     """Return a hint with the commands that continue or abort a rollout, or an empty string if the rollout needs no
     action.
     """
+    own = releases.option(view.applications)
+    which = own or (
+        f" --revision {view.first_revision or view.version.revision}" if view.applications else ""
+    )
     if view.outcome == "failed":
-        return "see the causes with `tiercast status`, or restore the previous revision with `tiercast rollout abort`"
+        return f"see the causes with `tiercast status{own}`, or restore the previous revision with `tiercast rollout abort{which}`"
     if view.hint or view.state not in {"stopped", "paused"}:
         return view.hint
     action = "retry" if view.state == "stopped" else "resume"
-    return f"continue with `tiercast rollout {action}`, or undo the change with `tiercast rollout abort`"
+    return f"continue with `tiercast rollout {action}{which}`, or undo the change with `tiercast rollout abort{which}`"

@@ -116,6 +116,7 @@ OPTIONS = {
     "--auto-revert": (True,),
     "--confirm": ("15s", "30s"),
     "--window": ("22:00-05:00",),
+    "--app": STEP,
     "--urgent": (True,),
     "--skip-frozen": (True,),
     "--now": (True,),

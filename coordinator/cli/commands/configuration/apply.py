@@ -19,11 +19,11 @@ from coordinator.cli import (
 )
 from coordinator.cli.commands.configuration import change, in_steps, plan, prepared, review, rollout_options
 from coordinator.cli.output import printing
-from coordinator.client import api_client
+from coordinator.client import api_client, waiting
 from coordinator.config.changes import removal_guard
 from coordinator.host import revision_number
 
-_COMMON = (*rollout_options.COMMON, "--wait", "--message", "--yes", "--dry-run", "--output")
+_COMMON = ("--app", *rollout_options.COMMON, "--wait", "--message", "--yes", "--dry-run", "--output")
 
 
 @click.command(
@@ -34,11 +34,13 @@ _COMMON = (*rollout_options.COMMON, "--wait", "--message", "--yes", "--dry-run",
         "tiercast apply system.yaml --urgent -m 'correct the tax rate of b002'",
         "tiercast apply system.yaml --yes --wait scheduled",
         "tiercast apply system.yaml --stages 1,10%,rest --auto-revert",
+        "tiercast apply --app signs signs.yaml",
         "tiercast apply change.plan --yes --wait all",
     ),
 )
 @click.argument("source", nargs=-1, metavar="FILES..., PLAN or ID")
 @options.selector("--draft", single=True, metavar="ID", help="Apply a draft from `tiercast upload`.")
+@options.application("Take only this application's section from the document, and release only that.")
 @prepared.options
 @rollout_options.given
 @options.wait
@@ -75,10 +77,10 @@ def apply(source: tuple[str, ...], draft: str, **given: Any) -> int:  # noqa: AN
     document_source = saved.source if saved else sources.named(source, draft)
     review.must_be_able_to_ask(console, choice)
     reviewed_plan, verb = None, "prepare (without running it yet)" if modes["prepare"] else "apply"
-    full_plan_command = "" if saved else plan.whole(source or (draft,))
+    full_plan_command = "" if saved else plan.whole(source or (draft,), rollout.get("application", ""))
     if saved is not None:
         reviewed_plan = saved.planned
-        plan_file.check(saved, choice.if_revision)
+        plan_file.check(saved, choice.if_revision, prepares=modes["prepare"])
         rollout = rollout if modes["prepare"] else rollout_options.with_saved(rollout, saved.rollout)
         if not choice.yes and not choice.dry_run and not review.agrees(console, reviewed_plan, choice, verb):
             return exits.Exit.OK
@@ -116,6 +118,7 @@ def apply(source: tuple[str, ...], draft: str, **given: Any) -> int:  # noqa: AN
     epilog=options.examples(
         "tiercast rollback --dry-run",
         "tiercast rollback --urgent",
+        "tiercast rollback --app signs",
         "tiercast rollback --to 41 -m 'the new one is slow'",
     ),
 )
@@ -127,6 +130,7 @@ def apply(source: tuple[str, ...], draft: str, **given: Any) -> int:  # noqa: AN
     help="Restore this revision [default: the most recent one that ran without failures].",
     shell_complete=completion.revisions,
 )
+@options.application("Restore only this application's section.")
 @options.wait
 @options.timeout
 @options.if_revision
@@ -153,8 +157,13 @@ def rollback(to: int | None, **given: Any) -> int:  # noqa: ANN401 click's optio
     choice = msgspec.convert(given, review.Choice)
     review.must_be_able_to_ask(console, choice)
     client = console.client()
-    active, before = _find_rollback_target(console, client, to)
-    full_plan_command = f"tiercast diff {active.version.revision} {before} --full"
+    application = rollout.get("application", "")
+    active, before = _find_rollback_target(console, client, to, application)
+    full_plan_command = (
+        plan.whole((str(before),), application)
+        if application
+        else f"tiercast diff {active.version.revision} {before} --full"
+    )
     if (
         choice.allow_removals is None and not console.mode
     ):  # a revision that already ran has no forgotten file
@@ -168,7 +177,7 @@ def rollback(to: int | None, **given: Any) -> int:  # noqa: ANN401 click's optio
         "to": before,
         "if_revision": choice.if_revision or active.version.revision,
         "if_generation": 0 if choice.if_revision else active.version.generation,
-        "message": choice.message or f"rollback to revision {before}",
+        "message": choice.message or f"rollback {application and f'of {application} '}to revision {before}",
         "dry_run": choice.dry_run,
         "allow_removals": choice.removing,
     }
@@ -180,23 +189,31 @@ def rollback(to: int | None, **given: Any) -> int:  # noqa: ANN401 click's optio
 
 
 def _find_rollback_target(
-    console: session.Session, client: api_client.Client, to: int | None
+    console: session.Session, client: api_client.Client, to: int | None, application: str = ""
 ) -> tuple[base.RevisionView, int]:
     """Return the active revision and the number of the revision to roll back to. The rollback request names its
     target by that number, so that repeating the request does not roll back twice.
     """
-    answer = client.call(api_client.Ask(path=f"{api_client.CFG}/revisions?limit=50")).as_(base.HistoryView)
+    path = f"{api_client.CFG}/revisions?limit=50"
+    answer = client.call(api_client.Ask(path=path)).as_(base.HistoryView)
     active = next((revision for revision in answer.revisions if revision.state == "active"), None)
     if active is None:
         raise errors.NotFoundError(
             "no revision is active", hint="run `tiercast history` to list the revisions"
         )
+    if application:
+        ask = api_client.Ask(path=waiting.for_application(path, application))
+        answer = client.call(ask).as_(base.HistoryView)
     before = answer.back if to is None else to
     if not before:
         raise errors.NotFoundError(
-            "there is no revision before the active one", hint="choose the revision to restore with `--to N`"
+            f"there is no earlier version of {application}"
+            if application
+            else "there is no revision before the active one",
+            hint="choose the revision to restore with `--to N`",
         )
-    console.message(_describe_rollback(answer.revisions, active, before, chosen=to is None))
+    earlier = (one for one in answer.revisions if one.version <= active.version)
+    console.message(_describe_rollback(answer.revisions, next(earlier, active), before, chosen=to is None))
     return active, before
 
 

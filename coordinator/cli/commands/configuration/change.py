@@ -24,7 +24,7 @@ from coordinator.cli.output import findings, plan_text, printing, releases, roll
 from coordinator.client import api_client, waiting
 from coordinator.config.changes import removal_guard
 from coordinator.host import durations
-from coordinator.support import trace_context
+from coordinator.support import trace_context, wording
 
 AGAIN_S = 30.0  # a request without a response is repeated for this long, with the same idempotency key
 AGAIN_PAUSE_S = 1.0
@@ -91,6 +91,10 @@ class Change:
         self._leaves_waiting = False
         self._began: float | None = None
         """The monotonic time at which a rollout with several steps began."""
+        self._applications: tuple[str, ...] = ()
+        """The applications of the release that the command waits for."""
+        self._results: list[msgspec.Raw] | None = None
+        """If the change has started several releases, the last state of each rollout that has been waited for."""
 
     def carry_out(
         self,
@@ -148,7 +152,7 @@ class Change:
         if self._choice.dry_run:
             plan_text.offer_instead(self._console, applied.forecast)
         if not self._confirm_s or applied.unchanged or self._choice.dry_run:
-            return self._wait_for_change(answer, applied)
+            return self._wait_for_releases(answer, applied)
         confirm_time = durations.written(self._confirm_s)
         self._console.message(
             f"the change is reverted unless you run `tiercast rollout confirm` within {confirm_time}"
@@ -175,10 +179,30 @@ class Change:
                     return f"tiercast diff {one.parent} {revision} --full"
         return ""
 
+    def _wait_for_releases(self, answer: api_client.Answer, applied: base.Applied) -> int:
+        """Wait for the release of each application within one timeout, and return the worst exit code."""
+        if not applied.parts or self._choice.dry_run:
+            return self._wait_for_change(answer, applied)
+        clock, codes = self._console.clock, set[int]()
+        deadline, self._results = clock.monotonic() + self._choice.timeout, []
+        for part in applied.parts:
+            self._choice = msgspec.structs.replace(
+                self._choice, timeout=max(1.0, deadline - clock.monotonic())
+            )
+            self._began = None
+            self._console.message(f"{wording.listing(part.applications)}:")
+            codes.add(self._wait_for_change(answer, part))
+            if exits.Exit.INTERRUPTED in codes:
+                break
+        whole = {"applied": msgspec.Raw(answer.body), "rollout": self._results[0], "rollouts": self._results}
+        printing.say_structured(self._console, self._choice.form, msgspec.json.encode(whole))
+        return exits.Exit.INTERRUPTED if exits.Exit.INTERRUPTED in codes else exits.worst(codes)
+
     def _wait_for_change(self, answer: api_client.Answer, applied: base.Applied) -> int:
         """Wait for the migration, staged rollout or plain rollout that the change has started, and return the exit
         code.
         """
+        self._applications = applied.applications
         if applied.migration and not self._choice.dry_run:
             return self._wait_for_migration(answer, applied)
         if applied.staged or (applied.auto_revert and not self._choice.dry_run):
@@ -233,13 +257,22 @@ class Change:
         revision, choice, clock = applied.version.revision, self._choice, self._console.clock
         kind = "staged rollout" if applied.staged else "rollout"
         action = "joined the" if applied.unchanged else "started a"
-        self._console.message(f"{action} {kind} of revision {revision}; follow it with `tiercast rollout`")
+        command = f"tiercast rollout{releases.option(applied.applications)}"
+        self._console.message(f"{action} {kind} of revision {revision}; follow it with `{command}`")
         if choice.level is rollout_wait.Level.NONE or choice.dry_run:
             return self._report_without_waiting(answer, f"started: {kind} of revision {revision}")
         self._began = clock.monotonic()
         deadline = self._began + choice.timeout
-        waiter = stages_wait.Waiter(self._console, self._client, revision, any_kind=applied.auto_revert)
-        code, rollout = waiter.wait(choice.timeout, for_window=_has_timeout(), level=choice.level)
+        waiter = stages_wait.Waiter(
+            self._console, self._client, revision, any_kind=applied.auto_revert, applied=applied
+        )
+        try:
+            code, rollout = waiter.wait(choice.timeout, for_window=_has_timeout(), level=choice.level)
+        except errors.ConflictError as replaced:
+            if self._results is None:
+                raise
+            self._print(answer.body, b"null", replaced.message)  # the other releases still have their results
+            return exits.Exit.SUPERSEDED
         if not rollout:
             scheduled = f"scheduled: revision {revision}; its rollout continues in the maintenance windows"
             state = "was aborted" if waiter.is_aborted else "is not complete"
@@ -349,8 +382,12 @@ class Change:
 
     def _conclude(self, waited: rollout_wait.Waited, rollout: str) -> None:
         """Print what to do next, and end with one sentence about the change unless all servers have converged."""
-        view = waited.view
-        if view and waited.exit is not exits.Exit.OK and (ways_on := rollouts.ways_on(view, self.undo)):
+        view, option = waited.view, releases.option(self._applications)
+        if (
+            view
+            and waited.exit is not exits.Exit.OK
+            and (ways_on := rollouts.ways_on(view, self.undo + option, option))
+        ):
             self._console.message(f"  hint: {ways_on}")
         if waited.exit is exits.Exit.TIMED_OUT:
             self._console.message(
@@ -372,6 +409,11 @@ class Change:
         )
 
     def _print(self, applied: bytes, rollout: bytes, line: str, migration: bytes = b"") -> None:
+        if self._results is not None:
+            self._results.append(msgspec.Raw(rollout))
+            say = self._console.say if self._choice.form == "table" else self._console.message
+            say(f"{line}; {wording.listing(self._applications)}")
+            return
         parts = {"applied": msgspec.Raw(applied), "rollout": msgspec.Raw(rollout)}
         whole = msgspec.json.encode(parts | ({"migration": msgspec.Raw(migration)} if migration else {}))
         is_printed = printing.say_structured(self._console, self._choice.form, whole)

@@ -6,11 +6,17 @@ import msgspec
 
 from coordinator.apitypes import base, views
 from coordinator.cli import exits, session
-from coordinator.cli.output import plan_text, printing
+from coordinator.cli.output import plan_text, printing, releases
 from coordinator.client import api_client
 
 
-def say(console: session.Session, client: api_client.Client, answer: api_client.Answer, form: str) -> int:
+def say(
+    console: session.Session,
+    client: api_client.Client,
+    answer: api_client.Answer,
+    form: str,
+    application: str = "",
+) -> int:
     """Print each revision with its changes. `answer` is a page of the history."""
     view = answer.as_(base.HistoryView)
     if form in {"json", "yaml"}:
@@ -24,7 +30,9 @@ def say(console: session.Session, client: api_client.Client, answer: api_client.
             console.say("")
         _say(console, client, item)
     if view.next:
-        console.message(f"more: tiercast history --diff --before {view.next}")
+        console.message(
+            f"more: tiercast history{releases.option((application,))} --diff --before {view.next}"
+        )
     return exits.Exit.OK
 
 

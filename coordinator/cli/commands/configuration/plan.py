@@ -37,6 +37,7 @@ from coordinator.client import api_client
     metavar="FILE",
     help="Compare with this document without contacting a server (repeatable).",
 )
+@options.application("Take only this application's section from the document.")
 @rollout_options.given
 @options.system
 @printing.output("table", "json", "yaml")
@@ -48,14 +49,15 @@ def plan(source: tuple[str, ...], offline: tuple[str, ...], out: str, **given: A
     console = session.current()
     rollout = rollout_options.fields(given)
     wanted = msgspec.convert(given, _Shape)
+    application = rollout.get("application", "")
     if offline:
-        if rollout and not rollout.get("stages_default"):
+        if rollout.keys() - {"application"} and not rollout.get("stages_default"):
             raise errors.UsageError("an offline plan cannot use rollout options", hint="omit --offline")
         if out:
             raise errors.UsageError(
                 "an offline plan cannot be saved for `tiercast apply`", hint="omit --offline or --out"
             )
-        return _offline(console, source, offline, wanted)
+        return _offline(console, source, offline, wanted, application)
     document_source = sources.named(source)
     answer = requested(console.client(), document_source, {"full": wanted.full, **rollout})
     planned = answer.as_(base.Planned)
@@ -63,7 +65,9 @@ def plan(source: tuple[str, ...], offline: tuple[str, ...], out: str, **given: A
     if structured is not None:
         console.say(structured)
     else:
-        plan_text.say(console, planned.text, planned.left_out, "" if wanted.full else whole(source))
+        plan_text.say(
+            console, planned.text, planned.left_out, "" if wanted.full else whole(source, application)
+        )
     if planned.findings:
         console.message(findings.lines(planned.findings, document_source.texts))
     plan_text.offer_instead(console, planned.forecast)
@@ -95,9 +99,9 @@ def requested(client: api_client.Client, named: sources.Named, fields: dict[str,
     )
 
 
-def whole(source: tuple[str, ...]) -> str:
+def whole(source: tuple[str, ...], application: str = "") -> str:
     """Return the command that prints the complete plan."""
-    return f"tiercast plan {shlex.join(source)} --full"
+    return f"tiercast plan {shlex.join((*source, '--app', application) if application else source)} --full"
 
 
 class _Shape(msgspec.Struct, frozen=True, kw_only=True):
@@ -114,9 +118,13 @@ def _exit_of(verdict: str, detailed: bool) -> int:
     return exits.Exit.CHANGES if detailed and verdict != "unchanged" else exits.Exit.OK
 
 
-def _offline(console: session.Session, source: tuple[str, ...], base: tuple[str, ...], wanted: _Shape) -> int:
-    again = " ".join((whole(source), *(f"--offline {shlex.quote(word)}" for word in base)))
-    verdict = plan_offline.show(console, (base, source), wanted.form, "" if wanted.full else again)
+def _offline(
+    console: session.Session, source: tuple[str, ...], base: tuple[str, ...], wanted: _Shape, application: str
+) -> int:
+    again = " ".join((whole(source, application), *(f"--offline {shlex.quote(word)}" for word in base)))
+    verdict = plan_offline.show(
+        console, (base, source), wanted.form, "" if wanted.full else again, application
+    )
     return _exit_of(verdict, wanted.detailed_exitcode)
 
 

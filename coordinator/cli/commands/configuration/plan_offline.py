@@ -7,35 +7,40 @@ from collections.abc import Sequence
 
 import msgspec
 
+from coordinator import errors
 from coordinator.apitypes import listed_steps
 from coordinator.cli import session, sources
 from coordinator.cli.commands.configuration import defaults
 from coordinator.cli.output import findings, plan_text, printing
-from coordinator.config import equivalence, expansion, identities, model, reading
+from coordinator.config import applications, equivalence, expansion, identities, model, reading
 from coordinator.config.changes import excerpt, rendering, transition
 from coordinator.config.migration import offline
 from coordinator.config.migration import rendering as way_rendering
+from coordinator.config.reading import application_sections
 
 STEPS = "steps"
 """The verdict for a change that needs a migration of several steps."""
 
 
 def show(
-    shown: session.Session, documents: tuple[Sequence[str], Sequence[str]], form: str, again: str
+    shown: session.Session,
+    documents: tuple[Sequence[str], Sequence[str]],
+    form: str,
+    again: str,
+    application: str = "",
 ) -> str:
     """Print the plan for changing from the first of `documents` to the second, and return the plan's verdict.
 
     `again` is the command that the output suggests for printing the full plan. If `again` is empty, the full plan
-    is printed now.
+    is printed now. With `application`, only that section is taken from the second document.
     """
     catalogue, (base, source) = shown.catalogue(), documents
     origin = reading.read(sources.read(tuple(base)), defaults.offline(shown))
     old = _document(origin)
     if origin.uses_defaults:
         shown.message(defaults.ASSUMED)
-    target = reading.check(
-        sources.read(tuple(source)), catalogue, defaults.offline(shown, model.canonical(old))
-    )
+    files = _with_section(origin, source, application) if application else sources.read(tuple(source))
+    target = reading.check(files, catalogue, defaults.offline(shown, model.canonical(old)))
     new = identities.carried_over(expansion.expand(old), expansion.expand(_document(target)))
     new = equivalence.kept(old, new, target.texts.values())
     today = dt.datetime.fromtimestamp(shown.clock.wall(), dt.UTC).date()
@@ -60,6 +65,23 @@ def show(
     if migration is not None:
         shown.message(offline.SUPPOSED)
     return change_plan.verdict if migration is None else STEPS
+
+
+def _with_section(origin: reading.Reading, source: Sequence[str], application: str) -> list[reading.Source]:
+    """Return the files of `origin` with one application's section from the files in `source`."""
+    given = [(file.name, file.text) for file in sources.files(source)]
+    if application == applications.DEFAULT:
+        base, other = given, list(origin.texts.items())
+        wanted = application_sections.declared(base) | application_sections.declared(other)
+    elif application in application_sections.declared(given):
+        base, other, wanted = list(origin.texts.items()), given, frozenset({application})
+    else:
+        raise errors.UsageError(
+            f"the document has no section applications.{application[:64]}",
+            hint="put the application's settings under `applications:` and its name",
+        )
+    combined = application_sections.with_sections(base, other, wanted)
+    return [reading.Source(name, text.encode()) for name, text in combined]
 
 
 def _document(read: reading.Reading) -> model.Document:

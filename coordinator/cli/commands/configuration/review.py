@@ -63,7 +63,7 @@ def planned_by(
     try:
         return plan.requested(client, named, rollout or {}).as_(base.Planned)
     except errors.TiercastError as error:
-        if not rollout or api_client.unknown_field(error) is None:
+        if not rollout or "application" in rollout or api_client.unknown_field(error) is None:
             raise
     return plan.requested(client, named, {}).as_(base.Planned)
 
@@ -75,7 +75,7 @@ def planned_rollback(
     try:
         return plan.requested(client, named, {**rollout, "rollback": True}).as_(base.Planned)
     except errors.TiercastError as error:
-        if api_client.unknown_field(error) is None:
+        if "application" in rollout or api_client.unknown_field(error) is None:
             raise
     return planned_by(client, named, {"at_once": True})  # how an older coordinator rolls back
 

@@ -8,8 +8,8 @@ from coordinator import errors
 from coordinator.apitypes import base, views
 from coordinator.cli import completion, exits, options, session
 from coordinator.cli.commands.configuration import history_diff
-from coordinator.cli.output import printing
-from coordinator.client import api_client
+from coordinator.cli.output import printing, releases
+from coordinator.client import api_client, waiting
 from coordinator.config import notation
 from coordinator.host import revision_number
 
@@ -31,9 +31,19 @@ from coordinator.host import revision_number
 )
 @click.option("--drafts", is_flag=True, help="List drafts instead of revisions.")
 @click.option("--diff", "differences", is_flag=True, help="Show what each revision changed.")
+@options.application("List only the revisions that changed this application.")
 @options.system_or_server
 @printing.output("table", "wide", "json", "yaml", "name")
-def history(limit: int, before: int | None, on: str, form: str, *, drafts: bool, differences: bool) -> int:
+def history(  # noqa: PLR0913 one argument for each option
+    limit: int,
+    before: int | None,
+    on: str,
+    form: str,
+    *,
+    drafts: bool,
+    differences: bool,
+    application: str = "",
+) -> int:
     """List revisions, newest first."""
     console = session.current()
     if drafts and differences:
@@ -41,6 +51,8 @@ def history(limit: int, before: int | None, on: str, form: str, *, drafts: bool,
             "--diff cannot be used with drafts, because a draft has no previous revision",
             hint="run `tiercast diff DRAFT` to compare a draft with the active revision",
         )
+    if drafts and application:
+        raise errors.UsageError("--app cannot be used with drafts, because a draft is a whole document")
     if drafts:
         return _drafts(console, form)
 
@@ -48,25 +60,26 @@ def history(limit: int, before: int | None, on: str, form: str, *, drafts: bool,
         query = {"limit": limit, "before": before or 0} | ({"server": server} if server else {})
         client = console.client()
         path = f"{api_client.CFG}/revisions?{urllib.parse.urlencode(query)}"
-        return client, client.call(api_client.Ask(path=path))
+        return client, client.call(api_client.Ask(path=waiting.for_application(path, application)))
 
     client, answer = options.about_server(console, on, ask)
     view = answer.as_(base.HistoryView)
     if differences and form != "name":
-        return history_diff.say(console, client, answer, form)
+        return history_diff.say(console, client, answer, form, application)
     structured = printing.structured(form, answer.body)
     if structured is not None:
         console.say(structured)
     elif form == "name":
         console.say("\n".join(str(item.version.revision) for item in view.revisions))
     else:
-        rows = [_revision_row(item, wide=form == "wide") for item in view.revisions]
-        more = ("DIGEST", "SIZE") if form == "wide" else ()
+        named = any(one.applications for one in view.revisions)
+        rows = [_revision_row(item, wide=form == "wide", named=named) for item in view.revisions]
+        more = (*(("APPLICATION",) if named else ()), *(("DIGEST", "SIZE") if form == "wide" else ()))
         changed = ("CHANGED",) if any(one.changed for one in view.revisions) else ()
         head = ("REVISION", "STATE", "OUTCOME", "ISSUED", "AUTHOR", *more, "MESSAGE", *changed)
         console.say_coloured(printing.painted(console, printing.table(head, rows), 1))
         if view.next:
-            console.message(f"more: tiercast history --before {view.next}")
+            console.message(f"more: tiercast history{releases.option((application,))} --before {view.next}")
     return exits.Exit.OK
 
 
@@ -97,8 +110,9 @@ def _drafts(console: session.Session, form: str) -> int:
     return exits.Exit.OK
 
 
-def _revision_row(one: base.RevisionView, *, wide: bool) -> tuple[str, ...]:
-    more = (one.digest, printing.size(one.size_bytes)) if wide else ()
+def _revision_row(one: base.RevisionView, *, wide: bool, named: bool = False) -> tuple[str, ...]:
+    more = [", ".join(one.applications)] if named else []
+    more += (one.digest, printing.size(one.size_bytes)) if wide else ()
     issued = printing.moment(one.issued)
     changed = (one.changed,) if one.changed else ()
     return (str(one.version), one.state, one.outcome, issued, one.author, *more, one.message, *changed)

@@ -28,6 +28,7 @@ _ANY_KIND = click.option(
     is_flag=True,
     help="Include a plain apply, a migration and a confirmation even in a compatibility mode.",
 )
+_APPLICATION = options.application("Show only the releases of this application.")
 
 
 @click.group(cls=command_group.Group, alone="show", invoke_without_command=True)
@@ -39,13 +40,16 @@ def rollout(context: click.Context) -> None:
 
 
 @rollout.command(epilog=options.examples("tiercast rollout show", "tiercast rollout show -o json"))
+@_APPLICATION
 @_ANY_KIND
 @options.system
 @printing.output("table", "json", "yaml")
-def show(form: str, *, any_kind: bool = False) -> int:
+def show(form: str, *, any_kind: bool = False, application: str = "") -> int:
     """Show the current rollout with its stages, and the sites of each unfinished release."""
     console = session.current()
     client = console.client()
+    if application:
+        return _print(console, stages_wait.current(client, application), form)
     response = stages_wait.of_any_kind(client)
     if response is None and (any_kind or not console.mode) and _is_migrating(client):
         return int(click.get_current_context().invoke(migration.show, form=form))
@@ -99,28 +103,23 @@ def _action_command(action: apitypes_stages.Action, text: str) -> click.Command:
         metavar="N",
         help="Act only on the release of revision N.",
     )
+    @options.application("Act only on the releases of this application.")
     @_ANY_KIND
     @options.system
     @printing.output("table", "json", "yaml")
     @yes_option.accepted
-    def steer(revision: int | None, form: str, *, any_kind: bool, now: bool = False, on: str = "") -> int:
-        console = session.current()
-        request: dict[str, object] = {"revision": revision or 0}
-        request |= {name: value for name, value in (("now", now), ("server", on)) if value}
-        client = console.client()
-        any_kind = any_kind or now or action == "skip"
-        if (current := stages_wait.of_any_kind(client)) is not None:
-            request |= {"any_kind": True} if any_kind or _covers(console, current) else {}
-        elif (any_kind or not console.mode) and action != "skip" and not revision and _is_migrating(client):
-            return migration.send_action("cancel" if action == "abort" else action, form)
-        body, key = msgspec.json.encode(request), console.random.token(16)
-        response = client.call(api_client.post(f"{stages_wait.PATH}/{action}", body, key))
-        if on:
-            console.message(f"{on} may now restart, even if that leaves its site without a replica")
-        if action == "pause":
-            _warn_about_offline_sites(console, response)
-        _tell_forecast(console, response)
-        return _print(console, response, form)
+    def steer(
+        revision: int | None,
+        form: str,
+        *,
+        any_kind: bool,
+        now: bool = False,
+        on: str = "",
+        application: str = "",
+    ) -> int:
+        given = {"now": now, "server": on, "application": application}
+        request: dict[str, object] = {name: value for name, value in given.items() if value}
+        return _steer(action, {"revision": revision or 0, **request}, form, any_kind=any_kind)
 
     if action == "resume":
         steer = click.option(
@@ -138,6 +137,32 @@ def _action_command(action: apitypes_stages.Action, text: str) -> click.Command:
         )(steer)
     examples = options.examples(f"tiercast rollout {action}", f"tiercast rollout {action} --revision 43")
     return click.command(action, help=text, epilog=examples)(steer)
+
+
+def _steer(action: apitypes_stages.Action, request: dict[str, object], form: str, *, any_kind: bool) -> int:
+    """Send an action for the current rollout, or for the release that `request` selects, and print the result."""
+    console = session.current()
+    client = console.client()
+    any_kind = any_kind or "now" in request or action == "skip"
+    if "application" in request:
+        request["any_kind"] = True
+    elif (current := stages_wait.of_any_kind(client)) is not None:
+        request |= {"any_kind": True} if any_kind or _covers(console, current) else {}
+    elif (
+        (any_kind or not console.mode)
+        and action != "skip"
+        and not request["revision"]
+        and _is_migrating(client)
+    ):
+        return migration.send_action("cancel" if action == "abort" else action, form)
+    body, key = msgspec.json.encode(request), console.random.token(16)
+    response = client.call(api_client.post(f"{stages_wait.PATH}/{action}", body, key))
+    if on := request.get("server"):
+        console.message(f"{on} may now restart, even if that leaves its site without a replica")
+    if action == "pause":
+        _warn_about_offline_sites(console, response)
+    _tell_forecast(console, response)
+    return _print(console, response, form)
 
 
 def abort(console: session.Session, client: api_client.Client, revision: int, form: str) -> int:
@@ -200,21 +225,26 @@ rollout.add_command(confirm.confirm)
 @click.option(
     "-w", "--watch", is_flag=True, help="Print the progress until the servers have converged or failed."
 )
+@_APPLICATION
 @options.system
 @printing.output("table", "json", "yaml", "name")
-def show_status(which: str, form: str, *, exit_code: bool, watch: bool) -> int:
+def show_status(which: str, form: str, *, exit_code: bool, watch: bool, application: str = "") -> int:
     """Show the rollout in progress, how many servers run a revision, and the sites that lag behind.
 
     REVISION is a number or the id of a rollout. The default is the active revision.
     """
     console = session.current()
     client = console.client()
-    response = _in_progress(client) if which == "active" and (form == "table" or exit_code) else None
+    response = (
+        _in_progress(client, application) if which == "active" and (form == "table" or exit_code) else None
+    )
     if response is not None and form == "table":
         _print(console, response, form)
-    code = status.of_rollout(console, client, which, (form, watch, exit_code))
+    code = status.of_rollout(
+        console, client, status.rollout_of(client, application, which), (form, watch, exit_code)
+    )
     if response is not None and watch and exit_code:
-        response = _in_progress(client)
+        response = _in_progress(client, application)
     if response is None or not exit_code or console.mode or code == exits.Exit.INTERRUPTED:
         return code
     view = response.as_(apitypes_stages.StagesView)
@@ -224,12 +254,12 @@ def show_status(which: str, form: str, *, exit_code: bool, watch: bool) -> int:
     return exits.worst({code, exits.of_steps(view.state)}) if is_stepping else code
 
 
-def _in_progress(client: api_client.Client) -> api_client.Answer | None:
+def _in_progress(client: api_client.Client, application: str) -> api_client.Answer | None:
     """Return the current rollout if it has steps left, and None otherwise. Errors are ignored, because the caller's
     next request will report them.
     """
     with contextlib.suppress(errors.TiercastError):
-        response = stages_wait.current(client)
+        response = stages_wait.current(client, application)
         view = response.as_(apitypes_stages.StagesView)
         if view.state in stages_text.IN_PROGRESS and not view.outcome:
             return response

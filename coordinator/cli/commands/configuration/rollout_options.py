@@ -86,6 +86,8 @@ def fields(values: dict[str, Any], *, runs: bool = True, is_rollback: bool = Fal
     request = {
         name: value for name, value in given_values.items() if value is not None and value is not False
     }
+    if application := values.pop("application", ""):
+        request["application"] = application
     stages = values.pop("stages")
     source = click.get_current_context().get_parameter_source("stages")
     is_default = source is click.core.ParameterSource.ENVIRONMENT
@@ -99,6 +101,11 @@ def fields(values: dict[str, Any], *, runs: bool = True, is_rollback: bool = Fal
 
 
 def _check(request: dict[str, Any], *, runs: bool) -> None:
+    if not runs and "application" in request:
+        raise errors.UsageError(
+            "--app cannot be used here, because a prepared revision covers the whole system",
+            hint="omit --app",
+        )
     if not runs and request.keys() - {"replace"}:
         raise errors.UsageError(
             "rollout options cannot be used here, because preparing or withdrawing a revision does not roll it out",
@@ -120,7 +127,11 @@ def keeps_alone(request: dict[str, Any]) -> bool:
 
 def of_request(request: dict[str, Any]) -> dict[str, Any]:
     """Return the rollout options of an apply or rollback request."""
-    return {name: value for name, value in request.items() if name in {"stages", "stages_default", *_FLAGS}}
+    return {
+        name: value
+        for name, value in request.items()
+        if name in {"stages", "stages_default", "application", *_FLAGS}
+    }
 
 
 def to_save(request: dict[str, Any]) -> dict[str, Any]:
@@ -134,8 +145,10 @@ def to_save(request: dict[str, Any]) -> dict[str, Any]:
 def with_saved(request: dict[str, Any], saved: dict[str, Any]) -> dict[str, Any]:
     """Add the options of a plan file to those of the command. Raises `UsageError` if they contradict each other."""
     hint = "run `tiercast plan --out` again with the options that you want"
-    if unknown := sorted(saved.keys() - {"stages", *_FLAGS}):
+    if unknown := sorted(saved.keys() - {"stages", "application", *_FLAGS}):
         raise errors.UsageError(f"the plan has an unknown rollout option: {unknown[0][:64]}", hint=hint)
+    if "application" in request and "application" not in saved:
+        raise errors.UsageError("the plan covers the whole document, so --app cannot limit it", hint=hint)
     request = to_save(request) if saved.keys() & {"stages", "at_once", "urgent"} else request
     if different := {name: value for name, value in request.items() if saved.get(name, value) != value}:
         raise errors.UsageError(
@@ -156,6 +169,6 @@ def as_typed(request: dict[str, Any]) -> str:
             words.append(flags[name])
         elif name == "stages" and not request.get("stages_default"):
             words += ["--stages", ",".join(value)]
-        elif name in _FLAGS:
+        elif name in _FLAGS or name == "application":
             words += [flags[name], f"{value:g}s" if isinstance(value, float) else str(value)]
     return f" {shlex.join(words)}" if words else ""
