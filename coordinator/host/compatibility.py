@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Final
 
 from coordinator import errors
 from coordinator.host import settings
+from coordinator.support import atomic_file
 
 if TYPE_CHECKING:
     from coordinator.config import expansion
@@ -96,15 +97,13 @@ def update_server(layout: settings.Layout, *, explicit: str, published: str | No
     - If the server has recorded a mode before, it keeps that mode.
     - Otherwise, the mode is 0.2 if the server has already run release 0.2.0, and 0.1 if it has not.
     """
-    marker, before = layout.root / MARKER, recorded(layout.root)
+    before = recorded(layout.root)
     known = before if published is None else published
     if known is None:
         known = MODE_0_2 if _ran_later_release(layout) else MODE
     mode = oldest(explicit, known)
     if mode != (before or OFF):
-        temporary = marker.with_suffix(".new")
-        temporary.write_text(mode or "off", encoding="utf-8")
-        temporary.replace(marker)
+        atomic_file.replace(layout.root, MARKER, (mode or "off").encode(), durable=False, mode=0o644)
     return mode
 
 
