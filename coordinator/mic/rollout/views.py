@@ -130,17 +130,29 @@ async def look(
 async def current(ctx: context.RequestContext, *, any_kind: bool, application: str = "") -> stages.StagesView:
     """Describe the `selected` rollout, together with the unfinished releases of all applications or of one."""
     releases = await release_views.of_system(ctx, application)
-    described = view(ctx, selected(ctx, any_kind=any_kind), any_kind=any_kind)
+    record = selected(ctx, any_kind=any_kind)
+    described = view(ctx, record, any_kind=any_kind, is_blameless=await _is_blameless(ctx, record))
     return msgspec.structs.replace(described, releases=releases)
 
 
-def view(ctx: context.RequestContext, record: Record, *, any_kind: bool) -> stages.StagesView:
+async def _is_blameless(ctx: context.RequestContext, record: Record) -> bool:
+    """Return whether the servers of a completed rollout have failed only in programs that its change leaves alone."""
+    entry = ctx.state.rollouts.get(ctx.state.rollout)
+    if entry is None or _outcome(ctx, record) != convergence.RolloutState.FAILED:
+        return False
+    change = await release_views.of_active_change(ctx, entry)
+    return change.state == stages.DONE and not change.sites.failed
+
+
+def view(
+    ctx: context.RequestContext, record: Record, *, any_kind: bool, is_blameless: bool = False
+) -> stages.StagesView:
     """Return the API's description of a rollout.
 
     If `any_kind` is false, the client is interested only in the stages. The rollout is then reported as done as
     soon as its revision is active.
     """
-    outcome, waiting = _outcome(ctx, record), _waiting(ctx, record)
+    outcome, waiting = "" if is_blameless else _outcome(ctx, record), _waiting(ctx, record)
     state = _UNFINISHED.get(outcome, record.state)
     if not any_kind and record.activated and record.state is not State.ABORTED:
         state = State.DONE

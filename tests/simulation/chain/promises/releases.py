@@ -173,8 +173,8 @@ def check_blame(records, rollout):
     if rollout.get("state") not in {"stopped", "aborted"} or records.broken_versions or records.disturbances:
         return
     first, *later = records.accepted()
-    if not rollout["reason"] and all(jam.began_at > records.accepted()[-1].at for jam in records.jams):
-        return  # nothing was halted: the state of a finished rollout follows the health of its servers
+    if not later:
+        return  # the first document has started the printers
     jammed = {run.role for run in records.runs if run.is_jammed}
     is_untouched = all(one.programs.get(role) == first.programs.get(role) for one in later for role in jammed)
     if jammed and is_untouched and all(map(changes.is_plain, later)):
