@@ -24,6 +24,10 @@ def declared(document):
     return document.get(naming.STYLE, {}).get("applications", {})
 
 
+def application_of(document, program):
+    return next((name for name in declared(document) if program in APPLICATIONS[name]), "default")
+
+
 def declare(document, count):
     known = declared(document)
     applications = {name: known.get(name, {}) for name in list(APPLICATIONS)[:count]}

@@ -5,6 +5,8 @@ import functools
 import json
 import zoneinfo
 
+import yaml
+
 from tests.simulation.chain import document, naming, registry
 from tests.simulation.chain.promises import (
     addresses,
@@ -156,7 +158,12 @@ def _shown_document(world, revision):
     shown = world.tiercast("show", revision, "--document", quiet=True)
     if shown.status:
         return None
-    return json.loads(shown.output) if '"variables"' in shown.output else {}
+    if "variables" not in shown.output:
+        return {}
+    try:
+        return json.loads(shown.output)
+    except json.JSONDecodeError:  # Tiercast writes YAML if it combines the sections of two files
+        return yaml.load(shown.output, yaml.CSafeLoader)
 
 
 def is_active(world, wanted):

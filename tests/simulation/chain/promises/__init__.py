@@ -55,12 +55,14 @@ class Checker:
             releases.check_fixes(own, sight.problems, now)
         releases.check_blame(self._records, sight.rollout)
         applications.check_delays(self._records, now, wall)
-        forecasts.check_stops(self._records)
-        customers.check_stops(self._records)
+        for own in applications.by_forecasts(self._records):
+            forecasts.check_stops(own)
+            customers.check_stops(own)
 
     def finished(self, now):
-        forecasts.check(self._records, now)
-        customers.check_stops(self._records)
+        for own in applications.by_forecasts(self._records):
+            forecasts.check(own, now)
+            customers.check_stops(own)
 
     def everything_serves(self, now):
         return not service.missing(self._records, self._records.accepted()[-1], now)

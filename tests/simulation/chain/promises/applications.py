@@ -96,7 +96,12 @@ def _restricted(records, team):
     result = copy.copy(records)
     result.program = PROGRAMS[team]
     result.requests = [
-        msgspec.structs.replace(one, document=one.parts[team][0], programs=one.parts[team][1])
+        msgspec.structs.replace(
+            one,
+            document=one.parts[team][0],
+            programs=one.parts[team][1],
+            forecast=_forecast(one, result.program),
+        )
         for one in records.requests
         if team in one.parts
     ]
@@ -106,6 +111,36 @@ def _restricted(records, team):
     if team == teams.SIGNS:
         result.jams, result.sales, result.postponed = [], [], []
     return result
+
+
+def by_forecasts(records):
+    """Yield the records of the programs that are always released together, without the forecasts that omit them."""
+    if not any(teams.declared(one.document) for one in records.requests):
+        yield records
+        return
+    for programs in (*teams.APPLICATIONS.values(), ("printer",)):
+        result = copy.copy(records)
+        result.requests = [
+            msgspec.structs.replace(one, forecast=_forecast(one, programs[0]))
+            for one in records.requests
+            if _may_cover(one, one.forecast, programs[0])
+        ]
+        result.runs = [run for run in records.runs if run.program in programs]
+        yield result
+
+
+def _forecast(request, program):
+    """Return a request's forecast, with the revision and the policy of the release that has a program."""
+    parts = [one for one in (request.forecast or {}).get("parts", ()) if _may_cover(request, one, program)]
+    own = next((one for one in parts if one["policy"]), None)
+    return (
+        request.forecast | {"revision": own["revision"], "policy": own["policy"]} if own else request.forecast
+    )
+
+
+def _may_cover(request, forecast, program):
+    covered = (forecast or {}).get("applications")
+    return not covered or teams.application_of(request.document, program) in covered
 
 
 # --- delays -----------------------------------------------------------------------------------------------------------

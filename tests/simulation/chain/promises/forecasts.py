@@ -58,11 +58,12 @@ def has_forecast(words):
 
 
 def read(output):
-    """Return the forecast in a command's JSON output, or None."""
+    """Return the forecast in a command's JSON output, or None. Its key `parts` has the forecast of each release."""
     found = json.loads(output) if output.startswith("{") else {}
     while found.get("applied"):
         found = found["applied"]
-    return found.get("forecast")
+    parts = [one["forecast"] for one in found.get("parts", ()) if one.get("forecast")]
+    return found.get("forecast") and found["forecast"] | {"parts": parts}
 
 
 def check_stops(records):
