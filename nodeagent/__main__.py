@@ -1,16 +1,19 @@
 """`python -m nodeagent node SPEC` runs a worker process, and `python -m nodeagent fork-server DIRECTORY` runs the
-process from which worker processes are forked. Only the server agent starts them.
+process from which worker processes are forked. Only the server agent starts them. The agent itself passes through
+this module as it starts; see `nodeagent.main.shared_start`.
 """
 
 import sys
 
-from nodeagent.main import fork_server, node
+from nodeagent.main import fork_server, node, shared_start
 from nodeagent.supervision import fork_protocol
 
 if __name__ == "__main__":
     arguments = sys.argv[1:]
     if len(arguments) == 3 and arguments[0] == fork_protocol.COMMAND:
         arguments = fork_server.serve(arguments[1])
+    elif len(arguments) == 4 and arguments[0] == shared_start.COMMAND:
+        arguments = fork_server.branch_off(arguments[1]) or shared_start.run_agent(int(arguments[2]))
     if len(arguments) != 2 or arguments[0] != "node":
         sys.stderr.write("usage: python -m nodeagent node SPEC (started by the server agent)\n")
         sys.exit(64)

@@ -344,33 +344,44 @@ def run(arguments: Sequence[str], console: session.Session) -> int:
         console.requested_mode = compatibility.requested(console.environment)
         console.mode = compatibility.oldest(console.requested_mode)
         returned = root.main(list(arguments), prog_name="tiercast", standalone_mode=False, obj=console)
-    except click.Abort:
-        console.message("interrupted")
-        return exits.Exit.INTERRUPTED
-    except click.ClickException as error:
-        return _usage(console, error, arguments)
-    except errors.TiercastError as error:
-        return _report(console, error, arguments)
-    except OSError as error:
-        return _report_os_error(console, error)
-    except UnicodeEncodeError as error:
-        if error.reason != "surrogates not allowed":  # Python's encoding of bytes that are not UTF-8
-            return _report_bug(console, error)
-        return _report(
-            console,
-            errors.UsageError(
-                "an argument of this command is not valid UTF-8",
-                hint="check your terminal's encoding with `locale`",
-            ),
-        )
-    except ExceptionGroup as several:  # from a server's tasks, for example after a disk failure
-        first = _first(several)
-        if isinstance(first, OSError) and several.split(OSError)[1] is None:
-            return _report_os_error(console, first)
-        return _report_bug(console, several)
-    except Exception as bug:  # noqa: BLE001 every failure must end with a message and an exit code
-        return _report_bug(console, bug)
+    except Exception as error:  # noqa: BLE001 every failure must end with a message and an exit code
+        return _report_failure(console, error, arguments)
     return _exit_code(returned, console)
+
+
+def report(failure: Exception | KeyboardInterrupt) -> int:
+    """Report the failure of a command that has continued outside `run`, as the server agent does, and return the exit
+    code.
+    """
+    streams.mend()
+    error = click.Abort() if isinstance(failure, KeyboardInterrupt) else failure
+    return _report_failure(session.here(), error, sys.argv[1:])
+
+
+def _report_failure(console: session.Session, error: Exception, arguments: Sequence[str]) -> int:
+    match error:
+        case click.Abort():
+            console.message("interrupted")
+            return exits.Exit.INTERRUPTED
+        case click.ClickException():
+            return _usage(console, error, arguments)
+        case errors.TiercastError():
+            return _report(console, error, arguments)
+        case OSError():
+            return _report_os_error(console, error)
+        case UnicodeEncodeError(
+            reason="surrogates not allowed"
+        ):  # Python's encoding of bytes that are not UTF-8
+            hint = "check your terminal's encoding with `locale`"
+            return _report(
+                console, errors.UsageError("an argument of this command is not valid UTF-8", hint=hint)
+            )
+        case ExceptionGroup() if (
+            isinstance(first := _first(error), OSError) and error.split(OSError)[1] is None
+        ):
+            return _report_os_error(console, first)  # from a server's tasks, for example after a disk failure
+        case _:
+            return _report_bug(console, error)
 
 
 def _exit_code(returned: object, console: session.Session) -> int:

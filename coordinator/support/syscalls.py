@@ -41,6 +41,12 @@ def fix_allocation_thresholds(mapped_bytes: int) -> None:
         _LIBC.mallopt(_M_TRIM_THRESHOLD, 2 * mapped_bytes)
 
 
+def release_free_memory() -> None:
+    """Make glibc return the free pages of its heap to the kernel; see malloc_trim(3)."""
+    if hasattr(_LIBC, "malloc_trim"):
+        _LIBC.malloc_trim(ctypes.c_size_t(0))
+
+
 def inotify_init() -> int:
     """Return a non-blocking inotify(7) descriptor that child programs do not inherit."""
     return _checked(_LIBC.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC))

@@ -22,7 +22,10 @@ import re
 import signal
 import sys
 import time
-from typing import Any
+
+TYPE_CHECKING = False  # `typing` would stay in memory for as long as the server runs
+if TYPE_CHECKING:
+    from typing import Any
 
 VARIABLE = "TIERCAST_LAUNCHER"
 """The environment variable in which the launcher passes its pid to the agent."""
@@ -37,7 +40,7 @@ _FORWARDED = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
 _FROM_TERMINAL = (signal.SIGINT, 0x80)  # SI_KERNEL: the terminal has signalled the agent too
 _CAUSE_CHARACTERS = 300
 
-State = dict[str, Any]
+State = dict[str, "Any"]
 """`current` and `previous` are versions. `trial` exists while `current` is unproven, and has the keys `starts` and
 `started`. `failure` has the `version` that was given up, and the `cause`.
 """

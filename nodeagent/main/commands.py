@@ -108,16 +108,21 @@ def run(
     proxy: str | None = None,
 ) -> None:
     """Run this server in the foreground. SIGTERM stops the server agent and leaves the worker processes running."""
-    from nodeagent.main import run_server  # noqa: PLC0415 heavy, and only this command needs it
+    from nodeagent.main import shared_start  # noqa: PLC0415 only this command needs it
 
-    result, layout = _settings(directory)
-    if identity is not None:
-        run_server.adopt_identity(layout, identity)
-    if places:
-        run_server.look_at(layout, places)
-    if proxy is not None:
-        run_server.use_proxy(layout, proxy)
-    raise SystemExit(run_server.run(layout, local_address, result.log_level, stop_nodes=stop_nodes))
+    _, layout = _settings(directory)
+    options: dict[str, Any] = {
+        "directory": directory,
+        "identity": identity and str(identity),
+        "places": places,
+        "local_address": local_address,
+        "proxy": proxy,
+        "stop_nodes": stop_nodes,
+    }
+    shared_start.restart(layout.root, options)
+    from nodeagent.main import run_server  # noqa: PLC0415 heavy, and wasted if the restart succeeds
+
+    raise SystemExit(run_server.start(**options))
 
 
 @server.command()

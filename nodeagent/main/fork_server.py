@@ -8,6 +8,7 @@ If the installed code changes, the fork server exits instead of forking, and the
 `nodeagent.supervision.fork_protocol` describes the messages.
 """
 
+import contextlib
 import os
 import signal
 import socket
@@ -17,12 +18,50 @@ import msgspec
 
 from coordinator import effects
 from coordinator.support import syscalls
-from nodeagent.main import preload
-from nodeagent.supervision import fork_protocol, process_title
+from nodeagent.main import immortal, preload
+from nodeagent.supervision import fork_client, fork_protocol, process_title
 
 
-def serve(directory: str) -> list[str]:
-    """Run the fork server, which forks a worker process for each request from the server agent.
+def branch_off(directory: str) -> list[str] | None:
+    """Load the common code, and fork this process, which has not yet become the server agent. The child runs the fork
+    server.
+
+    The function returns None in the parent. Otherwise, it returns like `serve`.
+    """
+    code = preload.load(*preload.AGENT_MODULES)
+    try:
+        control, remote = fork_client.socket_pair()
+        pid = os.fork()
+    except OSError:
+        return None  # the agent starts a fork server when it needs one
+    if pid:
+        remote.close()
+        fork_client.hand_over(pid, control, stays=immortal.is_supported())
+        return None
+    control.close()
+    with remote:
+        os.dup2(remote.fileno(), 0)
+    _detach()
+    return serve(directory, code)
+
+
+def _detach() -> None:
+    """Give up the session, the directory, the output and the inherited descriptors of the server agent."""
+    os.setsid()
+    os.chdir("/")
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGINT})
+    with open(os.devnull, "wb") as nothing:  # noqa: PTH123 only its descriptor is used
+        os.dup2(nothing.fileno(), 1)
+        os.dup2(nothing.fileno(), 2)
+    for descriptor in map(int, os.listdir("/proc/self/fd")):  # noqa: PTH208 only the names are used
+        with contextlib.suppress(OSError):  # the listing's own descriptor
+            if descriptor > 2 and os.get_inheritable(descriptor):
+                os.close(descriptor)
+
+
+def serve(directory: str, code: preload.LoadedCode | None = None) -> list[str]:
+    """Run the fork server, which forks a worker process for each request from the server agent. `code` is given
+    if the code has already been loaded.
 
     The function returns only in a newly forked worker process. The result is that process's command-line arguments
     after `nodeagent`.
@@ -32,7 +71,7 @@ def serve(directory: str) -> list[str]:
     control = socket.socket(fileno=os.dup(0))
     with open(os.devnull, "rb") as nothing:  # noqa: PTH123 only its descriptor is used
         os.dup2(nothing.fileno(), 0)
-    code = preload.load()
+    code = code or preload.load()
     while True:
         request, descriptors, _flags, _address = socket.recv_fds(control, fork_protocol.MESSAGE_BYTES, 2)
         if not request or code.is_outdated():

@@ -1,5 +1,6 @@
 """Loads the code that most worker processes need, and detects when that code changes on disk."""
 
+import contextlib
 import gc
 import hashlib
 import importlib
@@ -14,9 +15,9 @@ from cryptography.hazmat.primitives.asymmetric import ed25519
 
 from coordinator import effects
 from coordinator.host import clock, event_loop, procfs
-from coordinator.support import program_messages
+from coordinator.support import program_messages, syscalls
 from nodeagent.basedrole import events
-from nodeagent.main import node
+from nodeagent.main import immortal, node
 from nodeagent.roles import process_params
 from nodeagent.supervision import ready_marks, spec
 
@@ -29,6 +30,14 @@ MODULES = (
     "nodeagent.roles.process_type",
 )
 """The modules to load in advance, which each worker process would otherwise import after its start."""
+AGENT_MODULES = (
+    "coordinator.runtime.relay.ic",
+    "cryptography.hazmat.backends.openssl.backend",
+    "encodings.idna",
+)
+"""The modules that are worth loading only if the server agent shares them. The agent and a site relay both
+need nearly all of this code.
+"""
 DECODED_TYPES = (
     effects.Command,
     effects.ProcessId,
@@ -74,12 +83,16 @@ def _state_of(path: str) -> tuple[float, int, int]:
     return (status.st_ctime, status.st_ino, status.st_size)
 
 
-def load() -> LoadedCode:
+def load(*optional: str) -> LoadedCode:
     """Import and initialize the code that worker processes have in common. The fork server calls this function
-    once, so that the worker processes need not load the code themselves. Return a snapshot of the loaded files.
+    once, so that the worker processes need not load the code themselves. The `optional` modules are
+    loaded too, if they can be. Return a snapshot of the loaded files.
     """
     for name in MODULES:
         importlib.import_module(name)
+    for name in optional:
+        with contextlib.suppress(ImportError):
+            importlib.import_module(name)
     for decoded in DECODED_TYPES:
         msgspec.json.Decoder(decoded)
     _ = anyio.open_signal_receiver  # AnyIO imports its module on first use
@@ -92,9 +105,11 @@ def load() -> LoadedCode:
     files = filter(None, (vars(module).get("__file__") for module in list(sys.modules.values())))
     code = LoadedCode([sys.executable, *files], sys.path, _start_time())
     gc.collect()
+    immortal.mark_all()
     gc.freeze()  # a collection in a worker process would otherwise write to every object, and so copy it
     if sys.version_info < (3, 12):  # later versions do not count the references to attribute names
         sys._clear_type_cache()  # noqa: SLF001 replacing an entry would write to the name that it held
+    syscalls.release_free_memory()
     return code
 
 

@@ -6,7 +6,7 @@ import pathlib
 import signal
 import sys
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 import anyio
 import anyio.abc
@@ -131,6 +131,27 @@ FIRST_PROCESS = 1
 """The pid of a container's first process. When that process exits, all other processes of the container are
 killed.
 """
+
+
+def start(
+    directory: str | None,
+    *,
+    identity: str | None,
+    places: Sequence[str],
+    local_address: str | None,
+    proxy: str | None,
+    stop_nodes: bool,
+) -> int:
+    """Store what the options of `server run` change in the server's directory, and then continue with `run`."""
+    given = settings.read(os.environ, {"dir": directory})
+    layout = settings.Layout(given.dir)
+    if identity is not None:
+        adopt_identity(layout, pathlib.Path(identity))
+    if places:
+        look_at(layout, tuple(places))
+    if proxy is not None:
+        use_proxy(layout, proxy)
+    return run(layout, local_address, given.log_level, stop_nodes=stop_nodes)
 
 
 def run(

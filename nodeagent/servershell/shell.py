@@ -655,11 +655,11 @@ class ServerShell:
         self._tasks.start_soon(self._await_end, name, process)
 
     def _fork_server_for(self, name: names.NodeName) -> fork_client.ForkClient | None:
-        """Return the fork server, unless it would cost more memory than it saves. A single worker process shares
-        nothing, and the process of a job exits again soon.
+        """Return the fork server, unless it would cost more memory than it saves. A single worker process can
+        share only with the agent, and the process of a job exits again soon.
         """
         forks, item = self._place.forks, self.machine.nodes.get(name)
-        if forks is None or len(self._planned()) <= 1:
+        if forks is None or (len(self._planned()) <= 1 and not forks.is_shared):
             return None
         return None if forks.would_stay and item is not None and item.runs_only_jobs else forks
 

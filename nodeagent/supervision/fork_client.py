@@ -1,6 +1,6 @@
 """Starts worker processes through a fork server, so that they share the memory of their common code.
 
-The fork server (`nodeagent.main.fork_server`) is a fresh interpreter. It inherits no memory, descriptor or
+The fork server (`nodeagent.main.fork_server`) comes from a fresh interpreter. It inherits no data, descriptor or
 environment variable from the server agent, and it exits with the agent. A forked worker process is a child of the
 agent, exactly like one that was started directly, and does not depend on the fork server afterwards.
 
@@ -8,16 +8,19 @@ Forking is only an optimization. If it fails, the worker process is started dire
 """
 
 import contextlib
+import functools
 import os
 import pathlib
+import signal
 import socket
 import subprocess
+from collections.abc import Callable
 
 import anyio
 import msgspec
 
 from coordinator import effects, limits
-from coordinator.host import logs, process_tree
+from coordinator.host import logs, process_tree, procfs
 from coordinator.support import redaction
 from nodeagent.supervision import fork_protocol, launcher, output
 
@@ -28,8 +31,44 @@ its worker processes.
 """
 
 
+class _Server(msgspec.Struct, frozen=True):
+    """A running fork server."""
+
+    control: socket.socket
+    stop: Callable[[], None]
+    is_shared: bool = False
+    stays: bool = False
+
+
+_handed_over: list[_Server] = []
+
+
+def hand_over(pid: int, control: socket.socket, *, stays: bool) -> None:
+    """Give the next `ForkClient` a fork server that is a child of this process and shares its memory. `stays` says
+    that the fork server is so small that it need not be stopped when it is idle.
+    """
+    stat = procfs.stat(pid)
+    assert stat is not None
+    stop = functools.partial(_stop_forked, process_tree.identify(stat))
+    _handed_over.append(_Server(control, stop, is_shared=True, stays=stays))
+
+
+def _stop_forked(process: effects.ProcessId) -> None:
+    if process_tree.find(process) is not None:  # otherwise it has exited and has been reaped
+        os.kill(process.pid, signal.SIGKILL)
+        with contextlib.suppress(ChildProcessError):
+            os.waitpid(process.pid, 0)
+
+
+def _stop_started(process: "subprocess.Popen[bytes]") -> None:
+    process.kill()
+    process.wait()
+
+
 class ForkClient:
-    """Starts the worker processes of one server. The fork server is started when it is first needed."""
+    """Starts the worker processes of one server. Unless a fork server has been handed over, one is started when it is
+    first needed.
+    """
 
     def __init__(self, processes: launcher.LinuxLauncher, directory: pathlib.Path) -> None:
         """Create the client of a fork server that will run in the server's `directory`. The launcher `processes` is
@@ -37,10 +76,15 @@ class ForkClient:
         """
         self._processes = processes
         self._directory = directory
-        self._server: tuple[subprocess.Popen[bytes], socket.socket] | None = None
+        self._server = _handed_over.pop() if _handed_over else None
         self._one_at_a_time = anyio.Lock()
         self._requested = anyio.Event()
         self._has_rested = False
+
+    @property
+    def is_shared(self) -> bool:
+        """Whether the fork server shares its memory with the server agent; see `nodeagent.main.shared_start`."""
+        return self._server is not None and self._server.is_shared
 
     @property
     def would_stay(self) -> bool:
@@ -69,7 +113,7 @@ class ForkClient:
         """Stop the fork server to free its memory, once no worker process has been requested for `idle_s` seconds.
 
         This happens only once. A fork server that is started later keeps running, because worker processes share
-        memory only if they were forked from the same fork server.
+        memory only if they were forked from the same fork server. See `hand_over` for an exception.
         """
         while True:
             self._requested = anyio.Event()
@@ -77,17 +121,17 @@ class ForkClient:
                 await self._requested.wait()
             async with self._one_at_a_time:
                 if not self._requested.is_set():
-                    self.close()
+                    if self._server is not None and not self._server.stays:
+                        self.close()
                     self._has_rested = True
                     return
 
     def close(self) -> None:
         """Stop the fork server. The worker processes keep running."""
         if self._server is not None:
-            (process, control), self._server = self._server, None
-            control.close()
-            process.kill()
-            process.wait()
+            server, self._server = self._server, None
+            server.control.close()
+            server.stop()
 
     async def _fork(self, command: effects.Command, log: int) -> effects.ProcessId:
         # The agent is a subreaper only during a start, so that it does not collect the orphans of programs.
@@ -104,8 +148,8 @@ class ForkClient:
     async def _request(self, command: effects.Command, log: int) -> effects.ProcessId:
         if self._server is None:
             self._server = self._start_server()
-        control = self._server[1]
-        channel, remote = _socket_pair()
+        control = self._server.control
+        channel, remote = socket_pair()
         with channel:
             with remote:
                 socket.send_fds(control, [msgspec.msgpack.encode(command)], [remote.fileno(), log])
@@ -115,9 +159,9 @@ class ForkClient:
                 channel.send(fork_protocol.PROCEED)
             return process
 
-    def _start_server(self) -> tuple["subprocess.Popen[bytes]", socket.socket]:
+    def _start_server(self) -> _Server:
         reserve = os.path.realpath(self._directory) + fork_protocol.RESERVE
-        control, remote = _socket_pair()
+        control, remote = socket_pair()
         with remote, contextlib.ExitStack() as on_failure:
             on_failure.enter_context(control)
             process = subprocess.Popen(  # noqa: S603 this interpreter, with fixed arguments
@@ -130,10 +174,10 @@ class ForkClient:
                 start_new_session=True,
             )
             on_failure.pop_all()
-        return process, control
+        return _Server(control, functools.partial(_stop_started, process))
 
 
-def _socket_pair() -> tuple[socket.socket, socket.socket]:
+def socket_pair() -> tuple[socket.socket, socket.socket]:
     return socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
 
 

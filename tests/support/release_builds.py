@@ -35,14 +35,15 @@ def has_wheels():
     return len(wheels.best((path.name for path in WHEELS.glob("*.whl")), PLATFORM, needed)) == len(needed)
 
 
-def _pinned():
+def pinned():
+    """Return the interpreter that a release carries, and its platform."""
     python = interpreter.pinned(build.INTERPRETERS, PLATFORM.architecture)
     return python, PLATFORM._replace(python=python.version)
 
 
 def with_python(directory):
     """Return the archive that `make dist` builds, without the manual and with faster compression."""
-    python, served = _pinned()
+    python, served = pinned()
     with tempfile.TemporaryDirectory(dir=directory) as name:
         index = build.fill(pathlib.Path(name), program.VERSION, [served], {served.architecture: python})
         return archive.write(pathlib.Path(name), index, directory, level=1)
@@ -92,7 +93,7 @@ class Builder:
 
 
 if __name__ == "__main__":
-    wheels.fetch(CHECKOUT, WHEELS, [_pinned()[1], PLATFORM])
+    wheels.fetch(CHECKOUT, WHEELS, [pinned()[1], PLATFORM])
     released(releases.V0_4, "/usr/bin/python3")
     for one in UPGRADABLE:
         released(one)

@@ -81,7 +81,7 @@ class Launcher:
 class Forks:
     """Stands for the fork server, which only saves memory."""
 
-    would_stay = False
+    would_stay = is_shared = False
 
     def __init__(self, launcher, _directory):
         self._launcher = launcher

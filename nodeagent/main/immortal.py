@@ -1,0 +1,42 @@
+"""Makes the loaded objects immortal, so that using them does not write to their memory pages.
+
+Python does not count the references to an immortal object (PEP 683), and never frees it. A page that holds only such
+objects stays shared between forked processes. Python 3.13 has no function for this, but it treats every object with the
+highest reference count as immortal, because a count can also get there by accident.
+"""
+
+import ctypes
+import gc
+import sys
+import types
+
+_IMMORTAL_COUNT = 2**32 - 1
+
+
+def is_supported() -> bool:
+    """Return whether this is the 64-bit build of Python 3.13 with the GIL, which a release carries. The count has
+    another meaning in other builds.
+    """
+    return sys.version_info[:2] == (3, 13) and sys.maxsize > 2**32 and not sys.abiflags
+
+
+def mark_all() -> None:
+    """Make all objects immortal that the garbage collector can reach, if this Python supports that. Call the function
+    before `gc.freeze`, and only while no object is waiting for its destructor.
+    """
+    if not is_supported():
+        return
+    set_count = ctypes.PYFUNCTYPE(None, ctypes.c_void_p, ctypes.c_ssize_t)(
+        ("_Py_SetRefcnt", ctypes.pythonapi)
+    )
+    pending = gc.get_objects()
+    while pending:
+        item = pending.pop()
+        if sys.getrefcount(item) > _IMMORTAL_COUNT // 2 or item is pending:
+            continue
+        set_count(id(item), _IMMORTAL_COUNT)
+        pending += gc.get_referents(item)
+        if type(item) is types.CodeType:  # the collector does not look into code, or at keys that are strings
+            pending += (item.co_consts, item.co_names, item.co_name, item.co_qualname, item.co_filename)
+        elif type(item) is dict:
+            pending += item
