@@ -9,6 +9,7 @@ from coordinator.host import command_group
 
 COMMANDS = {
     "artifacts": "bench.artifacts.command:artifacts",
+    "branch": "bench.chain.branch_memory:branch",
     "chain": "bench.chain.command:chain",
     "compare": "bench.compare:compare",
     "convergence": "bench.convergence:convergence",
