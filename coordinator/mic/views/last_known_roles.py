@@ -25,7 +25,7 @@ async def of(ctx: context.RequestContext, name: names.ServerName) -> tuple[base.
         return ()
     documents = {version: await _expanded(ctx, version) for version in by_application.versions(ack)}
     roles = by_application.running_roles(ack, name, documents, ctx.state.document)
-    return tuple(sorted((_view(role, own) for role, own in roles), key=operator.attrgetter("name")))
+    return tuple(sorted((_view(role, own) for role, own in roles), key=operator.attrgetter("role")))
 
 
 async def _expanded(ctx: context.RequestContext, version: names.Version) -> expansion.Expanded | None:
