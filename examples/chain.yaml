@@ -1,4 +1,4 @@
-# A retail chain of 100 branches, with releases, secrets, a standby database, nightly backups and maintenance windows.
+# A retail chain of 100 branches, with two applications, secrets, a standby database, nightly backups and maintenance windows.
 # The head office and the site relays come from the defaults, so the document fits any system from `server init`.
 # Each branch server needs python3, nginx and redis-server. Upload the first release of the shop, and then apply:
 #
@@ -7,89 +7,101 @@
 #   tiercast apply chain.yaml
 schema: tiercast/2
 
-variables: {tax: "19", version: "1"}     # a site, a server or a role can override these
-
 keys: {outbox: ["sales/{site}/{server}/"]}   # at the head office: `tiercast kv take sales/ -- cat`
 
-templates:
+applications:                            # each is released on its own, as in `tiercast apply --app signs chain.yaml`
+  signs:
+    variables: {banner: Welcome}
+    window: "05:00-07:00"                # instead of the window of the site
+    templates:
+      signs:
+        type: process
+        params:
+          user: www-data
+          command: [python3, -m, http.server, "8090", --bind, "{address}", --directory, "{files}"]
+          files: {index.html: "<h1>{var:banner}</h1>"}
+          ready: {tcp: 8090}
   shop:
-    type: process
-    params:
-      user: www-data
-      artifacts: {app: "shop/{var:version}"}       # each branch downloads a release once
-      secrets:
-        db: {from: "db/{site}", generate: true, environment: DB_PASSWORD}
-      command: [python3, "{artifact:app}/shop.py"]
-      environment:                       # `{address:db1}` follows the active database of the shop's own branch
-        {BIND: "{address}", TAX: "{var:tax}", DB: "{address:db1}"}
-      keys: [sales/]                     # each POST is a sale, whose receipt waits while the branch is offline
-      ready: {tcp: 8000}
-  web:                                   # spreads the requests over the shops of the branch
-    type: process
-    params:
-      user: www-data
-      command: [/usr/sbin/nginx, -e, stderr, -c, "{files}/nginx.conf", -g, daemon off;]
-      check: [/usr/sbin/nginx, -e, stderr, -t, -q, -c, "{files}/nginx.conf"]
-      files:
-        nginx.conf: |
-          pid {state}/nginx.pid;
-          events {}
-          http {
-            access_log off;
-            client_body_temp_path {state}/body; proxy_temp_path {state}/proxy;
-            fastcgi_temp_path {state}/fastcgi; uwsgi_temp_path {state}/uwsgi; scgi_temp_path {state}/scgi;
-            upstream shops { include {files}/shops.conf; }
-            server { listen {address}:8080; location / { proxy_pass http://shops; } }
-          }
-        shops.conf:                      # with max_fails=0, nginx uses a shop again as soon as it has restarted
-          template: '{% for shop in roles(like="shop") %}server {{ shop.address }}:8000 max_fails=0; {% endfor %}'
-      reload: SIGHUP
-      ready: {tcp: 8080}
-  db:                                    # one instance of the group is active, and the other is its standby
-    type: process
-    group: db
-    params:
-      user: redis
-      secrets:
-        db: {from: "db/{site}", generate: true, environment: REDISCLI_AUTH}
-      command: [redis-server, "{files}/redis.conf"]
-      standby: [redis-server, "{files}/redis.conf", --replicaof, "{active}", "6379"]
-      synced: [sh, -c, "redis-cli -e -h {address} info replication | grep master_link_status:up"]
-      promote: [redis-cli, -e, -h, "{address}", replicaof, "no", one]
-      position: [sh, "{files}/position.sh"]
-      pre_start: [sh, "{files}/snapshot.sh"]
-      data_directory: "{state}"
-      files:
-        redis.conf: |
-          bind {address}
-          dir {state}
-          requirepass "{secret_json:db}"
-          masterauth "{secret_json:db}"
-          appendonly yes
-          repl-diskless-sync-delay 0
-          repl-ping-replica-period 1
-          repl-timeout 10
-        position.sh: |
-          (redis-cli -e -h {address} info replication || redis-check-rdb dump.rdb) 2>/dev/null |
-            sed -En 's/^master_repl_offset:([0-9]+).*/\1/p; s/.*repl-offset = .([0-9]+).*/\1/p'
-        snapshot.sh: |                   # with `appendonly`, Redis would ignore an existing snapshot
-          [ -e appendonlydir ] || [ -e appendonly.aof ] || [ ! -e dump.rdb ] ||
-            { cp dump.rdb aof.tmp && sync aof.tmp && mv aof.tmp appendonly.aof; }
-      ready: {tcp: 6379}
-      health: {exec: [redis-cli, -h, "{address}", ping], timeout: 3s, restart_after: 3}
-      stop: {timeout: 20s}
-  backup:                                # keeps one dump for each day of the week, even while the branch is offline
-    type: job
-    params:
-      user: redis
-      secrets:
-        db: {from: "db/{site}", generate: true, environment: REDISCLI_AUTH}
-      command: [sh, "{files}/backup.sh"]
-      files:
-        backup.sh: |
-          redis-cli -e -h {address:db1} --rdb new.rdb && mv new.rdb "$(date +%a).rdb"
-      schedule: "0 21 * * *"
-      catch_up: true
+    variables: {tax: "19", version: "1"}     # a site, a server or a role can override these
+    templates:
+      shop:
+        type: process
+        params:
+          user: www-data
+          artifacts: {app: "shop/{var:version}"}   # each branch downloads a release once
+          secrets:
+            db: {from: "db/{site}", generate: true, environment: DB_PASSWORD}
+          command: [python3, "{artifact:app}/shop.py"]
+          environment:                   # `{address:db1}` follows the active database of the shop's own branch
+            {BIND: "{address}", TAX: "{var:tax}", DB: "{address:db1}"}
+          keys: [sales/]                 # each POST is a sale, whose receipt waits while the branch is offline
+          ready: {tcp: 8000}
+      web:                               # spreads the requests over the shops of the branch
+        type: process
+        params:
+          user: www-data
+          command: [/usr/sbin/nginx, -e, stderr, -c, "{files}/nginx.conf", -g, daemon off;]
+          check: [/usr/sbin/nginx, -e, stderr, -t, -q, -c, "{files}/nginx.conf"]
+          files:
+            nginx.conf: |
+              pid {state}/nginx.pid;
+              events {}
+              http {
+                access_log off;
+                client_body_temp_path {state}/body; proxy_temp_path {state}/proxy;
+                fastcgi_temp_path {state}/fastcgi; uwsgi_temp_path {state}/uwsgi; scgi_temp_path {state}/scgi;
+                upstream shops { include {files}/shops.conf; }
+                server { listen {address}:8080; location / { proxy_pass http://shops; } }
+              }
+            shops.conf:                  # with max_fails=0, nginx uses a shop again as soon as it has restarted
+              template: '{% for shop in roles(like="shop") %}server {{ shop.address }}:8000 max_fails=0; {% endfor %}'
+          reload: SIGHUP
+          ready: {tcp: 8080}
+      db:                                # one instance of the group is active, and the other is its standby
+        type: process
+        group: db
+        params:
+          user: redis
+          secrets:
+            db: {from: "db/{site}", generate: true, environment: REDISCLI_AUTH}
+          command: [redis-server, "{files}/redis.conf"]
+          standby: [redis-server, "{files}/redis.conf", --replicaof, "{active}", "6379"]
+          synced: [sh, -c, "redis-cli -e -h {address} info replication | grep master_link_status:up"]
+          promote: [redis-cli, -e, -h, "{address}", replicaof, "no", one]
+          position: [sh, "{files}/position.sh"]
+          pre_start: [sh, "{files}/snapshot.sh"]
+          data_directory: "{state}"
+          files:
+            redis.conf: |
+              bind {address}
+              dir {state}
+              requirepass "{secret_json:db}"
+              masterauth "{secret_json:db}"
+              appendonly yes
+              repl-diskless-sync-delay 0
+              repl-ping-replica-period 1
+              repl-timeout 10
+            position.sh: |
+              (redis-cli -e -h {address} info replication || redis-check-rdb dump.rdb) 2>/dev/null |
+                sed -En 's/^master_repl_offset:([0-9]+).*/\1/p; s/.*repl-offset = .([0-9]+).*/\1/p'
+            snapshot.sh: |               # with `appendonly`, Redis would ignore an existing snapshot
+              [ -e appendonlydir ] || [ -e appendonly.aof ] || [ ! -e dump.rdb ] ||
+                { cp dump.rdb aof.tmp && sync aof.tmp && mv aof.tmp appendonly.aof; }
+          ready: {tcp: 6379}
+          health: {exec: [redis-cli, -h, "{address}", ping], timeout: 3s, restart_after: 3}
+          stop: {timeout: 20s}
+      backup:                            # keeps one dump for each day of the week, even while the branch is offline
+        type: job
+        params:
+          user: redis
+          secrets:
+            db: {from: "db/{site}", generate: true, environment: REDISCLI_AUTH}
+          command: [sh, "{files}/backup.sh"]
+          files:
+            backup.sh: |
+              redis-cli -e -h {address:db1} --rdb new.rdb && mv new.rdb "$(date +%a).rdb"
+          schedule: "0 21 * * *"
+          catch_up: true
 
 site_templates:
   branch:                                # two servers behind NAT
@@ -98,6 +110,7 @@ site_templates:
     window: "22:00-05:00"                # programs restart at night; `apply --now` does not wait
     roles:
       shop: {like: shop, run_on: all}
+      signs: {like: signs, run_on: all}
       web: {like: web}
       db1: {like: db}
       db2: {like: db}

@@ -104,6 +104,12 @@ def test_the_chain_serves_visitors_backs_up_switches_over_and_waits_for_its_wind
 
     (world.root / "chain.yaml").write_text(text.replace('tax: "19"', 'tax: "20"'))
     run(world, f"{apply} --yes", code=6)
+    (world.root / "chain.yaml").write_text(text.replace("banner: Welcome", "banner: Sale"))
+    run(world, f"{apply} --app signs --yes --urgent")
+    with contextlib.closing(http.client.HTTPConnection(PLACES["b001-b"].address, 8090, timeout=20)) as sign:
+        sign.request("GET", "/")
+        assert sign.getresponse().read() == b"<h1>Sale</h1>"
+    assert "window, until" in run(world, "status --app shop")
     run(world, "switchover db --site b001 --yes")
     later, tax = served()
     assert (later > number, tax) == (True, "19")

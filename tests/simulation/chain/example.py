@@ -16,7 +16,7 @@ FILE = pathlib.Path(__file__).parents[3] / "examples" / "chain.yaml"
 def site_templates():
     templates = yaml.safe_load(FILE.read_text())["site_templates"]
     roles, servers = templates["branch"]["roles"], templates["branch"]["servers"]
-    del roles["web"]
+    del roles["web"], roles["signs"]
     roles["backup"]["like"] = "report"
     roles["shop"]["name"] = "shop-{server}"
     for server in servers.values():

@@ -10,5 +10,6 @@ def test_the_example_describes_100_branches_in_250_lines():
     result = check_text(text)
     assert result.findings == ()
     assert len(text.splitlines()) <= 250
+    assert set(result.document.applications) == {"shop", "signs"}
     by_type = expansion.expand(result.document).by_type
     assert (len(result.document.sites), len(by_type["ic"]), len(by_type["job"])) == (101, 101, 100)
