@@ -8,6 +8,7 @@ from bench import signals
 from coordinator.host import command_group
 
 COMMANDS = {
+    "applications": "bench.applications:applications",
     "artifacts": "bench.artifacts.command:artifacts",
     "branch": "bench.chain.branch_memory:branch",
     "chain": "bench.chain.command:chain",
