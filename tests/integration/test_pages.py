@@ -31,6 +31,7 @@ PAGES = (
     f"server/{'n' * 63}",
     "role/web2",
     "logs?site=north",
+    "applications",
     "history",
     "revision/41",
     "change",

@@ -23,6 +23,7 @@ PAGES = {
     "roles": "roles", "role": "role/shop-b017-a", "topology": "tiers", "history": "history", "revision": "revision/3",
     "keys": "keys?folder=shop/", "secrets": "secrets?folder=db/", "secret": "secret/db%2Fpassword",
     "artifacts": "artifacts", "jobs": "jobs", "join": "join", "users": "people", "audit": "audit",
+    "applications": "applications",
 }  # fmt: skip
 
 

@@ -190,6 +190,25 @@ def stages_view(state, **fields):
     }  # fmt: skip
 
 
+def test_an_application_is_sent_with_the_change_and_must_not_be_empty(tmp_path):
+    (path := tmp_path / "signs.yaml").write_text("{}")
+    api = Api(problem("refused"), plan_with(), APPLIED)
+    client_of(api).apply(path, application="signs")
+    assert [msgspec.json.decode(ask.body)["application"] for ask in api.asks] == ["signs"] * 3
+    with pytest.raises(errors.UsageError):
+        client_of(api).apply(path, application="")
+
+
+def test_wait_returns_the_worst_outcome_of_several_releases():
+    plain = msgspec.structs.replace(APPLIED, staged=False, rollout="r", applications=("signs",))
+    parts = (plain, msgspec.structs.replace(APPLIED, applications=("shop",)))
+    rollout = base.RolloutView("r", APPLIED.version, "", "converged", 1, 1, 1, 0.0, None, 1, 1, (), (), 1)
+    api, system = Api(rollout, stages_view("stopped")), contexts.Context("https://c1:8443", "", "")
+    outcome = rollouts.wait(msgspec.structs.replace(plain, parts=parts), 60, system, lambda _: api, print)
+    assert outcome.state == "stopped"
+    assert api.asks[-1].path.endswith("/stages?revision=8")
+
+
 def test_wait_follows_the_stages_and_then_the_servers():
     def outcome_of(*script):
         api = Api(*script)
