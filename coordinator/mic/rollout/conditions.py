@@ -46,8 +46,8 @@ class Change(msgspec.Struct, frozen=True):
     """The servers that do not wait for the offline replicas of their site."""
     staged: frozenset[names.ServerId] = frozenset()
     """The servers that belong to a stage. A server that has joined during the rollout belongs to none."""
-    applications: tuple[str, ...] = ()
-    """The applications that the change concerns, if it is a joint change of only some of them."""
+    is_step: bool = False
+    """Whether the revision is a step of a migration, which all applications must start before the next one."""
 
 
 def kind_of(policy: Policy) -> str:
@@ -121,8 +121,7 @@ def _activated(
     later = pending.outstanding(
         ctx, [owed for owed in listed[split:] if owed.change.revision != change.revision]
     )
-    is_concerned = not change.applications or not ctx.applications.isdisjoint(change.applications)
-    if opens_all_windows(change.policy) and is_concerned:
+    if opens_all_windows(change.policy) and _takes_part(ctx, change):
         earlier = tuple(opened(earlier, forced=change.policy.forced))
     earlier, later = (
         pending.with_vanishing_windows(ctx, part, state.document, change.document)
@@ -130,6 +129,16 @@ def _activated(
     )
     own = _entries(ctx, change, (*earlier, *later), is_active=True)
     return (*earlier, *later, *own) if staged else (*earlier, *own, *later)
+
+
+def _takes_part(ctx: context.RequestContext, change: Change) -> bool:
+    """Return whether a change may end the waits of the application of `ctx`."""
+    if ctx.track or not ctx.applications or change.is_step:
+        return True
+    documents = ctx.state.document, change.document
+    return bool(
+        application_changes.restricted(change.difference, ctx.applications, *documents).affected_servers
+    )
 
 
 def opened(changes: Iterable[pending.Owed], *, forced: bool) -> Iterable[pending.Owed]:

@@ -188,7 +188,7 @@ def change_of(record: Record, revision: transaction.Revision) -> conditions.Chan
         record.steps[-1].is_gradual,
         record.last_replicas,
         frozenset(record.servers),
-        record.applications,
+        record.migration is not None,
     )
 
 
@@ -206,10 +206,7 @@ async def activate_alone(
     number = txn.next_version(revision.document.digest).revision
     document, difference = revision.document.document, revision.difference
     announced = replicas.announced(txn.ctx, document, difference, policy)
-    concerned = txn.concerned(revision)
-    change = conditions.Change(
-        number, document, difference, policy, last_replicas=announced, applications=concerned
-    )
+    change = conditions.Change(number, document, difference, policy, last_replicas=announced)
     await txn.activate(
         revision, window=conditions.activated(txn.ctx, txn.state, change, undone=undone, staged=staged)
     )

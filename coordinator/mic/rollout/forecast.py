@@ -332,7 +332,7 @@ async def _later_steps(
                 after, projection.programs_of, difference, previous[index], step.document
             )
             change = conditions.Change(
-                revision, step.document, _of_active_roles(ctx, difference), record.policy
+                revision, step.document, _of_active_roles(ctx, difference), record.policy, is_step=True
             )
             is_paused = record.state is not State.RUNNING or migration.done < migration.pause_after < number
             activation, is_ready = _activation(ctx, after, change), all(gate.is_open for gate in step.gates)

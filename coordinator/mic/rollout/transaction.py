@@ -194,7 +194,7 @@ class Transaction:
         self.secrets += rotations
         self.operations += (operation for rotation in rotations for operation in rotation.operations)
 
-    def concerned(self, revision: Revision) -> tuple[str, ...]:
+    def _concerned(self, revision: Revision) -> tuple[str, ...]:
         """Return the applications that an activation changes, or nothing if the system has none. Raises `RefusedError`
         if it would alter the roles of an application that does not take part in the track's release.
         """
@@ -259,7 +259,7 @@ class Transaction:
         confirmed in time. `window` holds the conditions under which the servers restart (see `conditions`).
         """
         ctx, before, document = self.ctx, self.state, revision.document
-        concerned = self.concerned(revision)
+        concerned = self._concerned(revision)
         signed, _ = await self._store(revision)
         record, expanded = signed.content, expansion.expand(document.document)
         rollout = rollout or strategy.rollout_id(ctx, record.revision)
