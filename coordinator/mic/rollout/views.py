@@ -131,28 +131,30 @@ async def current(ctx: context.RequestContext, *, any_kind: bool, application: s
     """Describe the `selected` rollout, together with the unfinished releases of all applications or of one."""
     releases = await release_views.of_system(ctx, application)
     record = selected(ctx, any_kind=any_kind)
-    described = view(ctx, record, any_kind=any_kind, is_blameless=await _is_blameless(ctx, record))
+    described = view(ctx, record, any_kind=any_kind, outcome=await _own_outcome(ctx, record))
     return msgspec.structs.replace(described, releases=releases)
 
 
-async def _is_blameless(ctx: context.RequestContext, record: Record) -> bool:
-    """Return whether the servers of a completed rollout have failed only in programs that its change leaves alone."""
-    entry = ctx.state.rollouts.get(ctx.state.rollout)
-    if entry is None or _outcome(ctx, record) != convergence.RolloutState.FAILED:
-        return False
+async def _own_outcome(ctx: context.RequestContext, record: Record) -> str:
+    """Return the `_outcome` of a rollout without the failures of programs that its change leaves alone."""
+    entry, outcome = ctx.state.rollouts.get(ctx.state.rollout), _outcome(ctx, record)
+    if entry is None or outcome != convergence.RolloutState.FAILED:
+        return outcome
     change = await release_views.of_active_change(ctx, entry)
-    return change.state == stages.DONE and not change.sites.failed
+    if change.state == stages.FAILED or change.sites.failed:
+        return outcome
+    return "" if change.state == stages.DONE else convergence.RolloutState.RUNNING
 
 
 def view(
-    ctx: context.RequestContext, record: Record, *, any_kind: bool, is_blameless: bool = False
+    ctx: context.RequestContext, record: Record, *, any_kind: bool, outcome: str | None = None
 ) -> stages.StagesView:
     """Return the API's description of a rollout.
 
     If `any_kind` is false, the client is interested only in the stages. The rollout is then reported as done as
     soon as its revision is active.
     """
-    outcome, waiting = "" if is_blameless else _outcome(ctx, record), _waiting(ctx, record)
+    outcome, waiting = _outcome(ctx, record) if outcome is None else outcome, _waiting(ctx, record)
     state = _UNFINISHED.get(outcome, record.state)
     if not any_kind and record.activated and record.state is not State.ABORTED:
         state = State.DONE
