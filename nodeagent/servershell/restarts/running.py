@@ -22,13 +22,14 @@ import msgspec
 
 from coordinator import errors, names
 from coordinator.config import applications, expansion, model, release_labels, secret_references
-from coordinator.propagation import mirror, needs, revision_package, site_reader
+from coordinator.propagation import mirror, needs, revision_package
 from coordinator.propagation.child import intake, prepared_body
 from coordinator.propagation.protocol import by_application, effective, messages, objects, restarts
 from nodeagent.servershell.restarts import (
     data_guard,
     deferral,
     joining,
+    owed_changes,
     planning,
     rotation,
     site_documents,
@@ -254,9 +255,8 @@ class Running:
         if is_due and not self.lacks_to_revert and not self._awaits_document(own):
             return wanted if self.data_guard.allows(own, current, wanted, now) else None
         self.data_guard.release()
-        if (
-            self.lacks_to_revert and current.target is None
-        ):  # a new server needs a document to find its relays
+        if self.lacks_to_revert and current.target is None:
+            # A new server needs a document to find its relays.
             assert accepted.target is not None
             self.content = accepted.running(
                 effective.running(accepted.target.content, self._server, names.SiteName(""), expired=True)
@@ -267,28 +267,25 @@ class Running:
         """Pass the conditions of the `wanted` revision to `deferral`. A change to another application gives the waiting
         change a new revision number, but must not make its wait start again.
         """
-        waiting, is_renumbered = self.deferral.schedule, False
-        if self.documents.is_divided:
-            if waiting is not None and self._awaits_document(own):
-                return
-            site = (
-                self.documents.site(wanted.digest, own) if self.application == applications.DEFAULT else None
-            )
-            change = (
-                self.documents.nodes(wanted.digest, own, self.application),
-                site and release_labels.current(site.document),
-            )
-            is_renumbered, self._change = waiting is not None and change == self._change, change
-        if (
-            is_renumbered
-            and waiting is not None
-            and self.opened == (wanted.version.generation, waiting.revision)
-        ):
+        waiting, is_divided = self.deferral.schedule, self.documents.is_divided
+        is_in_transit = self._awaits_document(own) or (
+            wanted.digest == self.content.digest and self._lacks_prepared(own)
+        )
+        if is_divided and waiting is not None and is_in_transit:
+            return
+        before, self._change = self._change, self._describe_change(own, wanted) if is_divided else None
+        is_renumbered = is_divided and waiting is not None and before == self._change
+        if is_renumbered and waiting and self.opened == (wanted.version.generation, waiting.revision):
             self.opened = wanted.version.generation, wanted.version.revision
         schedule = None if self.lacks_to_revert else self._schedule(own, wanted)
         if is_renumbered and schedule is not None:
             self.deferral.renumber(schedule)
         self.deferral.follow(schedule, now)
+
+    def _describe_change(self, own: objects.Admission | None, wanted: mirror.Content) -> object:
+        site = self.documents.site(wanted.digest, own) if self.application == applications.DEFAULT else None
+        release = None if site is None else release_labels.current(site.document)
+        return self.documents.nodes(wanted.digest, own, self.application), release
 
     def conclude(
         self, own: objects.Admission | None, due: mirror.Content | None, now: float, *, conflict: str = ""
@@ -322,10 +319,8 @@ class Running:
 
     def _origin_of_roles(self, own: objects.Admission | None, wanted: mirror.Content) -> int:
         """Return `Kept.roles_from` for the time after the switch to `wanted`."""
-        runs, target = (
-            self.content.version,
-            None if wanted.target is None else self.view(wanted.target.content),
-        )
+        runs = self.content.version
+        target = None if wanted.target is None else self.view(wanted.target.content)
         if own is None or target is None or runs.generation != target.generation:
             return 0
         if target.unconfirmed is None and wanted.runs is None:
@@ -423,11 +418,16 @@ class Running:
         server must not start the active revision in the meantime, even if it is still waiting to start the staged one.
         """
         target = self._intake.content.target
-        if own is None or target is None or self.content.target is None or self.refused or self.trial.expired:
+        if target is None or self.content.target is None or not self._lacks_prepared(own):
             return False
         # An urgent change takes a waiting release along, but never an upgrade of Tiercast.
         is_current = self.content.digest == target.content.active.digest
-        if self.content.runs is None and (is_current or self._is_upgrade_staged):
+        return self.content.runs is not None or not (is_current or self._is_upgrade_staged)
+
+    def _lacks_prepared(self, own: objects.Admission | None) -> bool:
+        """Return whether this server should run the prepared revision, and is still fetching its document."""
+        target = self._intake.content.target
+        if own is None or target is None or self.refused or self.trial.expired:
             return False
         prepared = target.content.prepared
         is_early = effective.is_early(self.view(target.content), self._server, own.site)
@@ -437,7 +437,12 @@ class Running:
         """Return when the `wanted` revision may start, or None if the revision may start now."""
         if wanted.target is None or own is None or own.state is not objects.AdmissionState.PLACED:
             return None
-        target = self._instructions(wanted.target.content, own, wanted.digest)
+        target = self.view(wanted.target.content)
+        is_default = self.documents.is_divided and self.application == applications.DEFAULT
+        if is_default and owed_changes.removes_unknown_role(
+            self.documents, self.content.digest, wanted.digest, own
+        ):
+            target = owed_changes.with_all_changes(target, wanted.target.content)
         if wanted.digest == self.content.digest or (target.window is None and not self.trial.expired):
             return None
         active_body, new_body = map(self._intake.shelf.get, (target.active.digest, wanted.digest))
@@ -449,13 +454,10 @@ class Running:
             self._is_upgrade_staged = self._upgrades(active, new)
         if not self.affects(old, new, own.name):
             return None
-        owed = self._conditions(target, own.name, active_body, wanted.version)
-        if owed is None and (shared := rotation.of(old, new, own.name)) is not None:
-            # A server that has joined its site since the rotation was applied has no conditions of its own.
-            of_partners = (
-                self._conditions(target, one, active_body, wanted.version) for one in shared.partners
-            )
-            owed = next((one for one in of_partners if one is not None and one.rotates), None)
+        move = owed_changes.Move(
+            target, active_body, self.content.version, wanted.version, self.roles_from, self.trial
+        )
+        owed = move.conditions(own.name) or move.conditions_of_partners(rotation.of(old, new, own.name))
         if owed is None:
             return None
         period = restarts.period(owed, own.site, new.document, active.document)
@@ -474,51 +476,10 @@ class Running:
             stock=self._stock(new),
         )
 
-    def _instructions(
-        self, target: objects.Target, own: objects.Admission, wanted: names.Digest
-    ) -> objects.Target:
-        """Return the view of the target that sets the conditions of a switch. If applications were declared and one of
-        them removed a role while the server was offline, the role's application is unknown, so all changes apply.
-        """
-        view = self.view(target)
-        if self.application != applications.DEFAULT or not target.applications or target.window is None:
-            return view
-        running, site = self.documents.site(self.content.digest, own), self.documents.site(wanted, own)
-        if running is None or site is None or running.document.applications:
-            return view
-        known = {*self.documents.owners, *(placed.identity for placed in site.by_server.get(own.name, ()))}
-        nodes = self.documents.nodes(self.content.digest, own, self.application)
-        if all(placed.identity in known for node in nodes for placed in node.roles):
-            return view
-        window = msgspec.structs.replace(view.window or objects.Window(""), pending=target.window.pending)
-        return msgspec.structs.replace(view, window=window)
-
     def _read_whole(self, body: bytes) -> expansion.Expanded:
         if self._whole is None or self._whole[0] is not body:
             self._whole = body, expansion.expand(model.decode(body), referring=False)
         return self.documents.restricted(self._whole[1], self.application)
-
-    def _conditions(
-        self,
-        target: objects.Target,
-        server: names.ServerName,
-        active_body: bytes,
-        wanted: names.Version,
-    ) -> objects.Conditions | None:
-        runs, unconfirmed = self.content.version, target.unconfirmed
-        if self.roles_from and wanted < runs and target.window is not None:
-            # The revision that is taken back may have withdrawn a change for which the server was waiting.
-            servers = site_reader.server_names(active_body)
-            owed = restarts.conditions(target.window, servers, server, self.roles_from, wanted.revision)
-            if owed is not None:
-                return owed
-        if unconfirmed is not None and self.trial.expired and wanted < runs:
-            return None if self.trial.restarted else restarts.overdue(unconfirmed)
-        if target.window is None:
-            return None
-        since = runs.revision if runs.generation == wanted.generation else 0
-        servers = site_reader.server_names(active_body)
-        return restarts.conditions(target.window, servers, server, since, wanted.revision)
 
     def _refusal(
         self, target: objects.Target, pointer: objects.Pointer

@@ -88,6 +88,17 @@ def test_a_change_to_another_application_does_not_end_the_grace_period_of_a_wind
     assert server.history == {"shop": ["1", "2"], "signs": ["1", "2"]}
 
 
+def test_a_waiting_canary_keeps_its_grace_period_while_it_fetches_the_renumbered_release():
+    server = Server(document())
+    server.holds = {"shop"}
+    server.receive(1, document(), owed(2, "shop"), staged=(2, document(shop="2")), early=["shop"])
+    server.wait(wall=OPEN)
+    server.wait(wall=CLOSED)
+    server.holds = set()
+    server.receive(1, document(), owed(3, "shop"), staged=(3, document("2", "2")), early=["shop"])
+    assert server.history == {"shop": ["1", "2"], "signs": ["1"]}
+
+
 def test_the_first_role_of_an_application_waits_for_its_window():
     server = Server(document(signs=None))
     server.receive(2, document(), owed(2, "signs"))

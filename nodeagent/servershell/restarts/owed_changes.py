@@ -1,0 +1,69 @@
+"""Selects the pending changes of the target that set the conditions of one switch. The module is pure."""
+
+import msgspec
+
+from coordinator import names
+from coordinator.config import applications
+from coordinator.propagation import site_reader
+from coordinator.propagation.protocol import objects, restarts
+from nodeagent.servershell.restarts import rotation, site_documents, trial
+
+
+class Move(msgspec.Struct, frozen=True):
+    """A switch between two revisions under one application's view of the target."""
+
+    target: objects.Target
+    active_body: bytes
+    runs: names.Version
+    wanted: names.Version
+    roles_from: int
+    """See `Kept.roles_from`."""
+    timer: trial.Trial
+
+    def conditions(self, server: names.ServerName) -> objects.Conditions | None:
+        """Return the conditions under which a server may make the switch, or None if there are none."""
+        window, unconfirmed, runs, wanted = (
+            self.target.window,
+            self.target.unconfirmed,
+            self.runs,
+            self.wanted,
+        )
+        servers = () if window is None else site_reader.server_names(self.active_body)
+        if self.roles_from and wanted < runs and window is not None:
+            # The revision that is taken back may have withdrawn a change for which the server was waiting.
+            owed = restarts.conditions(window, servers, server, self.roles_from, wanted.revision)
+            if owed is not None:
+                return owed
+        if unconfirmed is not None and self.timer.expired and wanted < runs:
+            return None if self.timer.restarted else restarts.overdue(unconfirmed)
+        since = runs.revision if runs.generation == wanted.generation else 0
+        return (
+            None if window is None else restarts.conditions(window, servers, server, since, wanted.revision)
+        )
+
+    def conditions_of_partners(self, shared: rotation.Rotation | None) -> objects.Conditions | None:
+        """Return the conditions of a rotation, for a server that has joined its site since the rotation was applied."""
+        of_partners = map(self.conditions, () if shared is None else shared.partners)
+        return next((one for one in of_partners if one is not None and one.rotates), None)
+
+
+def removes_unknown_role(
+    documents: site_documents.Documents, running: names.Digest, wanted: names.Digest, own: objects.Admission
+) -> bool:
+    """Return whether a switch of `default` removes a role that may belong to any application. That happens if the
+    applications were declared, and one of them removed the role, while the server was offline.
+    """
+    before, after = documents.site(running, own), documents.site(wanted, own)
+    if before is None or after is None or before.document.applications:
+        return False
+    known = {*documents.owners, *(placed.identity for placed in after.by_server.get(own.name, ()))}
+    nodes = documents.nodes(running, own, applications.DEFAULT)
+    return any(placed.identity not in known for node in nodes for placed in node.roles)
+
+
+def with_all_changes(view: objects.Target, target: objects.Target) -> objects.Target:
+    """Return an application's view of a target with the pending changes of all applications."""
+    if target.window is None:
+        return view
+    window = msgspec.structs.replace(view.window or objects.Window(""), pending=target.window.pending)
+    return msgspec.structs.replace(view, window=window)
