@@ -45,7 +45,7 @@ class Plan(msgspec.Struct, frozen=True):
     """What to measure."""
 
     changes: int
-    """How often each kind of change is repeated. A release is measured once."""
+    """How often the change at one branch is repeated. The other steps take Salt minutes, and are measured once."""
     idle_s: float
     uplink_bytes_per_s: float | None = None
 
@@ -86,8 +86,7 @@ class Day:
         self._system.start(self._release)
         for _ in range(plan.changes):
             yield from self._step("one", self._change_one)
-        for _ in range(plan.changes):
-            yield from self._step("all", self._change_all)
+        yield from self._step("all", self._change_all)
         if plan.uplink_bytes_per_s is None:
             yield from self._step("release", self._ship)
         else:

@@ -47,7 +47,7 @@ from coordinator.support import units
     type=click.IntRange(1, 1000),
     default=5,
     show_default=True,
-    help="The number of changes to measure at each size, or of each kind.",
+    help="The number of changes to measure at each size, or at one of the branches.",
 )
 @click.option(
     "--branches",

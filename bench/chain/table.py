@@ -62,17 +62,26 @@ def arranged(figures: Sequence[measures.Measure]) -> list[list[str]]:
 
 
 def of_day(figures: Sequence[measures.Measure], names: Iterable[str] = DAY_TITLES) -> list[list[str]]:
-    """Return the head and the rows for real branches, with the ratio of the first system to each other system."""
+    """Return the head and the rows for real branches, with the ratio of the first system to each other system. A
+    figure that was measured several times is shown as its median and its range.
+    """
     medians = {(measure.case, measure.figure): measure for measure in measures.medians(figures)}
     ours, *peers = dict.fromkeys(measure.case for measure in figures)
     rows = [["Measurement", ours, *(title for peer in peers for title in (peer, "Ratio"))]]
     for name in filter({measure.figure for measure in figures}.__contains__, names):
         own = medians.get((ours, name))
-        rows.append([DAY_TITLES[name], _words(own) if own else "-"])
+        rows.append([DAY_TITLES[name], _with_range(own, figures)])
         for other in (medians.get((peer, name)) for peer in peers):
             ratio = f"{own.value / other.value:.2f}" if own and other and other.value else "-"
-            rows[-1] += [_words(other) if other else "-", ratio]
+            rows[-1] += [_with_range(other, figures), ratio]
     return rows
+
+
+def _with_range(median: measures.Measure | None, figures: Sequence[measures.Measure]) -> str:
+    if median is None:
+        return "-"
+    samples = sorted((one for one in figures if one.key == median.key), key=lambda one: one.value)
+    return _words(median) + (f" ({_words(samples[0])} to {_words(samples[-1])})" if len(samples) > 1 else "")
 
 
 def _words(measure: measures.Measure) -> str:

@@ -30,7 +30,7 @@ else
   growth="--revisions 8"
   herd="--servers 1000 --rounds 2" idle="--servers 1000 --sites 10 --seconds 15" documents="--rounds 2"
   convergence="--revisions 10" kv="--seconds 3 --failovers 3" store="--rounds 1 --seconds 1"
-  chain="--changes 5" branches="--branches 100 --changes 1 --uplink 20Mbit"
+  chain="--changes 5" branches="--branches 100 --changes 7 --uplink 20Mbit"
   lines="--servers 100 --sites 10"
   lines_large="--servers 1000 --sites 10 --only change --line 80ms --line 80ms,256kbit --line 600ms,256kbit"
 fi
