@@ -489,7 +489,8 @@ def _undo_policy(
     """Return the policy with which an abort or an automatic revert restores `document`."""
     kind = policies.Kind.DEADLINE if is_overdue else policies.Kind.ABORT
     facts = policies.Situation(
-        undone=situation.undone_keep(ctx, record.base.revision), implies_keep=history.implies_keep(ctx)
+        undone=situation.undone_keep(ctx, record.base.revision),
+        implies_keep=situation.implies_keep(ctx, document, record.applications),
     )
     return policies.resolve(
         kind, stage_types.Options(), situation.settings(document, record.applications), facts

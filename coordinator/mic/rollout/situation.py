@@ -27,8 +27,17 @@ async def of_change(
         affects_service=any(map(ctx.state.expanded.by_server.get, plan.difference.affected_servers)),
         needs_migration=bool(plan.refusals),
         restores_untried=bool(restored) and await restores_untried(ctx, restored),
-        implies_keep=history.implies_keep(ctx),
+        implies_keep=implies_keep(ctx, document, change.applications),
     )
+
+
+def implies_keep(
+    ctx: context.RequestContext, document: model.Document, applications: Collection[str]
+) -> bool:
+    """Return whether `auto_revert` alone puts `keep` in force. It does in an application's own `rollout` section, which
+    cannot show whether the user has written the default `keep`.
+    """
+    return history.implies_keep(ctx) or settings(document, applications) is not document
 
 
 def settings(document: model.Document, applications: Collection[str]) -> model.Document:
@@ -54,7 +63,10 @@ def undone_keep(ctx: context.RequestContext, since: int) -> policy.Keep:
         keeps = (policy.Keep(change.keep, change.keep_per) for change in changes if change.keep)
         if strictest := max(keeps, key=lambda keep: keep.replicas, default=None):
             return strictest
-    return policy.keep_of(settings(ctx.state.document, ctx.applications), implied=history.implies_keep(ctx))
+    return policy.keep_of(
+        settings(ctx.state.document, ctx.applications),
+        implied=implies_keep(ctx, ctx.state.document, ctx.applications),
+    )
 
 
 async def restores_untried(ctx: context.RequestContext, restored: int) -> bool:

@@ -197,3 +197,10 @@ async def test_an_offline_branch_keeps_each_applications_pause_and_revert():
     teams.servers["south-a"].is_online = True
     await teams.open_windows("shop", "signs")
     assert both(teams) == ("1 1", "2 1")
+
+
+async def test_the_rollout_section_of_an_application_keeps_a_replica_up():
+    own = settings(shop={"rollout": {"auto_revert": True, "keep": 1}})
+    teams = await teams_with(own)
+    planned = await teams.answer(Verb.PLAN, base.Plan(source=two_teams.files(source("2", "1", own))))
+    assert {one["keep"] for one in planned["forecast"]["restarts"]} == {1}
