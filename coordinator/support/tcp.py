@@ -92,14 +92,18 @@ def waited_s(connected: socket.socket) -> float:
     """Return the seconds since the kernel last received data on a connection, including any time before the
     connection was accepted. Raises `OSError` on failure.
     """
-    tcp_info = connected.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _LAST_DATA_RECV.size)
-    return int(_LAST_DATA_RECV.unpack(tcp_info)[0]) / 1000
+    return _statistics(connected, _LAST_DATA_RECV)[0] / 1000
 
 
 def round_trip_s(connected: socket.socket) -> float:
     """Return the kernel's estimate of a connection's round-trip time. Raises `OSError` on failure."""
-    tcp_info = connected.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _ROUND_TRIP.size)
-    return int(_ROUND_TRIP.unpack(tcp_info)[0]) / 1e6
+    return _statistics(connected, _ROUND_TRIP)[0] / 1e6
+
+
+def _statistics(connected: socket.socket, fields: struct.Struct) -> tuple[int, ...]:
+    """Read fields of `struct tcp_info`. A field is 0 if the system omits it, as qemu-user does."""
+    tcp_info = connected.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, fields.size)
+    return fields.unpack(tcp_info.ljust(fields.size, b"\0"))
 
 
 class Accepting:
@@ -178,8 +182,7 @@ def _discard(attempt: asyncio.Future[socket.socket]) -> None:
 def transferred_bytes(connected: socket.socket) -> tuple[int, int]:
     """Return how many bytes a TCP connection has delivered to its peer, and how many it has received."""
     try:
-        tcp_info = connected.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TRANSFERRED.size)
+        delivered, received = _statistics(connected, _TRANSFERRED)
     except OSError:  # the connection has just closed
         return 0, 0
-    delivered, received = _TRANSFERRED.unpack(tcp_info.ljust(_TRANSFERRED.size, b"\0"))
     return delivered, received

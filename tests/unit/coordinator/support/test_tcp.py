@@ -93,3 +93,26 @@ async def test_accepting_goes_on_once_there_are_descriptors_again(monkeypatch: p
                 await anyio.lowlevel.checkpoint()
         accepting.close()
         taken[0].close()
+
+
+def test_the_kernel_counts_the_received_bytes():
+    with (
+        socket.create_server(("127.0.0.1", 0)) as listener,
+        socket.create_connection(listener.getsockname()) as client,listener.accept()[0] as accepted
+    ):
+        accepted.sendall(bytes(1000))
+        client.recv(1000, socket.MSG_WAITALL)
+        assert tcp.transferred_bytes(client)[1] == 1000
+
+
+def test_statistics_that_an_emulator_omits_are_zero():
+    class Emulated(socket.socket):
+        def getsockopt(self, *_option):
+            return bytes(4)
+
+    with Emulated() as connected:
+        assert (tcp.waited_s(connected), tcp.round_trip_s(connected), tcp.transferred_bytes(connected)) == (
+            0,
+            0,
+            (0, 0),
+        )
