@@ -98,7 +98,8 @@ async def test_accepting_goes_on_once_there_are_descriptors_again(monkeypatch: p
 def test_the_kernel_counts_the_received_bytes():
     with (
         socket.create_server(("127.0.0.1", 0)) as listener,
-        socket.create_connection(listener.getsockname()) as client,listener.accept()[0] as accepted
+        socket.create_connection(listener.getsockname()) as client,
+        listener.accept()[0] as accepted,
     ):
         accepted.sendall(bytes(1000))
         client.recv(1000, socket.MSG_WAITALL)
