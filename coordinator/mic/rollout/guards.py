@@ -4,8 +4,9 @@ A guard raises a `TiercastError` to reject the change. An apply, a rollback, a p
 the same list. To add a check, write a function and add it to `GUARDS`.
 """
 
+import contextlib
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 
 import msgspec
 
@@ -24,6 +25,9 @@ from coordinator.mic.state import rollout_record
 from coordinator.support import wording
 
 PLAN_AGAIN = "run `tiercast plan` again, and apply the new plan"
+_ACTIONS, _IS_UNLIMITED = "pause|resume|retry|skip|abort", r"(?![^`]*--(?:app|revision))(?=`| --)"
+_STEERING = re.compile(rf"(`tiercast rollout (?:{_ACTIONS})){_IS_UNLIMITED}")
+_ABOUT_ROLLOUTS = re.compile(rf"(`tiercast (?:rollback|rollout(?: (?:{_ACTIONS}))?)){_IS_UNLIMITED}")
 _NEXT_COMMAND = {
     rollout_record.State.RUNNING: "wait for the rollout to end (see `tiercast rollout`)",
     rollout_record.State.PAUSED: "continue the rollout with `tiercast rollout resume`",
@@ -212,12 +216,33 @@ def conflict(record: rollout_record.Record, detail: str = "") -> errors.Conflict
             detail or " and needs a confirmation",
         )
     hint = f"{next_command}, undo it with `tiercast rollout abort`, or override it with `--replace`"
-    if len(record.applications) == 1:
-        hint = re.sub(r"(`tiercast rollout[a-z ]*)`", rf"\1 --app {record.applications[0]}`", hint)
     return request.InProgressError(
         f"{describe(record)} is {'in progress' if record.state == 'running' else record.state}{detail}",
-        hint=hint,
+        hint=naming_release(hint, record),
     )
+
+
+def naming_release(text: str, record: rollout_record.Record) -> str:
+    """Limit the commands in a hint to one release, so that following the hint cannot act on another application."""
+    if len(record.applications) == 1:
+        return naming_application(text, record.applications[0])
+    option = f"--revision {record.first_version.revision}"
+    return _STEERING.sub(rf"\1 {option}", text) if record.applications else text
+
+
+def naming_application(text: str, application: str) -> str:
+    """Add `--app` to the commands in a hint, if an application is given."""
+    return _ABOUT_ROLLOUTS.sub(rf"\1 --app {application}", text) if application else text
+
+
+@contextlib.contextmanager
+def hints_for(ctx: context.RequestContext) -> Iterator[None]:
+    """Limit the hint of an error to the application of a track."""
+    try:
+        yield
+    except errors.TiercastError as error:
+        error.hint = naming_application(error.hint, ctx.track)
+        raise
 
 
 def describe(record: rollout_record.Record) -> str:

@@ -273,7 +273,8 @@ def _warnings(txn: transaction.Transaction, proposal: request.Proposal) -> Itera
         and proposal.request.options.urgent
         and (proposal.running or pending.owing(txn.ctx))
     ):
-        yield "--urgent found nothing to change; to hurry the waiting change itself, use --replace or `tiercast rollout resume --now`"
+        hint = "to hurry the waiting change itself, use --replace or `tiercast rollout resume --now`"
+        yield f"--urgent found nothing to change; {guards.naming_application(hint, txn.ctx.track)}"
     enrolled = membership.by_name(txn.ctx.state.content)
     if missing := sorted(topology.places(proposal.document.document).keys() - enrolled.keys()):
         yield f"not installed yet: {wording.listing(missing)}; each server receives the revision when it joins"

@@ -52,7 +52,11 @@ async def steer(
     async with ctx.write_lock:
         ctx.may_change()
         chosen = await _tracks_to_steer(ctx, request)
-        predicted = combined_responses.forecasts([await _steer_track(own, caller, request) for own in chosen])
+        forecasts = []
+        for own in chosen:
+            with guards.hints_for(own):
+                forecasts.append(await _steer_track(own, caller, request))
+        predicted = combined_responses.forecasts(forecasts)
         view = await views.current(chosen[0], any_kind=request.any_kind, application=request.application)
         return msgspec.structs.replace(view, forecast=predicted or msgspec.UNSET)
 

@@ -166,7 +166,8 @@ async def _start(caller: context.Caller, part: routing.Part) -> base.Applied:
     ctx = part.ctx
     proposal = await proposing.propose(ctx, caller, part.change, part.document)
     await planning.pause(proposal.document)
-    guards.check(ctx, proposal)
+    with guards.hints_for(ctx):
+        guards.check(ctx, proposal)
     await planning.pause(proposal.document)
     built = await starting.build(ctx, proposal)
     return await _finish(built.txn, part.change, await starting.with_plan(ctx, proposal, built))

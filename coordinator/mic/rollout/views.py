@@ -10,7 +10,7 @@ from coordinator.mic.migration import outdated
 from coordinator.mic.request import context, health, long_poll, tracks
 from coordinator.mic.request import rollout as history
 from coordinator.mic.restarts import pending
-from coordinator.mic.rollout import cohorts, observation, release_views, selection
+from coordinator.mic.rollout import cohorts, guards, observation, release_views, selection
 from coordinator.mic.state import membership, rollout_progress, rollout_record, rollout_summaries
 from coordinator.mic.state.rollout_record import Record, State
 from coordinator.mic.views import status
@@ -176,7 +176,7 @@ def view(
         rollout=record.rollout if record.activated else "",
         outcome=outcome,
         waiting_for=waiting.code,
-        hint=ACTIVATE if is_only_prepared(ctx, record) else waiting.hint,
+        hint=ACTIVATE if is_only_prepared(ctx, record) else guards.naming_release(waiting.hint, record),
         by="site" if record.policy.by_site else "server",
         window="" if record.ignores_window else record.policy.window,
         auto_revert=record.policy.auto_revert,

@@ -2,7 +2,7 @@
 
 import pytest
 
-from coordinator.apitypes import base
+from coordinator.apitypes import base, stages
 from tests.support import two_teams
 from tests.support.two_teams import BROKEN, CANARY, NIGHT, settings, source
 
@@ -204,3 +204,13 @@ async def test_the_rollout_section_of_an_application_keeps_a_replica_up():
     teams = await teams_with(own)
     planned = await teams.answer(Verb.PLAN, base.Plan(source=two_teams.files(source("2", "1", own))))
     assert {one["keep"] for one in planned["forecast"]["restarts"]} == {1}
+
+
+async def test_a_hint_names_the_application_so_that_it_hurries_no_other():
+    teams = await teams_with(AT_NIGHT)
+    await teams.change(source("2", "2", AT_NIGHT))
+    view = await teams.answer(Verb.STAGES, stages.Look(any_kind=True, application="signs"))
+    assert "`tiercast rollout resume --app signs --now`" in view["hint"]
+    assert (await teams.steer("resume", application="signs", now=True))[0] == ""
+    await teams.run(4)
+    assert both(teams) == ("1 1", "2 2")
