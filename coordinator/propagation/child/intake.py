@@ -19,7 +19,7 @@ same outputs as the general path.
 
 Invariants:
 
-- The accepted version never decreases (I3).
+- The accepted version never decreases (I3). A worker process runs the version that its server agent selects.
 - A document that has failed is not pulled twice in a row.
 """
 
@@ -303,7 +303,10 @@ class Intake:
             return self._complaints.add(
                 next_target.OUTDATED, link, f"offered {new.version}, accepted {self._floor}"
             )
-        if current is not None and not new.follows(current.content):
+        # A worker process whose roles have moved to a waiting application gets that application's older target.
+        may_move = self.led and current is not None and (new.applications or current.content.applications)
+        is_moved = may_move and current is not None and new.serial < current.content.serial
+        if current is not None and not is_moved and not new.follows(current.content):
             if not self.led and objects.is_unrecovered(current.content.serial, new.recovered):
                 return ()  # a parent of an earlier release does not withhold such a target
             complaint = next_target.out_of_order(signed, current)

@@ -143,12 +143,11 @@ class Publisher:
         the worker processes whose application runs another revision.
         """
         may_change = content.runs != self.content.runs or by_worker or self._by_worker
-        before = (
-            [(one, self.content_for(one.hello).runs) for one in self.children.values()] if may_change else ()
-        )
+        before = [(one, self.content_for(one.hello)) for one in self.children.values()] if may_change else ()
         self.content, self._by_worker = content, by_worker or {}
-        for child, runs in before:
-            if runs != self.content_for(child.hello).runs:
+        for child, old in before:
+            new = self.content_for(child.hello)
+            if old.runs != new.runs or new.numbers.target < old.numbers.target:
                 self._resend_target(child)
         outputs: list[Output] = []
         for child in () if same_rights else list(self.children.values()):

@@ -131,6 +131,15 @@ def test_removing_the_applications_does_not_start_a_waiting_release(server):
     assert (server.ack().version.revision, server.ack().level) == (3, messages.Level.READY)
 
 
+def test_a_role_that_moves_into_a_waiting_application_stays_ready():
+    server = Server(document(declared=["signs"]))
+    server.receive(2, document(shop="2", declared=["signs"]), owed(2, "default"))
+    server.receive(3, document(shop="2", declared=()), owed(2, ""))
+    assert (server.ack().version.revision, server.ack().level) == (1, messages.Level.READY)
+    server.wait(wall=OPEN)
+    assert (server.revisions, server.history) == ((3, 3, 3), {"shop": ["1", "2"], "signs": ["1"]})
+
+
 def test_a_canary_stays_on_its_candidate_while_the_release_is_renumbered():
     server = Server(document())
     server.receive(1, document(), staged=(2, document(shop="2")), early=["shop"])
