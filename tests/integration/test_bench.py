@@ -12,10 +12,11 @@ import pytest
 
 from bench import links, measures
 from bench import saved as saving
-from bench.chain import table
+from bench.chain import branch_memory, table
 from bench.propagation import cpu_load, program, run, running_system, workload
 from bench.propagation.report import results
 from coordinator import errors
+from tests.support import release_builds
 
 COMMAND = "import sys; from bench.commands import bench; sys.exit(bench(standalone_mode=False))"
 SITES, AGENTS, REVISIONS = 2, 12, 2
@@ -231,3 +232,11 @@ def test_real_branches_get_two_changes_and_a_release_through_a_limited_uplink():
     assert values.keys() >= table.DAY_TITLES.keys()
     assert values["release_needed_ms"] == 1600
     assert values["all_cpu_us"] >= values["all_office_cpu_us"] > 0
+
+
+@pytest.mark.system
+@pytest.mark.timeout(600)
+def test_the_memory_of_an_installed_branch_grows_with_its_programs(tmp_path):
+    archive = release_builds.Builder(tmp_path).build("9.0.0")
+    figures = {one.figure: one.value for one in branch_memory.measure(archive, settle_s=0)}
+    assert figures["ten_programs_bytes"] > figures["one_program_bytes"] > figures["further_program_bytes"] > 0
