@@ -96,7 +96,7 @@ def of_server(
     """Return what a server must hold. `documents` has the items of the revisions whose documents the server has, and
     `acks` are the reports of the server's roles. `others` are the revisions that its other applications run.
     """
-    by_revision = {digest: documents.get(digest) for digest in revisions(target, running).union(others)}
+    by_revision = {digest: documents.get(digest) for digest in (*revisions(target, running), *others)}
     known = [one for one in by_revision.values() if one is not None]
     artifacts = (reference for one in known for used in one.artifacts.values() for reference in used)
     kept = {digest for ack in acks for digest in running_artifacts(ack)}

@@ -47,7 +47,7 @@ class Tracker:
         found = {key: self._items.get(key) or self._read_document(key[0], own) for key in keys}
         self._items = {key: items for key, items in found.items() if items is not None}
         documents = {digest: items for (digest, _), items in self._items.items()}
-        for digest in set(shell.revisions.digests.values()) - named:
+        for digest in set(shell.revisions.digests.values()).difference(named):
             if (items := self._still_running(digest, own)) is not None:
                 documents[digest] = items
         fallbacks = await anyio.to_thread.run_sync(self._read_fallbacks, self.roles) if with_fallbacks else ()
