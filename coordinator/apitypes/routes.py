@@ -505,7 +505,7 @@ ROUTES = (
           "Get the progress of the prepared revision and the problems that servers found.",
           codes=("not_found",)),
     Route(_V.APPLICATIONS, "GET", CFG + "/applications", _VIEWER,
-          applications.Overview, applications.ApplicationsView, "views.applications:overview",
+          applications.Overview, applications.ApplicationsView, "rollout.overview:overview",
           "Return which version of each application runs at which site, and what the sites wait for.",
           codes=("not_found",)),
     Route(_V.STAGES, "GET", CFG + "/stages", _VIEWER,

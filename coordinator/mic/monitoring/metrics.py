@@ -18,9 +18,10 @@ from coordinator.mic.programs import places
 from coordinator.mic.request import context, health, server_requests
 from coordinator.mic.request import rollout as request_rollout
 from coordinator.mic.restarts import outlook
+from coordinator.mic.rollout import overview
 from coordinator.mic.servers import unplaced
 from coordinator.mic.state import failover, server_counts
-from coordinator.mic.views import applications, lists, machines, status
+from coordinator.mic.views import lists, machines, status
 from coordinator.propagation import convergence, operations
 from coordinator.store import port
 from coordinator.support import conditions, group_states, machine_facts, measurements
@@ -56,7 +57,7 @@ async def metrics(
         return views.MetricsView(tuple(machines.metrics(ctx)))
     await _count(ctx)
     roles = await lists.roles(ctx, caller, views.Roles(limit=1))
-    store, of_applications = await ctx.store.status(), await applications.metrics(ctx)
+    store, of_applications = await ctx.store.status(), await overview.metrics(ctx)
     await plan.pause(ctx.state)
     return views.MetricsView(
         (
