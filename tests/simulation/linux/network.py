@@ -44,7 +44,7 @@ class Network:
         self.ends = []
         self.salt = 0
         self.carried_bytes = collections.Counter()
-        """The bytes that have been sent, by the sites of the origin and the target."""
+        """The bytes that have been sent, by the origin and the target."""
 
     def find(self, origin, address):
         """Return the machine that `origin` reaches at an address, and the address that the machine sees."""

@@ -289,7 +289,7 @@ class Socket:
         if data:
             end = self.end
             end.sent_bytes += len(data)
-            NETWORK.carried_bytes[end.machine.site, end.peer.machine.site] += len(data)
+            NETWORK.carried_bytes[end.machine, end.peer.machine] += len(data)
             end.transmit(bytes(data))
         return len(data)
 

@@ -1,5 +1,6 @@
 """A release, two copies and an outbox compete for the limited line of one branch."""
 
+import collections
 import pathlib
 
 from tests.simulation.chain import document, programs, registry
@@ -46,8 +47,8 @@ def fill_line(world, site, kbit, urgent):
         raise BrokenPromiseError("P13", f"a command has failed: {[one.streams.errors for one in copies]}")
     if shell_s is not None:
         bandwidth.check_shell(site, shell_s, len(remote.OUTPUT), kbit * 125)
-    for index, direction in enumerate(("to", "from")):
-        bandwidth.check_rate(site, direction, [(at, sizes[index]) for at, sizes in samples], kbit * 125)
+    for way in samples[-1][1]:
+        bandwidth.check_rate(site, way[0], [(at, sizes[way]) for at, sizes in samples], kbit * 125)
 
 
 def _is_in_force(world, site, limit):
@@ -56,7 +57,14 @@ def _is_in_force(world, site, limit):
 
 
 def _sample(site, samples, until):
-    samples.append((KERNEL.now, (NETWORK.carried_bytes["hq", site], NETWORK.carried_bytes[site, "hq"])))
+    """Record the bytes so far, by direction and by the machine at the head office, because each has its own budget."""
+    sizes = collections.Counter()
+    for (origin, target), size_bytes in NETWORK.carried_bytes.items():
+        if (origin.site, target.site) == ("hq", site):
+            sizes["to", origin.name] += size_bytes
+        elif (origin.site, target.site) == (site, "hq"):
+            sizes["from", target.name] += size_bytes
+    samples.append((KERNEL.now, sizes))
     if KERNEL.now < until:
         KERNEL.after(1.0, _sample, site, samples, until)
 
