@@ -52,7 +52,9 @@ class Chain(msgspec.Struct, frozen=True):
 
 
 def draw(number):
-    """Return a chain and its branches. Every fourth chain has three coordinators, and every third is the example."""
+    """Return a chain and its branches. Every fourth chain has three coordinators, and every third is the example.
+    About half of the chains have signs.
+    """
     rng = random.Random(f"chain {number}")
     coordinators, is_example = 3 if number % 4 == 3 else 1, number % 3 == 1
 
@@ -77,6 +79,9 @@ def draw(number):
         branches[0] = Branch("b1", servers, shops=servers, databases=2, jobs=1)
         branches = [msgspec.structs.replace(one, private=1, zone="Europe/Berlin") for one in branches]
     branches[0] = msgspec.structs.replace(branches[0], printers=branches[0].shops * sometimes(0.5))
+    if sometimes(0.5):
+        chain = msgspec.structs.replace(chain, applications=rng.choice((0, 1, 1, 1, 2, 2)))
+        branches = [msgspec.structs.replace(one, signs=min(one.servers, 2)) for one in branches]
     return chain, tuple(branches)
 
 

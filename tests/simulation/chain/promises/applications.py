@@ -15,8 +15,8 @@ from tests.simulation.chain.promises import changes, windows
 from tests.simulation.chain.records import BrokenPromiseError
 
 PROGRAMS = {teams.SHOP: "shop", teams.SIGNS: "sign"}
-SYSTEM_WIDE = frozenset({"--now", "--confirm", "--prepare", "--prepared", "--withdraw"})
-"""The options with which a change concerns all applications, unless it has `--app`."""
+SYSTEM_WIDE = frozenset({"--confirm", "--prepare", "--prepared", "--withdraw"})
+"""The options with which a change takes part in every application's releases."""
 PROMPT_S = 60.0  # the turns of a site's replicas, or the time to reconnect after a fault
 
 
@@ -30,8 +30,20 @@ def assign(records, request):
         return
     concerned = [one for one in PROGRAMS if _concerns(_restricted(records, one), request, one, seen[one])]
     for team in concerned or PROGRAMS:  # the options of an unchanged document apply to whatever waits
-        own = {role: one for role, one in request.programs.items() if _team_of(request, role) == team}
-        request.parts[team] = seen[team], own
+        _include(request, team)
+
+
+def _include(request, team):
+    own = {role: one for role, one in request.programs.items() if _team_of(request, role) == team}
+    request.parts.setdefault(team, (teams.as_seen_by(request.document, team), own))
+
+
+def note_result(records, request):
+    """Judge the response to a request. Only the response shows whether the change is a migration."""
+    _check_accepted(records, request)
+    if request.parts and changes.is_migration(request):
+        for team in PROGRAMS:
+            _include(request, team)
 
 
 def _team_of(request, role):
@@ -60,10 +72,10 @@ def team_named(words):
 
 
 def _concerns(earlier, request, team, seen):
+    if _is_system_wide(request) and ("--replace" in request.words or "--confirm" not in request.words):
+        return True
     if named := team_named(request.words):
         return named == team
-    if not SYSTEM_WIDE.isdisjoint(request.words):
-        return True
     if request.kind == "rotate":
         return team == teams.SHOP
     last = earlier.accepted()[-1]
@@ -71,6 +83,10 @@ def _concerns(earlier, request, team, seen):
     # After an undo, the operator's file still has the undone change, and applies it again.
     is_in_force = not any(map(_may_undo, _since_last_apply(earlier.accepted())))
     return not (request.words[0] == "apply" and is_same and is_in_force)
+
+
+def _is_system_wide(request):
+    return not SYSTEM_WIDE.isdisjoint(request.words)
 
 
 def _text(document):
@@ -185,13 +201,16 @@ def check_delays(records, now, wall):
         )
 
 
-def check_accepted(records, request):
+def _check_accepted(records, request):
     """A change of one application is not rejected because of the other application's rollout."""
     if not request.is_refused or len(request.parts) != 1 or "in progress" not in request.output:
+        return
+    if any(map(_is_system_wide, records.requests)) or "migration" in request.output:
+        records.excuse("P14: concern the whole system")
         return
     own = _restricted(records, next(iter(request.parts)))
     has_windows = any(
         windows.window_of(one, site) for one in own.accepted() for site in one.document["sites"]
     )
-    if request.kind == "apply" and not request.option("confirm") and _is_unhindered(own) and not has_windows:
+    if request.kind == "apply" and _is_unhindered(own) and not has_windows:
         raise BrokenPromiseError("P14", f"the other application's rollout blocks a change: {request.output}")

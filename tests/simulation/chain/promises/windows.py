@@ -150,6 +150,8 @@ def _releases(records, request, stopped):
         return request.kind == "rollback" or _affects(records, request, stopped.server)
     if _is_at_once(request):
         return True
+    if request.parts and changes.is_migration(request) and "ahead of the window" in request.output:
+        return records.excuse("P14: can start their waiting releases")
     if request.kind == "apply" and any(site.get("window") for site in request.document["sites"].values()):
         return False
     return request.kind not in {"abort", "prepare", "restore", "rotate"} and not window_of(
