@@ -120,7 +120,7 @@ def _period(match: re.Match[str]) -> Period:
     if opens == closes and not is_whole_day:
         raise errors.UsageError(
             f"the maintenance window {match[0].strip(' ,;')} opens and closes at the same time",
-            hint='remove the window to allow changes at any time, or write a whole day as "Sun 00:00-24:00"',
+            hint='write whole days with their names, as in "Mon-Sun 00:00-24:00", or remove the window',
         )
     if not days:
         return Period(opens, closes)

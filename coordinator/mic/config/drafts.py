@@ -120,6 +120,9 @@ async def history(
     result = sorted((n for n in ctx.state.records if not request.before or n < request.before), reverse=True)
     if request.application:
         ctx = tracks.named(ctx, request.application)
+        entries = ctx.state.rollouts.values()
+        carriers = {one.version.revision for one in entries if one.is_step and one.state == "aborted"}
+        result = [number for number in result if number not in carriers]
         result = [
             number
             for number in result

@@ -81,7 +81,8 @@ class _Application:
     def __init__(self, ctx: context.RequestContext, name: str, releases: Sequence[stages.Release]) -> None:
         self._ctx, self._name = ctx, name
         self.releases = tuple(one for one in releases if name in (one.applications or (name,)))
-        self._changes = [entry.version for entry in tracks.changes(ctx.state, (name,))]
+        entries = tracks.changes(ctx.state, (name,))
+        self._changes = [one.version for one in entries if not one.keeps_versions or one is entries[-1]]
         self.revision = self._changes[0].revision if self._changes else 0
         records = (one for latest in ctx.state.tracks.values() for one in (*latest.owed, latest.record))
         self._records = [

@@ -38,6 +38,9 @@ def of_revision(ctx: context.RequestContext, revision: int) -> context.RequestCo
         for record in (*latest.owed, *filter(None, (latest.record,)))
         if has_revision(record, revision)
     ]
+    found = list(
+        {record.id: (name, record) for name, record in found}.values()
+    )  # the joint track may have a copy
     found = [one for one in found if one[1].first_version.revision == revision] or found
     entry = next((one for one in tracks.changes(ctx.state, ()) if one.version.revision == revision), None)
     if entry is not None and not any(

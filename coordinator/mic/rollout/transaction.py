@@ -280,7 +280,14 @@ class Transaction:
         await self._mark_never_run()
         entry = self._history_entry(rollout, content.version, record.digest)
         failing = faults.already_failing(ctx, revision.difference)[:FAILING_ROLES]
-        self.add_to_history(msgspec.structs.replace(entry, already_failing=failing, applications=concerned))
+        self.add_to_history(
+            msgspec.structs.replace(
+                entry,
+                already_failing=failing,
+                applications=concerned,
+                keeps_versions=_keeps_versions(revision.difference),
+            )
+        )
         self.set_owed(await owed_releases.after_activation(ctx, self.state))
         self._hold_for_owed()
         pruned, self.state = state.prune(
@@ -416,11 +423,16 @@ class Transaction:
                 request_digest=record.request_digest,
                 state=convergence.RolloutState.ABORTED,
                 applications=record.applications,
+                is_step=bool(record.applications and record.earlier_revisions),
             )
         # The revisions from before an urgent change that passed the rollout contain the rollout's change too.
         # A release of one application stays in the revisions of the others, but it is not their outcome.
         passed = range(record.activated_as or record.version.revision, record.version.revision)
         earlier = [item for item in self.state.rollouts.values() if item.version.revision in passed]
+        if (
+            record.applications and not record.activated
+        ):  # the history shows the revision that the user has applied
+            earlier = [item for item in self.state.rollouts.values() if item.version == record.first_version]
         for item in (*earlier, entry):
             if tracks.concerns(item, record.applications):
                 self.add_to_history(msgspec.structs.replace(item, overtaken=outcome))
@@ -614,6 +626,12 @@ class Transaction:
             ctx.moves()
         elif self._removes_entry:
             ctx.publish_after_response()
+
+
+def _keeps_versions(difference: diff.Difference) -> bool:
+    servers = {item.name for item in difference.servers if item.action in {"added", "removed"}}
+    spots = (spot for change in difference.roles for spot in (change.old, change.new) if spot)
+    return not difference.templates and all(spot.server in servers for spot in spots)
 
 
 def _without_repeats(operations: Iterable[commands.Operation]) -> Iterable[commands.Operation]:

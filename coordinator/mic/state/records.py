@@ -45,7 +45,9 @@ class Rollout(msgspec.Struct, frozen=True, array_like=True):
     if that was not recorded, for example by release 0.4.0.
     """
     is_step: bool = False
-    """Whether the revision is an intermediate document of a migration."""
+    """Whether the revision is an intermediate document of a migration, or only carries the staged releases of
+    applications.
+    """
     already_failing: tuple[names.RoleName, ...] = ()
     """The roles that were failing when the revision was activated. The list may be truncated."""
     implies_keep: bool | None = None
@@ -54,6 +56,8 @@ class Rollout(msgspec.Struct, frozen=True, array_like=True):
     """
     applications: tuple[str, ...] = ()
     """The applications that the revision has changed, or nothing if the system had no applications."""
+    keeps_versions: bool = False
+    """Whether the revision has at most added or removed servers with their roles, or has changed no role at all."""
 
 
 class Draft(msgspec.Struct, frozen=True, array_like=True):

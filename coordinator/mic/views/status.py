@@ -227,15 +227,44 @@ def confirmation(ctx: context.RequestContext, record: rollout_record.Record) -> 
     )
 
 
-def _next_revision(ctx: context.RequestContext) -> base.NextRevision | None:
-    """Describe the revision of the oldest staged rollout in progress, if any."""
+def _oldest_staged(
+    ctx: context.RequestContext,
+) -> tuple[context.RequestContext, rollout_record.Record] | None:
+    """Return the oldest staged rollout in progress, with the view of its track."""
     found = ctx.root.state.tracks.items()
     staged = [(one, name) for name, latest in found if (one := latest.staged) is not None]
     staged = [one for one in staged if not ctx.track or ctx.track in (one[0].applications or (ctx.track,))]
     if not staged:
         return None
     record, track = min(staged, key=lambda one: one[0].first_version)
-    ctx = tracks.view(ctx, track, record.applications)
+    return tracks.view(ctx, track, record.applications), record
+
+
+def _without_canaries(ctx: context.RequestContext, active: base.RolloutView) -> base.RolloutView:
+    """Leave out the servers that `_next_revision` counts, although their other applications run the active revision."""
+    if (staged := _oldest_staged(ctx)) is None or staged[0] is ctx:
+        return active
+    own, ahead = ctx.master.convergence, staged[0].master.convergence.expected
+    canaries = {
+        entry.name: own.facts[server]
+        for server, entry in own.asked.items()
+        if ahead.is_ahead(server) and not own.expected.is_ahead(server)
+    }
+    return msgspec.structs.replace(
+        active,
+        ready=active.ready - sum(one.sync is convergence.Sync.CONVERGED for one in canaries.values()),
+        reachable=max(0, active.reachable - sum(one.reachable for one in canaries.values())),
+        asked=active.asked - len(canaries),
+        blocking=tuple(one for one in active.blocking if one.server not in canaries),
+        absent=tuple(one for one in active.absent if one.server not in canaries),
+    )
+
+
+def _next_revision(ctx: context.RequestContext) -> base.NextRevision | None:
+    """Describe the revision of the oldest staged rollout in progress, if any."""
+    if (staged := _oldest_staged(ctx)) is None:
+        return None
+    ctx, record = staged
     counts, (blocking, absent) = ctx.master.convergence.expected.ahead, _missing(ctx, ahead=True)
     worst = min((one.sync for one in (*blocking[:1], *absent[:1])), key=_WORDS.__getitem__, default=_WELL)
     return base.NextRevision(
@@ -282,7 +311,7 @@ async def status(
     return base.StatusView(
         version=ctx.state.version,
         digest=ctx.state.content.digest,
-        rollout=None if entry is None else view(ctx, entry),
+        rollout=None if entry is None else _without_canaries(ctx, view(ctx, entry)),
         sites=site_views,
         parked=parked[:DETAILED],
         coordinator=coordinator(ctx),

@@ -170,7 +170,7 @@ async def test_a_release_that_waits_when_the_applications_are_declared_goes_to_i
     await teams.change(source("2", "1", AT_NIGHT))
     await teams.change(source("2", "2", AT_NIGHT), urgent=True)
     assert (both(teams), await teams.releases()) == (("1 1", "2 2"), [("shop", "running")])
-    assert (await teams.steer("abort", application="shop"))[0] == ""
+    assert (await teams.steer("abort", revision=3))[0] == ""
     await teams.open_windows("shop")
     assert both(teams) == ("1 1", "2 2")
 
@@ -214,3 +214,16 @@ async def test_a_hint_names_the_application_so_that_it_hurries_no_other():
     assert (await teams.steer("resume", application="signs", now=True))[0] == ""
     await teams.run(4)
     assert both(teams) == ("1 1", "2 2")
+
+
+async def test_the_status_counts_a_canary_once_and_the_history_shows_what_the_user_applied():
+    teams = await teams_with(STAGED)
+    await teams.change(source("2", "1", STAGED))
+    first = (await teams.change(source("2", BROKEN, STAGED), message="new signs"))["version"]
+    status = await teams.answer(Verb.STATUS, base.Status())
+    assert [status[part]["asked"] for part in ("rollout", "next_revision")] == [
+        len(teams.ctx.state.document.servers) - 1,
+        1,
+    ]
+    newest = (await teams.answer(Verb.HISTORY, base.History(application="signs")))["revisions"][0]
+    assert (newest["version"], newest["message"], newest["outcome"]) == (first, "new signs", "aborted")
