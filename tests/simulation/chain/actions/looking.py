@@ -22,6 +22,7 @@ from tests.simulation.linux.kernel import KERNEL
 LOOK_AFTER_S = 15
 LOOKS = 2
 OPENING_S = 12.0  # until a server has noticed that the calendar has moved
+AHEAD_S = 14 * 86400  # more than a weekly window needs, and less than a freeze lasts
 REST_S = 4.0  # longer than the stage time and the pause before a crashed program starts again
 
 
@@ -103,7 +104,7 @@ def next_restart(world, site):
         for group in newest.get("restarts", ())
         if site in group["sites"] and group["window"] and group["when"] != "freeze"
     ]
-    return min((at for at in times if at > KERNEL.wall), default=None)
+    return min((at for at in times if KERNEL.wall < at < KERNEL.wall + AHEAD_S), default=None)
 
 
 @registry.action(weight=4, part=registry.UNDO, when=next_restart, site=registry.site)
