@@ -57,6 +57,14 @@ def with_sections(base: _Files, other: _Files, wanted: Collection[str]) -> Files
     return result
 
 
+def as_yaml(name: str, text: str) -> str:
+    """Return a JSON file in the form that `with_sections` gives it."""
+    files = ((name, text),)
+    piece = _target(files, applications.DEFAULT)
+    lines = _written_piece(piece, _content(files, piece))
+    return _replaced(files, piece.file, piece.start, piece.end, lines)[0][1]
+
+
 def located(
     reported: Iterable[findings.Finding],
     combined: _Files,

@@ -13,6 +13,7 @@ from coordinator.apitypes import base
 from coordinator.config import equivalence, model, validation
 from coordinator.config.changes import data_sets, text_merge
 from coordinator.config.migration import merge
+from coordinator.config.reading import application_sections
 from coordinator.mic.config import document_source, kept_source, plan, revision_traces
 from coordinator.mic.request import context
 from coordinator.mic.state import migrations, records, rollout_record, rollout_store
@@ -128,12 +129,25 @@ def merged_files(*versions: kept_source.Texts) -> tuple[base.File, ...]:
         if first == original or second in {original, first}:
             text = second if first == original else first
         elif None in {original, first, second} or (
-            (text := text_merge.merged(common[key].text, one[key].text, other[key].text)) is None
+            (text := _merged_text(common[key], one[key], other[key])) is None
         ):
             return ()
         if text is not None:
             result.append(base.File(file.name, text))
     return tuple(result)
+
+
+def _merged_text(*versions: records.Text) -> str | None:
+    """Merge the versions of one file. Replacing an application's section turns a JSON file into YAML, so the versions
+    that are still JSON get the same form first.
+    """
+    are_json = [file.text.lstrip().startswith("{") for file in versions]
+    is_mixed = any(are_json) and not all(are_json)
+    common, one, other = (
+        application_sections.as_yaml(file.name, file.text) if is_mixed and is_json else file.text
+        for file, is_json in zip(versions, are_json, strict=True)
+    )
+    return text_merge.merged(common, one, other)
 
 
 def _by_position(files: kept_source.Texts) -> dict[str, records.Text]:
