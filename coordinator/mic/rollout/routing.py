@@ -78,10 +78,27 @@ async def parts(
     result: list[Part] = []
     for group in groups:
         part = await _part(ctx, change, group)
-        if change.options.replace and any(one is part.ctx.state.latest_rollout.staged for one in repeated):
-            part = msgspec.structs.replace(part, document=requested)  # it replaces a rollout that it contains
+        if any(one is part.ctx.state.latest_rollout.staged for one in repeated):
+            part = await _with_own_rollout(part, requested, active, is_alone=len(groups) == 1)
         result += (*_replaced(ctx, part, active), part)
     return result
+
+
+async def _with_own_rollout(part: Part, requested: _Prepared, active: _Prepared, *, is_alone: bool) -> Part:
+    """Put the staged release of a part's own track back into its document, because the part passes or replaces it."""
+    ctx, own = part.ctx.root, part.ctx.state.latest_rollout.staged
+    assert own is not None
+    document, _ = await _without_staged(ctx, part.change, requested, active, kept=own)
+    if is_alone:
+        return msgspec.structs.replace(part, document=document)
+    sections = part.change.sections | set(composition.members(ctx, own)) - {_SHARED}
+    sections |= {_SHARED} if own.changes_shared_part else set()
+    with contextlib.suppress(document_source.InvalidError):
+        document = await composition.compiled(
+            ctx, await composition.spliced(active.texts, document.texts, sections)
+        )
+        return Part(part.ctx, msgspec.structs.replace(part.change, sections=sections), document)
+    return part
 
 
 async def without_staged(
@@ -143,7 +160,11 @@ def _replaced(ctx: context.RequestContext, part: Part, active: _Prepared) -> Ite
 
 
 async def _without_staged(
-    ctx: context.RequestContext, change: request.ChangeRequest, requested: _Prepared, active: _Prepared
+    ctx: context.RequestContext,
+    change: request.ChangeRequest,
+    requested: _Prepared,
+    active: _Prepared,
+    kept: Record | None = None,
 ) -> tuple[_Prepared, list[Record]]:
     """Return a document without the staged releases that it merely contains, and the records of those releases. The
     user's files usually contain them, because they describe the state that is wanted in the end.
@@ -158,7 +179,7 @@ async def _without_staged(
     of_request, texts, repeated = await composition.differing(prepared, requested.texts), requested.texts, []
     for record in staged:
         own = of_rollouts.intersection(composition.members(ctx, record)) - {_SHARED}
-        if not own.isdisjoint(of_request):
+        if record is kept or not own.isdisjoint(of_request):
             continue
         before = texts
         texts = await composition.spliced(texts, active.texts, own) if own else texts
