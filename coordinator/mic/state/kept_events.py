@@ -39,6 +39,7 @@ class Log:
 
     def __init__(self, kept: Iterable[Batch]) -> None:
         self.batches: deque[Batch] = deque()
+        self._count = 0
         self._servers: dict[str, str] = {}
         self._unwell: set[str] = set()
         self._revision = names.NO_VERSION
@@ -74,14 +75,15 @@ class Log:
                 case _:
                     pass
         for _ in self.expired(len(batch[1])):
-            self.batches.popleft()
+            self._count -= len(self.batches.popleft()[1])
         self.batches.append(batch)
+        self._count += len(batch[1])
 
     def expired(self, coming: int) -> tuple[int, ...]:
         """Return the event batches that must be deleted to make space for `coming` new events. Each batch is
         identified by the number of its first event.
         """
-        total, expired_batches = coming + sum(len(events) for _, events in self.batches), list[int]()
+        total, expired_batches = coming + self._count, list[int]()
         for first, events in self.batches:
             if total - len(events) < limits.EVENTS_KEPT:
                 break
