@@ -18,12 +18,12 @@ from coordinator.artifacts import store
 from coordinator.cli.output import printing
 from coordinator.host import settings
 
-OFFICE = addresses.Place("hq", "hq", "127.0.36.1")
-BRANCH = (addresses.Place("n1", "north", "127.0.36.11"), addresses.Place("n2", "north", "127.0.36.12"))
+OFFICE = addresses.Place("hq", "hq", "127.0.94.1")
+BRANCH = (addresses.Place("n1", "north", "127.0.94.11"), addresses.Place("n2", "north", "127.0.94.12"))
 FILES, FILE_BYTES = 40, 50_000
 DISK_BYTES = 600 << 20  # mkfs.ext4 gives a smaller disk unusually small blocks
-SETTLED_S = 40.0
-"""The wait before the writes are counted, in which the kernel flushes what the start has written."""
+SETTLED_S = 90.0
+"""The wait before the writes are counted, in which the new roles store their last good parameters once."""
 READY_S = 120.0
 _SECTOR_BYTES = 512
 
