@@ -136,6 +136,15 @@ async def separated(
     )
     now = await _from_sources(ctx, staged, active, requested)
     later = await _from_sources(ctx, active, staged, requested)
+    if (
+        now is None
+        and later is not None
+        and not overlap
+        and await merging.describes(requested, result.active)
+    ):
+        now = (
+            requested  # it lacks the staged change already, which a merge of texts can mistake for a conflict
+        )
     # The compiler copies a whole parameter into each role that differs from its template. A merge of compiled
     # documents would therefore mistake the rollout's value in such a copy for a part of this change.
     is_compiled = kept_source.is_source(requested.texts) and kept_source.differ(active.texts, requested.texts)
