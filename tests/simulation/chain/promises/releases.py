@@ -207,7 +207,14 @@ def missing_fixes(records, now, calm_s=0.0):
         for run in latest.values():
             faults = [one for site in (run.site, "hq") for one in records.disturbed(now - calm_s, site=site)]
             is_lost = records.disturbed(0, site=run.site, only={"ledger", "expel"})
-            if not (faults or is_lost) and _lacks(run, fix, _later(records, fix)):
+            if faults or is_lost or not _lacks(run, fix, _later(records, fix)):
+                continue
+            tried = (
+                one for one in records.runs if one.role == run.role and fix.number in one.settings.values()
+            )
+            if any(one.is_jammed for one in tried):
+                records.excuse("P3: falls back to its last good settings", run)
+            else:
                 yield run, fix
 
 
