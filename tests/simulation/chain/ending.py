@@ -16,7 +16,7 @@ PAUSE_S = 4.0
 DONE = frozenset({"converged", "parked", "expelled"})
 WAITING = frozenset({"held", "reverted", "maintenance"})
 TURNS_S = 420.0  # five replicas that restart a minute apart, or a busy program that gives up
-OPEN_HOURS = (6 * 24 + 2, 6 * 24 + 12)
+OPEN_HOURS = (6 * 24 + 2, 6 * 24 + 6, 6 * 24 + 12)
 """Every window of the steps is open at one of these hours of the week, which are on Sunday."""
 
 

@@ -112,6 +112,8 @@ def _is_in_time(stopped, records, role, setting, old, new):
     )
     if not asking or not window_of(asking[0], stopped.site):
         return True
+    if any("--replace" in one.words and not window_of(one, stopped.site) for one in asking):
+        return True  # the same change has replaced the staged release, without a window for this site
     if cannot_ask_its_site(records, stopped.server, stopped.stopped_at):
         return True
     if any(

@@ -238,7 +238,7 @@ async def test_a_standby_that_a_release_restarts_is_no_warning_unless_the_group_
     back_up(chain)
     await chain.run(20, tick_s=10)
     board = chain.ctx.component(failover.Board)
-    instances = [types.SimpleNamespace(server=server) for server in ("a1", "a2")]
+    instances = [types.SimpleNamespace(server=server, role=f"shop{server}") for server in ("a1", "a2")]
     board.sets["shops"] = (types.SimpleNamespace(instances=instances),)
     board.groups["shops"] = group_states.Group("shops", group_states.UNPROTECTED, "shopa2 is not synced", "a")
     not_ready(chain, "a2", messages.NORMAL_START)
