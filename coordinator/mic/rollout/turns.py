@@ -160,10 +160,14 @@ class _Round:
             )
         )
 
+    def _is_removed(self, server: names.ServerId) -> bool:
+        """Return whether the document no longer has the server, so that its relay cannot find the other replicas."""
+        return topology.place(self._state.document, self._view.asked[server].name) is None
+
     def _verdict(self, server: names.ServerId) -> restart_gate.Go | restart_gate.Wait:
         """Judge a restart, but leave the count within a site to a relay that sees the whole site."""
         restart = self._unguarded(server)
-        if restart.site not in self._unseen:
+        if restart.site not in self._unseen and not self._is_removed(server):
             if restart.conditions.keep_per == replica_sets.SITE:
                 return restart_gate.Go()
             system_wide = msgspec.structs.replace(restart.conditions, keep_per=replica_sets.SYSTEM)
@@ -181,7 +185,8 @@ class _Round:
                 return False
 
     def queue(self) -> set[names.ServerId]:
-        """Let as many servers restart as `keep` allows, and return the others. Standbys go before active instances.
+        """Let as many servers restart as `keep` allows, and return the others. Standbys go before active instances, and
+        removed servers go last.
 
         A server that would wait for an offline replica is queued before its window opens. A server whose program
         postpones the restart goes to the end of the queue, once for each revision. Its turn passes to another server
@@ -196,9 +201,10 @@ class _Round:
         active = {server for (server, _), status in instances.items() if status == activity.ACTIVE}
         waiting, gave_way = self._due.intersection(self._window.queued), self._ctx.component(_GaveWay)
 
-        def position(one: names.ServerId) -> tuple[bool, bool, bool, str]:
+        def position(one: names.ServerId) -> tuple[bool, bool, bool, bool, str]:
             name, is_last = self._view.asked[one].name, gave_way.get(one) == self._owing[one].revision
-            return one in waiting and self._reasons[one] is not _Reason.BUSY, name in active, is_last, name
+            has_waited = one in waiting and self._reasons[one] is not _Reason.BUSY
+            return self._is_removed(one), has_waited, name in active, is_last, name
 
         for server in sorted(self._due, key=position):
             restart, revision = self._restarts[server], self._owing[server].revision

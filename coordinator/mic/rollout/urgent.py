@@ -158,6 +158,11 @@ async def separated(
             raise merging.OverlapError(f"both this change and the rollout modify {wording.listing(overlap)}")
         now = await _with_source(ctx, result.active, requested, now)
         later = await _with_source(ctx, _with_release_of(staged, result.goal), requested, later)
+        if is_compiled and not now.texts and now.document.applications != active.document.applications:
+            # `--app` replaces a section of the active source, so that source must not be lost.
+            raise merging.OverlapError(
+                "this change moves values that the rollout modifies into an application"
+            )
     await merging.check_groups(ctx, now.document, later.document)
     now = msgspec.structs.replace(await secret_pins.pinned(ctx, now, rotations), warnings=requested.warnings)
     later = await plan.beside(later, document_source.with_release_of, ctx, later, staged.document)

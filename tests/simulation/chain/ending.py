@@ -4,7 +4,17 @@ import datetime as dt
 import re
 import zoneinfo
 
-from tests.simulation.chain.actions import backups, branches, changes, holds, looking, standbys, upgrades
+from tests.simulation.chain import teams
+from tests.simulation.chain.actions import (
+    applications,
+    backups,
+    branches,
+    changes,
+    holds,
+    looking,
+    standbys,
+    upgrades,
+)
 from tests.simulation.chain.promises import deadlines, service
 from tests.simulation.chain.promises.changes import is_migration
 from tests.simulation.chain.records import BrokenPromiseError
@@ -69,6 +79,9 @@ def _end_rollout(world):
     changes.abort(world)
     if "cannot be aborted, because the recovery" in world.records.requests[-1].output:
         changes.steer(world, "resume")  # as the error suggests
+    if "several applications have unfinished releases" in world.records.requests[-1].output:
+        for team in (teams.SIGNS, teams.SHOP):
+            applications.undo_application(world, "abort", team)
     result = world.tiercast("rollout", "-o", "json")
     states = {row["state"] for row in result.json()["releases"]} if result.output else ()
     if "paused" in states:  # an abort ends only one of several releases

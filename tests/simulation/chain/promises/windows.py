@@ -180,7 +180,19 @@ def _affects(records, request, server):
 
 def _roles(request, server):
     placed = [role for servers in request.document["structure"].values() for role in servers.get(server, ())]
-    return {role: request.programs.get(role) or _core_role(request.document, role, server) for role in placed}
+    return {
+        role: (
+            request.programs.get(role) or _core_role(request.document, role, server),
+            _group(request.document, role),
+        )
+        for role in placed
+    }
+
+
+def _group(wanted, role):
+    """Return the instances of a role's standby group. Removing one of them changes the others."""
+    group = wanted["roles"].get(role, {}).get("group")
+    return group and sorted(name for name, other in wanted["roles"].items() if other.get("group") == group)
 
 
 def _core_role(wanted, role, server):
