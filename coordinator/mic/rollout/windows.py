@@ -16,10 +16,10 @@ from coordinator.config import (
     rollout_settings,
     standby,
 )
-from coordinator.config.changes import diff
+from coordinator.config.changes import application_changes, diff
 from coordinator.mic.request import context
 from coordinator.mic.restarts import outlook, pending
-from coordinator.mic.rollout import request
+from coordinator.mic.rollout import policy, request
 from coordinator.mic.state import failover
 from coordinator.propagation import convergence
 from coordinator.propagation.protocol import activity, messages
@@ -119,6 +119,21 @@ def check(ctx: context.RequestContext, proposal: request.Proposal) -> None:
             "apply the change with --now at a suitable time",
         )
         raise CannotWaitError(error.message, hint=error.hint)
+
+
+def check_system_wide(ctx: context.RequestContext, proposal: request.Proposal) -> None:
+    """Reject a change of the whole system that would ignore an application's own window, unless an option overrides it."""
+    options, documents = proposal.request.options, (ctx.state.document, proposal.document.document)
+    is_overridden = options.at_once or options.urgent or options.window
+    if proposal.applications or proposal.request.kind is not policy.Kind.APPLY or is_overridden:
+        return
+    for name, own in proposal.document.document.applications.items():
+        roles = application_changes.restricted(proposal.plan.difference, (name,), *documents).roles
+        if own.window and any(one.action is not diff.Action.START for one in roles):
+            raise errors.RefusedError(
+                f"the change concerns the whole system, so it cannot wait for the window of the application {name}",
+                hint=f"pass --window '{own.window}' to let the whole change wait, or --now at a suitable time",
+            )
 
 
 def refusal(
