@@ -363,6 +363,10 @@ def _check_kept_number(records, stopped, run):
     is_only_change = all(new == request.number for _, _, new in changes.changed(run))
     if not is_only_change or request.option("urgent") or records.disturbed(request.at - RELAY_SILENT_S):
         return
+    databases = (one for one in records.running() if (one.site, one.program) == (run.site, "db"))
+    passwords = {one.settings.get("password") for one in databases}
+    if stopped.database and passwords == {run.settings.get("password")} and follows_password(records, run):
+        return  # the database already rejects the password of the stopped shop, so `keep` does not protect that shop
     by = request.option("by") or request.document.get("rollout", {}).get("by")
     is_per_site = (request.option("keep-per") or by) == "site"
     shops = [one for one in records.runs if one.program == records.program and one.role != stopped.role]
