@@ -44,6 +44,8 @@ def check_start(records, run):
         return
     _check_sale(records, stopped)
     if run.program == records.program and all(_must_keep(*question) for question in questions):
+        if _is_rejected_by_database(records, stopped, run):
+            return
         if _is_kept_per_system(records, stopped):
             records.excuse("P2: `--keep-per system`", stopped)
         else:
@@ -292,6 +294,13 @@ def _must_keep(records, role, setting, old, new):
     return not any("skip" in one.words or ("--now" in one.words and one.kind != "release") for one in later)
 
 
+def _is_rejected_by_database(records, stopped, run):
+    """Return whether the database has switched to the shop's next password. `keep` does not protect such a shop."""
+    databases = (one for one in records.running() if (one.site, one.program) == (run.site, "db"))
+    has_switched = {one.settings.get("password") for one in databases} == {run.settings.get("password")}
+    return bool(stopped.database) and has_switched and follows_password(records, run)
+
+
 def _is_kept_per_system(records, stopped):
     return any(one.option("keep-per") == "system" for one in changes.from_running(records, stopped))
 
@@ -363,10 +372,6 @@ def _check_kept_number(records, stopped, run):
     is_only_change = all(new == request.number for _, _, new in changes.changed(run))
     if not is_only_change or request.option("urgent") or records.disturbed(request.at - RELAY_SILENT_S):
         return
-    databases = (one for one in records.running() if (one.site, one.program) == (run.site, "db"))
-    passwords = {one.settings.get("password") for one in databases}
-    if stopped.database and passwords == {run.settings.get("password")} and follows_password(records, run):
-        return  # the database already rejects the password of the stopped shop, so `keep` does not protect that shop
     by = request.option("by") or request.document.get("rollout", {}).get("by")
     is_per_site = (request.option("keep-per") or by) == "site"
     shops = [one for one in records.runs if one.program == records.program and one.role != stopped.role]
