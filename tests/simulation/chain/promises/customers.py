@@ -44,6 +44,16 @@ def locked_out(records, now):
             yield shop, database
 
 
+def was_locked_out(records, stopped):
+    """Return whether the database already rejected a shop when the shop was stopped. `keep` does not protect such a shop."""
+    now, password = stopped.stopped_at, stopped.settings.get("password")
+    instances = (run for run in records.runs if (run.program, run.server) == ("db", stopped.database))
+    return any(
+        run.activated_at <= now < run.stopped_at and run.settings.get("password") != password
+        for run in instances
+    )
+
+
 def is_switching(records, now):
     """Return whether `check` is waiting for a site to agree on a password."""
     return any(
@@ -110,7 +120,7 @@ def check_stops(records):
     for stopped in (run for run in shops if run.ready_at + NOTICED_S <= run.stopped_at < math.inf):
         now = stopped.stopped_at
         others = [run for run in shops if run.site == stopped.site and run.server != stopped.server]
-        if any(run.serves(now) for run in others):
+        if any(run.serves(now) for run in others) or was_locked_out(records, stopped):
             continue
         restarting = [
             run.previous

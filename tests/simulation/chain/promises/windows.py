@@ -5,7 +5,7 @@ import zoneinfo
 
 import msgspec
 
-from tests.simulation.chain.promises import changes
+from tests.simulation.chain.promises import changes, customers
 from tests.simulation.chain.records import BrokenPromiseError
 
 BEGUN_S = 20.0  # from a server's decision to the stop of its program
@@ -43,9 +43,9 @@ def check_start(records, run):
     if is_interrupted:
         return
     _check_sale(records, stopped)
+    if customers.was_locked_out(records, stopped):
+        return
     if run.program == records.program and all(_must_keep(*question) for question in questions):
-        if _is_rejected_by_database(records, stopped, run):
-            return
         if _is_kept_per_system(records, stopped):
             records.excuse("P2: `--keep-per system`", stopped)
         else:
@@ -292,13 +292,6 @@ def _must_keep(records, role, setting, old, new):
         return False
     later = [one for one in records.accepted() if one.number > min(cause.number for cause in causes)]
     return not any("skip" in one.words or ("--now" in one.words and one.kind != "release") for one in later)
-
-
-def _is_rejected_by_database(records, stopped, run):
-    """Return whether the database has switched to the shop's next password. `keep` does not protect such a shop."""
-    databases = (one for one in records.running() if (one.site, one.program) == (run.site, "db"))
-    has_switched = {one.settings.get("password") for one in databases} == {run.settings.get("password")}
-    return bool(stopped.database) and has_switched and follows_password(records, run)
 
 
 def _is_kept_per_system(records, stopped):
