@@ -14,7 +14,7 @@ from coordinator.mic.artifacts import urgency
 from coordinator.mic.backup import memberships
 from coordinator.mic.request import rollout
 from coordinator.mic.restarts import pending, rotations
-from coordinator.mic.rollout import decide, policy, situation, strategy, submit
+from coordinator.mic.rollout import decide, policy, situation, starting, strategy
 from coordinator.propagation import expected, needs, role_states
 from coordinator.propagation.child import freshness, intake
 from coordinator.propagation.failover import copies, electorate, placements, protection
@@ -246,7 +246,7 @@ def upgrade_ignores_the_window():
 
 @bug(stored("now_with_a_reformatted_file"))
 def now_has_no_effect_with_a_new_source_text():
-    alter(submit, "_opens_window", lambda opens, _ctx, proposal: opens and proposal.is_unchanged)
+    alter(starting, "_opens_window", lambda opens, _ctx, proposal: opens and proposal.is_unchanged)
     alter(
         policy,
         "resolve",
