@@ -96,7 +96,9 @@ class Lease:
             await self._request_revocation(runtime)
         except BaseException:
             threading.Thread(
-                target=lambda: runtimes.run(self._request_revocation(runtimes.BLOCKING)), daemon=True
+                target=lambda: runtimes.run(self._request_revocation(runtimes.BLOCKING)),
+                name=f"tiercast revocation {self.id}",
+                daemon=True,
             ).start()
             raise
 
