@@ -584,6 +584,8 @@ class RevisionView(msgspec.Struct, frozen=True):
     """A summary of what the revision changed on the server that the request named."""
     applications: tuple[str, ...] = ()
     """The applications that the revision changed, if the document declares applications."""
+    continues_in: int = 0
+    """The later revision that carries this revision's staged rollout, because another change has passed it."""
 
 
 class HistoryView(msgspec.Struct, frozen=True):

@@ -63,7 +63,7 @@ def lines(console: session.Session, view: stages.StagesView) -> list[str]:
     rows = [
         (
             stage.stage,
-            stage.state,
+            "not started" if (view.state, stage.state) == ("aborted", "waiting") else stage.state,
             *map(str, (stage.servers, stage.running, stage.ready, stage.absent)),
             wording.listing(stage.named, len(stage.named), total=stage.servers),
         )

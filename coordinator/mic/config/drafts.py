@@ -179,7 +179,14 @@ def _revision(ctx: context.RequestContext, record: objects.Record) -> base.Revis
         outcome=rollout.outcome(ctx, record.revision) or _staged_rollout_state(ctx, version),
         parent=rollout.parent(ctx, record.revision),
         applications=_applications(ctx, record.revision),
+        continues_in=_continuation(ctx, version),
     )
+
+
+def _continuation(ctx: context.RequestContext, version: names.Version) -> int:
+    """Return the revision under which the staged rollout of an earlier revision is still in progress, or 0."""
+    staged = (one for one in ctx.root.state.rollouts_in_progress if one.is_staged and not one.activated)
+    return next((one.version.revision for one in staged if one.first_version == version != one.version), 0)
 
 
 def _applications(ctx: context.RequestContext, revision: int) -> tuple[str, ...]:

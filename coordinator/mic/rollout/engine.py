@@ -29,6 +29,7 @@ from coordinator.mic.rollout import (
     situation,
     strategy,
     transaction,
+    undo_notes,
     urgent,
     withdrawn,
 )
@@ -374,7 +375,9 @@ async def revert(txn: transaction.Transaction, record: Record, reason: str, outc
             return await _revert_in_steps(txn, record, document, change_plan.refusals, reason)
         txn.record_outcome(record, outcome)
         policy = _undo_policy(ctx, record, document.document, is_overdue=_is_overdue(txn, record))
-        revision = transaction.Revision(document, change_plan.difference, reason)
+        revision = transaction.Revision(
+            document, change_plan.difference, undo_notes.revision_message(record, reason)
+        )
         undone = record.own_revision
         await activate_alone(txn, revision, policy, undone=_separate_entry(ctx, record))
         if waiting := await withdrawn.by(ctx, undone, change_plan.difference.affected_servers):
@@ -421,7 +424,9 @@ async def revert_owed(txn: transaction.Transaction, record: Record, reason: str,
         raise request.RuledOutError(change_plan.refusals)
     txn.record_outcome(record, outcome)
     txn.announce(record, State.ABORTED, reason)
-    revision = transaction.Revision(document, change_plan.difference, reason)
+    revision = transaction.Revision(
+        document, change_plan.difference, undo_notes.revision_message(record, reason)
+    )
     txn.save(await pass_rollout(txn, running, revision, _undo_policy(ctx, record, document.document), staged))
 
 

@@ -122,7 +122,8 @@ async def forecast_of(
     """Return the forecast of a change whose transaction has been built."""
     predicted = await forecast.of_transaction(txn, proposal)
     if proposal.request.is_rollback and not proposal.is_unchanged:
-        return undo_notes.of_rollback(ctx, predicted, proposal.request.source.revision)
+        change = proposal.request
+        return undo_notes.of_rollback(ctx, predicted, change.source.revision, change.application)
     return predicted
 
 

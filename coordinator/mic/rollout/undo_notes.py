@@ -5,7 +5,7 @@ from collections.abc import Iterable
 import msgspec
 
 from coordinator.apitypes import forecast
-from coordinator.mic.request import context
+from coordinator.mic.request import context, tracks
 from coordinator.mic.request import rollout as history
 from coordinator.mic.state import state as mic_state
 from coordinator.mic.state.rollout_record import Record
@@ -31,11 +31,21 @@ def of_abort(
 
 
 def of_rollback(
-    ctx: context.RequestContext, predicted: forecast.Forecast, restored: int
+    ctx: context.RequestContext, predicted: forecast.Forecast, restored: int, application: str
 ) -> forecast.Forecast:
-    """Add the note for a rollback to the revision `restored`."""
-    later = _active_since(ctx, restored)
-    return _with_note(predicted, f"undoes {_listing(ctx, later)}") if later else predicted
+    """Add the note for a rollback of the document, or of one application's section, to the revision `restored`."""
+    later, subject = _active_since(ctx, restored), ""
+    if application:
+        own = {entry.version.revision for entry in tracks.changes(ctx.state, (application,))}
+        later, subject = [one for one in later if one in own], f"the changes to {application} in "
+    return _with_note(predicted, f"undoes {subject}{_listing(ctx, later)}") if later else predicted
+
+
+def revision_message(record: Record, reason: str) -> str:
+    """Return the message of the revision that undoes a release. The status of an application shows it as the version
+    that the sites run, so it must not read as if that version had been aborted.
+    """
+    return f"undo of revision {record.first_version.revision}: {reason}" if record.applications else reason
 
 
 def _active_since(ctx: context.RequestContext, revision: int) -> list[int]:

@@ -213,16 +213,17 @@ def _find_rollback_target(
             hint="choose the revision to restore with `--to N`",
         )
     earlier = (one for one in answer.revisions if one.version <= active.version)
-    console.message(_describe_rollback(answer.revisions, next(earlier, active), before, chosen=to is None))
+    target = _describe_target(answer.revisions, next(earlier, active), before, chosen=to is None)
+    console.message(f"rolling back {application and f'{application} '}to {target}")
     return active, before
 
 
-def _describe_rollback(
+def _describe_target(
     revisions: Sequence[base.RevisionView], active: base.RevisionView, before: int, *, chosen: bool
 ) -> str:
     """Describe the revision to roll back to, the result of its rollout, and the revisions that are skipped."""
     outcomes = {revision.version.revision: revision.outcome or "unknown" for revision in revisions}
-    line = f"rolling back to revision {before} ({outcomes.get(before, 'unknown')})"
+    line = f"revision {before} ({outcomes.get(before, 'unknown')})"
     good = (revision for revision in revisions if revision.outcome in {"converged", "reached"})
     same = {
         revision.version.revision: "the same document"

@@ -115,7 +115,8 @@ def _revision_row(one: base.RevisionView, *, wide: bool, named: bool = False) ->
     more += (one.digest, printing.size(one.size_bytes)) if wide else ()
     issued = printing.moment(one.issued)
     changed = (one.changed,) if one.changed else ()
-    return (str(one.version), one.state, one.outcome, issued, one.author, *more, one.message, *changed)
+    outcome = f"continues in r{one.continues_in}" if one.continues_in else one.outcome
+    return (str(one.version), one.state, outcome, issued, one.author, *more, one.message, *changed)
 
 
 @click.command(epilog=options.examples("tiercast show active --document > system.yaml", "tiercast show 41"))

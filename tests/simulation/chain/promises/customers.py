@@ -48,10 +48,11 @@ def was_locked_out(records, stopped):
     """Return whether the database already rejected a shop when the shop was stopped. `keep` does not protect such a shop."""
     now, password = stopped.stopped_at, stopped.settings.get("password")
     instances = (run for run in records.runs if (run.program, run.server) == ("db", stopped.database))
-    return any(
+    is_rejected = any(
         run.activated_at <= now < run.stopped_at and run.settings.get("password") != password
         for run in instances
     )
+    return is_rejected and records.excuse("P10: whose old secret is already rejected", stopped)
 
 
 def is_switching(records, now):

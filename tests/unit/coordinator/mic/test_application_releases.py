@@ -125,6 +125,40 @@ async def test_a_rollback_of_one_application_skips_the_revisions_of_others():
     assert (both(teams), await teams.text()) == (("1 1", "3 3"), source("1", "3", NEW_BRANCH))
 
 
+async def test_a_rollback_of_one_application_names_only_the_revisions_that_it_undoes():
+    teams = await teams_with()
+    await teams.change(source("1", "2"), message="signs 2")
+    await teams.change(source("2", "2"), message="shop 2")
+    response = await teams.answer(Verb.ROLLBACK, base.Rollback(application="signs", dry_run=True))
+    note = response["forecast"]["notes"][0]["message"]
+    assert note.startswith("undoes the changes to signs in revision 3 ")
+    assert "shop 2" not in note
+
+
+async def test_the_history_says_where_a_passed_release_continues_and_what_an_abort_has_undone():
+    teams = await teams_with(settings(shop=STAGED, signs=NIGHT))
+    await teams.change(source("2", "1", settings(shop=STAGED, signs=NIGHT)))
+    release = await teams.change(source("2", "2", settings(shop=STAGED, signs=NIGHT)))
+    shop = (await teams.answer(Verb.HISTORY, base.History(application="shop")))["revisions"]
+    assert [one["continues_in"] for one in shop[:2]] == [0, shop[0]["version"][1]]
+    assert (await teams.steer("abort", application="signs"))[0] == ""
+    undo = (await teams.answer(Verb.HISTORY, base.History(application="signs")))["revisions"][0]
+    assert undo["message"].startswith(f"undo of revision {release['version'][1]}: aborted by ")
+
+
+@pytest.mark.parametrize(("option", "before_window"), [(NIGHT, "1 1"), ({"at_once": True}, "2 2")])
+async def test_a_change_with_confirmation_needs_an_option_to_pass_an_applications_window(
+    option, before_window
+):
+    own = settings(shop=NIGHT)
+    teams = await teams_with(own)
+    assert (await teams.apply(source("2", "1", own), confirm_s=600))[0] == "refused"
+    await teams.change(source("2", "1", own), confirm_s=600, **option)
+    assert teams.versions("shop") == before_window
+    await teams.open_windows("shop")
+    assert teams.versions("shop") == "2 2"
+
+
 async def test_a_new_branch_passes_the_staged_releases_of_all_applications():
     teams = await teams_with(STAGED)
     await teams.change(source("2", "2", STAGED))
