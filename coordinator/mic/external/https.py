@@ -3,7 +3,7 @@
 Redirects are not followed, because a redirect could send credentials to another host. The caller limits the time.
 """
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 
 import aiohttp
 import anyio
@@ -34,24 +34,40 @@ class Response(msgspec.Struct, frozen=True):
 
 
 class _ClosingResponse(aiohttp.ClientResponse):
-    """A response that waits for the end of its connection, which aiohttp would shut down in the background."""
+    """A response that ends its connection. aiohttp would shut TLS down in the background, which takes 30 seconds if the
+    service hangs.
+    """
 
     _ended: anyio.Event | None = None
+    _abort_transport: Callable[[], None] | None = None
 
     async def start(self, connection: aiohttp.connector.Connection) -> aiohttp.ClientResponse:
         if connection.protocol is not None and (closing := connection.protocol.closed) is not None:
             ended = self._ended = anyio.Event()
+            self._abort_transport = None if connection.transport is None else connection.transport.abort
             closing.add_done_callback(
                 lambda done: done.cancelled() or done.exception()
             )  # an error is ignored
             closing.add_done_callback(lambda _done: ended.set())
-        return await super().start(connection)
+        try:
+            return await super().start(connection)
+        except BaseException:
+            self._abort()
+            raise
 
     async def wait_for_close(self) -> None:
-        await super().wait_for_close()
-        if self._ended is not None:
-            with anyio.move_on_after(CLOSE_S):
-                await self._ended.wait()
+        try:
+            await super().wait_for_close()
+            if self._ended is not None:
+                with anyio.move_on_after(CLOSE_S):
+                    await self._ended.wait()
+        finally:
+            self._abort()
+
+    def _abort(self) -> None:
+        abort, self._abort_transport = self._abort_transport, None
+        if abort is not None and self._ended is not None and not self._ended.is_set():
+            abort()
 
 
 async def request(
