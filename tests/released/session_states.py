@@ -185,7 +185,7 @@ class Script:
         self.system.start("n1", BRANCH)
         self.started("away", "b")
         self.system.converged()
-        # In every release, a starting server runs its stored revision unless the newer one arrives first.
+        # A starting server runs its stored revision unless the newer one arrives first.
         starts = self.system.root / "b.starts"
         starts.write_text(starts.read_text().removeprefix("calm\n"))
         self.effects()
