@@ -12,7 +12,16 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Any, Final, Literal, NamedTuple
 
-RELEASES: Final = {1: "0.1.0", 2: "0.2.0", 3: "0.2.0", 4: "0.3.0", 5: "0.4.0", 6: "0.5.0", 7: "0.6.0"}
+RELEASES: Final = {
+    1: "0.1.0",
+    2: "0.2.0",
+    3: "0.2.0",
+    4: "0.3.0",
+    5: "0.4.0",
+    6: "0.5.0",
+    7: "0.6.0",
+    8: "0.7.0",
+}
 """The first release that supports each protocol version."""
 
 
