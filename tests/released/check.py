@@ -1,6 +1,6 @@
 """Opens data of a released version with a later program: `python -m tests.released.check TIERCAST [NAME...]`, exit 0 or 1.
 
-Each `NAME.tar.gz` is unpacked and started, compared with `NAME.json`, changed once more, stopped, and read by `store check`. One
+Each `NAME.tar.gz` is unpacked and started, compared with `NAME.json.xz`, changed once more, stopped, and read by `store check`. One
 line per fixture, with the differences below it; `--keep` leaves the directories. As root it runs in a network namespace of its
 own (`--here`: in this one); only loopback addresses are used. Items that expire are judged by the present date.
 """
@@ -24,6 +24,7 @@ from tests.released import (
     check_0_5,
     etcd,
     fixture,
+    records,
     releases,
     system,
 )
@@ -52,7 +53,7 @@ def unpack(name: str, root: pathlib.Path) -> dict[str, Any]:
         kind = "tar" if has_artifacts else "data"  # artifacts must stay read-only
         safe: dict[str, Any] = {"filter": kind} if hasattr(tarfile, "data_filter") else {}
         packed.extractall(root, **safe)
-    manifest: dict[str, Any] = json.loads(place.with_name(f"{name}.json").read_text(encoding="utf-8"))
+    manifest: dict[str, Any] = json.loads(records.read(place.with_name(f"{name}{records.SUFFIX}")))
     for one in manifest.get("sockets", ()):
         (root / one).parent.mkdir(mode=0o700, exist_ok=True)
         with socket.socket(socket.AF_UNIX) as left:

@@ -1,8 +1,9 @@
 """Compares the stored and sent formats of this checkout with those of every release.
 
-`formats.json` in the folder of a release never changes. Every line that was added later is recorded in a file in `additions/`,
+The record `formats` of a release never changes. Every line that was added later is recorded in a file in `additions/`,
 with the reason why it does not disturb a released program. `python -m tests.released.formats --add REASON` writes a new file
-with what is new in this checkout, so that two branches never edit the same one. `--freeze COMMIT` describes a new release.
+with what is new in this checkout, so that two branches never edit the same one. `--freeze COMMIT` describes a new release,
+and folds the files that `additions/` had at that commit into the release's record `additions`.
 """
 
 import argparse
@@ -10,13 +11,14 @@ import hashlib
 import json
 import pathlib
 import re
-from collections.abc import Iterator
+import subprocess
+from collections.abc import Iterable, Iterator
 from typing import Any
 
 import msgspec
 
 from coordinator.support import units
-from tests.released import encodings, registry, releases, type_lines
+from tests.released import encodings, records, registry, releases, type_lines
 
 ADDITIONS = releases.HERE / "additions"
 HOW_TO_ADD = (
@@ -35,9 +37,14 @@ def released(release: releases.Release = releases.V0_1) -> dict[str, Any]:
 
 def additions() -> dict[str, dict[str, str]]:
     """Return the lines that were added to each format since the first release, with the reason for each."""
+    folded = sorted(releases.HERE.glob(f"*/additions{records.SUFFIX}"))
+    return _merge_additions([*folded, *sorted(ADDITIONS.glob("*.json"))])
+
+
+def _merge_additions(files: Iterable[pathlib.Path]) -> dict[str, dict[str, str]]:
     found: dict[str, dict[str, str]] = {}
-    for file in sorted(ADDITIONS.glob("*.json")):
-        for name, lines in json.loads(file.read_bytes()).items():
+    for file in files:
+        for name, lines in json.loads(records.read(file)).items():
             found.setdefault(name, {}).update(lines)
     return found
 
@@ -148,9 +155,20 @@ def _freeze(commit: str) -> None:
     }
     random = {name: data.hex() for name, data in encodings.random().items()}
     write(
-        releases.HERE / commit / "formats.json",
+        releases.HERE / commit / "formats.json.xz",
         {"types": types, "fixed": encodings.fixed(), "random": random},
     )
+
+
+def _fold_additions(commit: str) -> None:
+    """Move the additions that a release contains into its folder. Later additions keep their files."""
+    listing = ["git", "-C", str(ADDITIONS), "ls-tree", "--name-only", commit]
+    released_names = subprocess.check_output(listing, text=True).splitlines()
+    files = [file for file in sorted(ADDITIONS.glob("*.json")) if file.name in released_names]
+    if files:
+        write(releases.HERE / commit / f"additions{records.SUFFIX}", _merge_additions(files))
+    for file in files:
+        file.unlink()
 
 
 def _add(reason: str) -> None:
@@ -181,17 +199,20 @@ def record(folder: pathlib.Path, reason: str, content: dict[str, Any]) -> None:
 
 
 def write(file: pathlib.Path, value: Any) -> None:
-    file.write_text(json.dumps(value, indent=1, ensure_ascii=False) + "\n", encoding="utf-8")
+    records.write(file, json.dumps(value, indent=1, ensure_ascii=False) + "\n")
 
 
 def main() -> None:
     words = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     what = words.add_mutually_exclusive_group(required=True)
-    what.add_argument("--freeze", metavar="COMMIT", help="write formats.json for a release")
+    what.add_argument(
+        "--freeze", metavar="COMMIT", help="write the records `formats` and `additions` of a release"
+    )
     what.add_argument("--add", metavar="REASON", help="record new lines in a file in additions/")
     given = words.parse_args()
     if given.freeze:
         _freeze(given.freeze)
+        _fold_additions(given.freeze)
     else:
         _add(given.add)
 

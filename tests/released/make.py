@@ -1,6 +1,6 @@
 """Makes the fixtures of a release with its own program: `python -m tests.released.make TIERCAST FOLDER [NAME...]`.
 
-A fixture is the directory tree that the program left, packed as NAME.tar.gz, and NAME.json with what must be found in it. Only
+A fixture is the directory tree that the program left, packed as NAME.tar.gz, and NAME.json.xz with what must be found in it. Only
 the command line is used. Secrets in a fixture are valid for its own system alone.
 """
 

@@ -8,7 +8,7 @@ import time
 from collections.abc import Iterable
 from typing import Any
 
-from tests.released import check_0_1, system
+from tests.released import check_0_1, records, system
 
 PASSWORD = "correct horse ada"
 
@@ -104,7 +104,7 @@ class Maker(system.System):
                 if (self.root / entry).exists():
                     packed.add(self.root / entry, entry, filter=_without_logs)
         text = json.dumps(whole, indent=1, ensure_ascii=False) + "\n"
-        (self.out / f"{name}.json").write_text(text, encoding="utf-8")
+        records.write(self.out / f"{name}{records.SUFFIX}", text)
 
 
 def _sha(text: str) -> str:

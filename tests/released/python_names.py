@@ -1,6 +1,6 @@
 """Checks that the modules, classes and functions of the releases can still be imported and called.
 
-`modules.txt` in the folder of a release lists its modules. `names.json` lists the public classes and functions of each module.
+`modules.txt` in the folder of a release lists its modules. `names.json.xz` lists the public classes and functions of each module.
 `signatures.txt` lists the signatures that no earlier release had. `--freeze COMMIT` writes these three files.
 `documented.txt` lists what the release's documentation offered.
 `retired.json` lists the internal names that 0.3.0 and 0.4.0 deleted, and `changed_signatures.txt` the internal signatures
@@ -115,7 +115,7 @@ def _freeze(commit: str) -> None:
     with (releases.HERE / commit / "signatures.txt").open("a", encoding="utf-8") as file:
         file.writelines(f"{line}\n" for line in lines if line not in known)
     (releases.HERE / commit / "modules.txt").write_text("\n".join(sorted(files)) + "\n", encoding="utf-8")
-    formats.write(releases.HERE / commit / "names.json", {key: one for key, one in names.items() if one})
+    formats.write(releases.HERE / commit / "names.json.xz", {key: one for key, one in names.items() if one})
 
 
 def main() -> None:

@@ -1,6 +1,6 @@
 """Every stored or sent format: a name that never changes, and the type that decodes it.
 
-`formats.json` refers to the names, so classes and modules may be renamed and moved. A test fails where a type is encoded or
+A release's record `formats` refers to the names, so classes and modules may be renamed and moved. A test fails where a type is encoded or
 decoded and not listed here.
 """
 

@@ -4,6 +4,8 @@ import json
 import pathlib
 from typing import Any, NamedTuple
 
+from tests.released import records
+
 HERE = pathlib.Path(__file__).resolve().parent
 
 
@@ -15,9 +17,17 @@ class Release(NamedTuple):
     def folder(self) -> pathlib.Path:
         return HERE / self.commit
 
+    def record_path(self, name: str) -> pathlib.Path:
+        return self.folder / f"{name}{records.SUFFIX}"
+
+    def record_names(self) -> list[str]:
+        return sorted(
+            path.name.removesuffix(records.SUFFIX) for path in self.folder.glob(f"*{records.SUFFIX}")
+        )
+
     def read(self, name: str) -> Any:
-        """Return the content of the frozen file `NAME.json`."""
-        return json.loads((self.folder / f"{name}.json").read_text(encoding="utf-8"))
+        """Return the decoded content of a record."""
+        return json.loads(records.read(self.record_path(name)))
 
     def __str__(self) -> str:
         return self.version

@@ -1,7 +1,7 @@
 """Replays a session of a release with another program: `python -m tests.released.session TIERCAST VERSION [--states] [--record]`.
 
-There are two sessions: ordinary use (`session.json` in the folder of the release), and with `--states` the troubled states
-(`states.json`). The sessions of 0.1.0 start on a system that 0.1.0 created, so a later program must choose the compatibility mode by
+There are two sessions: ordinary use (the release's record `session`), and with `--states` the troubled states
+(the record `states`). The sessions of 0.1.0 start on a system that 0.1.0 created, so a later program must choose the compatibility mode by
 itself. The others start on a new system, which is put into mode 0.2 for that release. The command prints every difference from the
 recording that `upgrade_notes` does not name, and exits with 1 if there is any. With `--record`, TIERCAST must be the released
 program, and the file is written.
@@ -20,6 +20,7 @@ from tests.released import (
     check,
     check_0_1,
     fixture,
+    records,
     releases,
     session_player,
     session_script,
@@ -117,7 +118,7 @@ def main() -> int:
         steps = play(program, release, is_recording=arguments.record)
     if arguments.record:
         lines = [f"{json.dumps(step)}: {json.dumps(result)}" for step, result in steps.items()]
-        (release.folder / f"{name}.json").write_text("{\n" + ",\n".join(lines) + "\n}\n", encoding="utf-8")
+        records.write(release.record_path(name), "{\n" + ",\n".join(lines) + "\n}\n")
         print(f"recorded {len(steps)} steps")
         return 0
     expected = release.read(name)

@@ -3,7 +3,7 @@
 The file holds what `surface_static` finds, the schema of the configuration document, and from a running system the keys of every
 answer with `-o json`, the names of metrics, and the keys of the view socket. The system is the fixture `full`, which is checked as
 well. The comparison prints what was removed or changed so
-that a caller breaks, and exits with 1 if there is any; additions are compatible.
+that a caller breaks, and exits with 1 if there is any; additions are compatible. A file whose name ends in `.xz` is compressed.
 """
 
 import json
@@ -15,7 +15,7 @@ import sys
 import urllib.request
 from typing import Any
 
-from tests.released import check, check_0_1, fixture, surface_diff, system
+from tests.released import check, check_0_1, fixture, records, surface_diff, system
 
 FIXTURE = "full"
 COMMANDS = """
@@ -159,7 +159,7 @@ def _without_texts(value: Any) -> Any:
 
 def main() -> int:
     if sys.argv[1:2] == ["--compare"]:
-        old, new = (json.loads(pathlib.Path(one).read_text(encoding="utf-8")) for one in sys.argv[2:4])
+        old, new = (json.loads(records.read(pathlib.Path(one))) for one in sys.argv[2:4])
         found = list(dict.fromkeys(surface_diff.differences(old, new)))
         print("\n".join(found) or "nothing that callers rely on was removed or changed")
         return 1 if found else 0
@@ -169,7 +169,7 @@ def main() -> int:
     whole = static(program)
     good = check.run(program, FIXTURE, lambda checked: whole.update(running(checked)))
     text = json.dumps(_without_texts(whole), indent=1, ensure_ascii=False, sort_keys=True)
-    pathlib.Path(out).write_text(text + "\n", encoding="utf-8")
+    records.write(pathlib.Path(out), text + "\n")
     return 0 if good else 1
 
 

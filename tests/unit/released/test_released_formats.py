@@ -15,7 +15,7 @@ from msgspec import inspect
 
 import coordinator
 import nodeagent
-from tests.released import encodings, formats, registry, releases
+from tests.released import encodings, formats, records, registry, releases
 
 FORMATS_SHA256 = {
     releases.V0_1: "d793c3ec3018ff6fe641eb96f5f8753d0f6ce8df412895a6e6db098868f9e89e",
@@ -36,7 +36,7 @@ def each(part: str) -> list[tuple[releases.Release, str]]:
 
 @pytest.mark.parametrize("release", releases.ALL, ids=str)
 def test_the_description_of_the_released_formats_is_unchanged(release: releases.Release) -> None:
-    digest = hashlib.sha256((release.folder / "formats.json").read_bytes()).hexdigest()
+    digest = hashlib.sha256(records.read(release.record_path("formats")).encode()).hexdigest()
     assert digest == FORMATS_SHA256[release]
 
 
