@@ -100,6 +100,7 @@ class Shell:
         self.revisions = running_set.RunningSet(me.server_id, self.intake, floor)
         self.running = self.revisions.default
         """The revision of the application `default`, which governs everything that is not a role."""
+        self.crew.stock = self.running.stock
         self.subscriber = subscriber.Subscriber(me, self.intake, boot)
         self.peers = publisher.Publisher(me.cluster, me.server_id, content, shelf, self._gate_peer)
         excerpts = worker_excerpts.Excerpts(shelf, self.revisions.documents)
@@ -465,8 +466,9 @@ class Shell:
         """
         self.crew.waits = self.revisions.is_undecided
         step, revisions = self.crew.steer(now), self.revisions.by_name
+        proceeding = (revisions.keys() if step.settled else step.proceeding) - self.crew.assessing
         offers = self._workers.publish(
-            {name: one.content for name, one in revisions.items() if step.settled or name in step.proceeding}
+            {name: one.content for name, one in revisions.items() if name in proceeding}
         )
         if offers and len(revisions) > 1 and self._ack_due is None:
             self._ack_due = now + ACK_DELAY_S

@@ -6,7 +6,7 @@ from typing import Literal
 import msgspec
 
 from coordinator import effects, names
-from coordinator.config import applications
+from coordinator.config import applications, topology
 from coordinator.propagation import revision_package
 from coordinator.propagation.parent import restart_permits
 from coordinator.propagation.protocol import activity, effective, rotation_progress
@@ -150,6 +150,26 @@ class WallClock(msgspec.Struct, frozen=True):
     is_doubtful: bool = False
 
 
+class AssessChange(msgspec.Struct, frozen=True):
+    """An output that asks whether a change restarts all programs of an outdated worker process."""
+
+    running: topology.Node
+    planned: topology.Node
+
+
+class ChangeAssessed(msgspec.Struct, frozen=True):
+    """The response to `AssessChange`."""
+
+    planned: topology.Node
+    restarts: bool
+
+
+class ReplaceNode(msgspec.Struct, frozen=True):
+    """Restart an outdated worker process in place of its only program."""
+
+    name: names.NodeName
+
+
 RestartInput = Stocked | Upgrading | PeersAsked | PartnersAsked | SiteLookedUp | WallClock
 NodeInput = (
     NodeAdopted
@@ -162,6 +182,8 @@ NodeInput = (
     | Rest
     | Refresh
     | RestartNodes
+    | ChangeAssessed
+    | ReplaceNode
     | Idle
     | Due
     | Wake
@@ -274,6 +296,7 @@ class AllStopped(msgspec.Struct, frozen=True):
 NodeOutput = (
     ContentChanged
     | SpawnNode
+    | AssessChange
     | SignalNode
     | NodeGone
     | RaiseBoot

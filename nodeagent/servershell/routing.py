@@ -12,7 +12,7 @@ from coordinator.propagation.child import subscriber
 from coordinator.propagation.parent import publisher, requests
 from coordinator.propagation.protocol import messages, orders
 from nodeagent.servershell import events
-from nodeagent.servershell.workers import node_set
+from nodeagent.servershell.workers import node_refresh, node_set, replacement
 
 Output = requests.Output | events.NodeInput | events.Renew | events.Decided
 
@@ -105,8 +105,11 @@ class Router:
         worker = next((worker for worker in self._crew.nodes.values() if role in worker.roles), None)
         if worker is not None and worker.link is None and worker.dormancy.stand_in is not None:
             return [events.Wake(worker.name), *self.respond(request)]
-        if worker is None or worker.link is None:
+        if worker is None or worker.link is None or worker.is_being_replaced:
             return self.respond(request, requests.NO_NODE)
+        is_outdated = worker.adopted and node_refresh.is_outdated(worker)
+        if is_outdated and worker.planned and replacement.replaces_restart(worker.planned):
+            return [events.ReplaceNode(worker.name), *self.respond(request)]
         return self._forward(request, worker.link, role.encode(), now)
 
     def _forward(

@@ -49,7 +49,7 @@ from nodeagent.servershell import (
     probation,
     upgrader,
 )
-from nodeagent.servershell.checks import port_check, prepare_check, rehearsal
+from nodeagent.servershell.checks import port_check, prepare_check, rehearsal, restart_check
 from nodeagent.servershell.downloads import (
     imported_bundle,
     releases,
@@ -357,6 +357,16 @@ class ServerShell:
             content = msgspec.structs.replace(content, troubles=result)
         return content
 
+    async def _assess(self, change: events.AssessChange) -> None:
+        content, server = self.machine.content_of(change.planned.name), change.planned.roles[0].server
+        assert server is not None
+        is_second = (
+            content.target is not None and content.version.revision in content.target.content.second_schema
+        )
+        stage = rehearsal.Stage(server, self._layout, self._catalogue, self._place.launcher, is_second)
+        restarts = await restart_check.restarts_all_programs(stage, change.running, change.planned)
+        self.driver.feed(events.ChangeAssessed(change.planned, restarts))
+
     async def _import(self, _request: None) -> bytes:
         code, answer = await self._bundle.courier.adopt()
         if code:
@@ -539,11 +549,15 @@ class ServerShell:
 
     def _perform_deferral_output(self, output: object) -> None:
         """Carry out one of the state machine's outputs for pending restarts. `ReadClock` reads the wall clock,
-        `AskPeers` and `AskPartners` ask other servers of the site, and `Keep` stores which revision the server is running.
+        `AskPeers` and `AskPartners` ask other servers of the site, `AssessChange` checks a change to an outdated worker
+        process, and `Keep` stores which revision the server is running.
         """
         if isinstance(output, events.ReadClock):
             self._observe_time()
             self.driver.feed(events.WallClock(self._clock.wall(), self._clock.is_doubtful))
+            return
+        if isinstance(output, events.AssessChange):
+            self._tasks.start_soon(self._assess, output)
             return
         if isinstance(output, events.AskPeers):
             self._tasks.start_soon(self._ask_peers, output)

@@ -294,11 +294,11 @@ class _Comparer:
             is_same = old.params is new.params
             self._changes[params] = () if is_same else tuple(changed(old.params, new.params, "params"))
         changes = (*_changed_fields(old, new, (spots[0], spots[1])), *self._changes[params])
-        action = self._action(old, new, renamed=spots[0].node != spots[1].node)
+        action = self.action(old, new, renamed=spots[0].node != spots[1].node)
         keeps = _data_folder(old, self._catalogue) if action is Action.MOVE else ""
         return RoleChange(new.name, action, *spots, changes, placed, keeps, template)
 
-    def _action(self, old: expansion.PlacedRole, new: expansion.PlacedRole, *, renamed: bool) -> Action:
+    def action(self, old: expansion.PlacedRole, new: expansion.PlacedRole, *, renamed: bool) -> Action:
         if old.server != new.server:
             return Action.MOVE
         if renamed or _needs_restart(old) != _needs_restart(new):
@@ -310,6 +310,11 @@ class _Comparer:
                 before, after, self._catalogue.get(new.type)
             )
         return Action.HOT if self._is_hot[key] else Action.RESTART
+
+
+def needs_restart(old: expansion.PlacedRole, new: expansion.PlacedRole, catalogue: role.Catalogue) -> bool:
+    """Return whether a role that stays in its worker process restarts for its new definition."""
+    return _Comparer(catalogue, {}).action(old, new, renamed=False) is Action.RESTART
 
 
 def _running_key(placed: expansion.PlacedRole) -> Hashable:

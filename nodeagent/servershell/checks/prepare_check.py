@@ -7,7 +7,7 @@ conflict.
 """
 
 import socket
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 import msgspec
 
@@ -46,12 +46,18 @@ def troubles(
     """Return the problems that the new and changed roles of the document `new` would have on this server. `now` is
     the currently accepted document.
     """
-    before = (
-        {} if now is None else {item.name: item for item in now.by_server.get(server, ()) if item.running}
-    )
+    running = () if now is None else now.by_server.get(server, ())
+    return of_roles(new.by_server.get(server, ()), running, catalogue)
+
+
+def of_roles(
+    new: Iterable[expansion.PlacedRole], now: Iterable[expansion.PlacedRole], catalogue: role.Catalogue
+) -> tuple[Trouble, ...]:
+    """Return the problems that the `new` roles would have if they replaced the roles `now`."""
+    before = {item.name: item for item in now if item.running}
     ports_in_use = {place for item in before.values() for place in _places(item, catalogue)}
     result: list[Trouble] = []
-    for placed in new.by_server.get(server, ()):
+    for placed in new:
         if placed.running and placed != before.get(placed.name):
             result += _of_role(placed, ports_in_use, catalogue)
     return tuple(result[:FINDINGS])

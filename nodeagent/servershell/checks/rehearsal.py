@@ -50,7 +50,7 @@ async def troubles(
 
     async def rehearse(item: expansion.PlacedRole) -> None:
         async with semaphore:
-            text = await _run_check(stage, item)
+            text = await run_check(stage, item)
         if text:
             result.append(prepared_body.Trouble(item.name, "check", text[: prepare_check.SENTENCE]))
 
@@ -61,7 +61,8 @@ async def troubles(
     return tuple(sorted(result, key=lambda trouble: trouble.role))
 
 
-async def _run_check(stage: Stage, placed: expansion.PlacedRole) -> str:
+async def run_check(stage: Stage, placed: expansion.PlacedRole) -> str:
+    """Run the check of one role, and return the problem or an empty string."""
     kind = stage.catalogue.get(placed.type)
     if kind is None or kind.rehearse is None:
         return ""

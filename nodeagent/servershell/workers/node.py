@@ -8,7 +8,7 @@ sent it exits.
 from coordinator import features, limits, names
 from coordinator.config import applications, long_stops, references, topology
 from coordinator.propagation.protocol import effective, messages
-from nodeagent.servershell.workers import dormancy
+from nodeagent.servershell.workers import dormancy, replacement
 from nodeagent.supervision import machine
 
 UNKNOWN = ("params", "unknown_type")
@@ -32,6 +32,7 @@ class Node:
         """The application whose revision the process runs, or last ran."""
         self._ack: messages.AckState | None = None
         self.dormancy = dormancy.Dormancy()
+        self.replacement = replacement.Replacement()
         self.link: names.LinkId | None = None
         """The newest connection of the running process. Messages on older connections are ignored."""
         self.given_up = ""
@@ -81,6 +82,16 @@ class Node:
         """The acknowledgements of the roles that are in a long stop."""
         roles = () if self._ack is None else self._ack.roles
         return tuple(role for role in roles if role.code == long_stops.DRAINING)
+
+    @property
+    def is_being_replaced(self) -> bool:
+        """Whether the process is outdated, and must stop because all of its programs restart."""
+        return self.replacement.state is replacement.State.DUE
+
+    @property
+    def stops_as_for_pause(self) -> bool:
+        """See `Replacement.keeps_parameters`."""
+        return self.speaks >= dormancy.SINCE and self.replacement.keeps_parameters(self.planned)
 
     @property
     def runs_only_jobs(self) -> bool:
@@ -172,11 +183,19 @@ class Node:
     def plan(self, planned: topology.Node | None) -> None:
         """Record how the accepted document describes this worker process."""
         if planned != self.planned:
+            if self.adopted and self.planned is not None and planned is not None:
+                self._note_change(self.planned)
             self.configured()
             self._has_new_roles |= self.planned is not None
         self.planned, self.last_planned = planned, planned or self.last_planned
         if self.adopted and self._cannot_resolve_references(self.ack):
             self.outdated = True
+
+    def _note_change(self, earlier: topology.Node) -> None:
+        """Pass a change on to `replacement`, unless a role runs with other parameters than those in `earlier`."""
+        is_as_planned = self._ack is None or all(role.health for role in self._ack.roles)
+        if is_as_planned or self.replacement.state is not replacement.State.IDLE:
+            self.replacement.note_change(earlier)
 
     def _cannot_resolve_references(self, ack: messages.AckState | None) -> bool:
         """Return whether the worker process is too old for its roles. That is the case if a role refers to another
@@ -218,6 +237,7 @@ class Node:
                     self.trouble = ""
                 case machine.ReportDown(wanted, detail):
                     self.adopted = False
+                    self.replacement.reset()
                     self.ack, self.link = None, None
                     self.greeted(messages.PROTOCOL, ())
                     self.trouble = "" if wanted else detail

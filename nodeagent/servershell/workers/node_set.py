@@ -15,12 +15,11 @@ from coordinator import effects, limits, names
 from coordinator.config import applications, topology
 from coordinator.propagation.protocol import messages
 from nodeagent.servershell import events
-from nodeagent.servershell.workers import dormancy, node, node_refresh, reconcile
+from nodeagent.servershell.workers import dormancy, node, node_refresh, reconcile, replacement
 from nodeagent.supervision import machine, stop_order
 
-DORMANCY_SINCE = 5  # the protocol version of the first worker process that handles SIGUSR1
 _UNKNOWN = names.NO_VERSION, ""
-Output = events.SpawnNode | events.SignalNode | events.NodeGone | events.AllStopped
+Output = events.AssessChange | events.SpawnNode | events.SignalNode | events.NodeGone | events.AllStopped
 
 
 class Steered(msgspec.Struct, frozen=True):
@@ -51,6 +50,8 @@ class Crew:
         """Whether the server agent does not yet know which worker processes are wanted. Until it knows, the
         existing processes keep running.
         """
+        self.stock: Mapping[str, frozenset[str]] = {}
+        """The stored artifacts and secrets; see `Running.stock`."""
         self._revisions: dict[str, tuple[names.Version, str]] = {}
         """The version and the time zone of the revision that each application runs."""
         self._awaited: set[str] = set()
@@ -103,11 +104,13 @@ class Crew:
         | events.NodeNotStarted
         | events.NodeExited
         | events.Idle
-        | events.Due,
+        | events.Due
+        | events.ChangeAssessed
+        | events.ReplaceNode,
         now: float,
     ) -> list[Output]:
         """Handle the report that a worker process was adopted, has started, could not be started, has exited, is
-        idle or is needed again.
+        idle, is needed again or is to be replaced.
         """
         match event:
             case events.NodeAdopted(name, process):
@@ -122,6 +125,42 @@ class Crew:
                 return self._exited(name, ended, now)
             case events.Idle() | events.Due():
                 return self._change_dormancy(event)
+            case events.ChangeAssessed() | events.ReplaceNode():
+                self._note_replacement(event)
+                return []
+
+    def _note_replacement(self, event: events.ChangeAssessed | events.ReplaceNode) -> None:
+        if isinstance(event, events.ReplaceNode):
+            self.nodes[event.name].replacement.require()
+            self.nodes[event.name].ack = None
+        elif (item := self.nodes.get(event.planned.name)) is not None and item.planned == event.planned:
+            item.replacement.note_assessment(restarts=event.restarts)
+
+    @property
+    def assessing(self) -> frozenset[str]:
+        """The applications whose processes must not receive their configuration yet; see `replacement`."""
+        return frozenset(
+            item.application
+            for item in self.nodes.values()
+            if item.replacement.state is replacement.State.ASSESSING
+        )
+
+    def _advance_replacements(self) -> list[Output]:
+        """Take the next step for each outdated worker process whose programs may restart."""
+        outputs: list[Output] = []
+        for item in self.nodes.values():
+            if not item.adopted or item.planned is None or item.ack is None:
+                continue
+            if item.replacement.state is replacement.State.DUE:
+                continue
+            if not node_refresh.is_outdated(item):
+                item.replacement.reset()
+                continue
+            stock = frozenset[str]().union(*self.stock.values())
+            outputs += item.replacement.advance(item.planned, item.ack, stock)
+            if item.is_being_replaced:
+                item.ack = None
+        return outputs
 
     def _exited(self, name: names.NodeName, ended: effects.Exit, now: float) -> list[Output]:
         item = self.nodes.get(name)
@@ -145,7 +184,7 @@ class Crew:
         return (
             item.runs_only_jobs
             and item.process.state is machine.State.RUNNING
-            and item.speaks >= DORMANCY_SINCE
+            and item.speaks >= dormancy.SINCE
             and not (item.dormancy.is_leaving or item.dormancy.stand_in)
             and dormancy.is_untroubled(item.ack)
             and item.reached(self._revisions.get(item.application, _UNKNOWN)[0]) is messages.Level.READY
@@ -201,6 +240,8 @@ class Crew:
                     outputs.append(
                         events.SpawnNode(name, item.given_up, self.trust, item.dormancy.stand_in is not None)
                     )
+                case machine.Signal(process, machine.SIGTERM, _) if item.stops_as_for_pause:
+                    outputs.append(events.SignalNode(name, process, machine.SIGUSR1, group=False))
                 case machine.Signal(process, signal, group):
                     outputs.append(events.SignalNode(name, process, signal, group))
                 case _:
@@ -214,11 +255,13 @@ class Crew:
         if not self.began or (self.waits and not idle):
             return Steered((), settled=False)
         restarting = None if idle else self.refresh.held(self.nodes)
+        outputs = [] if idle else self._advance_replacements()
         wanted = frozenset(
-            n for n, item in self.nodes.items() if item.planned is not None and not idle and n != restarting
+            name
+            for name, item in self.nodes.items()
+            if item.planned is not None and not (idle or name == restarting or item.is_being_replaced)
         )
         actions = reconcile.reconcile(wanted, {n: item.process.state for n, item in self.nodes.items()})
-        outputs: list[Output] = []
         for name in self._in_stop_order(actions.stop, now):
             stop = machine.Want(machine.Wanted.STOPPED)
             outputs += self._supervise(name, self.nodes[name].process.handle(stop, now))
@@ -227,9 +270,7 @@ class Crew:
             actions, proceeding = self._beside_stopping(actions.stop, wanted)
         for name in self.nodes.keys() - wanted:
             self.nodes[name].dormancy.end()
-        for name in (name for name in actions.start if not self.nodes[name].dormancy.is_dormant):
-            run = machine.Want(machine.Wanted.RUNNING)
-            outputs += self._supervise(name, self.nodes[name].process.handle(run, now))
+        outputs += self._start(actions.start, now)
         for name in sorted(self.nodes):
             if self.nodes[name].renewed:
                 self.nodes[name].renewed = False
@@ -240,6 +281,14 @@ class Crew:
         if not actions.settled:
             return Steered(tuple(outputs), settled=False, proceeding=proceeding)
         return self._finish_step(outputs, wanted)
+
+    def _start(self, missing: Iterable[names.NodeName], now: float) -> list[Output]:
+        outputs: list[Output] = []
+        for item in map(self.nodes.__getitem__, missing):
+            if not (item.dormancy.is_dormant or item.application in self.assessing):
+                run = machine.Want(machine.Wanted.RUNNING)
+                outputs += self._supervise(item.name, item.process.handle(run, now))
+        return outputs
 
     def _beside_stopping(
         self, stopping: tuple[names.NodeName, ...], wanted: frozenset[names.NodeName]

@@ -1,0 +1,107 @@
+"""An outdated worker process is replaced when all of its programs restart, and at no other time."""
+
+import msgspec
+import pytest
+
+from coordinator import effects, names, program
+from coordinator.config import expansion, topology
+from coordinator.propagation.protocol import messages
+from nodeagent.servershell import events
+from nodeagent.servershell.workers import node_set
+from nodeagent.supervision import machine
+
+NAME = names.NodeName("shop@10.0.0.1")
+PROCESS = effects.ProcessId(7, 1, "boot")
+DIGEST = "a" * 64
+READY = messages.RoleAck("shop", messages.Level.READY, messages.Outcome.OK, health="healthy")
+
+
+def worker(kind="process", **params):
+    role = expansion.PlacedRole(
+        name="shop", type=kind, params=params, interface="", address="10.0.0.1", order=None, group=None, id=None,
+        enabled=True, separate=False, node=None, site="north", server="n1",
+    )  # fmt: skip
+    return topology.Node(NAME, (role,))
+
+
+def ack(role=READY, version="0.0.1"):
+    return messages.AckState(
+        names.Version(1, 1), "d", role.level, role.outcome, names.Epoch(1, 1), roles=(role,), program=version
+    )
+
+
+def adopted(planned, reported):
+    crew = node_set.Crew()
+    crew.began = True
+    crew.heard(events.NodeAdopted(NAME, PROCESS), 1.0)
+    crew.plan([planned])
+    crew.nodes[NAME].linked(names.LinkId(1), reported)
+    return crew
+
+
+def change(crew, planned, *, restarts):
+    """Return the outputs that follow the assessment of a change."""
+    crew.plan([planned])
+    (request,) = crew.steer(2.0).outputs
+    assert (request.planned, crew.assessing) == (planned, {"default"})
+    crew.heard(events.ChangeAssessed(planned, restarts), 2.0)
+    assert not crew.assessing
+    return crew.steer(2.0).outputs
+
+
+def signals(outputs):
+    return [output.signal for output in outputs]
+
+
+def test_a_change_that_restarts_the_program_replaces_its_process_once():
+    crew = adopted(worker(command=["1"]), ack())
+    assert signals(change(crew, worker(command=["2"]), restarts=True)) == [machine.SIGUSR1]
+    assert not crew.steer(2.0).settled, "the outdated process must not receive the change"
+    crew.heard(events.NodeExited(NAME, effects.Exit(PROCESS, 0)), 3.0)
+    assert [type(output) for output in crew.steer(3.0).outputs] == [events.SpawnNode]
+    assert crew.nodes[NAME].restarts == 0
+
+
+def test_a_change_that_restarts_nothing_reaches_the_outdated_process():
+    crew = adopted(worker(command=["1"]), ack())
+    assert change(crew, worker(command=["1"], health={}), restarts=False) == ()
+    assert crew.steer(2.0).settled
+
+
+def test_the_program_keeps_running_until_its_artifact_has_arrived():
+    crew = adopted(worker(command=["1"]), ack())
+    assert (
+        change(crew, worker(command=["1"], artifacts={"app": f"shop/2@sha256:{DIGEST}"}), restarts=True) == ()
+    )
+    crew.stock = {"artifacts": frozenset({DIGEST})}
+    assert signals(crew.steer(3.0).outputs) == [machine.SIGUSR1]
+
+
+def test_a_process_with_a_long_stop_keeps_reporting_while_it_stops():
+    crew = adopted(worker(command=["1"], stop={"timeout": "10m"}), ack())
+    assert signals(change(crew, worker(command=["2"]), restarts=True)) == [machine.SIGTERM]
+
+
+def test_the_assessment_of_a_superseded_change_is_ignored():
+    first, second = worker(command=["1"]), worker(command=["2"])
+    crew = adopted(first, ack())
+    crew.plan([second])
+    crew.steer(2.0)
+    crew.plan([first])
+    assert crew.steer(2.0).outputs == (events.AssessChange(first, first),)
+    crew.heard(events.ChangeAssessed(second, restarts=True), 2.0)
+    assert crew.steer(2.0).outputs == ()
+
+
+def test_a_crash_of_the_program_replaces_its_process():
+    crashed = msgspec.structs.replace(READY, level=messages.Level.APPLIED, code="restarting")
+    assert signals(adopted(worker(), ack(crashed)).steer(2.0).outputs) == [machine.SIGTERM]
+
+
+@pytest.mark.parametrize(
+    ("kind", "version"), [("process", program.VERSION), ("job", "0.0.1"), ("mic", "0.0.1")]
+)
+def test_a_current_process_a_job_and_a_coordinator_receive_their_change_as_usual(kind, version):
+    crew = adopted(worker(kind, command=["1"]), ack(version=version))
+    crew.plan([worker(kind, command=["2"])])
+    assert crew.steer(2.0) == node_set.Steered((), settled=True)
