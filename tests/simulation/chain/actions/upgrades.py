@@ -117,3 +117,13 @@ def expect_release(world, server, build):
     runs = world.servers[server].machine.versions.state.current
     if runs != (world.notes["releases of Tiercast"][build - 1] if build else versions.SOURCE):
         raise records.BrokenPromiseError("story", f"{server} runs Tiercast {runs}")
+
+
+@registry.action(weight=0, site=registry.site, count=(0, 1, 2))
+def expect_old_workers(world, site, count):
+    """For stories: this many worker processes of a site run another version than their server agent."""
+    workers = [
+        name for row in _status(world)["servers"] if row["site"] == site for name in row["old_workers"]
+    ]
+    if len(workers) != count:
+        raise records.BrokenPromiseError("story", f"{site} has the outdated worker processes {workers}")
