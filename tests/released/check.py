@@ -22,6 +22,7 @@ from tests.released import (
     check_0_3,
     check_0_4,
     check_0_5,
+    check_0_6,
     etcd,
     fixture,
     records,
@@ -36,6 +37,7 @@ PARTS = {
     releases.V0_3.commit: check_0_3.parts,
     releases.V0_4.commit: check_0_4.parts,
     releases.V0_5.commit: check_0_5.parts,
+    releases.V0_6.commit: check_0_6.parts,
 }
 
 

@@ -21,7 +21,9 @@ RECEIVER = ("127.0.69.1", 9093)
 
 
 def relocate(root: pathlib.Path, old: str, new: str) -> None:
-    """Replace a text in the servers' notes about their programs and their clock. Some notes hold paths in hexadecimal."""
+    """Replace a text in the servers' notes about their programs and their clock, and in the links to their data.
+    Some notes hold paths in hexadecimal.
+    """
     patterns = ("*/clock", "*/jobs/**/*", "*/nodes/**/*", "*/state/*/files/.*")
     for path in (one for pattern in patterns for one in root.glob(pattern) if one.is_file()):
         content = path.read_bytes()
@@ -29,6 +31,10 @@ def relocate(root: pathlib.Path, old: str, new: str) -> None:
             content = content.replace(before.encode(), after.encode())
         if content != path.read_bytes():
             path.write_bytes(content)
+    for link in [path for path in root.glob("*/nodes/*/*") if path.is_symlink()]:
+        target = str(link.readlink())
+        link.unlink()
+        link.symlink_to(target.replace(old, new))
 
 
 @contextlib.contextmanager

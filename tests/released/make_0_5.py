@@ -78,7 +78,7 @@ def _wait_for_window(made: maker.Maker) -> dict[str, Any]:
     return {"opens": OPENS, "rollout": {key: rollout[key] for key in fields}}
 
 
-def _forget_this_machine(root: pathlib.Path) -> None:
+def forget_this_machine(root: pathlib.Path) -> None:
     check_0_5.relocate(root, str(root), check_0_5.NEUTRAL_ROOT)
     boot = pathlib.Path("/proc/sys/kernel/random/boot_id").read_text(encoding="ascii").strip()
     check_0_5.relocate(root, boot, "11111111-1111-4111-8111-111111111111")
@@ -126,7 +126,7 @@ def _make(made: maker.Maker, alerts: list[dict[str, Any]]) -> None:
     entries += _send(made, "fourth", "fifth")
     made.do(*report, "closed")
     made.kill("n1", "n2")
-    _forget_this_machine(made.root)
+    forget_this_machine(made.root)
     lives = {path.parent.name: path.read_text().splitlines() for path in made.root.glob("*/state/*/lives")}
     logins = {"ada": ["ada", "acme", "administrator", maker.PASSWORD]}
     manifest |= {

@@ -1,14 +1,13 @@
 """Checks that the modules, classes and functions of the releases can still be imported and called.
 
-`modules.txt` in the folder of a release lists its modules. `names.json.xz` lists the public classes and functions of each module.
-`signatures.txt` lists the signatures that no earlier release had. `--freeze COMMIT` writes these three files.
-`documented.txt` lists what the release's documentation offered.
+`documented.txt` in the folder of a release lists what the release offered to programs. `--freeze COMMIT` writes that file
+from the public modules. The releases up to 0.5.0 also keep their internals: `modules.txt` lists the modules, the record `names`
+the classes and functions of each module, and `signatures.txt` the signatures that no earlier release had.
 `retired.json` lists the internal names that 0.3.0 and 0.4.0 deleted, and `changed_signatures.txt` the internal signatures
 that releases up to 0.5.0 changed. These two lists never grow.
 """
 
 import argparse
-import ast
 import functools
 import importlib
 import json
@@ -16,12 +15,12 @@ import pathlib
 import subprocess
 import tempfile
 import warnings
-from collections.abc import Iterator
 
-from tests.released import formats, releases, signatures
+from tests.released import releases, signatures
 from tests.support import released_program
 
 RETIRED = releases.HERE / "retired.json"
+PUBLIC_MODULES = ("tiercast", "tiercast.aio", "coordinator.role", "nodeagent.testing")
 HOW_TO_KEEP = (
     "Keep a renamed or moved class or function importable: add a line to ATTRIBUTES in coordinator/renamed.py. "
     "If its successor takes other arguments, name a function there that accepts the released ones. "
@@ -34,8 +33,8 @@ def modules(release: releases.Release) -> list[str]:
 
 
 def promised() -> list[str]:
-    """Return every public class and function of the releases since 0.2.0 as `module:name`."""
-    frozen = (row for release in releases.ALL[1:] for row in release.read("names").items())
+    """Return every public class and function of the releases 0.2.0 to 0.5.0 as `module:name`."""
+    frozen = (row for release in releases.WITH_INTERNAL_NAMES[1:] for row in release.read("names").items())
     return sorted({f"{module}:{name}" for module, names in frozen for name in names.split()})
 
 
@@ -72,7 +71,7 @@ def documented() -> list[str]:
 
 
 def released_signatures() -> list[str]:
-    """Return the lines `module:name(parameters)` of every public function, class and method of every release."""
+    """Return the lines `module:name(parameters)` of every public function, class and method up to 0.5.0."""
     return _lines("*/signatures.txt")
 
 
@@ -88,34 +87,11 @@ def is_kept(line: str) -> bool:
     return found is not None and (not is_callable or signatures.binds(found, released.split()))
 
 
-def _public(file: pathlib.Path) -> Iterator[str]:
-    for node in ast.parse(file.read_bytes()).body:
-        if isinstance(node, ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef) and node.name[0] != "_":
-            yield node.name
-
-
 def _freeze(commit: str) -> None:
-    listing = ["git", "-C", str(released_program.ROOT), "ls-tree", "-r", "--name-only", commit]
-    packages = ("bench", "coordinator", "nodeagent", "tiercast")
-    paths = subprocess.check_output([*listing, *packages], text=True).split()
-    files = {
-        path.removesuffix(".py").removesuffix("/__init__").replace("/", "."): path
-        for path in paths
-        if path.endswith(".py") and not path.endswith("__main__.py")
-    }
-    with tempfile.TemporaryDirectory() as place:
-        python = released_program.install(pathlib.Path(place), commit).with_name("python")
-        names = {
-            module: " ".join(dict.fromkeys(_public(pathlib.Path(place, "source", path))))
-            for module, path in sorted(files.items())
-            if not module.startswith("bench")
-        }
-        lines = subprocess.check_output([python, "-I", signatures.__file__, *names], text=True).splitlines()
-    known = set(released_signatures())
-    with (releases.HERE / commit / "signatures.txt").open("a", encoding="utf-8") as file:
-        file.writelines(f"{line}\n" for line in lines if line not in known)
-    (releases.HERE / commit / "modules.txt").write_text("\n".join(sorted(files)) + "\n", encoding="utf-8")
-    formats.write(releases.HERE / commit / "names.json.xz", {key: one for key, one in names.items() if one})
+    with tempfile.TemporaryDirectory() as directory:
+        python = released_program.install(pathlib.Path(directory), commit).with_name("python")
+        lines = subprocess.check_output([python, "-I", signatures.__file__, *PUBLIC_MODULES])
+    (releases.HERE / commit / "documented.txt").write_bytes(lines)
 
 
 def main() -> None:

@@ -38,4 +38,7 @@ V0_2 = Release("0.2.0", "60150e8")
 V0_3 = Release("0.3.0", "f9959760")
 V0_4 = Release("0.4.0", "d010e697")
 V0_5 = Release("0.5.0", "bbdc6e63")
-ALL = (V0_1, V0_2, V0_3, V0_4, V0_5)
+V0_6 = Release("0.6.0", "2146d816")
+ALL = (V0_1, V0_2, V0_3, V0_4, V0_5, V0_6)
+WITH_INTERNAL_NAMES = ALL[: ALL.index(V0_6)]
+"""The releases whose internal Python names stay importable. Later releases offer only their public modules."""

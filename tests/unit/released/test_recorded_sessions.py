@@ -1,5 +1,6 @@
 """The recorded sessions detect each way in which a release broke scripts and programs, and the manual names each one."""
 
+import itertools
 import re
 
 import pytest
@@ -72,8 +73,9 @@ def test_every_difference_between_0_3_and_0_4_is_a_correction(name):
 
 
 @pytest.mark.parametrize("name", ["session", "states"])
-def test_the_sessions_of_0_4_and_0_5_do_not_differ(name):
-    assert list(session.differences(releases.V0_4.read(name), releases.V0_5.read(name))) == []
+@pytest.mark.parametrize(("earlier", "later"), list(itertools.pairwise(releases.ALL[3:])), ids=str)
+def test_the_sessions_do_not_differ_since_0_4(earlier, later, name):
+    assert list(session.differences(earlier.read(name), later.read(name))) == []
 
 
 def test_the_manual_names_every_accepted_difference():

@@ -11,7 +11,9 @@ from coordinator import renamed
 from coordinator.cli import session
 from tests.released import python_names, releases, signatures
 
-RELEASED = sorted({name for release in releases.ALL for name in python_names.modules(release)})
+RELEASED = sorted(
+    {name for release in releases.WITH_INTERNAL_NAMES for name in python_names.modules(release)}
+)
 
 
 def test_every_released_module_is_a_file_or_has_a_line_in_the_table():
