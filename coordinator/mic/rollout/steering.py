@@ -105,6 +105,8 @@ async def _steer_track(
     )
     if not (owed or is_current or request.action == "skip" or request.now):
         raise _no_such_release(ctx, record, request)
+    if request.action == "abort" and request.any_kind and not request.revision:
+        await _check_not_done(ctx, record, is_owed=bool(owed))
     predicted = None
     if owed and request.action == "abort":
         predicted = await _abort_owed(ctx, caller, owed[0], dry_run=request.dry_run)
@@ -119,6 +121,16 @@ async def _steer_track(
         predicted = await forecast.of_transaction(txn)
         await txn.commit()
     return predicted
+
+
+async def _check_not_done(ctx: context.RequestContext, record: Record, *, is_owed: bool) -> None:
+    """Raise `ConflictError` if an abort without a revision would undo a release that `rollout show` calls done."""
+    if (is_owed or views.is_unfinished(ctx, record)) and await views.is_done(ctx, record):
+        revision = record.first_version.revision
+        raise errors.ConflictError(
+            f"the rollout of revision {revision} is done, so the abort must name it",
+            hint=f"to undo {guards.describe(record)}, run `tiercast rollout abort --revision {revision}`",
+        )
 
 
 def _can_take(ctx: context.RequestContext, record: Record, action: str) -> bool:

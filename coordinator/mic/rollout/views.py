@@ -116,6 +116,11 @@ def is_unfinished(ctx: context.RequestContext, record: Record) -> bool:
     return can_revert and _outcome(ctx, record) in _UNFINISHED
 
 
+async def is_done(ctx: context.RequestContext, record: Record) -> bool:
+    """Return whether `current` reports a rollout of any kind as done."""
+    return _UNFINISHED.get(await _own_outcome(ctx, record), record.state) is State.DONE
+
+
 async def look(
     ctx: context.RequestContext, _caller: context.Caller, request: stages.Look
 ) -> stages.StagesView:

@@ -121,7 +121,7 @@ def undo_application(world, what, team):
         words = ("rollback", "--yes", "--replace", "--wait", "none", "--allow-removals", len(world.servers))
         changes.check_possible(world.request("rollback", (*words, *_application(world, team))))
     elif what == "abort":
-        changes.check_possible(world.request("abort", ("rollout", "abort", *_application(world, team))))
+        changes.check_possible(changes.request_abort(world, *_application(world, team)))
     else:
         world.request("release", ("rollout", "resume", "--now", *_application(world, team)))
 

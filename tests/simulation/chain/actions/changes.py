@@ -132,7 +132,15 @@ def _was_in_turns(records, request, following):
 
 @registry.action(weight=3, part=registry.UNDO, when=registry.has_open_rollout)
 def abort(world):
-    check_possible(world.request("abort", ("rollout", "abort")))
+    check_possible(request_abort(world))
+
+
+def request_abort(world, *options):
+    """Abort the current release. If its rollout is done, name its revision, as the error suggests."""
+    result = world.request("abort", ("rollout", "abort", *options))
+    if done := re.search(r"the rollout of revision (\d+) is done, so the abort must name it", result.errors):
+        return world.request("abort", ("rollout", "abort", *options, "--revision", done[1]))
+    return result
 
 
 def check_possible(result):

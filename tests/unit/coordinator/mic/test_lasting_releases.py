@@ -164,6 +164,18 @@ async def test_an_abort_must_name_its_subject_if_the_last_change_is_complete(cha
     assert (code, "--revision 3" in problem["hint"]) == ("conflict", True)
 
 
+async def test_an_abort_must_name_a_done_release_that_an_offline_branch_owes(chain):
+    await without_branches(chain, "d", document("v2"))
+    assert (await chain.view())["state"] == "done"
+    code, problem = await chain.steer("abort")
+    assert (code, "--revision 3" in problem["hint"]) == ("conflict", True)
+    await chain.run(30)
+    assert chain.versions() == "v2 v2 v2 v2 v1 v1"
+    assert (await chain.steer("abort", revision=3))[0] == ""
+    await chain.run(30)
+    assert chain.versions() == "v1 v1 v1 v1 v1 v1"
+
+
 async def test_an_owed_release_does_not_hide_that_a_stopped_rollout_cannot_be_resumed(chain):
     await without_branches(chain, "d", document("v2"))
     await chain.change(document("v2", change=with_shops(a=BROKEN)), 20, stages=("1", "rest"))
