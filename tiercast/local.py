@@ -57,18 +57,18 @@ class Local:
         *,
         wait: float = 0.0,
         id: str | None = None,  # noqa: A002 as in the result
-        retry: float = agent.RESTART_S,
+        retry: float | None = None,
     ) -> kv.LocalWrite:
         """Append an entry to the outbox whose prefix begins with `prefix`. It returns like `put`, and the result has
         the entry's `id`. Raises `NoSpaceError` if the outbox is full.
 
         A call that repeats the `id` of an earlier one appends nothing, and raises `ConflictError` if its value differs.
-        If the server agent is not running, the call waits up to `retry` seconds for it.
+        The call waits for a server agent that is restarting or, with `retry`, that many seconds even for a stopped one.
         """
         return runtimes.run(send(agent.Sending(runtimes.BLOCKING, self.path, wait, retry), prefix, value, id))
 
     def send_many(
-        self, prefix: str, entries: Mapping[str, str | bytes], *, retry: float = agent.RESTART_S
+        self, prefix: str, entries: Mapping[str, str | bytes], *, retry: float | None = None
     ) -> list[kv.LocalWrite]:
         """Append several entries, given by their IDs, in order and with far fewer disk writes than `send` needs. If the
         call fails, leading entries may have been stored, and you can safely repeat the whole call.

@@ -79,11 +79,13 @@ def write(place: str, kind: str, key: str, value: bytes, wait_s: float) -> kv.Lo
     return msgspec.json.decode(line, type=kv.LocalWrite)
 
 
-def send(place: str, prefix: str, value: bytes, wait_s: float, sender_id: str | None) -> kv.LocalWrite:
-    """Like `write`, for an outbox entry. The call waits through a restart of the server agent."""
+def send(
+    place: str, prefix: str, value: bytes, wait_s: float, sender_id: str | None, retry_s: float | None = None
+) -> kv.LocalWrite:
+    """Like `write`, for an outbox entry. The call waits through a restart of the server agent, or for `retry_s`."""
     with converting_errors():
         line = runtimes.run(
-            agent.Sending(runtimes.BLOCKING, place, wait_s, agent.RESTART_S, keep=False).send(
+            agent.Sending(runtimes.BLOCKING, place, wait_s, retry_s, keep=False).send(
                 prefix, value, sender_id
             )
         )

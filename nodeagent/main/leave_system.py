@@ -50,6 +50,7 @@ DELETED = (
     "published",
     "releases",
     "reserve",
+    "restarting",
     "run",
     "secrets",
     "snapshots",

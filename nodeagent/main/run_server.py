@@ -23,6 +23,7 @@ from coordinator.trust import authority, certificates, signing
 from nodeagent.installer import launcher as installed
 from nodeagent.main import disk_space, join_client, leave_system, mend_identity, reserve, service_manager
 from nodeagent.servershell import shell
+from nodeagent.servershell.local import restart_notice
 from nodeagent.servershell.upgrades import installation
 from nodeagent.supervision import child_setup, fork_client, launcher
 
@@ -189,6 +190,7 @@ def _run(layout: settings.Layout, local_address: str | None, *, stop_nodes: bool
     """Run the server agent. If a resource such as disk space runs out, restart the agent after a pause instead of
     exiting, because the worker processes still need supervision.
     """
+    restart_notice.announce_start(layout)
     resolver.keep_answers(layout.root)
     begun, is_waiting, pause = threading.Event(), False, threading.Event()
     switching = threading.Event()
@@ -201,6 +203,7 @@ def _run(layout: settings.Layout, local_address: str | None, *, stop_nodes: bool
         except (OSError, BaseExceptionGroup) as problem:
             resource_error = disk_space.cause(problem)
             if resource_error is None or not (is_waiting or begun.is_set()):
+                restart_notice.announce_exit(layout)
                 raise
             shortage = _describe_shortage(resource_error)
         else:
@@ -250,7 +253,7 @@ async def _serve(
         sys.stderr.flush()
 
     async with anyio.create_task_group() as tasks:
-        tasks.start_soon(_end_on_signal, agent, tasks.cancel_scope, manager)
+        tasks.start_soon(_end_on_signal, layout, agent, tasks.cancel_scope, manager)
         tasks.start_soon(_keep_reserve, layout)
         if manager.present:
             tasks.start_soon(_report, agent, place.ground.clock, manager)
@@ -258,6 +261,7 @@ async def _serve(
         if agent.is_switching:
             switches()
         else:
+            restart_notice.withdraw(layout)
             manager.stopping("all worker processes have exited")
         tasks.cancel_scope.cancel()
 
@@ -269,7 +273,10 @@ async def _keep_reserve(layout: settings.Layout) -> None:
 
 
 async def _end_on_signal(
-    agent: shell.ServerShell, scope: anyio.CancelScope, manager: service_manager.Manager
+    layout: settings.Layout,
+    agent: shell.ServerShell,
+    scope: anyio.CancelScope,
+    manager: service_manager.Manager,
 ) -> None:
     with anyio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as received:
         async for _ in received:
@@ -280,6 +287,7 @@ async def _end_on_signal(
                 continue
             _LOG.info("stopping the server agent; the worker processes keep running")
             manager.stopping("the worker processes keep running")
+            restart_notice.announce_exit(layout)
             scope.cancel()
             return
 

@@ -16,6 +16,7 @@ from coordinator.propagation import site_reader
 from coordinator.support import wording
 from nodeagent.main import control_client
 from nodeagent.servershell import shell
+from nodeagent.servershell.local import restart_notice
 from nodeagent.supervision import launcher, orphans, spec, stop_deadline, stop_order
 
 LOOK_S = 0.05
@@ -56,6 +57,9 @@ def _running(layout: settings.Layout) -> dict[str, pathlib.Path]:
 
 
 def _stop_without_agent(layout: settings.Layout, report: Callable[[str], None]) -> bool:
+    if layout.run.is_dir():
+        with contextlib.suppress(OSError, errors.TiercastError), lock.DirectoryLock(layout.root):
+            restart_notice.withdraw(layout)
     if not _running(layout):
         return False
     with contextlib.ExitStack() as held:

@@ -57,7 +57,7 @@ from nodeagent.servershell.downloads import (
     server_needs,
     site_revision,
 )
-from nodeagent.servershell.local import local_keys, local_view, local_writes, view_socket
+from nodeagent.servershell.local import local_keys, local_view, local_writes, restart_notice, view_socket
 from nodeagent.servershell.monitoring import machine_probe, own_metrics, timed
 from nodeagent.servershell.requests import exec_requests, job_requests, programs, store_orders
 from nodeagent.servershell.restarts import peer_replicas
@@ -310,6 +310,7 @@ class ServerShell:
         if self._upgrader is not None:
             await self._upgrader.run()
             self.is_switching = True
+            restart_notice.announce_start(self._layout)
             self._tasks.cancel_scope.cancel()
 
     def _ask(self, number: int, verb: str, data: bytes) -> None:

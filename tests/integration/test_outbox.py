@@ -14,6 +14,7 @@ from bench.demo import addresses
 from coordinator import limits
 from coordinator.cli import exits
 from coordinator.client import local_socket
+from coordinator.client.portable import agent
 from coordinator.host import procfs
 from tests.integration import town
 from tests.support import loaded_commands
@@ -238,6 +239,19 @@ def test_a_send_waits_through_a_restart_of_the_agent_and_its_own_id_prevents_a_s
     waiting = {"write": "send", "key": repeated.result().key, "stored": True}
     assert json.loads(local_socket.ask(local(world, "a2").path, waiting))["id"] == first
     at(world, "a2", "kv", "send", "logs/", "other", "--id", "till-1", code=exits.Exit.CONFLICT)
+    assert client.take("logs/", lambda _entry: None) == 1
+
+
+def test_a_sender_waits_for_a_stopped_server_only_on_request(world, client):
+    notice = world.directory("a2") / agent.RESTART_FILE
+    assert notice.exists()
+    world.run("server", "stop", "--dir", str(world.directory("a2")))
+    assert not notice.exists()
+    at(world, "a2", "kv", "send", "logs/", "never", code=exits.Exit.NO_COORDINATOR)
+    with concurrent.futures.ThreadPoolExecutor() as pool:
+        sent = pool.submit(at, world, "a2", "kv", "send", "logs/", "sale", "--retry", "2m", "--wait")
+        world.start("a2")
+        sent.result()
     assert client.take("logs/", lambda _entry: None) == 1
 
 

@@ -121,16 +121,16 @@ class Local:
         *,
         wait: float = 0.0,
         id: str | None = None,  # noqa: A002 as in the result
-        retry: float = agent.RESTART_S,
+        retry: float | None = None,
     ) -> LocalWrite:
-        """Append an entry to an outbox, unless an earlier call with the same `id` has. If the server agent is not running,
-        wait up to `retry` seconds for it. Raises `NoSpaceError` if the outbox is full.
+        """Append an entry to an outbox, unless an earlier call with the same `id` has. The call waits for a server agent
+        that is restarting or, with `retry`, that many seconds even for a stopped one. Raises `NoSpaceError` if the outbox is full.
         """
         sending = agent.Sending(runtimes.BLOCKING, self.path, wait, retry)
         return _written(runtimes.run(sending.send(_key(prefix), value, id)))
 
     def send_many(
-        self, prefix: str, entries: Mapping[str, str | bytes], *, retry: float = agent.RESTART_S
+        self, prefix: str, entries: Mapping[str, str | bytes], *, retry: float | None = None
     ) -> list[LocalWrite]:
         """Append several entries, given by their IDs, in order and with far fewer disk writes than `send` needs. If the
         call fails, leading entries may have been stored, and you can safely repeat the whole call.

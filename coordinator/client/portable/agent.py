@@ -17,7 +17,10 @@ from . import exceptions, runtimes
 
 RESPONSE_S = 30.0
 RETRY_S = 0.5
-RESTART_S = 30.0  # how long `send` waits for a server agent that is not running
+RESTART_S = 30.0  # how long `send` waits for a server agent that is starting or switching to another version
+RESPAWN_S = 10.0  # within this time, a service manager restarts an agent that has ended
+RESTART_FILE = "restarting"
+"""A file in the server's directory. Its modification time says until when the next agent is expected."""
 _QUEUE_FULL_S, _RESEND_S = 0.01, 0.1
 _REUSE_S = 1.0  # the agent closes an idle connection after 5 s
 _BATCH_ENTRIES, _BATCH_BYTES = 1000, 1024 * 1024  # in one request
@@ -224,13 +227,34 @@ def _batches(entries: Mapping[str, str | bytes]) -> list[dict[str, str]]:
     return batches
 
 
+def _is_restarting(socket_path: str, waited_s: float) -> bool:
+    """Return whether an agent that does not respond is about to return. A killed agent cannot announce that, but it
+    leaves its socket behind.
+    """
+    folder, name = os.path.split(socket_path)
+    root = folder if name == "keys.sock" else os.path.split(folder)[0]
+    with contextlib.suppress(OSError):
+        left_s = os.lstat(f"{root}/{RESTART_FILE}").st_mtime - time.time()  # noqa: TID251 this package has no Clock
+        if 0 < left_s <= RESTART_S:  # a later time means that the clock has been set back
+            return waited_s < RESTART_S
+    return waited_s < RESPAWN_S and os.access(socket_path, os.F_OK)
+
+
 class Sending:
     """Appends outbox entries, each exactly once even if the server agent restarts during the call."""
 
     def __init__(
-        self, runtime: runtimes.Runtime, place: str, wait_s: float, retry_s: float, *, keep: bool = True
+        self,
+        runtime: runtimes.Runtime,
+        place: str,
+        wait_s: float,
+        retry_s: float | None,
+        *,
+        keep: bool = True,
     ) -> None:
-        """With `keep`, the connection stays open for the next entry."""
+        """`retry_s` is how long to wait for an agent. If it is None, only a restarting agent is waited for. With `keep`,
+        the connection stays open for the next entry.
+        """
         self._keep = {"keep": True} if keep and not wait_s else {}
         self._runtime, self._place, self._wait_s, self._retry_s = runtime, place, wait_s, retry_s
         self._wait_until = 0.0
@@ -256,7 +280,7 @@ class Sending:
 
     async def _append(self, request: dict[str, object], origin: dict[str, object]) -> bytes:
         """Repeat the request until the agent responds. The agent recognises a repetition by its `origin`."""
-        deadline, doubt = time.monotonic() + self._retry_s, None
+        started, doubt = time.monotonic(), None
         while True:
             self._wait_until = time.monotonic() + self._wait_s
             try:
@@ -268,8 +292,7 @@ class Sending:
                 )
             except (exceptions.UnreachableError, exceptions.UnknownOutcomeError) as error:
                 doubt = error if isinstance(error, exceptions.UnknownOutcomeError) else doubt
-                has_server = os.access(os.path.dirname(self._place), os.F_OK)  # noqa: PTH120 the path is text
-                if time.monotonic() >= deadline or not has_server or (doubt and not origin):
+                if not self._may_retry(time.monotonic() - started) or (doubt and not origin):
                     raise (doubt or error) from error.__cause__
             except exceptions.TiercastError as error:
                 if doubt is not None:
@@ -279,6 +302,12 @@ class Sending:
                 origin = {}  # an agent of release 0.5.0 rejects the new fields
                 continue
             await self._runtime.sleep(_RESEND_S)
+
+    def _may_retry(self, waited_s: float) -> bool:
+        if self._retry_s is None:
+            return _is_restarting(self._place, waited_s)
+        has_server = os.access(os.path.dirname(self._place), os.F_OK)  # noqa: PTH120 the path is text
+        return has_server and waited_s < self._retry_s
 
     async def _await_commit(self, line: bytes) -> bytes:
         """If the agent has stopped during the wait for the coordinator, continue that wait with the next agent."""

@@ -69,11 +69,17 @@ def note_ages(console: session.Session, reporters: Sequence[kv.Reporter]) -> Non
     metavar="ID",
     help="Give the entry your own ID, such as a receipt number. Repeating the command with that ID appends nothing.",
 )
+@click.option(
+    "--retry",
+    "retry_s",
+    type=options.Duration(),
+    help="Wait this long for the server agent, even if it is stopped. By default, only a restarting agent is waited for.",
+)
 @kv_published.local_write
 @kv_published.wait
 @printing.output("plain", "json", "yaml")
 @yes_option.accepted
-def send(
+def send(  # noqa: PLR0913 the options of the command
     prefix: str,
     value: str | None,
     form: str,
@@ -81,20 +87,24 @@ def send(
     socket: str | None,
     wait_s: float | None,
     sender_id: str | None = None,
+    retry_s: float | None = None,
 ) -> int:
     """Append an entry to an outbox of the local server, and print the entry's ID.
 
     PREFIX is the beginning of a prefix from `keys.outbox`. If VALUE is `-` or is omitted, the value is read from
     standard input. The command returns when the entry is on the server's disk, even if the server is offline. If the
     coordinator has not committed the entry when --wait times out, the exit code is 6, and the server still delivers
-    the entry. If the server agent is restarting, the command waits up to 30 seconds for it.
+    the entry. If the server agent is restarting, the command waits up to 30 seconds for it. If the agent is stopped,
+    the exit code is 8.
     """
     if socket is None:
         raise errors.UsageError(
             "only a server can send entries", hint="run the command on the server, with --local"
         )
     data = read_value(session.current(), value, limits.OUTBOX_ENTRY_BYTES)
-    return _confirm(local_socket.send(socket, prefix, data, wait_s or 0.0, sender_id), "send", wait_s, form)
+    return _confirm(
+        local_socket.send(socket, prefix, data, wait_s or 0.0, sender_id, retry_s), "send", wait_s, form
+    )
 
 
 @click.command(cls=kv_programs.Runner, epilog=options.examples("tiercast kv take sales/ -- ./book.sh"))

@@ -4,11 +4,14 @@ import contextlib
 import json
 import socket
 import threading
+import time
 
 import pytest
 
 from coordinator.client import taking
 from coordinator.client.portable import agent, exceptions, runtimes
+from coordinator.host import settings
+from nodeagent.servershell.local import restart_notice
 
 STORED = {"key": "/kv/sales/a1/1", "id": "1", "committed": False}
 UNKNOWN_FIELD = {"error": "unknown key", "code": "usage"}
@@ -68,6 +71,41 @@ def test_the_wait_for_a_commit_continues_after_a_restart_without_sending_the_ent
     send, requests = scripted([[STORED]], [[STORED, STORED | {"committed": True}]], wait_s=600.0)
     assert send()["committed"]
     assert (requests[1]["key"], requests[1]["stored"], "value" in requests[1]) == (STORED["key"], True, False)
+
+
+def leave_socket(layout):
+    for path in (layout.socket("view"), str(layout.keys_socket)):
+        with socket.socket(socket.AF_UNIX) as killed:
+            killed.bind(path)
+
+
+@pytest.mark.parametrize("name", ["run/view.sock", "keys.sock"])
+@pytest.mark.parametrize(
+    ("events", "retry_s", "expected_s"),
+    [
+        ([], None, 0),
+        ([], 50, 50),
+        ([restart_notice.announce_start], None, agent.RESTART_S),
+        ([restart_notice.announce_start], 0, 0),
+        ([restart_notice.announce_start, restart_notice.announce_exit], None, agent.RESPAWN_S),
+        ([leave_socket], None, agent.RESPAWN_S),
+        ([restart_notice.announce_start, leave_socket, restart_notice.withdraw], None, 0),
+    ],
+)
+def test_a_sender_waits_only_for_a_restarting_agent_or_on_request(
+    tmp_path_factory, monkeypatch, name, events, retry_s, expected_s
+):
+    layout, pauses_s = settings.Layout(tmp_path_factory.mktemp("server")), []
+    layout.run.mkdir()
+    monkeypatch.setattr(time, "sleep", pauses_s.append)
+    monkeypatch.setattr(time, "monotonic", lambda: sum(pauses_s))
+    monkeypatch.setattr(time, "time", lambda: 1e9 + sum(pauses_s))
+    for event in events:
+        event(layout)
+    sending = agent.Sending(runtimes.BLOCKING, str(layout.root / name), 0.0, retry_s)
+    with pytest.raises(exceptions.UnreachableError):
+        runtimes.run(sending.send("sales/", "sale"))
+    assert sum(pauses_s) == pytest.approx(expected_s, abs=0.2)
 
 
 @pytest.mark.parametrize("follow", [False, True])
