@@ -84,7 +84,9 @@ async def _handle(
     if inspect.iscoroutinefunction(process):
         result: object = process(entry)
     else:
-        call = asyncio.wrap_future(thread.submit(contextvars.copy_context().run, process, entry))
+        call = asyncio.wrap_future(
+            thread.submit(contextvars.copy_context().run, entries.call_handler, process, entry)
+        )
         try:
             result = await asyncio.shield(call)
         except asyncio.CancelledError:
@@ -96,11 +98,21 @@ async def _handle(
                     finish()
             raise
     while isinstance(result, concurrent.futures.Future) or inspect.isawaitable(result):
-        result = await (
-            asyncio.wrap_future(result) if isinstance(result, concurrent.futures.Future) else result
-        )
+        result = await (_await_future(result) if isinstance(result, concurrent.futures.Future) else result)
     entries.check_finished(result)
     finish()
+
+
+async def _await_future(future: concurrent.futures.Future[object]) -> object:
+    """Await a future that a handler has returned. `asyncio.wrap_future` can hang if the future holds `StopIteration`."""
+    finished: concurrent.futures.Future[None] = concurrent.futures.Future()
+    finished.set_running_or_notify_cancel()
+    future.add_done_callback(lambda _future: finished.set_result(None))
+    try:
+        await asyncio.wrap_future(finished)
+    finally:
+        future.cancel()
+    return entries.call_handler(future.result)
 
 
 class _LoopClient:
@@ -185,7 +197,8 @@ class Client:
     ) -> int:
         """The asyncio form of `tiercast.Client.take`. An entry is removed after `process` has been awaited.
 
-        A plain function runs in a thread, and a cancellation takes effect when the current call has returned.
+        A plain function runs in a thread, and a cancellation takes effect when the current call has returned. A
+        coroutine cannot raise `StopIteration`, so a handler's one arrives as the cause of a `RuntimeError`.
         """
         thread = concurrent.futures.ThreadPoolExecutor(1, "tiercast handler")
         try:

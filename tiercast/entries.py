@@ -30,6 +30,14 @@ class _UnfinishedError(errors.UsageError):
     """The handler is of a kind that cannot finish an entry, so trying further entries is pointless."""
 
 
+class _StopIterationError(RuntimeError):
+    """Carries a handler's `StopIteration`, which can pass neither a coroutine nor a future of asyncio."""
+
+    def __init__(self, original: StopIteration) -> None:
+        super().__init__("the handler of `take` raised StopIteration")
+        self.original = original
+
+
 class Entry(msgspec.Struct, frozen=True):
     """One outbox entry. Its `id` is the same in every delivery."""
 
@@ -42,6 +50,14 @@ class Entry(msgspec.Struct, frozen=True):
 
 Handle = Callable[[Entry, Callable[[], None]], Awaitable[None]]
 """Runs the user's handler for an entry, and calls the second argument once the handler has finished."""
+
+
+def call_handler(function: Callable[..., object], *arguments: object) -> object:
+    """Return the result of a user's function. Its `StopIteration` is raised as a `RuntimeError`."""
+    try:
+        return function(*arguments)
+    except StopIteration as error:
+        raise _StopIterationError(error) from error
 
 
 def check_finished(result: object) -> None:
@@ -72,13 +88,17 @@ def take(  # noqa: PLR0913 the options of `Client.take`
         raise errors.UsageError(_CANNOT_AWAIT, hint=_USE_AIO)
 
     async def handle(entry: Entry, finish: Callable[[], None]) -> None:
-        result = process(entry)
+        result = call_handler(process, entry)
         while isinstance(result, concurrent.futures.Future):
-            result = result.result()
+            result = call_handler(result.result)
         check_finished(result)
         finish()
 
-    return runtimes.run(consume(api, prefix, handle, ttl_s, taking.Manner(follow, batch, keep_going)))
+    try:
+        return runtimes.run(consume(api, prefix, handle, ttl_s, taking.Manner(follow, batch, keep_going)))
+    except _StopIterationError as error:
+        original = error.original
+    raise original
 
 
 async def consume(
@@ -135,9 +155,8 @@ async def _process(
                 Entry(key.rpartition("/")[2], key, item.data, lease), functools.partial(consumer.finish, key)
             )
         except Exception as error:
-            consumer.fail(
-                key, f"the handler raised {type(error).__name__}"
-            )  # its message may quote the entry
+            kind = type(error.original if isinstance(error, _StopIterationError) else error)
+            consumer.fail(key, f"the handler raised {kind.__name__}")  # its message may quote the entry
             if not manner.keep_going or isinstance(error, _UnfinishedError):
                 raise
             _LOG.exception("the handler has failed, so the entry %s holds up its outbox", key)

@@ -68,7 +68,7 @@ class Server:
 
     async def on_take(self, request, body):
         self.entries = [entry for entry in self.entries if entry != body.get("done")]
-        if self.entries:
+        if self.entries and not body.get("skip"):
             return {"id": self.entries[0], "item": {"key": self.entries[0]}}
         return await self.hang(request, body) if body.get("wait_s", 0) > 5 else {}
 
@@ -191,6 +191,31 @@ async def test_take_removes_an_entry_only_after_its_handler_has_finished(server,
             assert await call == 3
             assert (server.entries, booked) == ([], [("1", True), ("2", True), ("3", True)])
     assert not server.leases
+
+
+@pytest.mark.parametrize("keep_going", [False, True])
+@pytest.mark.parametrize("returns_future", [False, True])
+async def test_a_stop_iteration_of_a_handler_reaches_the_caller_and_keeps_the_entry(
+    server, returns_future, keep_going
+):
+    stop = StopIteration("no receipts")
+
+    def handler(_entry):
+        if not returns_future:
+            raise stop
+        future = concurrent.futures.Future()
+        future.set_exception(stop)
+        return future
+
+    def take_blocking():
+        with pytest.raises(StopIteration) as raised:
+            server.client.blocking.take("sales/", handler, keep_going=keep_going)
+        return raised.value
+
+    assert await anyio.to_thread.run_sync(take_blocking) is stop
+    with anyio.fail_after(WITHIN_S), pytest.raises(RuntimeError) as raised:
+        await server.client.take("sales/", handler, keep_going=keep_going)
+    assert (raised.value.__cause__, server.entries, server.leases) == (stop, ["1", "2", "3"], set())
 
 
 async def test_cancelling_take_interrupts_a_coroutine_and_keeps_its_entry(server):
