@@ -25,6 +25,8 @@ NAME = r"^[A-Za-z0-9][A-Za-z0-9_.-]{0,62}$(?!\n)"
 RECIPIENTS = 50
 
 _ADDRESS = re.compile(r"[A-Za-z0-9!#$%&'*+/=?^_`{|}~.-]{1,64}@[A-Za-z0-9.-]{1,253}")
+_IMPLICIT_TLS_PORT, _STARTTLS_PORTS, _ALERTMANAGER_PORT = 465, (25, 587), 9093
+_ALERTS_PATH = "/api/v2/alerts"
 _SERVICES = (
     ("slack", "Slack", r"https://hooks\.slack(-gov)?\.com[:/]"),
     ("teams", "Teams", r"https://[^/]*\.(webhook\.office|powerplatform|powerautomate)\.com[:/]"),
@@ -86,6 +88,12 @@ class Receiver(model.Struct, frozen=True):
     applications: Annotated[
         tuple[str, ...], described("If applications are given, only their problems are reported.")
     ] = ()
+    insecure_skip_verify: Annotated[
+        bool,
+        described(
+            "Whether any certificate of the mail server is accepted. This cannot be combined with a password or with `ca`."
+        ),
+    ] = False
 
     @property
     def is_mail(self) -> bool:
@@ -162,6 +170,21 @@ def format_advice(url: str, receiver: Receiver) -> str:
     return ""
 
 
+def url_advice(url: str, receiver: Receiver) -> str:
+    """Return how to correct a valid URL that is unlikely to work, or an empty string."""
+    parts = _split(url)
+    if parts.scheme == "smtp" and parts.port == _IMPLICIT_TLS_PORT:
+        return f"port {_IMPLICIT_TLS_PORT} expects TLS from the start, so write `smtps://`"
+    if parts.scheme == "smtps" and parts.port in _STARTTLS_PORTS:
+        return "ports 25 and 587 begin without TLS, so write `smtp://`"
+    if receiver.format == "alertmanager-api" and not parts.path.removesuffix("/").endswith(_ALERTS_PATH):
+        return f"Alertmanager accepts alerts at a path that ends with {_ALERTS_PATH}"
+    is_alertmanager = parts.port == _ALERTMANAGER_PORT and re.fullmatch(r"/?|/api(/.*)?", parts.path)
+    if receiver.format == "alertmanager" and is_alertmanager:
+        return f"Alertmanager itself needs `format: alertmanager-api` and the path {_ALERTS_PATH}"
+    return ""
+
+
 def check(
     receivers: Receivers,
     sites: Collection[str],
@@ -207,6 +230,8 @@ def _check_url(name: str, receiver: Receiver, collector: findings.Findings) -> N
         collector.error(RULE, (*path, "url"), f"the URL of the receiver {name} contains credentials", hint)
     elif advice := format_advice(receiver.url, receiver):
         collector.warn(RULE, (*path, "url"), f"the receiver {name} will reject its messages", advice)
+    elif advice := url_advice(receiver.url, receiver):
+        collector.warn(RULE, (*path, "url"), f"the URL of the receiver {name} is probably wrong", advice)
 
 
 def _mail_faults(receiver: Receiver) -> Iterator[tuple[str, str]]:
@@ -226,6 +251,11 @@ def _setting_faults(receiver: Receiver) -> Iterator[tuple[str, str]]:
         yield "ca", "contains a private key; use only the CA's certificate"
     elif receiver.ca and "-----BEGIN CERTIFICATE-----" not in receiver.ca:
         yield "ca", "must be the text of a PEM file, which begins with -----BEGIN CERTIFICATE-----"
+    if receiver.insecure_skip_verify and (receiver.ca or not receiver.is_mail):
+        yield (
+            "insecure_skip_verify",
+            "cannot be combined with `ca`" if receiver.is_mail else "needs `format: email`",
+        )
     proxy, web = _split(receiver.proxy), _split(receiver.web_url)
     if receiver.proxy and receiver.is_mail:
         yield "proxy", "cannot be used for e-mail"

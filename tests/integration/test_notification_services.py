@@ -17,9 +17,18 @@ from aiohttp import test_utils, web
 from aiosmtpd import smtp
 
 from coordinator.apitypes import base, problems, secrets
+from coordinator.config import receivers
 from coordinator.mic.external import connections
+from coordinator.mic.problems import deferrals, mailing, notifying, outbox
 from coordinator.propagation.protocol import messages
-from tests.unit.coordinator.mic.test_mic_notifications import crash, notified_chain, recover, watch
+from tests.unit.coordinator.mic.test_mic_notifications import (
+    crash,
+    fail_over,
+    notified_chain,
+    recover,
+    replace_receivers,
+    watch,
+)
 from tests.unit.coordinator.mic.test_mic_problems import back_up, listed, not_ready
 
 pytestmark = pytest.mark.anyio
@@ -50,16 +59,27 @@ class Inbox:
 
     def __init__(self):
         self.mails, self.errors, self.logins = [], [], []
+        self.refusals, self.attempts, self.recipients, self.message_ids = {}, [], [], []
+        self.hangs_at = ""
 
     async def handle_RCPT(self, _server, _session, envelope, address, _options):  # noqa: N802 named by aiosmtpd
+        self.attempts.append(address)
+        if self.hangs_at == "RCPT":
+            await asyncio.Future()
+        if address in self.refusals:
+            return self.refusals[address]
         if not address.startswith("ops@"):
             return "550 no such user"
         envelope.rcpt_tos.append(address)
         return "250 OK"
 
     async def handle_DATA(self, _server, _session, envelope):  # noqa: N802 named by aiosmtpd
+        self.message_ids.append(email.message_from_bytes(envelope.content)["Message-ID"])
+        if self.hangs_at == "DATA":
+            await asyncio.Future()
         if self.errors:
             return self.errors.pop(0)
+        self.recipients.append(envelope.rcpt_tos)
         self.mails.append(email.message_from_bytes(envelope.content, policy=email.policy.default))
         return "250 OK"
 
@@ -96,6 +116,7 @@ async def test_a_crash_and_its_end_arrive_as_e_mails_despite_a_temporary_error_a
         ("ops@acme.example", f"[Tiercast] {state}: a: shopa1 on a1 has failed")
         for state in ("critical", "resolved")
     ]
+    assert [inbox.message_ids.count(mail["Message-ID"]) for mail in inbox.mails] == [3, 1]
     assert "/#/role/shopa1" in inbox.mails[0].get_content()
     assert await listed(chain) == {}
 
@@ -108,6 +129,102 @@ async def test_a_rejected_recipient_is_a_problem_and_the_others_get_the_e_mail_o
         await watch(chain, 60)
         assert (len(inbox.mails), (await listed(chain))["receiver/mail"]) == (1, "warning")
         assert "gone@acme.example (SMTP status 550)" in await trial(chain, "mail")
+
+
+OPS, LATE, GONE = "ops@acme.example", "ops@late.example", "gone@acme.example"
+
+
+@pytest.mark.parametrize("status", [450, 452, 552])
+async def test_a_deferred_address_gets_the_same_e_mails_in_order_after_a_failover_and_delays_nobody(status):
+    async with mail_server() as inbox:
+        chain = await notified_chain(mail={**MAIL, "url": f"smtp://{inbox.address}", "to": [OPS, LATE]})
+        inbox.refusals[LATE] = f"{status} try again later"
+        crash(chain, "a1")
+        await watch(chain, 20)
+        recover(chain, "a1")
+        await watch(chain, 20)
+        assert (inbox.recipients, (await listed(chain))["receiver/mail"]) == ([[OPS], [OPS]], "warning")
+        await fail_over(chain)
+        inbox.refusals.clear()
+        await watch(chain, 40)
+    assert inbox.recipients == [[OPS], [OPS], [LATE], [LATE]]
+    assert [mail.as_bytes() for mail in inbox.mails[2:]] == [mail.as_bytes() for mail in inbox.mails[:2]]
+    assert "receiver/mail" not in await listed(chain)
+    assert (await chain.world.store.scan(notifying.DEFERRED_PREFIX)).items == ()
+
+
+@pytest.mark.parametrize("end", ["rejection", "a day"])
+async def test_a_rejected_address_is_not_retried_and_a_deferred_one_not_for_ever(end):
+    async with mail_server() as inbox:
+        chain = await notified_chain(mail={**MAIL, "url": f"smtp://{inbox.address}", "to": [GONE, LATE]})
+        inbox.refusals[LATE] = "450 try again later"
+        crash(chain, "a1")
+        await watch(chain, 30)
+        assert (inbox.attempts.count(GONE), inbox.attempts.count(LATE) > 1) == (1, True)
+    queue = chain.ctx.component(deferrals.Queues)["mail"]
+    if end == "rejection":
+        attempt = queue.next_mail(float("inf"))
+        loss = queue.record(attempt, outbox.Result("rejected", is_partial=True, refusals={LATE: 550}), 0.0)
+    else:
+        loss = queue.prune([GONE, LATE], chain.ctx.clock.wall() + outbox.GIVE_UP_S)
+    assert (LATE in loss, queue.mails) == (True, {})
+
+
+async def test_nobody_counts_as_served_if_the_server_closes_the_session_between_two_recipients():
+    async with mail_server() as inbox:
+        chain = await notified_chain(mail={**MAIL, "url": f"smtp://{inbox.address}", "to": [OPS, LATE]})
+        inbox.refusals[LATE] = "421 shutting down"
+        crash(chain, "a1")
+        await watch(chain, 15)
+        inbox.refusals.clear()
+        await watch(chain, 40)
+    assert inbox.recipients == [[OPS, LATE]]
+
+
+@pytest.mark.parametrize(
+    ("hangs_at", "limit", "step"),
+    [("RCPT", "COMMAND_S", "RCPT"), ("DATA", "ACCEPTANCE_S", "the end of the message")],
+)
+async def test_each_smtp_command_has_its_own_timeout(monkeypatch, hangs_at, limit, step):
+    async def run_step(name, timeout_s, function):
+        timeouts_s[name] = timeout_s
+        return await real_step(name, 0.05 if name == step else timeout_s, function)
+
+    timeouts_s, real_step = {}, mailing._run_step
+    monkeypatch.setattr(mailing, "_run_step", run_step)
+    async with mail_server() as inbox:
+        inbox.hangs_at = hangs_at
+        chain = await notified_chain(mail={**MAIL, "url": f"smtp://{inbox.address}"})
+        assert f"did not respond to {step}" in await trial(chain, "mail")
+    assert timeouts_s[step] == getattr(mailing, limit) >= 300
+
+
+async def test_a_line_with_only_a_full_stop_does_not_end_an_e_mail():
+    async with mail_server() as inbox:
+        receiver = receivers.Receiver("", "email", to=(OPS,), sender=OPS)
+        await mailing.send(f"smtp://{inbox.address}", b"Subject: x\r\n\r\n.\r\n.end\r\n", receiver)
+    assert inbox.mails[0].get_content().split() == [".", ".end"]
+
+
+@pytest.mark.parametrize("scheme", ["smtp", "smtps"])
+async def test_an_unknown_certificate_is_accepted_on_loopback_or_on_request(authority, monkeypatch, scheme):
+    async with mail_server(
+        **{"tls_context" if scheme == "smtp" else "implicit_tls": server_context(authority)}
+    ) as inbox:
+        receiver = {**MAIL, "url": f"{scheme}://{inbox.address}"}
+        chain = await notified_chain(
+            plain=receiver,
+            pinned={**receiver, "ca": trustme.CA().cert_pem.bytes().decode()},
+            unverified={**receiver, "insecure_skip_verify": True},
+            password={**MAIL, "url": f"{scheme}://ops:p%40ss@{inbox.address}", "insecure_skip_verify": True},
+        )
+        assert await trial(chain, "plain") == ""
+        assert "not trusted" in await trial(chain, "pinned")
+        monkeypatch.setattr(mailing, "_is_loopback", lambda _connection: False)
+        assert "not trusted" in await trial(chain, "plain")
+        assert await trial(chain, "unverified") == ""
+        assert "needs a verified certificate" in await trial(chain, "password")
+    assert (len(inbox.mails), inbox.logins) == (2, [])
 
 
 @pytest.mark.filterwarnings("ignore:Session.login_data is deprecated")  # aiosmtpd uses it itself
@@ -217,6 +334,20 @@ async def test_alertmanager_knows_each_problem_once_until_it_ends_even_after_its
         recover(chain, "a1")
         await watch(chain, 70)
         assert [key for key in active_alerts(url) if "shop" in key[0]] == []
+
+
+@pytest.mark.alertmanager
+async def test_alertmanager_forgets_the_alerts_of_a_removed_receiver(tmp_path):
+    with alertmanager(tmp_path) as address:
+        url = f"http://{address}/api/v2/alerts"
+        chain = await notified_chain(ops={"url": url, "format": "alertmanager-api", "after": "0s"})
+        chain.world.clock.ahead += time.time() - 3000 - chain.world.clock.wall()
+        crash(chain, "a1")
+        await watch(chain, 20)
+        assert ("role/a1/shopa1", "critical") in active_alerts(url)
+        await replace_receivers(chain)
+        await watch(chain, 20)
+        assert active_alerts(url) == {}
 
 
 @pytest.mark.alertmanager

@@ -34,11 +34,12 @@ from coordinator.mic.config import reverts
 from coordinator.mic.outbox import failures as outbox_failures
 from coordinator.mic.outbox import former_prefixes
 from coordinator.mic.outbox import senders as outbox_senders
-from coordinator.mic.problems import outbox
+from coordinator.mic.problems import deferrals, outbox
 from coordinator.mic.problems import register as problem_register
 from coordinator.mic.servers import ws_certificate
 from coordinator.mic.sso import provider, tickets
 from coordinator.mic.state import (
+    alert_destinations,
     bootstrap,
     high_water_mark,
     job_history,
@@ -207,6 +208,8 @@ _MSGPACK: dict[str, Any] = {
     "value job reports": job_table.Jobs,
     "value automatic reverts": tuple[reverts.Revert, ...],
     "value notice": outbox.Notice,
+    "value deferred mail": deferrals.Mail,
+    "value alert destination": alert_destinations.Destination,
     "value open problem": problem_register.Entry,
     "value machine facts": machine_facts.Reading,
     "value job history": job_history.Runs,

@@ -46,10 +46,15 @@ def uses(expanded: expansion.Expanded, catalogue: role.Catalogue, protocol: int)
     """Yield everything in a document that is newer than `protocol`."""
     for key in document_keys.newer(expanded.document, protocol):
         yield Use(key, f"the key {key}", features.Feature(protocol + 1, "key", key, features.Reader.EVERY))
-    if protocol < features.RECEIVER_SETTINGS.since:
-        for name, receiver in receivers.of(expanded.document).items():
-            if receiver.needs_protocol_7:
-                yield Use(f"notify.{name}", f"the receiver {name}", features.RECEIVER_SETTINGS)
+    for name, receiver in receivers.of(expanded.document).items():
+        if receiver.insecure_skip_verify and protocol < features.UNVERIFIED_MAIL.since:
+            yield Use(
+                f"notify.{name}.insecure_skip_verify",
+                f"`insecure_skip_verify` of the receiver {name}",
+                features.UNVERIFIED_MAIL,
+            )
+        if receiver.needs_protocol_7 and protocol < features.RECEIVER_SETTINGS.since:
+            yield Use(f"notify.{name}", f"the receiver {name}", features.RECEIVER_SETTINGS)
     owners = {references.JOB: "", references.job_type(catalogue): references.JOB}
     for placed in (one for roles in expanded.by_server.values() for one in roles if one.enabled):
         listed = dict(

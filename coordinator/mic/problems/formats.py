@@ -52,7 +52,8 @@ def encode(
         case "teams":
             return _teams_card(_fitting(message, web_url, _paragraphs, TEAMS_BYTES))
         case "email":
-            return _mail(receiver, message, _fitting(message, web_url, _paragraphs, MAIL_BYTES), wall)
+            lines = _fitting(message, web_url, _paragraphs, MAIL_BYTES)
+            return _mail(f"{system}/{name}", receiver, message, lines)
 
 
 # --- Alertmanager ---------------------------------------------------------------------------------------------------
@@ -178,16 +179,19 @@ def _teams_card(lines: _Lines) -> bytes:
     return msgspec.json.encode({"type": "message", "attachments": [attachment]})
 
 
-def _mail(receiver: receivers.Receiver, message: outbox.Message, lines: _Lines, wall: float) -> bytes:
+def _mail(origin: str, receiver: receivers.Receiver, message: outbox.Message, lines: _Lines) -> bytes:
+    """Return an e-mail. Its ID and its date depend only on its news, so that a mailbox recognises a repetition."""
     news = [one for one in message.notices if one.is_news]
     first, text = min(news, key=lambda one: one.is_resolved), _paragraphs(lines)
-    identifier = hashlib.sha256(f"{receiver.to}/{wall}/{text}".encode()).hexdigest()[:32]
+    events = sorted((one.problem.id, one.problem.severity, one.is_resolved, one.changed) for one in news)
+    identifier = hashlib.sha256(msgspec.json.encode((origin, message.group, events))).hexdigest()[:32]
+    written = max(one.changed for one in news)
     mail = email.message.EmailMessage(email.policy.SMTP.clone(cte_type="7bit"))
     mail["From"], mail["To"] = receiver.sender, ", ".join(receiver.to)
     mail["Subject"] = f"[Tiercast] {texts.headline(first)}" + (
         f" (and {len(news) - 1} more)" if news[1:] else ""
     )
-    mail["Date"] = email.utils.format_datetime(dt.datetime.fromtimestamp(wall, dt.UTC))
+    mail["Date"] = email.utils.format_datetime(dt.datetime.fromtimestamp(written, dt.UTC))
     mail["Message-ID"] = f"<{identifier}@{receiver.sender.rpartition('@')[2]}>"
     mail["Auto-Submitted"] = "auto-generated"  # so that nobody sends an out-of-office reply
     mail.set_content(text, cte="quoted-printable")

@@ -4,7 +4,9 @@ A notice is stored before its message is sent, and is marked afterwards. After a
 sent twice, but it is not lost. Each delivery has a task of its own, so a slow receiver delays nothing else.
 """
 
+import functools
 import importlib
+from collections.abc import Callable
 
 import anyio.abc
 import anyio.to_thread
@@ -15,21 +17,28 @@ from coordinator.apitypes import problems
 from coordinator.config import admin_access, expansion, findings, receivers
 from coordinator.host import logs
 from coordinator.mic.external import connections
-from coordinator.mic.problems import formats, outbox, saving, tracking
+from coordinator.mic.problems import deferrals, formats, outbox, saving, tracking
 from coordinator.mic.request import context
 from coordinator.mic.secrets import records, revisions, versions
+from coordinator.mic.state import alert_destinations
 from coordinator.trust import secret_values
 
-PREFIX = b"/private/notices/"
+PREFIX, DEFERRED_PREFIX = b"/private/notices/", b"/private/deferred-mail/"
+TEST_S = 50.0  # a client waits 60 s for the response
 
 _LOG = logs.Log("mic")
 
 
 class _Stored:
-    """The notices in the store, keyed by `RECEIVER/PROBLEM`."""
+    """The records in the store, and the outboxes that no longer have a receiver in the document."""
 
     def __init__(self) -> None:
-        self.records = saving.Records(PREFIX, outbox.Notice)
+        self.notices = saving.Records(PREFIX, outbox.Notice)
+        """Keyed by `RECEIVER/PROBLEM`."""
+        self.deferred = saving.Records(DEFERRED_PREFIX, deferrals.Mail)
+        """Keyed by `RECEIVER/NUMBER`."""
+        self.destinations = saving.Records(alert_destinations.PREFIX, alert_destinations.Destination)
+        self.removed: dict[str, outbox.Outbox] = {}
         self.is_loaded = False
 
 
@@ -37,50 +46,160 @@ async def reconcile(tasks: anyio.abc.TaskGroup, ctx: context.RequestContext) -> 
     """Update the list of problems, start the deliveries that are due, and return the seconds until the next pass."""
     delay_s = await tracking.reconcile(ctx)
     stored, boxes = ctx.component(_Stored), ctx.component(outbox.Outboxes)
-    loaded = {} if stored.is_loaded else await stored.records.load(ctx)
-    stored.is_loaded, wanted = True, receivers.of(ctx.state.document)
-    for name in boxes.keys() - wanted.keys():
-        del boxes[name]
-    for name, receiver in wanted.items():
-        boxes.setdefault(name, outbox.Outbox(name, receiver)).configure(receiver)
-    for key, notice in loaded.items():
-        if box := boxes.get(key.partition("/")[0]):
-            box.notices[notice.problem.id] = notice
-    entries, wall, messages = ctx.component(tracking.Tracker).register.entries, ctx.clock.wall(), []
-    for box in boxes.values():
-        if given_up := box.follow(entries, wall, is_complete=not tracking.is_warming_up(ctx)):
-            _LOG.warning("gave up undelivered notifications", receiver=box.name, problems=given_up)
-        if message := box.next_message(wall, ctx.clock.monotonic()):
-            messages.append((box, message))
-    await stored.records.save(
-        ctx, {f"{box.name}/{key}": notice for box in boxes.values() for key, notice in box.notices.items()}
-    )
+    if not stored.is_loaded:
+        await _load(ctx)
+    _configure(ctx)
+    _follow_problems(ctx)
+    wall, now = ctx.clock.wall(), ctx.clock.monotonic()
+    messages = [(box, box.next_message(wall, now)) for box in (*boxes.values(), *stored.removed.values())]
+    await _save(ctx)
     for box, message in messages:
-        tasks.start_soon(_deliver, ctx, box, message)
+        if message is not None:
+            tasks.start_soon(_deliver, ctx, box, message)
+    for name, queue in ctx.component(deferrals.Queues).items():
+        if mail := queue.next_mail(now):
+            tasks.start_soon(_repeat_mail, ctx, boxes[name], queue, mail)
     return delay_s
 
 
+async def _load(ctx: context.RequestContext) -> None:
+    stored, boxes, queues = (
+        ctx.component(_Stored),
+        ctx.component(outbox.Outboxes),
+        ctx.component(deferrals.Queues),
+    )
+    notices, deferred = await stored.notices.load(ctx), await stored.deferred.load(ctx)
+    earlier = {name: one.as_receiver() for name, one in (await stored.destinations.load(ctx)).items()}
+    for name, receiver in {**earlier, **receivers.of(ctx.state.document)}.items():
+        boxes[name] = outbox.Outbox(name, receiver)
+    for key, notice in notices.items():
+        if box := boxes.get(key.partition("/")[0]):
+            box.notices[notice.problem.id] = notice
+    for key, mail in deferred.items():
+        name, _, number = key.partition("/")
+        queues.setdefault(name, deferrals.Queue()).mails[int(number)] = mail
+    stored.is_loaded = True
+
+
+async def _save(ctx: context.RequestContext) -> None:
+    """Store the deferred e-mails before the notices that count them as sent."""
+    stored, queues = ctx.component(_Stored), ctx.component(deferrals.Queues)
+    boxes = {**stored.removed, **ctx.component(outbox.Outboxes)}
+    notices = {f"{name}/{key}": one for name, box in boxes.items() for key, one in box.notices.items()}
+    deferred = {f"{name}/{key}": one for name, queue in queues.items() for key, one in queue.mails.items()}
+    destinations = {
+        name: alert_destinations.describe(box.receiver) for name, box in boxes.items() if box.notices
+    }
+    await stored.deferred.save(ctx, deferred)
+    await stored.destinations.save(ctx, {name: one for name, one in destinations.items() if one})
+    await stored.notices.save(ctx, notices)
+
+
+def _configure(ctx: context.RequestContext) -> None:
+    """Give each receiver of the document an outbox. The outbox of a removed receiver stays to resolve its alerts."""
+    boxes, queues = ctx.component(outbox.Outboxes), ctx.component(deferrals.Queues)
+    removed, listed = ctx.component(_Stored).removed, receivers.of(ctx.state.document)
+    for name in boxes.keys() - listed.keys():
+        box = boxes.pop(name)
+        if destination := alert_destinations.describe(box.receiver):
+            box.configure(destination.as_receiver())
+            removed[name] = box
+    for name in queues.keys() - listed.keys():
+        del queues[name]
+    for name, receiver in listed.items():
+        if name not in boxes:
+            boxes[name] = removed.pop(name, outbox.Outbox(name, receiver))
+        boxes[name].configure(receiver)
+        queues.setdefault(name, deferrals.Queue())
+
+
+def _follow_problems(ctx: context.RequestContext) -> None:
+    boxes, removed = ctx.component(outbox.Outboxes), ctx.component(_Stored).removed
+    entries, wall = ctx.component(tracking.Tracker).register.entries, ctx.clock.wall()
+    is_complete = not tracking.is_warming_up(ctx)
+    given_up = {name: box.follow(entries, wall, is_complete=is_complete) for name, box in boxes.items()}
+    for name, box in tuple(removed.items()):
+        target = box.receiver.url, box.receiver.format  # a renamed receiver takes the alerts over
+        successors = (one for one in boxes.values() if (one.receiver.url, one.receiver.format) == target)
+        given_up[name] = box.resolve_all({key for one in successors for key in one.notices}, wall)
+        if not box.notices:
+            del removed[name]
+    for name, count in given_up.items():
+        if count:
+            _LOG.warning("gave up undelivered notifications", receiver=name, problems=count)
+    for name, queue in ctx.component(deferrals.Queues).items():
+        _report_loss(boxes[name], queue.prune(boxes[name].receiver.to, wall))
+
+
+def _report_loss(box: outbox.Outbox, cause: str) -> None:
+    if cause:
+        _LOG.warning("could not deliver a notification", receiver=box.name, reason=cause)
+        box.failure = cause
+
+
 async def _deliver(ctx: context.RequestContext, box: outbox.Outbox, message: outbox.Message) -> None:
-    result = await _send(ctx, box.name, box.receiver, message)
+    receiver, is_removed = box.receiver, box.name in ctx.component(_Stored).removed
+    encode = _encoder(ctx, box.name, receiver, _explain_removal(message) if is_removed else message)
+    queue = ctx.component(deferrals.Queues).get(box.name)
+    if queue is not None and receiver.is_mail and message.group != outbox.HEARTBEAT:
+        waiting = queue.waiting_addresses(message.group)
+        addresses = tuple(one for one in receiver.to if one not in waiting)
+        result = await _send(ctx, msgspec.structs.replace(receiver, to=addresses), encode)
+        if result.is_processed:
+            mail = deferrals.Mail(message.group, encode(), receiver.to, ctx.clock.wall())
+            result = queue.add(mail, addresses, result, ctx.clock.monotonic())
+    else:
+        result = await _send(ctx, receiver, encode)
     if result.cause and result.cause != box.failure:
         _LOG.warning("could not deliver a notification", receiver=box.name, reason=result.cause)
     box.record(message, result, ctx.clock.monotonic())
 
 
-async def _send(
+async def _repeat_mail(
+    ctx: context.RequestContext, box: outbox.Outbox, queue: deferrals.Queue, mail: deferrals.Mail
+) -> None:
+    result = await _send(ctx, msgspec.structs.replace(box.receiver, to=mail.to), lambda: mail.body)
+    _report_loss(box, queue.record(mail, result, ctx.clock.monotonic()))
+
+
+def _explain_removal(message: outbox.Message) -> outbox.Message:
+    replace = msgspec.structs.replace
+    notices = (
+        replace(one, problem=replace(one.problem, cause=outbox.REMOVED)) if one.is_resolved else one
+        for one in message.notices
+    )
+    return replace(message, notices=tuple(notices))
+
+
+def _encoder(
     ctx: context.RequestContext, name: str, receiver: receivers.Receiver, message: outbox.Message
+) -> Callable[[], bytes]:
+    """Return a function that encodes a message once, so that `_send` can report a failure to encode it."""
+    return functools.cache(
+        lambda: formats.encode(
+            name, receiver, ctx.deps.cluster, message, _web_url(ctx, receiver), ctx.clock.wall()
+        )
+    )
+
+
+async def _send(
+    ctx: context.RequestContext, receiver: receivers.Receiver, encode: Callable[[], bytes]
 ) -> outbox.Result:
     try:
         url = receiver.url if isinstance(receiver.url, str) else await _secret_url(ctx, receiver.secret)
         if fault := receivers.url_fault(url, is_mail=receiver.is_mail):
             return outbox.Result(f"its URL {fault}")
-        wall = ctx.clock.wall()
-        body = formats.encode(name, receiver, ctx.deps.cluster, message, _web_url(ctx, receiver), wall)
-        result = await _transmit(url, body, receiver, wall)
-        if result.is_rejected and (advice := receivers.format_advice(url, receiver)):
+        result = await _transmit(url, encode(), receiver, ctx.clock.wall())
+        format_advice = receivers.format_advice(url, receiver) if result.is_rejected else ""
+        if result.cause and (advice := format_advice or receivers.url_advice(url, receiver)):
             return msgspec.structs.replace(result, cause=f"{result.cause}; {advice}")
     except connections.UntrustedError as error:
-        return outbox.Result(f"its certificate is not trusted: {error.cause}; for a private CA, set `ca`")
+        remedy = (
+            "set `ca` or, without a password, `insecure_skip_verify`"
+            if receiver.is_mail
+            else "for a private CA, set `ca`"
+        )
+        return outbox.Result(f"its certificate is not trusted: {error.cause}; {remedy}")
     except connections.FailedError as error:
         return outbox.Result(error.cause)
     except errors.TiercastError as error:
@@ -96,7 +215,7 @@ async def _transmit(url: str, body: bytes, receiver: receivers.Receiver, wall: f
         await anyio.to_thread.run_sync(importlib.import_module, "coordinator.mic.problems.mailing")
         from coordinator.mic.problems import mailing  # noqa: PLC0415 loaded on first use
 
-        return await mailing.send(url, body, receiver)
+        return await mailing.send(url, body, receiver) if receiver.to else outbox.DELIVERED
     await anyio.to_thread.run_sync(importlib.import_module, "coordinator.mic.problems.posting")
     from coordinator.mic.problems import posting  # noqa: PLC0415 loaded on first use
 
@@ -133,10 +252,13 @@ async def test(
     wall, cause = ctx.clock.wall(), f"{caller.name} has run `tiercast notify test {name}`"
     summary = "this is a test of Tiercast's notifications"
     message = outbox.announcement(f"{wall:.3f}", outbox.TEST, summary, cause, wall)
-    failure = (await _send(ctx, name, known[name], message)).cause
+    failure = f"it did not respond within {TEST_S:g} s; a real notification waits longer"
+    with anyio.move_on_after(TEST_S):
+        failure = (await _send(ctx, known[name], _encoder(ctx, name, known[name], message))).cause
     if not failure and known[name].format == "alertmanager":  # Alertmanager's API gets the end with the alert
         ended = msgspec.structs.replace(message.notices[0], is_sent=True, ended=ctx.clock.wall())
-        result = await _send(ctx, name, known[name], outbox.Message(message.group, (ended,)))
+        encode = _encoder(ctx, name, known[name], outbox.Message(message.group, (ended,)))
+        result = await _send(ctx, known[name], encode)
         failure = result.cause and f"the test alert was delivered, but its end was not: {result.cause}"
     if not failure and (box := ctx.component(outbox.Outboxes).get(name)):
         box.forget_failures()

@@ -7,7 +7,7 @@ from coordinator import limits
 from coordinator.apitypes import problems
 from coordinator.mic.backup import export, losses
 from coordinator.mic.config import reverts
-from coordinator.mic.problems import of_sites, outbox
+from coordinator.mic.problems import deferrals, of_sites, outbox
 from coordinator.mic.request import context
 from coordinator.mic.restarts import urgent_fixes
 from coordinator.mic.state import rollout_record
@@ -42,14 +42,15 @@ def found(ctx: context.RequestContext, store: port.StoreStatus | None) -> Iterat
         )
     yield from _of_backups(ctx, wall)
     for name, box in ctx.component(outbox.Outboxes).items():
-        if box.failure:
+        queue = ctx.component(deferrals.Queues).get(name)
+        if failure := box.failure or (queue and queue.failure):
             summary, command = f"the receiver {name} gets no notifications", f"tiercast notify test {name}"
             yield _Problem(
                 f"{problems.RECEIVER}/{name}",
                 problems.RECEIVER,
                 problems.WARNING,
                 summary,
-                box.failure,
+                failure,
                 command,
             )
     for part, severity, summary, cause, command in _of_store(ctx, store):

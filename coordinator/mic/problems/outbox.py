@@ -31,6 +31,7 @@ REPEAT_S = 60.0  # Alertmanager forgets its alerts when it restarts
 TEST, HEARTBEAT = "test", "heartbeat"
 """The kinds, and the IDs, of the notices that describe no problem."""
 OMITTED = "the cause is omitted, because the full message was rejected"
+REMOVED = "the receiver was removed from the document, so the problem may still be open"
 _REPEAT = "repeat"
 
 
@@ -76,6 +77,13 @@ class Result(msgspec.Struct, frozen=True):
     """For how long the receiver wants no messages at all."""
     is_partial: bool = False
     """Whether the message has reached some of its recipients. It is then not repeated."""
+    refusals: Mapping[str, int] = {}
+    """The SMTP status of each address for which a mail server has not accepted the message."""
+
+    @property
+    def is_processed(self) -> bool:
+        """Whether every recipient has either got the message or been refused individually."""
+        return self.is_partial or not self.cause
 
 
 DELIVERED = Result()
@@ -161,6 +169,11 @@ class Outbox:
         self._setbacks = {group: one for group, one in self._setbacks.items() if group in pending}
         return given_up
 
+    def resolve_all(self, inherited: Collection[str], wall: float) -> int:
+        """Replace `follow` for a removed receiver: end every problem that it may know, except those in `inherited`."""
+        self.notices = {key: one for key, one in self.notices.items() if one.group and key not in inherited}
+        return self.follow({}, wall)
+
     def next_message(self, wall: float, now: float) -> Message | None:
         """Return the message to send now. The caller must report the result to `record`."""
         if self._sending is not None or now < self._paused_until:
@@ -219,7 +232,7 @@ class Outbox:
 
     def record(self, message: Message, result: Result, now: float) -> None:
         """Record the result of sending the message that `next_message` has returned."""
-        if result.cause and not result.is_partial:
+        if not result.is_processed:
             self.failed(result.cause, now, is_rejected=result.is_rejected)
         else:
             self.delivered(message)

@@ -173,7 +173,7 @@ async def remove(
         if receiver := (await revisions.receivers_by_secret(ctx)).get(name):
             raise errors.RefusedError(
                 f"the secret {name} is the URL of the receiver {receiver}",
-                hint="first remove the receiver from the section `notify` of the document",
+                hint="first remove the receiver from the section `notify` of the document, and wait until its alerts are resolved",
             )
         if (settings := await sso.load(ctx.store)) is not None and settings.secret_name == name:
             raise errors.RefusedError(

@@ -8,6 +8,7 @@ from coordinator import names
 from coordinator.config import expansion, receivers, secret_references
 from coordinator.mic.request import context
 from coordinator.mic.restarts import pending
+from coordinator.mic.state import alert_destinations
 from coordinator.propagation.protocol import effective, objects
 
 _ByServer = Mapping[names.ServerName, frozenset[secret_references.Reference]]
@@ -145,6 +146,9 @@ async def live_references(ctx: context.RequestContext) -> dict[secret_references
 
 
 async def receivers_by_secret(ctx: context.RequestContext) -> dict[str, str]:
-    """Return the secrets that the `live` documents use as URLs for notifications, each with one of its receivers."""
+    """Return the secrets that the `live` documents use as URLs for notifications, each with one of its receivers.
+    A removed receiver counts until its alerts are resolved.
+    """
     listed = [item for expanded in await live(ctx) for item in receivers.of(expanded.document).items()]
-    return {receiver.secret: name for name, receiver in listed if receiver.secret}
+    in_documents = {receiver.secret: name for name, receiver in listed if receiver.secret}
+    return await alert_destinations.load_secret_users(ctx.store) | in_documents

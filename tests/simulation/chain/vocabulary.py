@@ -35,7 +35,7 @@ KEYS = {
     },
     "Receiver": {
         **_all(STEP, "url after severity heartbeat"),
-        **_all(UNUSED, "format sites to from ca proxy web_url applications"),
+        **_all(UNUSED, "format sites to from ca proxy web_url applications insecure_skip_verify"),
     },
     "SecretUrl": {"secret": UNUSED},
     "Rollout": {

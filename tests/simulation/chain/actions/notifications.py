@@ -63,6 +63,11 @@ def notify(world, after, severity, heartbeat):
     world.apply(lambda document: document.update(notify={"ops": receiver}))
 
 
+@registry.action(weight=0)
+def remove_receiver(world):
+    world.apply(lambda document: document.pop("notify", None))
+
+
 @registry.fault(
     weight=1, when=lambda world, **_: "messages" in world.notes, seconds=(12, 45), status=(503, 429)
 )

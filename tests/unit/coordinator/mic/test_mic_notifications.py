@@ -12,8 +12,9 @@ import pytest
 from aiohttp import test_utils, web
 
 from coordinator.apitypes import base, holds, people, problems, secrets
-from coordinator.config import receivers
+from coordinator.config import model, receivers
 from coordinator.mic.problems import formats, notifying, outbox, posting, register
+from coordinator.mic.state import alert_destinations
 from coordinator.mic.views import last_seen
 from coordinator.propagation.protocol import messages
 from tests.support import branches, mic_world
@@ -177,6 +178,40 @@ async def test_maintenance_and_an_outage_neither_report_nor_resolve_a_crash(hook
     await chain.set_line("b", is_up=False)
     await watch(chain, 60)
     assert hook.summary() == [("firing", "role/b1/shopb1"), ("firing", "site_offline/b")]
+
+
+async def replace_receivers(chain, **listed_receivers):
+    label = receivers.label(msgspec.convert(listed_receivers, receivers.Receivers))
+    plain = json.loads(model.canonical(chain.ctx.state.document))
+    plain["sites"]["central"]["labels"] = label
+    assert (await chain.apply(model.decode(json.dumps(plain).encode())))[0] == ""
+
+
+@pytest.mark.parametrize("fails_over", [False, True])
+async def test_removing_a_receiver_resolves_its_alerts_and_then_frees_its_secret(hook, fails_over):
+    chain = await notified_chain(ops={"url": {"secret": "hook"}, "after": "0s"})
+    await chain.ask(Verb.SECRET_PUT, secrets.Put(name="hook", value=f"{hook.url}ops".encode()))
+    crash(chain, "b1")
+    await watch(chain, 20)
+    await replace_receivers(chain)
+    assert await alert_destinations.load_secret_users(chain.ctx.store) == {"hook": "ops"}
+    if fails_over:
+        await fail_over(chain)
+    await watch(chain, 60)
+    assert hook.summary() == [("firing", "role/b1/shopb1"), ("resolved", "role/b1/shopb1")]
+    assert hook.bodies[1]["commonAnnotations"]["description"] == outbox.REMOVED
+    assert await alert_destinations.load_secret_users(chain.ctx.store) == {}
+    assert (await chain.world.store.scan(notifying.PREFIX)).items == ()
+
+
+async def test_renaming_a_receiver_or_removing_a_chat_resolves_nothing(hook):
+    receiver = {"url": f"{hook.url}ops", "after": "0s"}
+    chain = await notified_chain(ops=receiver, chat={**receiver, "url": f"{hook.url}chat", "format": "slack"})
+    crash(chain, "b1")
+    await watch(chain, 20)
+    await replace_receivers(chain, pager=receiver)
+    await watch(chain, 60)
+    assert sorted(body.get("status", "text") for body in hook.bodies) == ["firing", "firing", "text"]
 
 
 async def test_a_slow_receiver_delays_no_other(hook):

@@ -41,6 +41,17 @@ def test_a_setting_that_an_older_coordinator_cannot_read_needs_only_the_coordina
     assert needs(f"notify: {{ops: {{{change}}}}}") == [("notify.ops", features.Reader.COORDINATOR)]
 
 
+def test_an_unverified_mail_server_needs_coordinators_that_know_the_setting():
+    document = source_documents.compiled({"notify": {"ops": {**MAIL, "insecure_skip_verify": True}}})
+    uses = versions.uses(expansion.expand(document), source_documents.CATALOGUE, 7)
+    assert [use.feature for use in uses] == [features.UNVERIFIED_MAIL]
+
+
+def test_alertmanager_may_have_a_path_prefix():
+    url = "https://acme.example/alerts/api/v2/alerts"
+    assert receivers.url_advice(url, receivers.Receiver(url, "alertmanager-api")) == ""
+
+
 def test_a_plan_shows_a_changed_receiver_as_it_is_written():
     old, new = (
         source_documents.compiled(NOTIFY),
@@ -68,6 +79,14 @@ def test_a_plan_shows_a_changed_receiver_as_it_is_written():
         ({"url": "smtp://mail.example"}, "url"),
         ({**MAIL, "url": "https://mail.example"}, "url"),
         ({**MAIL, "url": "smtp://ops:T0KEN@mail.example"}, "url"),
+        ({**MAIL, "url": "smtp://mail.example:465"}, "url"),
+        ({**MAIL, "url": "smtps://mail.example:587"}, "url"),
+        ({"url": "http://alerts.example:9093"}, "url"),
+        ({"url": "http://alerts.example:9093/api/v1/alerts"}, "url"),
+        ({"url": "https://alerts.example/", "format": "alertmanager-api"}, "url"),
+        ({"url": "https://alerts.example/T0KEN/api/v1/alerts", "format": "alertmanager-api"}, "url"),
+        ({"url": "https://hooks.example/", "insecure_skip_verify": True}, "insecure_skip_verify"),
+        ({**MAIL, "ca": "-----BEGIN CERTIFICATE-----", "insecure_skip_verify": True}, "insecure_skip_verify"),
         ({**MAIL, "to": []}, "to"),
         ({**MAIL, "to": ["ops@acme.example\r\nBcc: other@acme.example"]}, "to"),
         ({**MAIL, "from": "Tiercast"}, "from"),
