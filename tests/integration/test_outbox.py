@@ -246,12 +246,17 @@ def test_a_sender_waits_for_a_stopped_server_only_on_request(world, client):
     notice = world.directory("a2") / agent.RESTART_FILE
     assert notice.exists()
     world.run("server", "stop", "--dir", str(world.directory("a2")))
-    assert not notice.exists()
+    assert (world.shells["a2"].wait(120), notice.exists()) == (0, False)
     at(world, "a2", "kv", "send", "logs/", "never", code=exits.Exit.NO_COORDINATOR)
     with concurrent.futures.ThreadPoolExecutor() as pool:
         sent = pool.submit(at, world, "a2", "kv", "send", "logs/", "sale", "--retry", "2m", "--wait")
         world.start("a2")
         sent.result()
+    notice.unlink()
+    world.shells["a2"].terminate()
+    assert (world.shells["a2"].wait(120), notice.exists()) == (0, True)
+    world.start("a2")
+    town.until(lambda: _has_outbox(world), "the restart", 120)
     assert client.take("logs/", lambda _entry: None) == 1
 
 

@@ -127,9 +127,10 @@ async def _check_not_done(ctx: context.RequestContext, record: Record, *, is_owe
     """Raise `ConflictError` if an abort without a revision would undo a release that `rollout show` calls done."""
     if (is_owed or views.is_unfinished(ctx, record)) and await views.is_done(ctx, record):
         revision = record.first_version.revision
+        application = f" --app {ctx.track}" if ctx.track else ""  # a revision may carry several releases
         raise errors.ConflictError(
             f"the rollout of revision {revision} is done, so the abort must name it",
-            hint=f"to undo {guards.describe(record)}, run `tiercast rollout abort --revision {revision}`",
+            hint=f"to undo {guards.describe(record)}, run `tiercast rollout abort --revision {revision}{application}`",
         )
 
 

@@ -226,7 +226,10 @@ async def test_an_offline_branch_keeps_each_applications_pause_and_revert():
     await teams.change(source("2", "2", own))
     await teams.open_windows("shop", "signs", seconds=20, servers=["north-a"])
     assert await teams.releases() == [("shop", "running"), ("signs", "running")]
-    assert (await teams.steer("abort", application="shop"))[0] == ""
+    code, problem = await teams.steer("abort", application="shop")  # the rollout is done
+    assert (code, "--app shop" in problem["hint"]) == ("conflict", True)
+    revision = int(problem["hint"].partition("--revision ")[2].split()[0].strip("`"))
+    assert (await teams.steer("abort", application="shop", revision=revision))[0] == ""
     assert (await teams.steer("pause", application="signs"))[0] == ""
     teams.servers["south-a"].is_online = True
     await teams.open_windows("shop", "signs")
