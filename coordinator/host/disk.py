@@ -20,9 +20,8 @@ import pathlib
 import stat
 from collections.abc import Collection, Iterator, Sequence
 
-from coordinator.host import file_pair
+from coordinator.host import file_pair, safe_files
 
-_DIRECTORY = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 _TEMPORARY_SUFFIX = ".tmp~"
 
 
@@ -143,24 +142,12 @@ class DirectoryDisk:
         current = os.open(self.root, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
             for folder in folders:
-                child = _opened(current, folder, create=create)
+                child = safe_files.open_child(current, folder, create=create)
                 os.close(current)
                 current = child
             yield current
         finally:
             os.close(current)
-
-
-def _opened(parent: int, folder: str, *, create: bool) -> int:
-    try:
-        return os.open(folder, _DIRECTORY, dir_fd=parent)
-    except FileNotFoundError:
-        if not create:
-            raise
-    with contextlib.suppress(FileExistsError):
-        os.mkdir(folder, 0o700, dir_fd=parent)
-    os.fsync(parent)
-    return os.open(folder, _DIRECTORY, dir_fd=parent)
 
 
 def _remove_temporary(directory: int, name: str) -> None:

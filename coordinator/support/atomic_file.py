@@ -10,7 +10,7 @@ import pathlib
 
 
 def replace(
-    folder: pathlib.Path,
+    folder: pathlib.Path | int,
     name: str,
     data: bytes,
     *,
@@ -18,32 +18,34 @@ def replace(
     mode: int = 0o600,
     owner: tuple[int, int] | None = None,
 ) -> None:
-    """Write `NAME.new` and rename it to `name`, without following a link that another user has placed.
+    """Write `NAME.new` and rename it to `name`, without following a link that another user has placed. `folder` is a
+    path or a descriptor. For a folder that a program can write, use `host.safe_files`.
 
     With `durable`, the new content survives a power cut once the function has returned. `owner` is a user ID and a
     group ID. Only one thread at a time may replace a file. Raises `OSError` on failure, and leaves no temporary file.
     """
-    path = f"{folder}/{name}"  # some files are replaced every second, and pathlib would double the cost
+    # Some files are replaced every second, and pathlib would double the cost.
+    directory, path = (folder, name) if isinstance(folder, int) else (None, f"{folder}/{name}")
     temporary = f"{path}.new"
     with contextlib.suppress(FileNotFoundError):
-        os.unlink(temporary)  # noqa: PTH108 as above
+        os.unlink(temporary, dir_fd=directory)
     try:
-        _write(temporary, data, mode, owner, durable=durable)
-        os.replace(temporary, path)  # noqa: PTH105 as above
+        descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600, dir_fd=directory)
+        _write(descriptor, data, mode, owner, durable=durable)
+        os.replace(temporary, path, src_dir_fd=directory, dst_dir_fd=directory)
     except OSError:
         with contextlib.suppress(OSError):  # the disk may be full and need the space
-            os.unlink(temporary)  # noqa: PTH108 as above
+            os.unlink(temporary, dir_fd=directory)
         raise
     if durable:
-        descriptor = os.open(folder, os.O_RDONLY)
+        descriptor = os.dup(folder) if isinstance(folder, int) else os.open(folder, os.O_RDONLY)
         try:
             os.fsync(descriptor)
         finally:
             os.close(descriptor)
 
 
-def _write(path: str, data: bytes, mode: int, owner: tuple[int, int] | None, *, durable: bool) -> None:
-    descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+def _write(descriptor: int, data: bytes, mode: int, owner: tuple[int, int] | None, *, durable: bool) -> None:
     try:
         if owner is not None:
             os.fchown(descriptor, *owner)

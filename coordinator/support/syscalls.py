@@ -12,6 +12,7 @@ import signal
 
 P_PIDFD = 3
 _MFD_CLOEXEC = 1
+_AT_EMPTY_PATH = 0x1000
 _PR_SET_PDEATHSIG = 1
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3
 _CLONE_NEWNET, _CLONE_NEWNS = 0x40000000, 0x20000
@@ -45,6 +46,11 @@ def release_free_memory() -> None:
     """Make glibc return the free pages of its heap to the kernel; see malloc_trim(3)."""
     if hasattr(_LIBC, "malloc_trim"):
         _LIBC.malloc_trim(ctypes.c_size_t(0))
+
+
+def change_owner(descriptor: int, user: int, group: int) -> None:
+    """Like `os.fchown`, but also for a descriptor that was opened with O_PATH, which may be that of a link."""
+    _checked(_LIBC.fchownat(descriptor, b"", user, group, _AT_EMPTY_PATH))
 
 
 def inotify_init() -> int:

@@ -3,17 +3,17 @@
 Data is deleted only on request, for one named role at a time, and never while another role uses it.
 """
 
-import os
+import contextlib
 import pathlib
 import re
-import shutil
+import stat
 from collections.abc import Iterator
 
 import click
 import msgspec
 
 from coordinator import errors
-from coordinator.host import settings
+from coordinator.host import safe_files, settings
 from coordinator.support import wording
 from nodeagent.supervision import exits, shared_data, state_links
 
@@ -41,7 +41,15 @@ def kept(layout: settings.Layout) -> dict[str, pathlib.Path]:
     roles are omitted.
     """
     result = sorted(layout.state.iterdir()) if layout.state.is_dir() else []
-    return {path.name: path for path in result if (path / "files" / path.name).is_dir()}
+    return {path.name: path for path in result if _is_of_program(path)}
+
+
+def _is_of_program(folder: pathlib.Path) -> bool:
+    """A program with its own user may have replaced its `files`, so the owner of the directory counts too."""
+    if not folder.is_dir() or state_links.identity_behind(folder):
+        return False
+    is_handed_over = folder.lstat().st_uid not in {0, folder.parent.stat().st_uid}
+    return is_handed_over or safe_files.exists(folder / "files" / folder.name, folder)
 
 
 def running(status: bytes) -> frozenset[str]:
@@ -54,10 +62,9 @@ def running(status: bytes) -> frozenset[str]:
 
 def size_bytes(folder: pathlib.Path) -> int:
     """Return the size of all files in the folder."""
-    result = 0
-    for parent, _folders, files in os.walk(folder):
-        result += sum(os.lstat(pathlib.Path(parent, name)).st_size for name in files)
-    return result
+    with safe_files.open_folder(folder, folder) as top:
+        entries = (parent.status(name) for parent, name in top.walk())
+        return sum(status.st_size for status in entries if status and not stat.S_ISDIR(status.st_mode))
 
 
 def describe(size: float) -> str:
@@ -110,6 +117,9 @@ def clean(layout: settings.Layout, role: str, present: frozenset[str], *, sure: 
         raise errors.InUseError(
             f"cannot delete the data of {role}, because the role still runs on this server", hint=hint
         )
+    if folder.is_symlink():
+        hint = "delete the link and the data behind it yourself"
+        raise errors.RefusedError(f"{folder} is a link to {folder.readlink()}", hint=hint)
     shared = shared_data.borrowed(layout.state, identity)
     if use := next(
         _other_uses(layout, folder, present, {link for links in shared.values() for link in links}), ""
@@ -124,7 +134,7 @@ def clean(layout: settings.Layout, role: str, present: frozenset[str], *, sure: 
         click.confirm(f"permanently delete {folder} ({describe(size_bytes(folder))}){exception}?", abort=True)
     shared_data.hand_over(layout.state, identity, present)
     size = describe(size_bytes(folder))
-    shutil.rmtree(folder)
+    safe_files.remove_tree(folder, layout.state)
     for link in state_links.leading_to(layout.state, identity):
         link.unlink()
     # A new standby group takes this record as a sign that the role has data.
@@ -146,8 +156,11 @@ def _other_uses(
         for parameters in layout.nodes.glob(f"*/last-good/{role}.json"):
             if mention.search(parameters.read_text(encoding="utf-8", errors="replace")):
                 yield f"the parameters of {role} refer to {folder}"
-        for parent, folders, files in os.walk(layout.state / role):
-            for path in (pathlib.Path(parent, name) for name in (*folders, *files)):
+        home = layout.state / role
+        with contextlib.suppress(FileNotFoundError), safe_files.open_folder(home, home) as top:
+            for path in (parent.path / name for parent, name in top.walk() if parent.read_link(name)[0]):
                 target = shared_data.link_target(path)
                 if target is not None and path not in shared and target.is_relative_to(folder.resolve()):
                     yield f"{path} is a link to {target}"
+    for path in sorted(shared_data.links_into(layout.state, folder.name).keys() - shared):
+        yield f"{path} is a link to {folder / path.name}"

@@ -10,8 +10,8 @@ server has already been removed. Until then, `server retry` cancels the removal 
 """
 
 import contextlib
+import os
 import pathlib
-import shutil
 import threading
 from collections.abc import Callable
 
@@ -20,7 +20,7 @@ import msgspec
 from coordinator import errors, limits, names
 from coordinator.artifacts import store
 from coordinator.hop import claims
-from coordinator.host import clock, disk, lock, machine_record, settings, staging
+from coordinator.host import clock, disk, lock, machine_record, safe_files, settings, staging
 from coordinator.propagation.parent import authorization, requests
 from coordinator.propagation.protocol import join_messages
 from coordinator.support import redaction, wording
@@ -178,8 +178,9 @@ def _delete(layout: settings.Layout) -> None:
 def remove(place: pathlib.Path) -> None:
     """Delete a file or a folder, if it exists, without following links. Raises `OSError` on failure."""
     if place.is_dir() and not place.is_symlink():
-        store.unprotect(place)  # the folders of artifacts are read-only
-        shutil.rmtree(place)
+        if os.getuid() != 0:
+            store.unprotect(place)  # the folders of artifacts are read-only
+        safe_files.remove_tree(place, place.parent)
     else:
         place.unlink(missing_ok=True)
 

@@ -25,6 +25,7 @@ from nodeagent.main import disk_space, join_client, leave_system, mend_identity,
 from nodeagent.servershell import shell
 from nodeagent.servershell.local import restart_notice
 from nodeagent.servershell.upgrades import installation
+from nodeagent.servershell.workers import node_folder
 from nodeagent.supervision import child_setup, fork_client, launcher
 
 ROOM_S = 5.0  # between two checks whether a full disk has space again
@@ -183,6 +184,7 @@ def run(
         for folder in (layout.run, layout.logs, layout.nodes, layout.state):
             folder.mkdir(mode=0o700, exist_ok=True)
         with lock.DirectoryLock(layout.root):
+            node_folder.remove_program_links(layout.nodes)
             return _run(layout, local_address, stop_nodes=stop_nodes or os.getpid() == FIRST_PROCESS)
 
 

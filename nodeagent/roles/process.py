@@ -333,10 +333,10 @@ class ProcessRole:
         _LOG.warning("restoring files that were modified on the server", role=name, files=", ".join(drifted))
         try:
             current.files.stage(current.texts())
+            current.files.swap(current.texts())
         except OSError as error:
             _LOG.warning("cannot restore the modified files", role=name, reason=redaction.reason(error))
             return
-        current.files.swap(current.texts())
         if current.params.reload is not None:
             self._signal(current.params.reload)
 

@@ -12,6 +12,10 @@ import pwd
 import msgspec
 
 from coordinator import role
+from coordinator.host import logs, safe_files
+from coordinator.support import wording
+
+_LOG = logs.Log("process")
 
 
 class Account(msgspec.Struct, frozen=True):
@@ -64,40 +68,47 @@ def _group(group: str) -> int:
         ) from None
 
 
-def hand_over(folder: pathlib.Path, root: pathlib.Path, account: Account) -> None:
+def hand_over(
+    folder: pathlib.Path, root: pathlib.Path, account: Account, home: pathlib.Path | None = None
+) -> None:
     """Make the program's user the owner of a role's directory, and make the parent directories up to the server's
-    `root` traversable.
+    `root` traversable. `home` is the state directory, if `folder` is below it.
 
     Raises `OSError`, or `RoleRefusedError` (`directory_not_reachable`) if the user cannot traverse a directory
     above `root`.
     """
     if account.user == -1:
         return
-    stat = folder.stat()
-    if (stat.st_uid, stat.st_gid) != (account.user, account.group):
-        for directory, folders, files in os.walk(folder):
-            for name in (*folders, *files):
-                os.lchown(os.path.join(directory, name), account.user, account.group)  # noqa: PTH118 what os.walk gives
-        os.lchown(folder, account.user, account.group)
+    home = home or folder
+    with safe_files.open_folder(folder, home) as opened:
+        stat = os.fstat(opened.descriptor)
+        is_owned = (stat.st_uid, stat.st_gid) == (account.user, account.group)
+        if not is_owned and (skipped := opened.change_owner(account.user, account.group)):
+            _LOG.warning("hard links keep their owner", paths=wording.listing(map(repr, map(str, skipped))))
     if account.user == 0:
         return
     for parent in folder.parents:
-        mode = parent.stat().st_mode
-        if mode & 0o001:
-            continue
-        if parent == root or root in parent.parents:
-            parent.chmod((mode & 0o7777) | 0o011)
-        elif not _can_traverse(parent, account):
+        if parent.is_relative_to(root) or parent.is_relative_to(home):
+            _allow_traversal(parent, home, 0o001)
+        elif not parent.stat().st_mode & 0o001 and not _can_traverse(parent, account):
             detail = f"the user {account.name or account.user} cannot reach {folder}, because the user has no permission to enter {parent}"
             raise role.RoleRefusedError("directory_not_reachable", detail)
 
 
-def open_path(folder: pathlib.Path, root: pathlib.Path) -> None:
-    """Make the directories from the server's `root` down to `folder` traversable, but not listable, for every user."""
+def open_path(folder: pathlib.Path, root: pathlib.Path, home: pathlib.Path | None = None) -> None:
+    """Make the directories from the server's `root` down to `folder` traversable, but not listable, for every user.
+    `home` is the state directory, if `folder` is below it.
+    """
     for path in (folder, *folder.parents):
-        mode = path.stat().st_mode & 0o7777
-        if path.is_relative_to(root) and mode & 0o011 != 0o011:
-            path.chmod(mode | 0o011)
+        if path.is_relative_to(root):
+            _allow_traversal(path, home or folder, 0o011)
+
+
+def _allow_traversal(path: pathlib.Path, home: pathlib.Path, required: int) -> None:
+    with safe_files.open_folder(path, home if path.is_relative_to(home) else path) as folder:
+        mode = os.fstat(folder.descriptor).st_mode & 0o7777
+        if mode & required != required:
+            os.fchmod(folder.descriptor, mode | 0o011)
 
 
 def _can_traverse(parent: pathlib.Path, account: Account) -> bool:

@@ -22,7 +22,7 @@ import msgspec
 
 from coordinator import effects, names
 from coordinator.config import active_references, standby
-from coordinator.host import procfs
+from coordinator.host import procfs, safe_files
 from coordinator.support import atomic_file
 
 FOLDER = "active"
@@ -197,14 +197,11 @@ def read_owned(path: pathlib.Path, owner: int) -> bytes:
     """Read a small file that may be below /dev/shm, where any user can create files. Raises `OSError` on failure, and if
     the file does not belong to the user `owner`.
     """
-    descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK)
-    try:
-        status = os.fstat(descriptor)
+    with safe_files.open_target(path, path.parent.parent, safe_files.Links.OWNED) as file:
+        status = os.fstat(file.fileno())
         if status.st_uid != owner:
             raise PermissionError(f"{path} belongs to another user")
-        return os.read(descriptor, status.st_size)
-    finally:
-        os.close(descriptor)
+        return file.read(status.st_size)
 
 
 def states(nodes: pathlib.Path, role: str) -> Iterator[State]:

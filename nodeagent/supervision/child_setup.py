@@ -6,6 +6,7 @@ import contextlib
 import ctypes
 import fcntl
 import os
+import pathlib
 import platform
 import resource
 import signal as signals
@@ -14,6 +15,7 @@ import termios
 from collections.abc import Callable
 
 from coordinator import effects
+from coordinator.host import safe_files
 from coordinator.support import syscalls
 
 PR_SET_PDEATHSIG = 1
@@ -35,16 +37,18 @@ def heed_signals() -> None:
 
 
 def prepare(
-    bounds: effects.Bounds, starter: int | None, *, has_terminal: bool = False
+    bounds: effects.Bounds, starter: int | None, *, has_terminal: bool = False, directory: str = ""
 ) -> Callable[[], None] | None:
     """Build the function that a new process runs between fork and exec to set its user, cgroup and limits. Return
     None if there is nothing to set.
 
     `starter` is the pid of the parent process. If `starter` is given, the new process receives SIGTERM when its
-    parent exits. With `has_terminal`, its standard input becomes its controlling terminal.
+    parent exits. With `has_terminal`, its standard input becomes its controlling terminal. `directory` is the
+    working directory, which root has entered by then. If a program's link leads there, the user must be able to enter it too.
     """
     if starter is None and bounds == effects.Bounds():
         return None
+    expected = stat_directory(directory) if directory and bounds.user > 0 else None
 
     def run() -> None:
         _reset_signals()
@@ -57,17 +61,33 @@ def prepare(
             with contextlib.suppress(OSError):  # root in a container may not mount
                 syscalls.mount_read_only(bounds.read_only)
                 os.chdir(os.getcwd())  # noqa: PTH109 the working directory still belongs to the writable mount
-        if bounds.group != -1:
-            os.setgroups(bounds.groups)
-            os.setgid(bounds.group)
-        if bounds.user != -1:
-            os.setuid(bounds.user)
+        _switch_user(bounds, expected)
         if starter is not None:  # last, because a change of the user resets it
             _LIBC.prctl(PR_SET_PDEATHSIG, int(signals.SIGTERM), 0, 0, 0)
             if os.getppid() != starter:  # it ended between fork and here
                 os._exit(1)
 
     return run
+
+
+def _switch_user(bounds: effects.Bounds, expected: os.stat_result | None) -> None:
+    """Drop the privileges. Unless the working directory is the `expected` one, enter it again as the user."""
+    is_expected = expected is not None and os.path.samestat(expected, os.stat("."))  # noqa: PTH116 between fork and exec
+    if bounds.group != -1:
+        os.setgroups(bounds.groups)
+        os.setgid(bounds.group)
+    if bounds.user != -1:
+        os.setuid(bounds.user)
+    if bounds.user > 0 and not is_expected:
+        os.chdir(os.getcwd())  # noqa: PTH109 between fork and exec
+
+
+def stat_directory(directory: str) -> os.stat_result | None:
+    """Return the status of a working directory that root may enter for a program, or None."""
+    try:
+        return safe_files.stat_target(pathlib.Path(directory), None)
+    except OSError:
+        return None
 
 
 def permits(bounds: effects.Bounds) -> bool:

@@ -1,4 +1,6 @@
-"""Looks at the files in which a program keeps its data. Every function blocks."""
+"""Looks at the files in which a program keeps its data. Every function blocks. `home` is the role's state
+directory; see `safe_files`.
+"""
 
 import contextlib
 import hashlib
@@ -9,6 +11,8 @@ import stat
 from collections import deque
 from collections.abc import Iterable, Iterator
 
+from coordinator.host import safe_files
+
 MARKER_COPY = ".tiercast-marker"
 ENTRIES = 2000
 """How many directory entries one scan visits, so that a large database does not delay the renewal of a lease."""
@@ -18,35 +22,38 @@ _CHUNK_BYTES = 256 * 1024
 _NOT_DATA = frozenset({"files", "lost+found", MARKER_COPY, f"{MARKER_COPY}.new"})
 
 
-def is_filled(folder: pathlib.Path | None) -> bool:
+def is_filled(folder: pathlib.Path | None, home: pathlib.Path | None = None) -> bool:
     """Return whether a folder contains a subfolder, or a file that may hold data."""
     return folder is not None and any(
         stat.S_ISDIR(status.st_mode) or _has_content(status)
-        for _path, status in _entries(folder, is_top=True)
+        for _path, status in _entries(folder, home, is_top=True)
     )
 
 
-def scan(folders: Iterable[pathlib.Path]) -> Iterator[tuple[str, os.stat_result]]:
+def scan(
+    folders: Iterable[pathlib.Path], home: pathlib.Path | None = None
+) -> Iterator[tuple[str, os.stat_result]]:
     """Yield the path and the status of the files that may hold data, among the first `ENTRIES` entries."""
-    entries = itertools.islice(_walk(folders), ENTRIES)
+    entries = itertools.islice(_walk(folders, home), ENTRIES)
     return ((path, status) for path, status in entries if _has_content(status))
 
 
-def listing(folder: pathlib.Path) -> dict[str, os.stat_result]:
+def listing(folder: pathlib.Path, home: pathlib.Path | None = None) -> dict[str, os.stat_result]:
     """Return the status of each file that `scan` finds in one folder, by its relative path."""
-    return {os.path.relpath(path, folder): status for path, status in scan([folder])}
+    return {os.path.relpath(path, folder): status for path, status in scan([folder], home)}
 
 
-def digest(folder: pathlib.Path, name: str) -> str:
+def digest(folder: pathlib.Path, name: str, home: pathlib.Path | None = None) -> str:
     """Return a digest of the names and sizes of a folder's files, and of the content of the file `name`. Return an empty
     string if that file is missing, unreadable or too large.
     """
-    sizes = {path: status.st_size for path, status in listing(folder).items()}
+    sizes = {path: status.st_size for path, status in listing(folder, home).items()}
     if not 0 < sizes.get(name, 0) <= DIGESTED_BYTES:
         return ""
+    path = folder / name
     result = hashlib.sha256(b"".join(b"%b\0%d\0" % (os.fsencode(one), sizes[one]) for one in sorted(sizes)))
     try:
-        with os.fdopen(os.open(folder / name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK), "rb", 0) as file:
+        with safe_files.open_folder(path.parent, home) as parent, parent.open_file(path.name) as file:
             for offset in range(0, sizes[name], _CHUNK_BYTES):
                 result.update(os.pread(file.fileno(), _CHUNK_BYTES, offset))
     except OSError:
@@ -54,28 +61,36 @@ def digest(folder: pathlib.Path, name: str) -> str:
     return result.hexdigest()
 
 
-def _walk(folders: Iterable[pathlib.Path]) -> Iterator[tuple[str, os.stat_result]]:
-    pending = deque((str(folder), True) for folder in folders)
+def _walk(folders: Iterable[pathlib.Path], home: pathlib.Path | None) -> Iterator[tuple[str, os.stat_result]]:
+    pending = deque((folder, True) for folder in folders)
     while pending:
         folder, is_top = pending.popleft()
-        for path, status in _entries(folder, is_top=is_top):
+        for path, status in _entries(folder, home, is_top=is_top):
             yield path, status
             if stat.S_ISDIR(status.st_mode):
-                pending.append((path, False))
+                pending.append((pathlib.Path(path), False))
 
 
-def _entries(folder: pathlib.Path | str, *, is_top: bool) -> Iterator[tuple[str, os.stat_result]]:
+def _entries(
+    folder: pathlib.Path, home: pathlib.Path | None, *, is_top: bool
+) -> Iterator[tuple[str, os.stat_result]]:
     """Yield the entries of one folder. Links are followed only at the top, where they may lead to another disk."""
-    with contextlib.suppress(OSError), os.scandir(folder) as entries:
+    with (
+        contextlib.suppress(OSError),
+        safe_files.open_folder(folder, home, safe_files.Links.READABLE) as opened,
+        os.scandir(opened.descriptor) as entries,
+    ):
         for entry in entries:
             if not (is_top and entry.name in _NOT_DATA) and not entry.name.endswith(
                 (".pid", ".lock", ".tmp")
             ):
                 try:
-                    status = entry.stat(follow_symlinks=is_top)
+                    status = entry.stat(follow_symlinks=False)
+                    if is_top and stat.S_ISLNK(status.st_mode):
+                        status = safe_files.stat_target(folder / entry.name, home)
                 except OSError:
-                    continue  # the program has just deleted the file
-                yield entry.path, status
+                    continue  # the program has just deleted the file, or may not follow the link itself
+                yield f"{folder}/{entry.name}", status
 
 
 def _has_content(status: os.stat_result) -> bool:

@@ -14,11 +14,13 @@ Nothing is written to a program's own `directory`, which may hold code.
 import contextlib
 import os
 import pathlib
+from collections.abc import Iterator
+from typing import TypeVar
 
 import msgspec
 
 from coordinator.config import standby
-from coordinator.support import atomic_file
+from coordinator.host import safe_files
 from nodeagent.supervision import active_state, data_files
 
 MARKER = "files/.data"
@@ -27,6 +29,7 @@ DRAINED = "files/.drained"
 """Exists if the program has left a folder empty when it last stopped on request."""
 FINGERPRINT = "files/.fingerprint"
 _FILE_BYTES = 8192
+_Record = TypeVar("_Record")
 
 
 class Marked(msgspec.Struct, frozen=True):
@@ -67,13 +70,67 @@ class Data:
 
     def __init__(self, state: pathlib.Path, directory: str | None, data_directory: str | None = "") -> None:
         self._state = state
+        self._is_recorded = data_directory is None
         if directory is None or data_directory is None:
-            marked = _read_marked(active_state.path_in(state, MARKER)) or Marked(standby.Marker())
-            directory = marked.directory if directory is None else directory
-            data_directory = marked.data_directory if data_directory is None else data_directory
+            marked = self._read_marker() or Marked(standby.Marker())
+            directory = self._checked(marked.directory) if directory is None else directory
+            data_directory = (
+                self._checked(marked.data_directory) if data_directory is None else data_directory
+            )
         # An artifact is read-only and holds no data.
         self._directory = os.path.normpath(directory) if directory.startswith("/") else ""
         self._data_directory = data_directory and os.path.normpath(data_directory)
+
+    def _checked(self, recorded: str) -> str:
+        """Return a folder that the marker names, or an empty string if the program, which can replace the marker, could
+        not read that folder.
+        """
+        if not recorded.startswith("/") or "\0" in recorded:
+            return ""
+        try:
+            safe_files.stat_target(
+                pathlib.Path(os.path.normpath(recorded)), self._state, self._state.stat().st_uid
+            )
+        except safe_files.ClosedPathError:
+            return ""
+        except OSError:
+            return recorded  # the data is gone
+        return recorded
+
+    def _read_marker(self) -> Marked | None:
+        return _read(active_state.path_in(self._state, MARKER), self._state, Marked)
+
+    def _read_copy(self, folder: str) -> Marked | None:
+        return (
+            _read(active_state.path_in(folder, data_files.MARKER_COPY), self._state, Marked)
+            if folder
+            else None
+        )
+
+    def _write_copy(self, marker: standby.Marker) -> None:
+        path, home = active_state.path_in(self._data_directory, data_files.MARKER_COPY), self._state
+        with safe_files.open_folder(path.parent, home) as folder:
+            user = home.stat().st_uid
+            if (
+                self._is_recorded
+                and safe_files.is_program_user(user)
+                and os.fstat(folder.descriptor).st_uid != user
+            ):
+                raise safe_files.UnsafePathError(
+                    f"the marker names {path.parent}, which belongs to another user"
+                )
+            folder.replace(path.name, msgspec.json.encode(Marked(marker)))
+
+    def _is_filled(self, folder: pathlib.Path | str) -> bool:
+        return bool(folder) and data_files.is_filled(active_state.path_in(folder), self._state)
+
+    def scan(self) -> Iterator[tuple[str, os.stat_result]]:
+        """Yield the path and the status of the files that may hold data; see `data_files.scan`."""
+        return data_files.scan(self.folders, self._state)
+
+    def stat(self, path: pathlib.Path) -> os.stat_result:
+        """Return the status of a file that `scan` has found. Raises `OSError` on failure."""
+        return safe_files.stat_target(path, self._state)
 
     @property
     def folders(self) -> tuple[pathlib.Path, ...]:
@@ -86,13 +143,13 @@ class Data:
 
         A running program may empty its own folders. Its data also stays in place if `data_directory` changes.
         """
-        marked = _read_marked(active_state.path_in(self._state, MARKER))
+        marked = self._read_marker()
         if marked is None or (not is_running and self._is_emptied(marked)):
             return standby.Marker()
         if not marked.data_directory or not self._data_directory:
             return marked.marker
-        copy = _read_copy(marked.data_directory) if is_running else None
-        copy = copy or _read_copy(self._data_directory)
+        copy = self._read_copy(self._checked(marked.data_directory)) if is_running else None
+        copy = copy or self._read_copy(self._data_directory)
         if copy is None and not is_running and self._has_fingerprint(marked.marker):
             return marked.marker
         if copy is None or copy.marker.id != marked.marker.id:  # a replica may have copied another's marker
@@ -103,26 +160,29 @@ class Data:
         """Before the program starts, put the marker back into a `data_directory` that was copied without it. Raises
         `OSError` on failure.
         """
-        if not os.path.lexists(self._state / FINGERPRINT):
+        if not safe_files.exists(self._state / FINGERPRINT, self._state):
             return
-        if self._data_directory and _read_copy(self._data_directory) is None and (marker := self.marker()).id:
-            _write(active_state.path_in(self._data_directory, data_files.MARKER_COPY), Marked(marker))
-        (self._state / FINGERPRINT).unlink()
+        if (
+            self._data_directory
+            and self._read_copy(self._data_directory) is None
+            and (marker := self.marker()).id
+        ):
+            self._write_copy(marker)
+        safe_files.remove(self._state / FINGERPRINT, self._state)
 
     def _has_fingerprint(self, marker: standby.Marker) -> bool:
-        try:
-            known = msgspec.json.decode(_read(self._state / FINGERPRINT), type=Fingerprint)
-        except (OSError, msgspec.DecodeError, UnicodeDecodeError):
+        known = _read(self._state / FINGERPRINT, self._state, Fingerprint)
+        if known is None:
             return False
         folder, newest = pathlib.Path(self._data_directory), os.fsdecode(known.newest)
-        return known.marker == marker and data_files.digest(folder, newest) == known.digest
+        return known.marker == marker and data_files.digest(folder, newest, self._state) == known.digest
 
     def _write_fingerprint(self) -> None:
         folder, marker = pathlib.Path(self._data_directory), self.marker()
-        files = data_files.listing(folder) if marker.id else {}
+        files = data_files.listing(folder, self._state) if marker.id else {}
         newest = max(files, key=lambda name: files[name].st_mtime_ns, default="")
-        if newest and (digest := data_files.digest(folder, newest)):
-            _write(self._state / FINGERPRINT, Fingerprint(marker, os.fsencode(newest), digest))
+        if newest and (digest := data_files.digest(folder, newest, self._state)):
+            _write(self._state, FINGERPRINT, Fingerprint(marker, os.fsencode(newest), digest))
 
     def unmark_if_emptied(self) -> None:
         """Remove the marker if the marked data has been deleted, before a program fills the folder again. Raises
@@ -135,9 +195,9 @@ class Data:
         """Remove the marker, so that the data counts only after it has been synced again. Raises `OSError` on
         failure.
         """
-        marked = _read_marked(active_state.path_in(self._state, MARKER))
+        marked = self._read_marker()
         if marked is not None and marked.marker.id:
-            _write(active_state.path_in(self._state, MARKER), Marked(standby.Marker()))
+            _write(self._state, MARKER, Marked(standby.Marker()))
 
     def mark(self, marker: standby.Marker, *, expects_files: bool = False) -> None:
         """Write the marker of a running program durably, unless it is already on disk. Raises `OSError` on failure,
@@ -145,50 +205,50 @@ class Data:
 
         A folder that has become empty is noted as empty, unless `expects_files` is set.
         """
-        stored = _read_marked(active_state.path_in(self._state, MARKER))
+        stored = self._read_marker()
         old = (
             stored
             if stored is not None and expects_files and stored.marker.id == marker.id
             else Marked(marker)
         )
         if self._data_directory:
-            path = active_state.path_in(self._data_directory, data_files.MARKER_COPY)
-            if _read_marked(path) != Marked(marker):
-                _write(path, Marked(marker))
-            is_filled = old.is_data_filled or data_files.is_filled(active_state.path_in(self._data_directory))
+            if self._read_copy(self._data_directory) != Marked(marker):
+                self._write_copy(marker)
+            is_filled = old.is_data_filled or self._is_filled(self._data_directory)
             marked = Marked(marker, self._directory, (False, False), self._data_directory, is_filled)
         else:
-            directory = active_state.path_in(self._directory) if self._directory else None
             filled = (
-                old.filled[0] or data_files.is_filled(self._state),
-                old.filled[1] or data_files.is_filled(directory),
+                old.filled[0] or self._is_filled(self._state),
+                old.filled[1] or self._is_filled(self._directory),
             )
             marked = Marked(marker, self._directory, filled)
         if marked != stored:
-            _write(active_state.path_in(self._state, MARKER), marked)
+            _write(self._state, MARKER, marked)
 
     def note_start(self) -> None:
         """Record that the program runs again."""
         with contextlib.suppress(OSError):
-            active_state.path_in(self._state, DRAINED).unlink()
+            safe_files.remove(self._state / DRAINED, self._state)
 
     def note_stop(self) -> None:
         """Record that the program has stopped on request. If it has emptied a folder, nothing is lost."""
-        marked = _read_marked(active_state.path_in(self._state, MARKER))
+        marked = self._read_marker()
         if marked is not None and self._is_emptied(marked):
             with contextlib.suppress(OSError):
-                _write(self._state / DRAINED, marked.marker)
+                _write(self._state, DRAINED, marked.marker)
         elif marked is not None and self._data_directory:
             with contextlib.suppress(OSError):
                 self._write_fingerprint()
 
     def has_content(self) -> bool:
         """Return whether a program has left anything in the state directory."""
-        return os.path.lexists(active_state.path_in(self._state, MARKER)) or data_files.is_filled(self._state)
+        return safe_files.exists(active_state.path_in(self._state, MARKER), self._state) or self._is_filled(
+            self._state
+        )
 
     def size_bytes(self, *, is_exact: bool) -> int:
         """Return the size of the program's files. Unless `is_exact` is set, only the first file is counted."""
-        sizes = (status.st_size for _path, status in data_files.scan(self.folders))
+        sizes = (status.st_size for _path, status in self.scan())
         return sum(sizes) if is_exact else next(sizes, 0)
 
     def _is_emptied(self, marked: Marked) -> bool:
@@ -197,17 +257,13 @@ class Data:
         else:
             expected = list(zip(marked.filled, (str(self._state), self._directory), strict=True))
         return any(
-            was_filled and path and not data_files.is_filled(pathlib.Path(path))
-            for was_filled, path in expected
-        ) and not os.path.lexists(self._state / DRAINED)
+            was_filled and path and not self._is_filled(path) for was_filled, path in expected
+        ) and not safe_files.exists(self._state / DRAINED, self._state)
 
 
 def read_stop(state: pathlib.Path) -> PlannedStop | None:
     """Return the planned stop that is recorded in a role's state directory, if any."""
-    try:
-        return msgspec.json.decode(_read(state / PLANNED_STOP), type=PlannedStop)
-    except (OSError, msgspec.DecodeError, UnicodeDecodeError):
-        return None
+    return _read(state / PLANNED_STOP, state, PlannedStop)
 
 
 def write_stop(state: pathlib.Path, stop: PlannedStop | None) -> None:
@@ -216,30 +272,18 @@ def write_stop(state: pathlib.Path, stop: PlannedStop | None) -> None:
     """
     with contextlib.suppress(OSError):
         if stop is None:
-            (state / PLANNED_STOP).unlink()
+            safe_files.remove(state / PLANNED_STOP, state)
         else:
-            _write(state / PLANNED_STOP, stop)
+            _write(state, PLANNED_STOP, stop)
 
 
-def _read_copy(folder: str) -> Marked | None:
-    return _read_marked(active_state.path_in(folder, data_files.MARKER_COPY))
-
-
-def _read_marked(path: pathlib.Path) -> Marked | None:
+def _read(path: pathlib.Path, state: pathlib.Path, kind: type[_Record]) -> _Record | None:
+    """Read a record from a folder that belongs to the program's user, who may have put anything at `path`."""
     try:
-        return msgspec.json.decode(_read(path), type=Marked)
-    except (OSError, msgspec.DecodeError, UnicodeDecodeError):
+        return msgspec.json.decode(safe_files.read(path, state, _FILE_BYTES), type=kind)
+    except (OSError, msgspec.DecodeError, UnicodeDecodeError, RecursionError):
         return None
 
 
-def _read(path: pathlib.Path) -> bytes:
-    """Read a small file from a folder that belongs to the program's user, who may have put anything at `path`."""
-    descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
-    try:
-        return os.read(descriptor, _FILE_BYTES)
-    finally:
-        os.close(descriptor)
-
-
-def _write(path: pathlib.Path, content: msgspec.Struct) -> None:
-    atomic_file.replace(path.parent, path.name, msgspec.json.encode(content), durable=True, mode=0o644)
+def _write(state: pathlib.Path, name: str, content: msgspec.Struct) -> None:
+    safe_files.replace(active_state.path_in(state, name), state, msgspec.json.encode(content))

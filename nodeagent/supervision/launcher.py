@@ -14,13 +14,14 @@ signal each child when its parent exits (PR_SET_PDEATHSIG). `orphans` finds the 
 import contextlib
 import errno
 import os
+import pathlib
 import signal as signals
 import subprocess
 
 import anyio
 
 from coordinator import effects
-from coordinator.host import process_tree, procfs
+from coordinator.host import process_tree, procfs, safe_files
 from coordinator.support import syscalls
 from nodeagent.supervision import child_setup, output
 
@@ -45,6 +46,8 @@ class LinuxLauncher:
         try:
             child = self._fork(command)
         except subprocess.SubprocessError as error:  # a system call of `child_setup` has failed
+            if command.bounds.user > 0:
+                safe_files.stat_target(pathlib.Path(command.directory), None)  # names a closed directory
             raise OSError(
                 "this server is not permitted to set the program's user, group, priority or limits"
             ) from error
@@ -66,6 +69,9 @@ class LinuxLauncher:
     def _fork(self, command: effects.Command) -> "subprocess.Popen[bytes]":
         is_attached, has_terminal = command.output >= 0, command.output >= 0 and os.isatty(command.output)
         starter = os.getpid() if self._bound or is_attached else None
+        setup = child_setup.prepare(
+            command.bounds, starter, has_terminal=has_terminal, directory=command.directory
+        )
         opened = output.piped if self._bound else output.appended
         with contextlib.nullcontext(command.output) if is_attached else opened(command) as log:
             source = log if has_terminal else subprocess.DEVNULL
@@ -80,7 +86,7 @@ class LinuxLauncher:
                 umask=command.bounds.umask,
                 start_new_session=True,
                 # The only way to do it before exec; the function does nothing but a few system calls.
-                preexec_fn=child_setup.prepare(command.bounds, starter, has_terminal=has_terminal),  # noqa: PLW1509
+                preexec_fn=setup,  # noqa: PLW1509
             )
 
     def alive(self, process: effects.ProcessId) -> bool:

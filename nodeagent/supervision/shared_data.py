@@ -4,32 +4,58 @@ release 0.1.0.
 Each shared file is in the state directory of one role, its owner. The state directory of every other role has a
 symbolic link of the same name. Before the owner's directory is deleted, `hand_over` moves each linked file to
 another role. A shared file is therefore deleted only together with the last role that uses it.
+
+A program can create such a link too. A link therefore counts only if it belongs to root, or to the user who owns the
+other directory and could move the file anyway.
 """
 
+import contextlib
 import os
 import pathlib
 from collections.abc import Collection
 
+from coordinator.host import safe_files
 from nodeagent.supervision import state_links
 
 
 def link_target(path: pathlib.Path) -> pathlib.Path | None:
     """Return the path that a symbolic link points to, without following a further link. Return None for other files."""
-    if not path.is_symlink():
+    try:
+        return _absolute(path.parent / path.readlink())
+    except OSError:
         return None
-    target = path.parent / path.readlink()
-    return target.parent.resolve() / target.name
+
+
+def _absolute(target: pathlib.Path) -> pathlib.Path:
+    return pathlib.Path(os.path.realpath(target.parent), target.name)
+
+
+def links_into(state: pathlib.Path, owner: str) -> dict[pathlib.Path, int]:
+    """Return the links by which other roles use files of the same name in the state directory of the role `owner`, each
+    with the user to whom the link belongs.
+    """
+    folder, links = (state / owner).resolve(), {}
+    for home in sorted(state.glob("*")):
+        if home.name != owner and not state_links.identity_behind(home):
+            with contextlib.suppress(OSError), safe_files.open_folder(home, home) as opened:
+                for name in opened.names():
+                    target, user = opened.read_link(name)
+                    if (
+                        target
+                        and _absolute(home / target) == folder / name
+                        and os.path.lexists(folder / name)
+                    ):
+                        links[home / name] = user
+    return links
 
 
 def borrowed(state: pathlib.Path, owner: str) -> dict[str, list[pathlib.Path]]:
-    """Find the files in the state directory of the role `owner` that other roles use through symbolic links. Return
+    """Find the files in the state directory of the role `owner` that other roles share through symbolic links. Return
     the links by file name.
     """
-    folder = (state / owner).resolve()
     links: dict[str, list[pathlib.Path]] = {}
-    for path in sorted(state.glob("*/*")):
-        is_link = path.parent.name != owner and link_target(path) == folder / path.name and path.exists()
-        if is_link and not state_links.identity_behind(path.parent):
+    for path, user in links_into(state, owner).items():
+        if not safe_files.is_program_user(user) or user == (state / owner).stat().st_uid:
             links.setdefault(path.name, []).append(path)
     return links
 
@@ -44,7 +70,7 @@ def hand_over(state: pathlib.Path, owner: str, running: Collection[str]) -> None
     for name, links in borrowed(state, owner).items():
         source = state / owner / name
         heir, *others = sorted(links, key=lambda link: link.parent.name not in running)
-        former = link_target(heir)
+        former = _absolute(source)
         others += [path for path in state.parent.glob("nodes/*/*") if link_target(path) == former]
         if source.is_dir() and not source.is_symlink():  # a folder cannot replace a link in one step
             incoming = source.rename(heir.with_name(f"{name}.from-{owner}"))

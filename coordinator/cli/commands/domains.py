@@ -12,7 +12,7 @@ from coordinator.cli import completion, exits, options, session
 from coordinator.cli.commands import admin
 from coordinator.cli.output import printing
 from coordinator.client import api_client
-from coordinator.host import command_group, settings, yes_option
+from coordinator.host import command_group, safe_files, settings, yes_option
 from coordinator.support import decoding, new_file, redaction, wording
 
 DOMAINS = f"{api_client.ADMIN}/domains"
@@ -83,7 +83,7 @@ def _read_local_copy(console: session.Session, directory: str | None) -> api_cli
     """
     layout = settings.Layout(settings.read(console.environment, {"dir": directory}).dir)
     try:
-        copies = [path.read_bytes() for path in sorted(layout.state.glob(f"*/{ROSTER_FILE}"))]
+        copies = [path.read_bytes() for path in safe_files.find_own(layout.state, ROSTER_FILE)]
     except OSError as problem:
         raise errors.UsageError(
             f"the local copy of the domains in {layout.state} cannot be read: {redaction.reason(problem)}",

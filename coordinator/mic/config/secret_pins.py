@@ -204,7 +204,12 @@ def root_warnings(before: expansion.Expanded, document: model.Document) -> tuple
 
 
 def _may_be_root(written: model.Template | model.Role) -> bool:
-    return written.type in parameters.PROGRAM_TYPES or written.params.get("user") == "root"
+    return written.type in parameters.PROGRAM_TYPES or _is_root(written.params.get("user"))
+
+
+def _is_root(user: object) -> bool:
+    """Return whether the parameter `user` names root, by its name or by any spelling of the number 0."""
+    return user == "root" or (str(user).isdecimal() and not any(map(int, str(user))))
 
 
 def _exposures(expanded: expansion.Expanded) -> Iterator[tuple[str, names.RoleName]]:
@@ -217,7 +222,8 @@ def _exposures(expanded: expansion.Expanded) -> Iterator[tuple[str, names.RoleNa
         with_secrets = [placed.params for placed in enabled if secret_references.PARAMETER in placed.params]
         has_secrets = any(map(secret_references.of_params, with_secrets))
         for placed in enabled if has_coordinator or has_secrets else ():
-            if placed.type not in parameters.PROGRAM_TYPES or placed.params.get("user") not in {None, "root"}:
+            user = placed.params.get("user")
+            if placed.type not in parameters.PROGRAM_TYPES or not (user is None or _is_root(user)):
                 continue
             if has_coordinator:
                 yield "the CA key and all secrets on a coordinator's server", placed.name

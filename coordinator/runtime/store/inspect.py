@@ -14,7 +14,7 @@ from collections.abc import Iterator, Sequence
 import msgspec
 
 from coordinator import errors, names
-from coordinator.host import clock, disk, settings
+from coordinator.host import clock, disk, safe_files, settings
 from coordinator.mic.state import chunks, consistency_check, high_water_mark
 from coordinator.runtime.store import control_socket, files
 from coordinator.store import port, revision_jump
@@ -152,7 +152,7 @@ class StoreAt(msgspec.Struct, frozen=True):
         already issued a newer one. After such a restore, the coordinator stays read-only until the store is
         recovered.
         """
-        for state in sorted(self.layout.state.glob(f"*/{high_water_mark.NAME}")):
+        for state in safe_files.find_own(self.layout.state, high_water_mark.NAME):
             mark = high_water_mark.HighWater(disk.DirectoryDisk(state.parent)).mark
             if mark is not None and mark.version > version:
                 yield (

@@ -22,7 +22,7 @@ from coordinator import errors, names
 from coordinator.config import addresses as document_addresses
 from coordinator.config import expansion, model, networks, topology
 from coordinator.hop import ledger
-from coordinator.host import disk
+from coordinator.host import disk, safe_files
 from coordinator.mic.rollout import recovered_limits
 from coordinator.mic.state import bootstrap, chunks, keys, membership, records
 from coordinator.propagation import mirror, roll_call
@@ -513,7 +513,7 @@ def _of_ledgers(ground: handover.StoreEnv, home: server_state.Home) -> Iterator[
     membership records.
     """
     keyring = signing.Keyring.trusting(home.first_trust, home.identity.cluster)
-    for head in sorted(ground.layout.state.glob(f"*/{ledger.HEAD}")):
+    for head in safe_files.find_own(ground.layout.state, ledger.HEAD):
         cache = ledger.Ledger(disk.DirectoryDisk(head.parent))
         try:
             content = mirror.from_ledger(cache.load().objects, keyring)

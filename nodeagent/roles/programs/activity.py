@@ -24,8 +24,8 @@ import msgspec
 
 from coordinator import effects, limits, role
 from coordinator.config import standby
-from coordinator.host import compatibility, logs, procfs, ticks
-from coordinator.support import atomic_file, redaction, units
+from coordinator.host import compatibility, logs, procfs, safe_files, ticks
+from coordinator.support import redaction, units
 from nodeagent.roles import process_params
 from nodeagent.roles.programs import captured, data_watch, duty, program, watching
 from nodeagent.roles.programs.duty import ACTIVE, STOPPED, Part
@@ -299,7 +299,8 @@ class Activity:
         """Note that the role has stopped after `stop_s` seconds, and that no process of its program is left. If the
         program was active, record how it stopped, so that a standby can be checked before it takes over.
         """
-        was_active = (self._directory / active_state.FENCE).exists() and not self._is_interrupted
+        was_active = safe_files.exists(self._directory / active_state.FENCE, self._directory)
+        was_active = was_active and not self._is_interrupted
         self._mark_stopped()
         if was_active and self._planned is None and not self._setback_s:
             words = self._hands.now().params.position
@@ -502,7 +503,7 @@ class Activity:
             self._files.sample(self._data(), has_stopped=True)
         if self.present == ACTIVE and not self._is_interrupted:
             with contextlib.suppress(OSError):
-                (self._directory / active_state.RUNNING).unlink()
+                safe_files.remove(self._directory / active_state.RUNNING, self._directory)
         self._may_be_active, self._marked = False, None
         self._timer.cancel()
         self._enter(STOPPED)
@@ -531,12 +532,12 @@ class Activity:
         try:
             if part == ACTIVE and self._marked != fence:
                 for path in (self._directory / active_state.FENCE, self._directory / active_state.RUNNING):
-                    path.parent.mkdir(mode=0o700, exist_ok=True)
-                    atomic_file.replace(path.parent, path.name, b"%d\n" % fence, durable=True, mode=0o644)
+                    with safe_files.open_folder(path.parent, self._directory, create=True):
+                        safe_files.replace(path, self._directory, b"%d\n" % fence)
                 self._marked = fence
             elif part.mode is Mode.STANDBY:
                 for name in (active_state.FENCE, active_state.RUNNING):
-                    (self._directory / name).unlink(missing_ok=True)
+                    safe_files.remove(self._directory / name, self._directory)
         except OSError as error:
             self.problem = f"cannot write the fencing number: {redaction.reason(error)}"
             self._blocked_s = self._blocked_s or active_state.now_s()
@@ -550,8 +551,7 @@ class Activity:
 
     def _read_interrupted_fence(self) -> int | None:
         try:
-            with (self._directory / active_state.RUNNING).open("rb") as file:
-                return int(file.read(32))
+            return int(safe_files.read(self._directory / active_state.RUNNING, self._directory, 32))
         except (OSError, ValueError):
             return None
 

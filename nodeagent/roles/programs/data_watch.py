@@ -14,7 +14,7 @@ import msgspec
 
 from coordinator.host import procfs
 from coordinator.support import atomic_file
-from nodeagent.supervision import active_state, data_files, instance_data
+from nodeagent.supervision import active_state, instance_data
 
 EVERY_S = 2.0
 FILES_PER_S = 100
@@ -81,7 +81,7 @@ class DataWatch:
         note, newest_ns = self._note, self._newest(data).modified_ns
         expected_ns = note.modified_ns
         with contextlib.suppress(OSError):
-            status = pathlib.Path(os.fsdecode(bytes.fromhex(note.path))).stat() if note.path else None
+            status = data.stat(pathlib.Path(os.fsdecode(bytes.fromhex(note.path)))) if note.path else None
             if status is not None:
                 newest_ns = max(newest_ns, status.st_mtime_ns)
                 is_touched = status.st_ctime_ns > note.modified_ns
@@ -92,7 +92,7 @@ class DataWatch:
         return max(_lag_ns(newest_ns, expected_ns) / 1e9, EMPTIED_S if note.is_emptied else 0.0)
 
     def _newest(self, data: instance_data.Data) -> Note:
-        files = list(data_files.scan(data.folders))
+        files = list(data.scan())
         self.due_s = active_state.now_s() + max(EVERY_S, len(files) / FILES_PER_S)
         if not files:
             return Note()

@@ -12,6 +12,7 @@ from collections.abc import Mapping
 import msgspec
 
 from coordinator import role
+from coordinator.host import safe_files
 from nodeagent.roles import process_params
 from nodeagent.roles.programs import interpreters
 
@@ -29,7 +30,7 @@ class Planned(msgspec.Struct, frozen=True):
 
 def check_directory(directory: pathlib.Path) -> None:
     """Raise `RoleRefusedError` with the code `directory_missing` if a program's working directory does not exist."""
-    if not directory.is_dir():
+    if not _is_closed(directory) and not directory.is_dir():
         raise role.RoleRefusedError("directory_missing", f"the working directory {directory} does not exist")
 
 
@@ -41,12 +42,14 @@ def check(
     """
     if "/" not in word:
         candidates = (directory / entry / word for entry in search_path.split(":"))
-        if not any(_is_executable(path, planned) for path in candidates):
+        if not any(_is_closed(path) or _is_executable(path, planned) for path in candidates):
             detail = f"the command {word!r} was not found in the role's PATH ({search_path})"
             raise role.RoleRefusedError("command_missing", detail)
         return
     path = directory / word
     planned_file = planned.get(path)
+    if planned_file is None and _is_closed(path):
+        return
     if planned_file is None and not os.path.isfile(path):  # noqa: PTH113 false, not an error, below a closed directory
         raise role.RoleRefusedError("command_missing", f"the command {path} does not exist")
     if not _is_executable(path, planned):
@@ -84,6 +87,19 @@ def problems(params: process_params.ProcessParams) -> tuple[str, ...]:
     except role.RoleRefusedError as refusal:
         details.append(refusal.detail)
     return tuple(details)
+
+
+def _is_closed(path: pathlib.Path) -> bool:
+    """Return whether a path exists only behind a program's link that root must not follow. The start then decides, with
+    the rights of the program's user.
+    """
+    try:
+        safe_files.stat_target(path, None)
+    except safe_files.ClosedPathError:
+        return True
+    except (OSError, ValueError):
+        return False
+    return False
 
 
 def _is_executable(path: pathlib.Path, planned: Mapping[pathlib.Path, Planned]) -> bool:

@@ -12,9 +12,11 @@ from typing import Any
 import msgspec
 
 from coordinator import features
+from coordinator.host import safe_files
 from nodeagent.roles import process_params
 from nodeagent.roles.programs import program
 
+_MARK_BYTES = 128
 MARKS_SINCE = 3
 """The protocol version of the first release that recorded which programs have succeeded."""
 
@@ -24,7 +26,7 @@ def is_done(target: program.Program) -> bool:
     if target.params.restart_policy == "always":
         return False
     with contextlib.suppress(OSError):
-        return _marker_path(target).read_bytes() == _mark(target)
+        return safe_files.read(_marker_path(target), target.state, _MARK_BYTES) == _mark(target)
     return False
 
 
@@ -33,13 +35,13 @@ def keep(target: program.Program) -> None:
     when its worker process restarts.
     """
     with contextlib.suppress(OSError):
-        _marker_path(target).write_bytes(_mark(target))
+        safe_files.replace(_marker_path(target), target.state, _mark(target), durable=False)
 
 
 def forget(target: program.Program) -> None:
     """Delete the record that a one-off program has succeeded, so that the program runs again."""
     with contextlib.suppress(OSError):
-        _marker_path(target).unlink(missing_ok=True)
+        safe_files.remove(_marker_path(target), target.state)
 
 
 def _marker_path(target: program.Program) -> pathlib.Path:

@@ -6,6 +6,7 @@ import os
 import pathlib
 
 from coordinator import role
+from coordinator.host import safe_files
 
 LINE_BYTES = 256  # as execve(2) reads
 
@@ -23,7 +24,7 @@ def check(word: str, begin: bytes) -> None:
         )
     first_word = begin.removeprefix(b"#!").partition(b"\n")[0].strip(b" \t").partition(b" ")[0]
     interpreter = os.fsdecode(first_word) if begin.startswith(b"#!") else ""
-    if interpreter.startswith("/") and not pathlib.Path(interpreter).is_file():
+    if interpreter.startswith("/") and "\0" not in interpreter and not os.path.isfile(interpreter):  # noqa: PTH113 never raises
         ends = " (the script has Windows line endings)" if interpreter.endswith("\r") else ""
         raise role.RoleRefusedError(
             "command_missing", f"the interpreter {interpreter!r} of the script {word} does not exist{ends}"
@@ -33,7 +34,10 @@ def check(word: str, begin: bytes) -> None:
 def begin(program: pathlib.Path) -> bytes:
     """Return the first bytes of a file, or no bytes if the file cannot be read."""
     try:
-        with program.open("rb") as file:
+        with safe_files.open_target(program, None, safe_files.Links.READABLE) as file:
+            status = os.fstat(file.fileno())
+            if status.st_nlink > 1 and not status.st_mode & 0o004:
+                return b""  # it may be a hard link to a private file
             return file.read(LINE_BYTES)
     except OSError:
         return b""

@@ -19,7 +19,7 @@ import msgspec
 from coordinator import effects
 from coordinator.host import procfs, ticks
 from nodeagent.roles.programs import captured
-from nodeagent.supervision import machine, orphans
+from nodeagent.supervision import child_setup, machine, orphans
 
 AFTER_RUNS = 3.0
 """How many runs in a row must succeed before a starter is created. The number doubles whenever a starter is lost."""
@@ -81,7 +81,8 @@ class _Starter:
         self.is_spent = False
         """Whether the process must be killed, because it has failed or a command has left processes behind."""
         self._launcher, self._setting, self._is_ready = launcher, _setting(command), False
-        bounds = command.bounds
+        bounds, directory = command.bounds, child_setup.stat_directory(command.directory)
+        expected = {"TIERCAST_DIRECTORY_ID": f"{directory.st_dev}:{directory.st_ino}"} if directory else {}
         with contextlib.ExitStack() as own, contextlib.ExitStack() as lent:
             self._control, control = socket.socketpair()
             own.enter_context(self._control).setblocking(False)
@@ -96,7 +97,7 @@ class _Starter:
                 msgspec.structs.replace(
                     command,
                     argv=(sys.executable, "-I", "-S", _SCRIPT, *map(str, (bounds.user, bounds.group, *bounds.groups))),
-                    environment={k: v for k, v in command.environment.items() if k in {orphans.MARK, orphans.ROLE_MARK}},
+                    environment={k: v for k, v in command.environment.items() if k in {orphans.MARK, orphans.ROLE_MARK}} | expected,
                     bounds=msgspec.structs.replace(bounds, user=-1, group=-1, groups=()),
                     input=control.fileno(), output=control.fileno(), errors=writing,
                 )

@@ -3,7 +3,8 @@
 The arguments are the user, the group and the supplementary groups to switch to, where -1 changes nothing. Each request
 on standard input has two lines, the environment and the command, as NUL-separated words in hexadecimal. The response is a line with
 the exit status. The commands write to this process's standard error. If a command cannot be started, the process
-exits. To stay small, it imports nothing of Tiercast.
+exits. To stay small, it imports nothing of Tiercast. `TIERCAST_DIRECTORY_ID` has the device and the inode of the working
+directory that the user need not be able to reach.
 """
 
 import os
@@ -17,11 +18,14 @@ _SIGKILL = 9
 def main() -> None:
     """Drop the privileges, and then serve requests until the worker process closes the connection."""
     user, group, *groups = map(int, sys.argv[1:])
+    entered = os.stat(".")  # noqa: PTH116 pathlib would need memory
     if group != -1:
         os.setgroups(groups)
         os.setgid(group)
     if user != -1:
         os.setuid(user)
+    if user > 0 and os.environ.get("TIERCAST_DIRECTORY_ID") != f"{entered.st_dev}:{entered.st_ino}":
+        os.chdir(os.getcwd())  # noqa: PTH109 root has entered the directory, which may be closed to the user
     os.write(1, b"ready\n")
     while line := sys.stdin.buffer.readline():
         environment = dict(word.split(b"=", 1) for word in _words(line))

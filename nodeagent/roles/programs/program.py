@@ -16,7 +16,7 @@ import anyio
 from coordinator import effects, role
 from coordinator.artifacts import store
 from coordinator.config import artifact_references, secret_references
-from coordinator.host import compatibility, settings
+from coordinator.host import compatibility, safe_files, settings
 from coordinator.support import masking, syscalls
 from nodeagent.roles import placeholders, ports, process_params, secret_params
 from nodeagent.roles.programs import executables, program_files, resource_limits, secret_files
@@ -207,9 +207,11 @@ class Program:
         """Create the program's directories and make its user their owner. Raises the same errors as
         `accounts.hand_over`.
         """
-        self.files.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-        (self.state / "files").mkdir(mode=0o700, exist_ok=True)
-        for folder in (self.state, self.files.directory.parent, self.files.directory):
+        files = self.files.directory
+        for folder, home in ((files, self._home), (self.state / "files", self.state)):
+            with safe_files.open_folder(folder, home, create=True):
+                pass
+        for folder in (self.state, files.parent, files):
             self.hand_over(folder)
 
     def share_files(self, files: pathlib.Path | None = None) -> None:
@@ -221,7 +223,8 @@ class Program:
         """
         declared = (file for file in self.params.files.values() if isinstance(file, process_params.File))
         if any(file.owner is not None or int(file.mode, 8) & 0o077 for file in declared):
-            accounts.open_path(files or self.files.directory, pathlib.Path(self.context.server_directory))
+            root = pathlib.Path(self.context.server_directory)
+            accounts.open_path(files or self.files.directory, root, self._home)
 
     def enforce_limits(self) -> None:
         """Set the limits of the program's cgroup. Call this before each run. Raises `RoleRefusedError` if a limit
@@ -241,7 +244,7 @@ class Program:
 
     def hand_over(self, folder: pathlib.Path) -> None:
         """Make the program's user the owner of a directory. Raises the same errors as `accounts.hand_over`."""
-        accounts.hand_over(folder, pathlib.Path(self.context.server_directory), self.account)
+        accounts.hand_over(folder, pathlib.Path(self.context.server_directory), self.account, self._home)
 
     def _bounds(self) -> effects.Bounds:
         params, account = self.params, self.account

@@ -6,17 +6,21 @@ anything has changed.
 Only the files that the parameters list are managed. Files that the program creates in the same directory are kept.
 If a file that Tiercast did not write has a listed name, the file is moved aside and never deleted. Tiercast records
 the name and digest of each file that it writes, in order to detect manual changes.
+
+The program can replace everything here, including that record, so all access goes through `safe_files`.
 """
 
 import contextlib
 import hashlib
 import os
 import pathlib
-import shutil
-import tempfile
+import stat
 from collections.abc import Iterator, Mapping
 
 import msgspec
+
+from coordinator.host import safe_files
+from nodeagent.supervision import file_records
 
 _FRESH = ".new~"
 
@@ -44,155 +48,165 @@ class Files:
 
     def __init__(self, state: pathlib.Path, role: str) -> None:
         self.directory = state / "files" / role
-        self._record = state / "files" / f".{role}.json"
-        self._aside = state / "files" / f"{role}.aside"
+        self._state, self._record, self._aside = state, f".{role}.json", f"{role}.aside"
 
     def stage(self, wanted: Wanted) -> None:
         """Write the new version of each changed file next to the old version. If a write fails, remove the new
         versions again and raise `OSError`.
         """
-        self.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         record = msgspec.json.encode(
             {name: _digest(os.fsencode(text.link) or text.data) for name, text in wanted.items()}
         )
-        staged = {self._record: Text(record)} | {self.directory / name: item for name, item in wanted.items()}
-        written = []
-        try:
-            for path, text in staged.items():
-                if path.is_dir():
-                    raise IsADirectoryError(
-                        21, "a directory already exists at the path of the file", str(path)
-                    )
-                if _matches(path, text):
-                    _staged_path(path).unlink(missing_ok=True)  # of a change that was not completed
-                elif not _matches(_staged_path(path), text):
-                    written.append(_staged_path(path))
-                    write(_staged_path(path), text)
-        except OSError:
-            for path in written:
-                with contextlib.suppress(OSError):
-                    path.unlink(missing_ok=True)
-            raise
+        with self._open(self.directory.parent) as parent, self._open(self.directory) as files:
+            staged = [(parent, self._record, Text(record)), *((files, *item) for item in wanted.items())]
+            written = []
+            try:
+                for folder, name, text in staged:
+                    for taken in filter(folder.is_folder, (name, _staged_name(name))):
+                        path = str(folder.path / taken)
+                        raise IsADirectoryError(
+                            21, "a directory already exists at the path of the file", path
+                        )
+                    if _matches(folder, name, text):
+                        folder.remove(_staged_name(name))  # of a change that was not completed
+                    elif not _matches(folder, _staged_name(name), text):
+                        written.append((folder, _staged_name(name)))
+                        _write(folder, _staged_name(name), text)
+            except OSError:
+                for folder, name in written:
+                    with contextlib.suppress(OSError):
+                        folder.remove(name)
+                raise
 
     def swap(self, wanted: Wanted) -> None:
         """Move the files that `stage` has written into place, and delete the files that the parameters no longer
-        list.
+        list. Raises `OSError` on failure.
         """
-        former = self._read_digests()
-        for name in {*former, *wanted}:
-            path = self.directory / name
-            if name not in wanted or not _matches(path, wanted[name]):
-                self._clear(path, former.get(name), leaves=name in wanted)
-        for path in (self._record, *(self.directory / name for name in wanted)):
-            if os.path.lexists(_staged_path(path)):
-                _staged_path(path).replace(path)
-        for path in self.directory.glob(f".*{_FRESH}"):  # staged for a change that was not completed
-            path.unlink(missing_ok=True)
+        with self._open(self.directory.parent) as parent, self._open(self.directory) as files:
+            former = file_records.read(parent, self._record)
+            for name in {*former, *wanted}:
+                if name not in wanted or not _matches(files, name, wanted[name]):
+                    self._clear(files, name, former.get(name), leaves=name in wanted)
+            for folder, name in ((parent, self._record), *((files, name) for name in wanted)):
+                if folder.status(_staged_name(name)) is not None:
+                    folder.rename(_staged_name(name), name)
+            for name in files.names():  # staged for a change that was not completed
+                if name.startswith(".") and name.endswith(_FRESH) and not files.is_folder(name):
+                    files.remove(name)
 
     def changed(self, wanted: Wanted) -> tuple[str, ...]:
         """Return the names of the program's files that are missing on disk or differ from `wanted`."""
-        return tuple(name for name, text in wanted.items() if not _matches(self.directory / name, text))
+        with contextlib.suppress(OSError):
+            if wanted:
+                with safe_files.open_folder(self.directory, self._state) as files:
+                    return tuple(name for name, text in wanted.items() if not _matches(files, name, text))
+        return tuple(wanted)
 
     @contextlib.contextmanager
     def trial(self) -> Iterator[pathlib.Path]:
         """Yield a temporary directory in which the program's `check` command can inspect new files. The directory
         is next to the real files directory, and `fill` writes the files into it.
         """
-        self.directory.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        directory = pathlib.Path(
-            tempfile.mkdtemp(prefix=f".{self.directory.name}.trial-", dir=self.directory.parent)
-        )
+        with self._open(self.directory.parent) as parent:
+            directory = parent.path / parent.create_temporary(f".{self.directory.name}.trial-")
         try:
             yield directory
         finally:
-            shutil.rmtree(directory, ignore_errors=True)
+            with contextlib.suppress(OSError):
+                safe_files.remove_tree(directory, self._state)
 
     def fill(self, place: pathlib.Path, wanted: Wanted) -> None:
         """Write the program's new files to the temporary directory `place`, and add links to the files that the
         program itself has created. Raises `OSError` on failure.
         """
-        for name, text in wanted.items():
-            write(place / name, text)
-        managed = {*self._read_digests(), *wanted}
-        if self.directory.is_dir():
-            for path in self.directory.iterdir():
-                if path.name not in managed and not path.name.endswith(_FRESH):
-                    (place / path.name).symlink_to(path)
+        with self._open(place.parent) as parent, parent.child(place.name) as trial:
+            for name, text in wanted.items():
+                _write(trial, name, text)
+            managed = {*file_records.read(parent, self._record), *wanted}
+            with (
+                contextlib.suppress(FileNotFoundError),
+                safe_files.open_folder(self.directory, self._state) as files,
+            ):
+                for name in files.names():
+                    if name not in managed and not name.endswith(_FRESH):
+                        os.symlink(self.directory / name, name, dir_fd=trial.descriptor)
 
     def discard(self) -> None:
         """Delete the files that contain secrets when the role stops. This base class has no such files, so the
         method does nothing.
         """
 
-    def _read_digests(self) -> dict[str, str]:
-        """Return the digest of each file that Tiercast last wrote for the program, by file name. The result is
-        empty if the stored digests cannot be read.
-        """
-        try:
-            return msgspec.json.decode(self._record.read_bytes(), type=dict[str, str])
-        except (OSError, msgspec.DecodeError):
-            return {}
+    def _open(self, path: pathlib.Path) -> safe_files.Folder:
+        return safe_files.open_folder(path, self._state, create=True)
 
-    def _clear(self, path: pathlib.Path, written: str | None, *, leaves: bool) -> None:
-        """Make way for a new file at `path`, without destroying a file that Tiercast did not write.
+    def _clear(self, files: safe_files.Folder, name: str, written: str | None, *, leaves: bool) -> None:
+        """Make way for a new file called `name`, without destroying a file that Tiercast did not write.
 
-        `written` is the digest of what Tiercast last wrote at `path`. If the existing file has that digest, it is
+        `written` is the digest of what Tiercast last wrote under that name. If the existing file has that digest, it is
         deleted. Otherwise it is moved to a backup directory.
 
-        If `leaves` is set, the existing file is not removed from `path`, so that the caller can replace it
+        If `leaves` is set, the existing file is not removed, so that the caller can replace it
         atomically. The backup is then a hard link.
         """
-        if not os.path.lexists(path) or (path.is_dir() and not path.is_symlink()):
+        status = files.status(name)
+        if status is None or stat.S_ISDIR(status.st_mode):
             return
-        try:
-            is_our_link = path.is_symlink() and _digest(os.fsencode(path.readlink())) == written
-            is_ours = is_our_link or _digest(path.read_bytes()) == written
-        except OSError:
-            is_ours = False
-        if is_ours:
+        digest = file_records.digest(files, name)
+        if digest is not None and digest == written:
             if not leaves:
-                path.unlink()
+                files.remove(name)
             return
-        self._aside.mkdir(mode=0o700, exist_ok=True)
-        number = 1
-        while (target := self._aside / f"{path.name}.{number}").exists():
-            number += 1
-        if leaves:  # a second link to it: the listed name is replaced atomically
-            os.link(path, target, follow_symlinks=False)
-        else:
-            path.rename(target)
+        with self._open(self.directory.parent) as parent, parent.child(self._aside, create=True) as aside:
+            number = 1
+            while aside.status(target := f"{name}.{number}") is not None:
+                number += 1
+            if leaves and digest is not None:  # a second link to it: the listed name is replaced atomically
+                os.link(
+                    name,
+                    target,
+                    src_dir_fd=files.descriptor,
+                    dst_dir_fd=aside.descriptor,
+                    follow_symlinks=False,
+                )
+            else:
+                files.rename(name, target, aside)
 
 
 def _digest(data: bytes) -> str:
     return hashlib.sha256(data).hexdigest()
 
 
-def _staged_path(path: pathlib.Path) -> pathlib.Path:
-    return path.with_name(f".{path.name}{_FRESH}")
+def _staged_name(name: str) -> str:
+    return f".{name}{_FRESH}"
 
 
-def _matches(path: pathlib.Path, text: Text) -> bool:
-    """Return whether the file at `path` already has the content, mode and owner that `text` specifies."""
-    if text.link:
-        return path.is_symlink() and str(path.readlink()) == text.link
+def _matches(folder: safe_files.Folder, name: str, text: Text) -> bool:
+    """Return whether a file already has the content, mode and owner that `text` specifies."""
     try:
-        descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC | os.O_NONBLOCK)
+        if text.link:
+            return folder.read_link(name)[0] == text.link
+        with folder.open_file(name) as file:
+            status = os.fstat(file.fileno())
+            same = status.st_size == len(text.data) and status.st_mode & 0o7777 == text.mode
+            owned = text.user in {-1, status.st_uid} and text.group in {-1, status.st_gid}
+            return same and owned and file.read(len(text.data)) == text.data
     except OSError:
         return False
-    with os.fdopen(descriptor, "rb") as file:
-        stat = os.fstat(descriptor)
-        same = stat.st_size == len(text.data) and stat.st_mode & 0o7777 == text.mode
-        owned = text.user in {-1, stat.st_uid} and text.group in {-1, stat.st_gid}
-        return same and owned and file.read() == text.data
 
 
 def write(path: pathlib.Path, text: Text) -> None:
-    """Write the complete file durably, or raise `OSError`."""
-    path.unlink(missing_ok=True)
+    """Write a complete file durably to a directory that no program can replace, or raise `OSError`."""
+    with safe_files.open_folder(path.parent, path.parent) as folder:
+        _write(folder, path.name, text)
+
+
+def _write(folder: safe_files.Folder, name: str, text: Text) -> None:
+    folder.remove(name)
     if text.link:
-        path.symlink_to(text.link)
+        os.symlink(text.link, name, dir_fd=folder.descriptor)
         return
-    descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
+    flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
+    descriptor = os.open(name, flags, 0o600, dir_fd=folder.descriptor)
     with os.fdopen(descriptor, "wb") as file:
         file.write(text.data)
         file.flush()

@@ -35,7 +35,9 @@ def write_refusal(error: OSError) -> role.RoleRefusedError:
     """Convert an `OSError` from writing a program's files into the `RoleRefusedError` that rejects the new
     parameters.
     """
-    code, reason = machine_errors.refusal(error) or ("cannot_write", redaction.reason(error))
+    where = f" ({error.filename})" if isinstance(error.filename, str) else ""
+    code, reason = machine_errors.refusal(error) or ("cannot_write", redaction.reason(error) + where)
+    reason = reason.encode(errors="replace").decode()  # the program may have chosen a name that is not UTF-8
     return role.RoleRefusedError(code, f"cannot write the program's files: {reason}")
 
 

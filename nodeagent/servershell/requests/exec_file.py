@@ -10,57 +10,46 @@ The agent may run as root, while the role's program controls the directory. Inva
 import hashlib
 import os
 import pathlib
-import stat
 
 import anyio
 import anyio.to_thread
 
 from coordinator import errors
+from coordinator.host import safe_files
 from coordinator.support import exec_messages, redaction, wording
 
 DIGEST_BYTES = 1024 * 1024
-_FLAGS = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_NOCTTY
 
 
 def open_within(directory: pathlib.Path, path: str) -> int:
     """Open a regular file below a directory, and return its descriptor. Raises `NotFoundError` or `RefusedError`."""
-    opened: list[int] = []
     try:
         root = pathlib.Path(os.path.realpath(directory))
         target = pathlib.Path(os.path.realpath(root / path))
         if not target.is_relative_to(root):
-            raise errors.RefusedError("the path leads out of the role's state directory")
-        opened.append(os.open(root, _FLAGS | os.O_DIRECTORY))
-        for name in target.relative_to(root).parts:
-            mode = os.stat(name, dir_fd=opened[-1], follow_symlinks=False).st_mode
-            if not (
-                stat.S_ISDIR(mode) or stat.S_ISREG(mode)
-            ):  # merely opening a device or a pipe has effects
-                raise errors.RefusedError("it is not a regular file")
-            opened.append(os.open(name, _FLAGS, dir_fd=opened[-1]))
-        _check(opened[-1], os.fstat(opened[0]).st_uid)
-        return opened.pop()
+            raise errors.RefusedError(f"{path[:200]!r} leads out of the role's state directory")
+        is_directory = target.is_dir()
+        if not (is_directory or target.parent.is_dir()):
+            raise NotADirectoryError  # noqa: TRY301 reported like a missing file
+        with safe_files.open_folder(
+            target if is_directory else target.parent, root, safe_files.Links.NONE
+        ) as folder:
+            if is_directory:
+                entries = wording.listing(folder.names(), 8).encode(errors="replace").decode()
+                raise errors.RefusedError(f"it is a directory, which contains {entries or 'nothing'}")
+            with folder.open_file(target.name) as file:
+                status = os.fstat(file.fileno())
+                if status.st_nlink > 1 and status.st_uid != root.stat().st_uid:
+                    raise errors.RefusedError(f"{path[:200]!r} is a hard link to a file of another user")
+                return os.dup(file.fileno())
+    except safe_files.UnsafePathError as error:
+        raise errors.RefusedError(redaction.reason(error).encode(errors="replace").decode()) from None
     except (FileNotFoundError, NotADirectoryError):
         raise errors.NotFoundError("there is no such file in the role's state directory") from None
     except OSError as error:
         raise errors.RefusedError(os.strerror(error.errno or 0)) from None
     except (ValueError, RecursionError):
         raise errors.RefusedError("the path cannot be resolved") from None
-    finally:
-        for descriptor in opened:
-            os.close(descriptor)
-
-
-def _check(descriptor: int, owner: int) -> None:
-    status = os.fstat(descriptor)
-    if stat.S_ISDIR(status.st_mode):
-        names = sorted(os.listdir(descriptor))
-        entries = wording.listing(names, 8).encode(errors="replace").decode()
-        raise errors.RefusedError(f"it is a directory, which contains {entries or 'nothing'}")
-    if not stat.S_ISREG(status.st_mode):
-        raise errors.RefusedError("it is not a regular file")
-    if status.st_nlink > 1 and status.st_uid != owner:
-        raise errors.RefusedError("it is a hard link to a file of another user")
 
 
 class File:

@@ -23,6 +23,7 @@ import anyio.to_thread
 
 from coordinator import errors
 from coordinator.artifacts import store
+from coordinator.host import safe_files
 from coordinator.propagation.protocol import exec_orders
 from coordinator.support import exec_messages, redaction
 from nodeagent.servershell.requests import exec_stream
@@ -31,7 +32,6 @@ KEPT_S = 7 * 24 * 3600.0  # a site may be offline for days in the middle of an u
 OWN_FOLDER = "files"
 """The part of a state directory in which Tiercast keeps the role's files and the markers of its data."""
 MODE = 0o644  # of a new file whose source is as open
-_DIRECTORY = os.O_RDONLY | os.O_NOFOLLOW | os.O_DIRECTORY
 
 
 def expire(folder: pathlib.Path, wall: float) -> None:
@@ -51,13 +51,13 @@ def _resolve(directory: pathlib.Path, order: exec_orders.Put) -> tuple[pathlib.P
     except (ValueError, RecursionError):
         raise errors.RefusedError("the path cannot be resolved") from None
     if target == root or not target.is_relative_to(root):
-        raise errors.RefusedError("the path leads out of the role's state directory")
+        raise errors.RefusedError(f"{order.path[:200]!r} leads out of the role's state directory")
     if target.is_relative_to(root / OWN_FOLDER):
         raise errors.RefusedError(
             f"Tiercast manages the directory {OWN_FOLDER}; change its files in the document"
         )
     if target.exists() and not target.is_file():
-        raise errors.RefusedError("the destination is not a regular file")
+        raise errors.RefusedError(f"the destination {order.path[:200]!r} is not a regular file")
     if not root.is_dir():
         raise errors.NotFoundError("the role has no state directory yet")
     if not (
@@ -79,19 +79,13 @@ def _restricted(mode: int, source_mode: int) -> int:
 def _opened(root: pathlib.Path, folder: pathlib.Path, source_mode: int) -> Iterator[int]:
     """Open a directory below `root`, and create it for the owner of its parent if it is missing."""
     with contextlib.ExitStack() as stack:
-        descriptor = os.open(root, _DIRECTORY)
-        stack.callback(os.close, descriptor)
+        opened = stack.enter_context(safe_files.open_folder(root, root))
         for name in folder.parts:
-            parent, is_new = descriptor, False
-            with contextlib.suppress(FileExistsError):
-                os.mkdir(name, 0o700, dir_fd=parent)
-                is_new = True
-            descriptor = os.open(name, _DIRECTORY, dir_fd=parent)
-            stack.callback(os.close, descriptor)
+            parent, is_new = opened, opened.status(name) is None
+            opened = stack.enter_context(parent.child(name, create=True))
             if is_new:
-                _adopt(descriptor, os.fstat(parent), _restricted(0o755, source_mode))
-                os.fsync(parent)
-        yield descriptor
+                _adopt(opened.descriptor, os.fstat(parent.descriptor), _restricted(0o755, source_mode))
+        yield opened.descriptor
 
 
 def _adopt(descriptor: int, model: os.stat_result, mode: int) -> None:

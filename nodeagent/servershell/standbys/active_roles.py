@@ -8,7 +8,6 @@ older grant.
 
 import contextlib
 import math
-import os
 import pathlib
 import secrets
 from collections.abc import Callable, Iterable, Sequence
@@ -18,7 +17,7 @@ from msgspec.structs import replace
 
 from coordinator import names
 from coordinator.config import expansion, standby
-from coordinator.host import logs, procfs, settings
+from coordinator.host import logs, procfs, safe_files, settings
 from coordinator.propagation.failover import voting
 from coordinator.propagation.protocol import activity
 from coordinator.support import atomic_file, redaction
@@ -223,9 +222,11 @@ def state(
         told = activity.Told(role, activity.UNKNOWN if may_run else activity.STOPPED)
         if (stop := instance_data.read_stop(folder)) is not None:
             told = replace(told, stop_problem=stop.problem, position=stop.position, planned=True)
-        elif os.path.lexists(folder / active_state.RUNNING):
+        elif safe_files.exists(folder / active_state.RUNNING, folder):
             told = replace(told, stop_problem=active_state.INTERRUPTED)
-    told = replace(told, was_active=os.path.lexists(active_state.path_in(folder, active_state.FENCE)))
+    told = replace(
+        told, was_active=safe_files.exists(active_state.path_in(folder, active_state.FENCE), folder)
+    )
     if due is None:
         return told
     data = instance_data.Data(folder, kept.directory, kept.data_directory)

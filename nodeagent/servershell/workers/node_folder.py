@@ -16,7 +16,6 @@ Invariants:
 """
 
 import contextlib
-import hashlib
 import os
 import pathlib
 import shutil
@@ -26,11 +25,12 @@ from collections.abc import Collection, Iterable
 import msgspec
 
 from coordinator.config import references, topology
-from coordinator.host import logs
-from coordinator.support import redaction
+from coordinator.host import logs, safe_files
+from coordinator.support import atomic_file, redaction
 from nodeagent.supervision import (
     active_state,
     control_group,
+    file_records,
     orphans,
     ready_marks,
     shared_data,
@@ -51,6 +51,7 @@ OWN = (
     "last-good",
 )
 FILES = "files"
+_RESERVED = frozenset({*OWN, FILES, active_state.FOLDER})
 _LOG = logs.Log("servershell")
 _MOVING = threading.RLock()
 """Serializes moves. Worker processes are started and removed in parallel threads, and one thread may move the
@@ -157,7 +158,8 @@ def take_along(directory: pathlib.Path, state: pathlib.Path) -> None:
         ]
         try:
             for role in roles:
-                (state / role / FILES).mkdir(mode=0o700, parents=True, exist_ok=True)
+                with safe_files.open_folder(state / role / FILES, state / role, create=True):
+                    pass
             for path in data:
                 _move_data(path, [state / role / path.name for role in roles])
             _share_links(directory, state, roles)
@@ -186,9 +188,11 @@ def _move_data(path: pathlib.Path, places: list[pathlib.Path]) -> None:
             os.path.lexists(link)
             and shared_data.link_target(link) != destination.parent.resolve() / destination.name
         ):
-            link.rename(_free_name(link))
+            with safe_files.open_folder(link.parent, link.parent) as folder:
+                folder.rename(link.name, _free_name(folder, link.name))
         shared_data.point(link, destination)
-    _move(path, destination)
+    with safe_files.open_folder(destination.parent, destination.parent) as folder:
+        _move(path, folder)
     path.symlink_to(destination)
 
 
@@ -211,63 +215,80 @@ def leave_links(nodes: pathlib.Path, state: pathlib.Path) -> None:
             _link(directory, state)
 
 
+def remove_program_links(nodes: pathlib.Path) -> None:
+    """Remove the links that `leave_links` of an earlier release has created for a program with its own user. The program
+    has chosen their names, so one of them could stand for a file of the worker process.
+    """
+    for path in nodes.glob("*@*/*"):
+        with contextlib.suppress(OSError):
+            is_unused = path.name in _RESERVED or not _working_in(path.parent)
+            if _is_state_link(path) and is_unused and _is_handed_over(path.readlink().parent):
+                path.unlink()
+
+
+def _is_handed_over(home: pathlib.Path) -> bool:
+    """Return whether a state directory belongs to a program's own user."""
+    return home.is_dir() and safe_files.is_program_user(home.stat().st_uid)
+
+
 def _link(directory: pathlib.Path, state: pathlib.Path) -> None:
     for path in directory.iterdir():
         if _is_state_link(path) and not path.exists():
             path.unlink()
     for role in directory.name.partition("@")[0].split("+"):
-        if role not in _working_in(directory):
+        if role not in _working_in(directory) and not _is_handed_over(state / role):  # 0.1.0 has no `user`
             _link_state(directory, state, role)
 
 
 def _link_state(directory: pathlib.Path, state: pathlib.Path, role: str) -> None:
-    if not (state / role / FILES / role).is_dir():
+    if not safe_files.exists(state / role / FILES / role, state / role):
         return  # not a program, or one that has never run in its state folder
+    reserved = _RESERVED if _is_handed_over(state / role) else {*OWN, FILES}
     for path in (state / role).iterdir():
         link = directory / path.name
-        if path.name not in {*OWN, FILES} and not os.path.lexists(link):
+        if path.name not in reserved and not os.path.lexists(link):
             link.symlink_to(path)
 
 
-def _free_name(path: pathlib.Path) -> pathlib.Path:
+def _free_name(folder: safe_files.Folder, name: str) -> str:
     number = 2
-    while os.path.lexists(free := path.with_name(f"{path.name}.{number}")):
+    while folder.status(free := f"{name}.{number}") is not None:
         number += 1
     return free
 
 
-def _move(source: pathlib.Path, target: pathlib.Path) -> None:
-    """Move a file from `source` to `target`. If an older file exists at `target`, keep that file under a numbered
-    name.
-    """
-    aside = _free_name(target)
-    temporary = aside.with_name(f"{aside.name}.new")
-    shutil.move(source, temporary)
-    if os.path.lexists(target):
-        target.rename(aside)
-    temporary.rename(target)
+def _move(source: pathlib.Path, folder: safe_files.Folder) -> None:
+    """Move a file into a folder. If the folder has an older file of that name, keep that file under a numbered name."""
+    aside = _free_name(folder, source.name)
+    folder.move_in(source, f"{aside}.new")
+    if folder.status(source.name) is not None:
+        folder.rename(source.name, aside)
+    folder.rename(f"{aside}.new", source.name)
 
 
 def _move_files(directory: pathlib.Path, state: pathlib.Path, role: str) -> None:
     """Move a role's `files` directory from a worker process's folder to the role's state directory. Files that the
     program has created in that directory are moved too.
     """
-    source, target = directory / FILES / role, state / role / FILES / role
-    record = target.with_name(f".{role}.json")
-    former, listed = _read_digests(record), _listed_files(directory, role)
-    target.mkdir(mode=0o700, exist_ok=True)
-    for path in sorted(source.iterdir()):
-        destination = target / path.name
-        if destination.is_file() and _digest(destination) == former.get(path.name):
-            destination.unlink()  # Tiercast wrote it
-        _move(path, destination)
-    if (aside := source.with_name(f"{role}.aside")).is_dir():
-        _move(aside, target.with_name(aside.name))
-    source.with_name(record.name).unlink(missing_ok=True)
-    source.rmdir()
-    present = {name: _digest(target / name) for name in listed if (target / name).is_file()}
-    if former or present:
-        record.write_bytes(msgspec.json.encode(former | present))
+    source, home, record = directory / FILES / role, state / role, f".{role}.json"
+    with (
+        safe_files.open_folder(home / FILES, home) as parent,
+        safe_files.open_folder(home / FILES / role, home, create=True) as target,
+    ):
+        former, listed = file_records.read(parent, record), _listed_files(directory, role)
+        for path in sorted(source.iterdir()):
+            if path.name in former and file_records.digest(target, path.name) == former[path.name]:
+                target.remove(path.name)  # Tiercast wrote it
+            _move(path, target)
+        if (aside := source.with_name(f"{role}.aside")).is_dir():
+            _move(aside, parent)
+        source.with_name(record).unlink(missing_ok=True)
+        source.rmdir()
+        present = {name: digest for name in listed if (digest := file_records.digest(target, name))}
+        if former or present:
+            atomic_file.replace(
+                parent.descriptor, record, msgspec.json.encode(former | present), durable=False
+            )
 
 
 def _listed_files(directory: pathlib.Path, role: str) -> Collection[str]:
@@ -277,17 +298,3 @@ def _listed_files(directory: pathlib.Path, role: str) -> Collection[str]:
         return msgspec.json.decode(good.params.get("files", b"{}"), type=dict[str, msgspec.Raw])
     except (OSError, msgspec.DecodeError):
         return ()
-
-
-def _read_digests(record: pathlib.Path) -> dict[str, str]:
-    """Read the file that lists the digest of each file that Tiercast wrote for a role in `state/`. Return the
-    digests by file name, or an empty dictionary if the file cannot be read.
-    """
-    try:
-        return msgspec.json.decode(record.read_bytes(), type=dict[str, str])
-    except (OSError, msgspec.DecodeError):
-        return {}
-
-
-def _digest(path: pathlib.Path) -> str:
-    return hashlib.sha256(path.read_bytes()).hexdigest()

@@ -247,6 +247,16 @@ async def test_the_plan_names_old_servers_and_programs_that_may_run_as_root():
         assert (await plan(system, secret_world.document(("n3",))))[1]["verdict"] == "refused"
 
 
+@pytest.mark.parametrize(("user", "is_root"), [("root", True), ("0", True), ("000", True), ("10", False)])
+async def test_the_warning_about_root_covers_every_spelling_of_the_user(user, is_root):
+    document = secret_world.document()
+    document.templates["client"].params["user"] = user
+    async with secret_world.running() as system:
+        await system.put(b"one")
+        warnings = (await plan(system, document))[1]["plan"]["warnings"]
+    assert any(warning["rule"] == "root" and "web" in warning["message"] for warning in warnings) == is_root
+
+
 async def test_a_token_writes_only_below_its_prefix_and_only_an_administrator_reads():
     async with secret_world.running(b"one") as system:
         world, coordinator = system.world, system.at

@@ -19,7 +19,7 @@ def test_the_new_file_has_the_content_and_the_mode(tmp_path, mode):
 
 @pytest.mark.parametrize("call", ["write", "fsync", "replace"])
 def test_a_failure_keeps_the_old_content_and_leaves_no_temporary_file(tmp_path, monkeypatch, call):
-    def full(*_arguments):
+    def full(*_arguments, **_options):
         raise OSError(errno.ENOSPC, "no space left on device")
 
     (tmp_path / "x").write_bytes(b"old")
