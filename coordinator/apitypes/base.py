@@ -458,8 +458,8 @@ class StatusView(msgspec.Struct, frozen=True):
     next_revision: NextRevision | None = None
     """The progress of the revision that is being rolled out in stages."""
     compatibility: str = ""
-    """The earlier release whose behaviour the system has kept since an upgrade. The value is `0.1` or `0.2`
-    while a compatibility mode is on.
+    """The earlier release whose behaviour the system has kept since an upgrade. The value names the
+    compatibility mode, such as `0.2`, or the earlier one if two modes are on.
     """
     old_workers: tuple[str, ...] = ()
     """The first servers on which a worker process is older than the server agent."""
@@ -491,6 +491,8 @@ class StatusView(msgspec.Struct, frozen=True):
     problems: tuple[apitypes_problems.OpenProblem, ...] | None = None
     """The open problems, worst first. At most 1,000 are listed. The field is null for a coordinator before 0.5.0."""
     problems_count: int = 0
+    compatibility_modes: tuple[str, ...] = ()
+    """All compatibility modes that are on. Coordinators before 0.7.0 report only `compatibility`."""
 
 
 class Describe(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -635,6 +637,8 @@ class Basis(msgspec.Struct, frozen=True):
     """The servers of the document that have not joined or have been revoked."""
     is_mode_0_3: bool = False
     """Whether file templates follow the rules of release 0.3.0."""
+    is_mode_0_5: bool = False
+    """Whether file templates treat numbers as release 0.5.0 did."""
 
 
 class SchemaView(msgspec.Struct, frozen=True):

@@ -11,7 +11,7 @@ class SetCompatibility(msgspec.Struct, frozen=True, forbid_unknown_fields=True, 
     enabled: bool
     """Whether the system behaves like an earlier release."""
     dry_run: bool = False
-    release: Literal["0.1", "0.2", "0.3"] = "0.1"
+    release: Literal["0.1", "0.2", "0.3", "0.5", "0.6"] = "0.1"
     """The mode to turn on."""
 
 
@@ -22,7 +22,7 @@ class CompatibilitySet(msgspec.Struct, frozen=True):
     roles: tuple[str, ...] = ()
     """The roles whose behaviour depends on the mode. Their worker processes restart when the mode changes."""
     mode: str = ""
-    """The requested mode: `0.1`, `0.2`, `0.3`, or an empty string for none."""
+    """The requested mode, such as `0.2`, or an empty string for none."""
 
 
 class CheckDowngrade(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

@@ -97,6 +97,14 @@ def recorded_contests(expanded: expansion.Expanded) -> Mapping[str, Contest]:
     return {name: _contest(name, roles) for name, roles in sorted(members.items())}
 
 
+def declares_data(params: expansion.Params) -> bool:
+    """Return whether a role is stateful, names its data directory, or has a standby that is a replica. A replica follows
+    the active instance until it is promoted. The parameters need not be valid.
+    """
+    is_replica = bool(params.get("promote")) and "{active}" in str(params.get("standby"))
+    return bool(params.get("stateful") or params.get("data_directory")) or is_replica
+
+
 def contest_of(expanded: expansion.Expanded, placed: expansion.PlacedRole) -> Contest | None:
     """Return the standby set of a role, or None if the role has no other instance."""
     return contests(expanded).get(name_of(placed)) if placed.lease else None

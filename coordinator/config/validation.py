@@ -49,6 +49,7 @@ _RULES: tuple[_Rule, ...] = (
     start_order.possible,
     following_jobs.placed_with_instances,
     standbys.second_servers,
+    standbys.takeovers,
     application_boundaries.independent,
     placement.mics,
     placement.ics,

@@ -1,6 +1,7 @@
 """Implements the compatibility modes, which keep the behaviour of a release wherever a later release changed it. Mode
 0.1 includes mode 0.2. Mode 0.3 stands apart: it concerns only file templates, which the earlier releases did not have,
-so only the compiler reads it. docs/compatibility.md lists the differences.
+so only the compiler reads it. The *recent* modes are 0.5 and 0.6, of which the first includes the second. A system can be
+in a recent mode and in an earlier one at once. docs/compatibility.md lists the differences.
 
 The mode is a system-wide setting, and reaches each component as follows:
 
@@ -26,9 +27,12 @@ if TYPE_CHECKING:
 MODE: Final = "0.1"
 MODE_0_2: Final = "0.2"
 MODE_0_3: Final = "0.3"
+MODE_0_5: Final = "0.5"
+MODE_0_6: Final = "0.6"
 OFF: Final = ""
 MODES: Final = (MODE, MODE_0_2, OFF)
 """The modes that change the behaviour of commands and servers. Each mode includes the following ones."""
+RECENT_MODES: Final = (MODE_0_5, MODE_0_6)
 VARIABLE: Final = "TIERCAST_COMPAT"
 HEADER: Final = "Tiercast-Compat"
 MARKER: Final = "compatibility"
@@ -48,9 +52,14 @@ def oldest(*modes: str) -> str:
     return OFF
 
 
+def recent(*modes: str) -> str:
+    """Return the recent mode that includes all recent modes among `modes`, or `OFF` if there is none."""
+    return next((mode for mode in RECENT_MODES if mode in modes), OFF)
+
+
 def known(value: str) -> str:
-    """Return the mode of this name, including mode 0.3, or `OFF` for an unknown name."""
-    return value if value == MODE_0_3 else oldest(value)
+    """Return the mode of this name, or `OFF` for an unknown name."""
+    return value if value in {MODE_0_3, *RECENT_MODES} else oldest(value)
 
 
 def requested(environment: Mapping[str, str]) -> str:
@@ -60,7 +69,7 @@ def requested(environment: Mapping[str, str]) -> str:
     if value and not mode:
         raise errors.UsageError(
             f"{VARIABLE} has the unknown value {value[:32]!r}",
-            hint=f"set {VARIABLE} to {MODE}, {MODE_0_2} or {MODE_0_3}, or unset the variable",
+            hint=f"set {VARIABLE} to {MODE}, {MODE_0_2}, {MODE_0_3}, {MODE_0_5} or {MODE_0_6}, or unset the variable",
         )
     return mode
 

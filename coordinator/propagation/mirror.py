@@ -35,6 +35,7 @@ class UnknownKindError(errors.SignatureError):
 
 _NINE_FIELDS = b"\x99"  # how msgpack begins an array of that length
 _ELEVEN_FIELDS = b"\x9b"
+_FIFTEEN_FIELDS = b"\x9f"
 
 
 class SignedTarget(msgspec.Struct, frozen=True):
@@ -54,6 +55,12 @@ class SignedTarget(msgspec.Struct, frozen=True):
         if content.compatible:
             return "0.1"
         return "0.2" if content.compatible_0_2 or signing.opened(self.raw).payload[:1] == _NINE_FIELDS else ""
+
+    @property
+    def recent_mode(self) -> str:
+        """Return the compatibility mode 0.5 or 0.6, or an empty string. A target from release 0.5.0 gives mode 0.5."""
+        is_from_0_5 = signing.opened(self.raw).payload[:1] == _FIFTEEN_FIELDS
+        return "0.5" if is_from_0_5 else self.content.recent_mode
 
     @property
     def is_from_0_3(self) -> bool:

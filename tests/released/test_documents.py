@@ -1,4 +1,4 @@
-"""Generated documents compile as they did with 0.3.0 and 0.4.0, except for the corrections that the manual names."""
+"""Generated documents compile as they did with 0.3.0, 0.4.0 and 0.5.0, except for the corrections that the manual names."""
 
 import json
 import random
@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 import pytest
 
+from coordinator.config import reading
 from coordinator.config.compiler import running
 from tests.released import compile_many, generated_documents, releases
 from tests.support import released_program
@@ -81,6 +82,17 @@ def split(result):
 def cases(seed):
     chance = random.Random(seed)
     return [generated_documents.case(chance) for _ in range(CASES)]
+
+
+def test_a_document_of_0_5_compiles_as_it_did_in_mode_0_5_and_otherwise_warns(cases, tmp_path):
+    released = compiled_by(releases.V0_5, tmp_path, [case.text for case in cases])
+    accepted = [(case, old) for case, old in zip(cases, released, strict=True) if old is not None]
+    assert len(accepted) > CASES // 3
+    for case, old in accepted:
+        assert compile_many.parameters(case.text, running.Running(is_mode_0_5=True)) == old, case[:-1]
+        if compile_many.parameters(case.text) != old:
+            warnings = reading.read([reading.Source("document.yaml", case.text.encode())]).findings
+            assert any("0.5.0" in one.hint for one in warnings), case[:-1]
 
 
 def test_a_document_of_0_4_compiles_as_it_did(cases, tmp_path):

@@ -281,7 +281,12 @@ def _failed_jobs(view: base.StatusView) -> Iterator[str]:
         yield f"failed jobs: {names}; see `tiercast jobs --failed`"
 
 
-_LEAVING_0_1 = "to see what turning it off would change, run `tiercast compat off --dry-run`"
+_LEAVING_0_5 = "after resolving the warnings of `tiercast plan`, run `tiercast compat off`"
+_LEAVING = {
+    "0.1": "to see what turning it off would change, run `tiercast compat off --dry-run`",
+    "0.5": _LEAVING_0_5,
+    "0.6": _LEAVING_0_5,
+}
 _LEAVING_0_2 = "after adapting your scripts (see docs/compatibility.md), run `tiercast compat off`"
 
 
@@ -292,8 +297,8 @@ def _compatibility(view: base.StatusView) -> Iterator[str]:
             wording.listing(view.old_workers) if view.old_workers_count == len(view.old_workers) else servers
         )
         yield f"worker processes of an older version run on {named}; `tiercast server refresh --all` restarts them with their programs"
-    if view.compatibility:
-        yield f"compatibility mode {view.compatibility} is on; {_LEAVING_0_1 if view.compatibility == '0.1' else _LEAVING_0_2}"
+    for mode in view.compatibility_modes or filter(None, [view.compatibility]):
+        yield f"compatibility mode {mode} is on; {_LEAVING.get(mode, _LEAVING_0_2)}"
 
 
 def hold_lines(held: Iterable[holds.Hold]) -> Iterator[str]:

@@ -159,7 +159,7 @@ def _template_value(value: object, path: findings.Path, numbers: source.Numbers)
         return {key: _template_value(value[key], (*path, key), numbers) for key in sorted(value)}
     if isinstance(value, list):
         return [_template_value(item, (*path, index), numbers) for index, item in enumerate(value)]
-    return template_values.of_variable(value, numbers.get(path))
+    return template_values.of_variable(value, numbers.get(path), path)
 
 
 def _field(context: values.Context, role: layout.Role, name: str) -> object:
@@ -262,7 +262,9 @@ def _checked(context: values.Context, leaf: parameters.Leaf, meter: sandbox.Mete
     them.
     """
     text, system = str(leaf.value), context.shared.system
-    rendering = template_doubts.Rendering(system.is_mode_0_3, system.note_dependence)
+    rendering = template_doubts.Rendering(
+        system.is_mode_0_3, system.note_dependence, is_mode_0_5=system.is_mode_0_5
+    )
     template_doubts.CURRENT.set(rendering)
     try:
         compiled = _compiled(text, is_mode_0_3=system.is_mode_0_3)

@@ -25,6 +25,8 @@ class Running(msgspec.Struct, frozen=True):
     """The servers of that document that have not joined or have been revoked."""
     is_mode_0_3: bool = False
     """Whether file templates follow the rules of release 0.3.0."""
+    is_mode_0_5: bool = False
+    """Whether file templates treat numbers as release 0.5.0 did."""
 
 
 NONE = Running()
@@ -47,6 +49,7 @@ class System:
         self._body = running.body
         self.absent = running.absent
         self.is_mode_0_3 = running.is_mode_0_3
+        self.is_mode_0_5 = running.is_mode_0_5
         self.is_consulted = False
 
     def note_dependence(self) -> None:

@@ -98,6 +98,7 @@ def fingerprints(shared: values.Shared, others: object) -> Fingerprints:
         others,
         numbers.get(None),
         shared.system.is_mode_0_3,
+        shared.system.is_mode_0_5,
     )
     return Fingerprints(common, sites, outlines)
 

@@ -27,6 +27,7 @@ class Rendering(msgspec.Struct):
     note_dependence: Callable[[], None]
     """Records that the file depends on the compatibility mode."""
     doubts: dict[Doubt, None] = {}
+    is_mode_0_5: bool = False
 
 
 CURRENT: contextvars.ContextVar[Rendering] = contextvars.ContextVar("rendering")
@@ -37,6 +38,13 @@ def follows_0_3() -> bool:
     rendering = CURRENT.get()
     rendering.note_dependence()
     return rendering.is_mode_0_3
+
+
+def follows_0_5() -> bool:
+    """Return whether the rule of release 0.5.0 applies. Call this function only where the rules differ."""
+    rendering = CURRENT.get()
+    rendering.note_dependence()
+    return rendering.is_mode_0_5
 
 
 def record(message: str, hint: str, rejection: str = "") -> None:

@@ -8,6 +8,7 @@ from typing import Any
 
 import jinja2
 
+from coordinator.config import findings
 from coordinator.config.compiler import template_doubts
 
 _TRUE = frozenset({"true", "yes", "y", "on", "1"})
@@ -15,6 +16,7 @@ _FALSE = frozenset({"false", "no", "n", "off", "0"})
 _JSON_NUMBER = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][-+]?[0-9]+)?")
 _DIGITS_AS_TEXT = re.compile(r"[-+]?0[0-9]+|\+[0-9]{7,}")
 """Digits with a leading zero, and international telephone numbers, which a JSON number would damage."""
+_SIGNED_DIGITS = re.compile(r"\+[0-9]+")
 _VERSION = re.compile(r"[0-9]+\.0*[1-9][0-9]*")
 _NUMBER_MARK = "\udfff"  # a document cannot contain a surrogate
 _MARKED_NUMBER = re.compile(r'"\\udfff([-+.0-9eE]+)"')
@@ -48,6 +50,8 @@ class Spelled:
     """
 
     spelling: str
+    path: findings.Path = ()
+    """Where the number is written, if it comes from a variable."""
 
     def __repr__(self) -> str:
         return self.spelling
@@ -69,6 +73,7 @@ class _Decimal(float):
     """A decimal number as its author wrote it. `3.10` and `3.1` are the same number, but different versions."""
 
     spelling: str
+    path: findings.Path = ()
     is_variable = False
 
     def __eq__(self, other: object) -> bool:
@@ -79,9 +84,17 @@ class _Decimal(float):
         if not all(map(_VERSION.fullmatch, spellings)):
             return True
         are_versions = any(spelling.endswith(".10") for spelling in spellings)
+        hint = "to compare versions, write them in quotes; to compare numbers, convert one with the filter `float`"
+        if self.is_variable and other.is_variable and not are_versions:
+            are_versions = template_doubts.follows_0_5()
+            pair = sorted((self, other), key=lambda one: one.spelling)
+            versions = " and ".join(_assignment(one.path, f'"{one.spelling}"') for one in pair)
+            plain = float.__repr__(self)
+            numbers = " and ".join(_assignment(one.path, plain) for one in pair if one.spelling != plain)
+            hint = f"releases differ here: to compare versions as 0.5.0 did, write {versions}; to compare numbers, write {numbers}"
         template_doubts.record(
             f"treats {' and '.join(sorted(spellings))} as {'different versions' if are_versions else 'the same number'}",
-            "to compare versions, write them in quotes; to compare numbers, convert one with the filter `float`",
+            hint,
         )
         return not are_versions
 
@@ -100,6 +113,13 @@ class _SpelledFloat(Spelled, _Decimal):
     pass
 
 
+def _assignment(path: findings.Path, value: str) -> str:
+    """Return, for a hint, the text that gives `value` to the variable or list item at `path`."""
+    if path and isinstance(path[-1], str):
+        return f"`{path[-1]}: {value}`"
+    return f"`{value}` at {findings.dotted(path)}"
+
+
 def spelled(number: float, spelling: str) -> Spelled:
     """Return a number that is printed as `spelling`."""
     result = _SpelledInt(number) if isinstance(number, int) else _SpelledFloat(number)
@@ -107,7 +127,7 @@ def spelled(number: float, spelling: str) -> Spelled:
     return result
 
 
-def of_variable(value: object, number: float | None) -> object:
+def of_variable(value: object, number: float | None, path: findings.Path = ()) -> object:
     """Return a scalar of a variable as a template sees it. `number` is given if `value` is that number's spelling."""
     if number is not None and not template_doubts.follows_0_3():
         value = spelled(number, str(value))
@@ -116,6 +136,8 @@ def of_variable(value: object, number: float | None) -> object:
         value.spelling = str(value)
     if isinstance(value, _Decimal):
         value.is_variable = True
+    if isinstance(value, Spelled | _Decimal):
+        value.path = path
     return value
 
 
@@ -211,6 +233,21 @@ def rounded(value: float, precision: int = 0, method: str = "common") -> float:
     return int(result) if isinstance(value, int) else float(result) + 0.0
 
 
+def _is_json_text(number: Spelled) -> bool:
+    """Return whether JSON gets a number as text. Releases differ on a short number with a plus sign, such as `+49`."""
+    if _DIGITS_AS_TEXT.fullmatch(number.spelling):
+        return True
+    if not _SIGNED_DIGITS.fullmatch(number.spelling):
+        return False
+    is_text, text, digits = template_doubts.follows_0_5(), f'"{number}"', number.spelling[1:]
+    template_doubts.record(
+        f"writes {number} as {f'the text {text}' if is_text else f'the number {digits}'}",
+        f"releases differ here: for text as in 0.5.0, write {_assignment(number.path, text)}; "
+        f"for a number, write {_assignment(number.path, digits)}",
+    )
+    return is_text
+
+
 def to_json(value: object, indent: int | str | None, escape: Callable[[str], str]) -> str:
     """Implement the filter `tojson`. `escape` is applied to every text before the text is encoded."""
 
@@ -218,7 +255,7 @@ def to_json(value: object, indent: int | str | None, escape: Callable[[str], str
         if isinstance(item, Spelled):
             if _JSON_NUMBER.fullmatch(item.spelling):
                 return _NUMBER_MARK + item.spelling
-            return item.spelling if _DIGITS_AS_TEXT.fullmatch(item.spelling) else item
+            return item.spelling if _is_json_text(item) else item
         if isinstance(item, dict):
             return {
                 escape(key) if isinstance(key, str) else spelling_of(key): plain(item[key]) for key in item

@@ -26,6 +26,7 @@ from coordinator.config.reading import (
     scalars,
     variable_numbers,
 )
+from coordinator.config.rules import rollouts
 from coordinator.support import decoding
 
 _RULE_OF_MISSING = {"schema": "S01", "general": "S02", "master_domain": "S02"}
@@ -154,6 +155,13 @@ def traced(
         )
         has_keep = any(isinstance(one := part.value.get("rollout"), dict) and "keep" in one for part in parts)
         document = None if document is None else rollout_settings.portable(document, has_keep=has_keep)
+        is_valid = catalogue is not None and not findings.invalid(collector.result())
+        if (
+            is_valid
+            and document is not None
+            and (warning := rollouts.unstated_keep(document, is_flat=compiled is None))
+        ):
+            collector.add(_add_position(parts, warning, key=True))
         return Traced(
             Reading(document, _by_place(collector.result()), texts, system.is_consulted, _former(written)),
             parts,

@@ -5,7 +5,7 @@ import zoneinfo
 from collections.abc import Iterator
 
 from coordinator import errors
-from coordinator.config import findings, maintenance_windows, model, rollout_settings
+from coordinator.config import expansion, findings, maintenance_windows, model, replica_sets, rollout_settings
 from coordinator.config.rules import rule_input
 from coordinator.support import units
 
@@ -22,6 +22,38 @@ def settings(scope: rule_input.Scope, collector: findings.Findings) -> None:
         if application.rollout is not None:
             _check_stages(application.rollout, ("applications", key, "rollout"), collector)
         _check_window(application.window, ("applications", key, "window"), collector)
+
+
+def unstated_keep(document: model.Document, *, is_flat: bool) -> findings.Finding | None:
+    """Return a warning if the release decides whether replicas restart together, because the `rollout` section has only
+    `auto_revert`. The document must be valid and in its stored form, which shows whether `keep` is written.
+    """
+    section = rollout_settings.of(document)
+    if not rollout_settings.only_watches(section) or rollout_settings.states_keep(document):
+        return None
+    if not _has_replicas(expansion.expand(document), is_flat=is_flat):
+        return None
+    return findings.Finding(
+        "S19",
+        "warning",
+        ("rollout", "auto_revert"),
+        "without `keep`, replicas restart together, except in release 0.5.0 and the compatibility modes 0.5 and 0.6",
+        "add a line to `rollout`, beside `auto_revert: true`: `keep: 1` to restart replicas in turn, or `keep: 0` to restart them together",
+    )
+
+
+def _has_replicas(expanded: expansion.Expanded, *, is_flat: bool) -> bool:
+    """Return whether any replica set has roles on several servers. Tiercast's own roles count only within a site. In a
+    flat document, all roles of one type that have no template are replicas.
+    """
+    servers: dict[tuple[str, str | None], str | None] = {}
+    for placed in (one for one in expanded.roles.values() if one.running):
+        by_type = is_flat and not expanded.document.roles[placed.name].like
+        name = placed.type if by_type else replica_sets.name_of(expanded, placed)
+        key = (name, placed.site if placed.type in model.CORE_TYPES else None)
+        if servers.setdefault(key, placed.server) != placed.server:
+            return True
+    return bool(expanded.seconds)
 
 
 def _check_stages(rollout: model.Rollout, path: findings.Path, collector: findings.Findings) -> None:

@@ -1,8 +1,9 @@
 """Checks the `standby_on` parameter (rules S05 and S15). The standby's server must exist and must differ from the
-role's own server, and the role's port must be free on the standby's server.
+role's own server, and the role's port must be free on the standby's server. Also warns about a standby whose
+takeover depends on the release (rule S18).
 """
 
-from coordinator.config import expansion, findings, references
+from coordinator.config import expansion, findings, references, standby
 from coordinator.config.rules import rule_input
 
 
@@ -45,3 +46,20 @@ def _ports(scope: rule_input.Scope, placed: expansion.PlacedRole, collector: fin
             path = rule_input.written_at(scope, placed, "params", ("standby_on",))
             message = f"port {port} on {placed.server} is already used by {other.name}"
             collector.error("S15", path, message, "give each role on a server its own ports")
+
+
+def takeovers(judged: rule_input.Scope, collector: findings.Findings) -> None:
+    """Warn if a role does not say whether its standby needs data to take over, because releases differ in that case."""
+    if b'"standby"' not in judged.body:
+        return
+    for placed in rule_input.enabled(judged):
+        params = placed.params
+        if placed.lease and not (
+            params.get("synced") or params.get("position") or standby.declares_data(params)
+        ):
+            collector.warn(
+                "S18",
+                rule_input.written_at(judged, placed, "params", ("standby",)),
+                "without `stateful`, a standby that has no data takes over, except in release 0.5.0 and the compatibility mode 0.5",
+                'add a line to `params`: `stateful: true` if the standby needs the data, or `synced: ["true"]` if the program keeps no data',
+            )

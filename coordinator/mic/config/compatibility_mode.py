@@ -2,8 +2,11 @@
 
 The mode is part of the target, which is the signed message that tells servers which revision to run. A coordinator
 of an older release omits the mode from its targets, so the mode is also stored under its own key. Mode 0.3 is only
-stored, because no server needs to know it.
+stored, because no server needs to know it. The recent mode has its own field and key, because a system can be in an
+earlier mode as well.
 """
+
+from typing import NamedTuple
 
 import msgspec
 
@@ -20,6 +23,13 @@ from coordinator.store import commands, port
 _OF_0_2 = (keys.EVENTS, keys.TRACES, keys.HOLDS, keys.TRIES)
 _OF_0_3 = (keys.ROLLOUT, keys.VOTES)
 """The keys that show that a coordinator of that release or a later one has used the store."""
+_ACK_FIELDS_OF_0_5 = 16
+"""The number of fields with which a coordinator of release 0.5.0 stores an ack. Later releases store more."""
+
+
+class _Modes(NamedTuple):
+    earlier: str
+    recent: str
 
 
 async def settle(ctx: context.RequestContext) -> None:
@@ -29,6 +39,7 @@ async def settle(ctx: context.RequestContext) -> None:
     if ctx.state.content.target is None:
         return
     target, published = ctx.state.content.target.content, ctx.state.content.target.published_mode
+    published_recent = ctx.state.content.target.recent_mode
     stored = await ctx.store.get(keys.COMPATIBILITY)
     if stored is not None:
         mode = compatibility.known(stored.value.decode(errors="replace"))
@@ -47,10 +58,39 @@ async def settle(ctx: context.RequestContext) -> None:
     if is_unmarked and not mode and ctx.state.content.target.is_from_0_3 and await _has_file_templates(ctx):
         mode = compatibility.MODE_0_3
     ctx.component(running_system.Templates).is_mode_0_3 = mode == compatibility.MODE_0_3
-    if compatibility.oldest(mode) != published or (mode and stored is None) or is_unmarked:
+    stored_recent = await ctx.store.get(keys.RECENT_MODE)
+    if stored_recent is None:
+        recent = await _first_recent_mode(ctx, published_recent)
+    else:
+        recent = compatibility.recent(stored_recent.value.decode(errors="replace"))
+    is_published = (
+        compatibility.oldest(mode) == published and recent == published_recent == target.recent_mode
+    )
+    if not is_published or (mode and stored is None) or (recent and stored_recent is None) or is_unmarked:
         marked = (target.active.revision,) if is_unmarked else target.second_schema
         async with ctx.write_lock:
-            await ctx.commit(_change(ctx, None, mode, marked))
+            await ctx.commit(_change(ctx, None, _Modes(mode, recent), marked))
+
+
+async def _first_recent_mode(ctx: context.RequestContext, published: str) -> str:
+    """Return the recent mode that keeps the behaviour of the release that the system has run last."""
+    entries = sorted(ctx.state.rollouts.values(), key=lambda entry: entry.version)
+    # Release 0.6.0 kept one rule of 0.5.0 for the systems that had run it, and recorded that in the history.
+    if recorded := [entry.implies_keep for entry in entries if entry.implies_keep is not None]:
+        return compatibility.MODE_0_6 if recorded[-1] else compatibility.OFF
+    # A release may have run without changing the target or the history, but it has stored the servers' acks.
+    fields = await _stored_ack_fields(ctx.store)
+    if fields == _ACK_FIELDS_OF_0_5 or (fields < _ACK_FIELDS_OF_0_5 and published == compatibility.MODE_0_5):
+        return compatibility.MODE_0_5
+    if published == compatibility.MODE_0_6 or any(entry.was_scheduled is not None for entry in entries):
+        return compatibility.MODE_0_6
+    return compatibility.OFF
+
+
+async def _stored_ack_fields(store: port.Store) -> int:
+    """Return the highest number of fields in a stored ack, which shows the newest release that has led the system."""
+    sites = (msgspec.msgpack.decode(item.value)[0] for item in (await store.scan(keys.SEEN)).items)
+    return max((len(seen[0] or ()) for servers in sites for seen in servers.values()), default=0)
 
 
 async def _has_file_templates(ctx: context.RequestContext) -> bool:
@@ -63,6 +103,15 @@ def of_system(ctx: context.RequestContext, mode: str) -> str:
     return mode or (compatibility.MODE_0_3 if ctx.component(running_system.Templates).is_mode_0_3 else "")
 
 
+def in_force(ctx: context.RequestContext) -> tuple[str, ...]:
+    """Return the modes that are on, the earlier one first."""
+    target = ctx.state.content.target
+    recent = compatibility.recent(
+        "" if target is None else target.content.recent_mode, ctx.deps.server_mode()
+    )
+    return tuple(filter(None, (of_system(ctx, ctx.mode()), recent)))
+
+
 async def _has_any(store: port.Store, prefixes: tuple[bytes, ...]) -> bool:
     for prefix in prefixes:
         if (await store.scan(prefix)).items:
@@ -71,12 +120,12 @@ async def _has_any(store: port.Store, prefixes: tuple[bytes, ...]) -> bool:
 
 
 def _change(
-    ctx: context.RequestContext, caller: context.Caller | None, mode: str, second_schema: tuple[int, ...]
+    ctx: context.RequestContext, caller: context.Caller | None, modes: _Modes, second_schema: tuple[int, ...]
 ) -> context.Change:
     """Build the change that stores a compatibility mode and announces it to the servers. The active revision stays
     the same.
     """
-    current = ctx.state
+    current, mode = ctx.state, modes.earlier
     assert current.content.target is not None
     target = current.content.target.content
     target = msgspec.structs.replace(
@@ -86,14 +135,18 @@ def _change(
         compatible=mode == compatibility.MODE,
         compatible_0_2=bool(compatibility.oldest(mode)),
         second_schema=second_schema,
+        recent_mode=modes.recent,
     )
     signed = signed_revision.sign_target(ctx.signer, target, current.content.record)
+    puts = [commands.put(keys.TARGET, signed.raw), commands.put(keys.COMPATIBILITY, (mode or "off").encode())]
+    if modes.recent or current.content.target.recent_mode or caller is not None:
+        puts.append(commands.put(keys.RECENT_MODE, (modes.recent or "off").encode()))
     return context.Change(
-        (commands.put(keys.TARGET, signed.raw), commands.put(keys.COMPATIBILITY, (mode or "off").encode())),
+        tuple(puts),
         msgspec.structs.replace(current, content=current.content.take(signed)),
         compare=(commands.compare_mod(keys.TARGET, current.target_mod),),
         caller=caller,
-        detail=f"compatibility mode {mode or 'off'}",
+        detail=f"compatibility mode {' and '.join(filter(None, modes)) or 'off'}",
         publish=caller is not None,  # a new leader publishes when it starts to serve
     )
 
@@ -101,7 +154,7 @@ def _change(
 async def switch(
     ctx: context.RequestContext, caller: context.Caller, request: apitypes.SetCompatibility
 ) -> apitypes.CompatibilitySet:
-    """Turn a compatibility mode on or off for the whole system.
+    """Turn a compatibility mode on or off for the whole system. Selecting an earlier mode leaves the recent mode as it is.
 
     Raises `RefusedError` if the switch would restart roles during a freeze, or would change the meaning of a
     `tiercast/2` document.
@@ -114,7 +167,12 @@ async def switch(
             current.content.target.content,
             request.release if request.enabled else compatibility.OFF,
         )
-        changed = mode != of_system(ctx, current.content.target.published_mode or compatibility.OFF)
+        if mode and not compatibility.recent(mode):
+            modes = _Modes(mode, target.recent_mode)
+        else:
+            modes = _Modes(compatibility.OFF, mode)
+        earlier = of_system(ctx, current.content.target.published_mode or compatibility.OFF)
+        changed = modes != _Modes(earlier, target.recent_mode)
         restarts = target.compatible != (mode == compatibility.MODE)
         if restarts and not target.compatible:
             await _check_schema(ctx)
@@ -125,7 +183,7 @@ async def switch(
         affected = [] if changed and not restarts else affected
         if changed and not request.dry_run:
             _check_freezes(ctx, {role.site or "" for role in affected})
-            await ctx.commit(_change(ctx, caller, mode, target.second_schema))
+            await ctx.commit(_change(ctx, caller, modes, target.second_schema))
             ctx.component(running_system.Templates).is_mode_0_3 = mode == compatibility.MODE_0_3
     return apitypes.CompatibilitySet(
         request.enabled, changed, tuple(sorted({role.name for role in affected})), mode

@@ -97,7 +97,7 @@ class _LastRead:
     files: compiling.Files = ()
     basis: "running.Running | None" = None
     """The running system, if the result depends on it."""
-    is_mode_0_3 = False
+    modes = (False, False)
     reading: "reading.Reading | None" = None
 
 
@@ -108,14 +108,15 @@ async def read(ctx: context.RequestContext, files: Sequence[base.File]) -> readi
     _check_names([file.name for file in files])
     data = tuple((file.name, file.text.encode(errors="surrogatepass")) for file in files)
     basis, last = await running_system.of(ctx), ctx.component(_LastRead)
-    is_known = last.files == data and last.is_mode_0_3 == basis.is_mode_0_3 and last.basis in (None, basis)
+    modes = (basis.is_mode_0_3, basis.is_mode_0_5)
+    is_known = last.files == data and last.modes == modes and last.basis in (None, basis)
     if last.reading is not None and is_known:
         return last.reading
     result = await compiling.checked(data, ctx.deps.catalogues, basis, ctx.component(compiling.Workspace))
     # Free memory or a newly installed role type (rule S18) can change the result for the same files.
     if result.valid and all(finding.rule != "S18" for finding in result.findings):
         last.files, last.basis, last.reading = data, basis if result.uses_defaults else None, result
-        last.is_mode_0_3 = basis.is_mode_0_3
+        last.modes = modes
     return result
 
 

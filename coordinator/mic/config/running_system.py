@@ -21,6 +21,13 @@ class Templates:
     is_mode_0_3 = False
 
 
+def recent_mode(ctx: context.RequestContext) -> str:
+    """Return the compatibility mode 0.5 or 0.6 if the system, this server or the current request is in it."""
+    target = ctx.state.content.target
+    published = compatibility.OFF if target is None else target.content.recent_mode
+    return compatibility.recent(published, REQUESTED_MODE.get(), ctx.deps.server_mode())
+
+
 async def of(ctx: context.RequestContext) -> running.Running:
     """Return the active document. During a migration, return its destination, because the steps have temporary roles."""
     state = ctx.state
@@ -32,10 +39,13 @@ async def of(ctx: context.RequestContext) -> running.Running:
     joined = {name for name, admission in members.items() if membership.enrolled(admission.server_id)}
     is_requested = compatibility.MODE_0_3 in {REQUESTED_MODE.get(), ctx.deps.server_mode()}
     is_mode_0_3 = is_requested or ctx.component(Templates).is_mode_0_3
-    return running.Running(body, frozenset(document.servers.keys() - joined), is_mode_0_3)
+    is_mode_0_5 = recent_mode(ctx) == compatibility.MODE_0_5
+    return running.Running(body, frozenset(document.servers.keys() - joined), is_mode_0_3, is_mode_0_5)
 
 
 async def show(ctx: context.RequestContext, _caller: context.Caller, _request: kv.Nothing) -> base.Basis:
     """Return what a client needs to compile a document in the same way as the coordinator."""
     system = await of(ctx)
-    return base.Basis(system.body.decode(), tuple(sorted(system.absent)), system.is_mode_0_3)
+    return base.Basis(
+        system.body.decode(), tuple(sorted(system.absent)), system.is_mode_0_3, system.is_mode_0_5
+    )

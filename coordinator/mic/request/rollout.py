@@ -99,15 +99,6 @@ def ended(ctx: context.RequestContext) -> bool:
     return now(ctx, entry).state != convergence.RolloutState.RUNNING
 
 
-def implies_keep(ctx: context.RequestContext) -> bool:
-    """Return whether the system has run release 0.5.0, which was the first to record `was_scheduled`."""
-    entries = ctx.state.rollouts.values()
-    known = [entry for entry in entries if entry.implies_keep is not None]
-    if known:
-        return bool(max(known, key=lambda entry: entry.version).implies_keep)
-    return any(entry.was_scheduled is not None for entry in entries)
-
-
 # --- rollback ---------------------------------------------------------------------------------------------------------
 
 REVERTED = str(convergence.Sync.REVERTED)

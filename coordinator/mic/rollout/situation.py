@@ -6,8 +6,8 @@ import msgspec
 
 from coordinator.config import maintenance_windows, model, rollout_settings, topology
 from coordinator.config.changes import diff, transition
+from coordinator.mic.config import running_system
 from coordinator.mic.request import context, tracks
-from coordinator.mic.request import rollout as history
 from coordinator.mic.restarts import pending
 from coordinator.mic.rollout import owed_releases, policy, request, scopes, windows
 
@@ -34,10 +34,10 @@ async def of_change(
 def implies_keep(
     ctx: context.RequestContext, document: model.Document, applications: Collection[str]
 ) -> bool:
-    """Return whether `auto_revert` alone puts `keep` in force. It does in an application's own `rollout` section, which
-    cannot show whether the user has written the default `keep`.
+    """Return whether `auto_revert` alone puts `keep` in force. It does in the compatibility modes 0.5 and 0.6, and in an
+    application's own `rollout` section, which cannot show whether the user has written the default `keep`.
     """
-    return history.implies_keep(ctx) or settings(document, applications) is not document
+    return bool(running_system.recent_mode(ctx)) or settings(document, applications) is not document
 
 
 def settings(document: model.Document, applications: Collection[str]) -> model.Document:

@@ -405,7 +405,7 @@ class Transaction:
             author="" if self.caller is None else self.caller.name,
             request="" if self.caller is None else self.caller.request,
             request_digest=self.request_digest,
-            implies_keep=history.implies_keep(self.ctx),
+            implies_keep=bool(self.target.recent_mode),
         )
 
     def add_to_history(self, entry: records.Rollout) -> None:

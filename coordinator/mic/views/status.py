@@ -301,7 +301,6 @@ async def status(
     _require_sites(wanted, sites)
     entry, record = ctx.state.rollouts.get(ctx.state.rollout), ctx.root.state.latest_rollout.in_progress
     budget = _ListingBudget(DETAILED if request.details or request.not_converged else 0)
-    site_views = tuple(_site(ctx, names.SiteName(site), sites, (request, budget)) for site in wanted)
     parked, expelled = ((), ()) if request.site or only is not None else (unplaced.views(ctx), _expelled(ctx))
     remarked, following = _servers_with_warnings(ctx, frozenset(wanted)), _next_revision(ctx)
     failed_jobs = ctx.component(job_table.Table).failed(ctx.state.expanded, frozenset(wanted))
@@ -312,7 +311,7 @@ async def status(
         version=ctx.state.version,
         digest=ctx.state.content.digest,
         rollout=None if entry is None else _without_canaries(ctx, view(ctx, entry)),
-        sites=site_views,
+        sites=tuple(_site(ctx, names.SiteName(site), sites, (request, budget)) for site in wanted),
         parked=parked[:DETAILED],
         coordinator=coordinator(ctx),
         index=long_poll.index(ctx),
@@ -335,7 +334,8 @@ async def status(
         dependent_groups=board.dependent_groups(shown),
         groups=tuple(groups[:DETAILED]),
         group_counts=dict(collections.Counter(group.state for group in groups)),
-        compatibility=compatibility_mode.of_system(ctx, ctx.mode()),
+        compatibility=next(iter(compatibility_mode.in_force(ctx)), ""),
+        compatibility_modes=compatibility_mode.in_force(ctx),
         old_workers=tuple(old_workers[:NAMED]),
         old_workers_count=len(old_workers),
         problems=tuple(problems[:DETAILED]),

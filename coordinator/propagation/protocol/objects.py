@@ -233,6 +233,8 @@ class Target(msgspec.Struct, frozen=True, array_like=True):
     """All applications, including `default`, if the document declares any. Servers then ignore `early`, and all fields
     of `window` except `pending`, which describe a joint release for the coordinator.
     """
+    recent_mode: str = ""
+    """The compatibility mode 0.5 or 0.6, if the system is in one. Read it with `SignedTarget.recent_mode`."""
 
     @property
     def serial(self) -> names.Serial:

@@ -175,6 +175,7 @@ def _reissue(
         term=0,
         compatible=best.content.target.published_mode in {None, "0.1"},
         compatible_0_2=best.content.target.published_mode != "",
+        recent_mode=best.content.target.recent_mode,
         second_schema=(version.revision,) if old_target.active.revision in old_target.second_schema else (),
         window=_recovered_window(result, wall),
         recovered=result.recovered,

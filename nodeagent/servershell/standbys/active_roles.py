@@ -63,8 +63,12 @@ class Storage(msgspec.Struct, frozen=True):
     declares_data: bool = True
 
 
-def storage(placed: expansion.PlacedRole | None, *, expects_files: bool) -> Storage:
-    """Return what a role's parameters say about its data. Only the role host resolves `data_directory`."""
+def storage(
+    placed: expansion.PlacedRole | None, *, expects_files: bool, is_mode_0_5: bool = False
+) -> Storage:
+    """Return what a role's parameters say about its data. Only the role host resolves `data_directory`. In the
+    compatibility mode 0.5, every role counts as declaring data.
+    """
     if placed is None:
         return Storage(expects_files=expects_files)
     params = placed.params
@@ -75,16 +79,8 @@ def storage(placed: expansion.PlacedRole | None, *, expects_files: bool) -> Stor
         not params.get("synced"),
         expects_files,
         "standby" not in params,
-        _declares_data(params),
+        is_mode_0_5 or standby.declares_data(params),
     )
-
-
-def _declares_data(params: expansion.Params) -> bool:
-    """Return whether a role is stateful, names its data directory, or has a standby that is a replica. A replica follows
-    the active instance until it is promoted.
-    """
-    is_replica = bool(params.get("promote")) and any("{active}" in one for one in params.get("standby") or ())
-    return bool(params.get("stateful") or params.get("data_directory")) or is_replica
 
 
 def homes(nodes: Iterable[node.Node]) -> tuple[Home, ...]:

@@ -92,6 +92,7 @@ class Votes:
         """What the server needs from each set before it starts the next revision."""
         self.is_leaving = False
         """Whether the server is stopping."""
+        self.is_mode_0_5 = False
         self._layout, self._run, self._homes = layout, run, homes
         self._stored = _load(layout)
         if self._stored.server_id != server_id:  # the machine has joined again, possibly another system
@@ -319,7 +320,9 @@ class Votes:
             return marking.due(record, instance, described(told), active_state.now_s())
 
         storage = active_roles.storage(
-            placed, expects_files=comparison.expects_files(record, instance, known)
+            placed,
+            expects_files=comparison.expects_files(record, instance, known),
+            is_mode_0_5=self.is_mode_0_5,
         )
         return described(active_roles.state(self._layout, homes, instance.role, storage, due))
 

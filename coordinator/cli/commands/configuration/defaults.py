@@ -15,7 +15,10 @@ ASSUMED = "note: this result uses the defaults of a new system"
 
 def offline(console: session.Session, body: bytes = b"") -> running.Running:
     """Return the system for which a document is compiled without a coordinator."""
-    return running.Running(body, is_mode_0_3=console.requested_mode == compatibility.MODE_0_3)
+    mode = console.requested_mode
+    return running.Running(
+        body, is_mode_0_3=mode == compatibility.MODE_0_3, is_mode_0_5=mode == compatibility.MODE_0_5
+    )
 
 
 def traced(
@@ -34,5 +37,7 @@ def traced(
             raise
         console.message(f"{ASSUMED} ({error.message})")
         return result
-    system = running.Running(basis.document.encode(), frozenset(basis.absent), basis.is_mode_0_3)
+    system = running.Running(
+        basis.document.encode(), frozenset(basis.absent), basis.is_mode_0_3, basis.is_mode_0_5
+    )
     return reading.traced(files, catalogue, system)

@@ -3,11 +3,13 @@
 import msgspec
 import pytest
 
+from coordinator import names
 from coordinator.apitypes import base, compatibility
 from coordinator.config import model
 from coordinator.config.changes import removal_guard
-from coordinator.mic.state import keys
+from coordinator.mic.state import keys, records
 from coordinator.propagation import signed_revision
+from coordinator.propagation.protocol import messages
 from coordinator.store import commands
 from coordinator.store.backends import memory
 from tests.support import branches, builders, mic_world, released_office
@@ -229,3 +231,87 @@ async def test_a_system_from_0_3_without_templates_needs_no_mode():
     served = await lead(world)
     await world.ask(served, base.Verb.APPLY, base.Apply(source=with_template("plain")))
     assert await mode(world, await after_0_3(world, served)) == ""
+
+
+FIELDS = {"0.4": (14, 14), "0.5": (15, 16), "0.6": (16, 18)}
+"""The number of fields in a release's target and in an ack that the release has stored."""
+
+
+async def after_release(world, served, signer, last, **history):
+    """Return the coordinator that follows the release `last`. The release `signer` has signed the target."""
+    fields = msgspec.structs.astuple(served.ctx.state.content.target.content)[: FIELDS[signer][0]]
+    raw = served.ctx.signer.sign("target", msgspec.msgpack.encode((fields[0], fields[1] + 1, *fields[2:])))
+    ack = messages.AckState(
+        served.ctx.state.version, "", messages.Level.READY, next(iter(messages.Outcome)), names.Epoch(1, 1)
+    )
+    seen = [{mic_world.FIRST: [msgspec.structs.astuple(ack)[: FIELDS[last][1]], 0.0]}]
+    writes = [
+        commands.put(keys.TARGET, raw),
+        commands.put(keys.seen("central"), msgspec.msgpack.encode(seen)),
+    ]
+    for entry in served.ctx.state.rollouts.values():
+        older = msgspec.structs.replace(entry, **{"was_scheduled": None, "implies_keep": None, **history})
+        writes.append(commands.put(keys.rollout(entry.id), records.encode(older)))
+    await served.ctx.may_change().release()
+    await memory.MemoryStore.commit(world.store, commands.Txn((), tuple(writes), ()))
+    return await lead(world)
+
+
+async def modes(world, served):
+    _, status = await world.ask(served, base.Verb.STATUS, base.Status())
+    listed = status["compatibility_modes"]
+    assert status["compatibility"] == next(iter(listed), "")
+    assert served.ctx.state.content.target.recent_mode == "".join({"0.5", "0.6"}.intersection(listed))
+    return " ".join(listed)
+
+
+@pytest.mark.parametrize(
+    ("signer", "last", "history", "expected"),
+    [
+        ("0.4", "0.4", {}, ""),
+        ("0.4", "0.5", {}, "0.5"),
+        ("0.5", "0.5", {}, "0.5"),
+        ("0.5", "0.5", {"was_scheduled": False}, "0.5"),
+        ("0.5", "0.6", {}, ""),
+        ("0.5", "0.6", {"was_scheduled": False}, "0.6"),
+        ("0.6", "0.6", {"was_scheduled": False, "implies_keep": True}, "0.6"),
+        ("0.6", "0.6", {"was_scheduled": False, "implies_keep": False}, ""),
+    ],
+)
+async def test_the_recent_mode_keeps_the_behaviour_of_the_last_release(signer, last, history, expected):
+    world = World()
+    served = await after_release(world, await lead(world), signer, last, **history)
+    assert await modes(world, served) == expected
+    await world.apply(served, builders.document())
+    assert served.ctx.state.rollouts[served.ctx.state.rollout].implies_keep == bool(expected)
+    await served.ctx.may_change().release()
+    assert await modes(world, await lead(world)) == expected
+
+
+async def test_mode_0_5_joins_an_earlier_mode_and_survives_downgrades_until_it_is_turned_off():
+    world = World()
+    served = await lead(world)
+    await world.ask(served, base.Verb.COMPATIBILITY, compatibility.SetCompatibility(enabled=True))
+    await memory.MemoryStore.commit(world.store, commands.Txn((), (commands.delete(keys.RECENT_MODE),), ()))
+    served = await after_release(world, served, "0.5", "0.5")
+    assert await modes(world, served) == "0.1 0.5"
+    served = await after_release(world, served, "0.6", "0.6")
+    for release, expected in (("0.2", "0.2 0.5"), ("0.5", "0.5")):
+        request = compatibility.SetCompatibility(enabled=True, release=release)
+        await world.ask(served, base.Verb.COMPATIBILITY, request)
+        assert await modes(world, served) == expected
+    await world.ask(served, base.Verb.COMPATIBILITY, compatibility.SetCompatibility(enabled=False))
+    assert await modes(world, await after_release(world, served, "0.5", "0.5")) == ""
+
+
+async def test_a_system_from_0_5_renders_a_plus_sign_as_that_release_did_until_the_mode_is_turned_off():
+    text = with_template({"template": "{{ dial | tojson }}"}).files[0].text
+    source = base.Source(files=(base.File("system.yaml", '{"variables": {"dial": +49}, ' + text[1:]),))
+    world = World()
+    served = await after_release(world, await lead(world), "0.5", "0.5")
+    for expected in ('"+49"', "49"):
+        _, plan = await world.ask(served, base.Verb.PLAN, base.Plan(source=source))
+        assert 'dial: "+49"' in str(plan)
+        assert (await world.ask(served, base.Verb.APPLY, base.Apply(source=source)))[0] == ""
+        assert served.ctx.state.expanded.roles["web1"].params["files"]["f"] == expected
+        await world.ask(served, base.Verb.COMPATIBILITY, compatibility.SetCompatibility(enabled=False))

@@ -2,10 +2,9 @@
 
 import json
 
-import msgspec
 import pytest
 
-from coordinator.apitypes import base
+from coordinator.apitypes import base, compatibility
 from coordinator.config import model
 from tests.support import branches
 from tests.support.branches import document, with_shops
@@ -60,21 +59,17 @@ async def test_replicas_restart_together_if_nothing_asks_for_keep(chain, rollout
     assert chain.versions() == "v2 v2 v2 v2 v2 v2"
 
 
-@pytest.mark.parametrize("has_run_0_5", [False, True])
+@pytest.mark.parametrize("mode", ["", "0.5", "0.6"])
 @pytest.mark.parametrize("stated", [{}, {"keep": 0}, {"keep": 1}], ids=str)
-async def test_auto_revert_alone_follows_the_document_or_else_the_release_that_the_system_ran(
-    chain, stated, has_run_0_5
-):
-    if has_run_0_5:
-        entries = chain.ctx.state.rollouts.items()
-        older = {key: msgspec.structs.replace(entry, implies_keep=None) for key, entry in entries}
-        chain.ctx.state = msgspec.structs.replace(chain.ctx.state, rollouts=older)
+async def test_auto_revert_alone_follows_the_document_or_else_the_compatibility_mode(chain, stated, mode):
+    if mode:
+        await chain.ask(base.Verb.COMPATIBILITY, compatibility.SetCompatibility(enabled=True, release=mode))
     await chain.change(document("v2"), 10)
     await chain.fail_over()
     plain = json.loads(model.canonical(document("v3"))) | {"rollout": {"auto_revert": True, **stated}}
     source = base.Source(files=(base.File("system.json", json.dumps(plain)),))
     assert (await chain.ask(base.Verb.APPLY, base.Apply(source=source)))[0] == ""
-    assert chain.record.policy.keep == stated.get("keep", has_run_0_5)
+    assert chain.record.policy.keep == stated.get("keep", bool(mode))
 
 
 @pytest.mark.parametrize("options", [{}, {"stages": ("site:a", "rest")}], ids=["default", "option"])

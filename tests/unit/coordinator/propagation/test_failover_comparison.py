@@ -130,3 +130,10 @@ def test_the_size_of_files_holds_a_standby_back_only_if_the_role_declares_data(p
     one = participant("n1", "n2", told)
     one.observe(one.orders(0.0), (ACTIVE,), 0.0)
     assert "much smaller" in protection.describe(RECORD, one.view(0.0), "north").reason
+
+
+def test_in_mode_0_5_the_size_of_files_holds_every_unchecked_standby_back():
+    role = replace(source_documents.roles()["b001-pg"], params={"standby": ["wait"]})
+    storage = active_roles.storage(role, expects_files=False, is_mode_0_5=True)
+    told = replace(UNCHECKED, declares_data=storage.declares_data)
+    assert not comparison.checked_standby(told, ACTIVE, is_listed=False).is_synced

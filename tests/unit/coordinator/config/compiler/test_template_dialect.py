@@ -1,6 +1,7 @@
 """A file template writes what its author meant, or validation says why it cannot."""
 
 import json
+import re
 
 import pytest
 
@@ -78,7 +79,7 @@ def test_only_a_line_of_tags_disappears(template, text):
         ("{{ api.values is defined }} {{ api['get'] | default('-') }}", "{api: {}}", "false -"),
         ("{{ vars.name }} {{ server }} {{ server.name }} {{ role.server }}", "{name: a, server: db}", "a db b002-a b002-a"),
         ("{{ roles | join }} {{ roles(like='pg') | first }} {{ site.name }}", "{roles: [a], site: {name: b}}", "a b002-pg b"),
-        ("{{ offset | tojson }} {{ m | tojson }}", "{offset: +2, m: {step: +500, zone: +0100}}", '2 {"step": 500, "zone": "+0100"}'),
+        ("{{ offset | int | tojson }} {{ m | tojson }}", "{offset: +2, m: {zone: +0100}}", '2 {"zone": "+0100"}'),
         ("{{ phone | tojson }} {{ mode | int(base=8) }}", "{phone: +4930123, mode: 0644}", '"+4930123" 420'),
         ("{{ ports }} {{ q.items() | urlencode }}", "{ports: [80, 443], q: {a: 1, b: 2}}", "[80, 443] a=1&b=2"),
         ("{{ log != 'off' }} {{ e.items() | sort | first | last }}", "{log: '{state}/x', e: {a: '{state}'}}", "true {state}"),
@@ -204,3 +205,41 @@ def test_a_probable_mistake_causes_a_warning(template):
 def test_a_string_method_counts_towards_the_limit_of_steps():
     template = "{% set a, b = 'a' * 60000, 'b' * 60000 %}{% for i in range(2) %}{{ a.strip(b) | length }}{% endfor %}"
     assert [finding.rule for finding in checked(template).findings] == ["S19"]
+
+
+@pytest.mark.parametrize(
+    ("expression", "variables", "old", "new"),
+    [
+        ("a | tojson", {"a": "+49"}, '"+49"', "49"),
+        ("a | tojson", {"a": "+0"}, '"+0"', "0"),
+        ("[a] | tojson", {"a": "+999999"}, '["+999999"]', "[999999]"),
+        ("a == b", {"a": "2.2", "b": "2.20"}, "false", "true"),
+        ("a in [b]", {"a": "7.500", "b": "7.50"}, "false", "true"),
+        ("[a, b] | unique | list | length", {"a": "1.50", "b": "1.5"}, "2", "1"),
+    ],
+)
+def test_a_number_on_which_releases_differ_follows_the_mode_until_a_suggested_line_is_written(
+    expression, variables, old, new
+):
+    def read(values, *, is_mode_0_5):
+        text = document("{{ " + expression + " }}", "{" + ", ".join(map(": ".join, values.items())) + "}")
+        return reading.read(
+            [reading.Source("a.yaml", text.encode())], running.Running(is_mode_0_5=is_mode_0_5)
+        )
+
+    for is_mode_0_5 in (True, False):
+        result = read(variables, is_mode_0_5=is_mode_0_5)
+        (warning,) = result.findings
+        assert (file_of(result), warning.severity) == (old if is_mode_0_5 else new, "warning")
+        for advice, expected in zip(warning.hint.split(";"), (old, new), strict=True):
+            settled = read(variables | dict(re.findall(r"`(\w): (.*?)`", advice)), is_mode_0_5=is_mode_0_5)
+            assert (file_of(settled), settled.findings) == (expected, ())
+
+
+def test_the_warning_about_a_plus_sign_names_the_item_of_a_list():
+    (warning,) = checked("{{ codes | tojson }}", "{codes: [1, +49]}").findings
+    assert '`"+49"` at roles.app.variables.codes' in warning.hint
+
+
+def test_a_plus_sign_that_is_only_printed_causes_no_warning():
+    assert rendered("{{ dial }}", "{dial: +49}") == "+49"
