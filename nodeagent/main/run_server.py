@@ -183,7 +183,7 @@ def run(
     with disk_space.wanted(layout.root, f"run `tiercast server run --dir {layout.word}` again"):
         for folder in (layout.run, layout.logs, layout.nodes, layout.state):
             folder.mkdir(mode=0o700, exist_ok=True)
-        with lock.DirectoryLock(layout.root):
+        with lock.DirectoryLock(layout.root), restart_notice.starting(layout):
             node_folder.remove_program_links(layout.nodes)
             return _run(layout, local_address, stop_nodes=stop_nodes or os.getpid() == FIRST_PROCESS)
 
@@ -192,7 +192,6 @@ def _run(layout: settings.Layout, local_address: str | None, *, stop_nodes: bool
     """Run the server agent. If a resource such as disk space runs out, restart the agent after a pause instead of
     exiting, because the worker processes still need supervision.
     """
-    restart_notice.announce_start(layout)
     resolver.keep_answers(layout.root)
     begun, is_waiting, pause = threading.Event(), False, threading.Event()
     switching = threading.Event()
@@ -205,7 +204,6 @@ def _run(layout: settings.Layout, local_address: str | None, *, stop_nodes: bool
         except (OSError, BaseExceptionGroup) as problem:
             resource_error = disk_space.cause(problem)
             if resource_error is None or not (is_waiting or begun.is_set()):
-                restart_notice.announce_exit(layout)
                 raise
             shortage = _describe_shortage(resource_error)
         else:

@@ -6,9 +6,21 @@ file cannot be written, senders fail without waiting.
 
 import contextlib
 import os
+from collections.abc import Iterator
 
 from coordinator.client.portable import agent
 from coordinator.host import clock, settings
+
+
+@contextlib.contextmanager
+def starting(layout: settings.Layout) -> Iterator[None]:
+    """Announce the agent that runs in the block. If the agent fails, senders no longer wait for it."""
+    announce_start(layout)
+    try:
+        yield
+    except Exception:
+        withdraw(layout)
+        raise
 
 
 def announce_start(layout: settings.Layout) -> None:
