@@ -18,9 +18,11 @@ from typing import Final
 from coordinator import limits
 from coordinator.store import mvcc, port, tree
 
-BLOCK: Final = 128  # changes; applying half of them again takes about 0.2 ms
-BLOCK_BYTES: Final = limits.STORE_HISTORY_BYTES // 16  # a block with large values has fewer
-EVENT_BYTES: Final = 850  # of memory in addition to key and value, including the keys of older revisions
+BLOCK: Final = 128  # changes per block; replaying half of them takes about 0.2 ms
+BLOCK_BYTES: Final = limits.STORE_HISTORY_BYTES // 16  # a block with large values holds fewer changes
+EVENT_BYTES: Final = (
+    850  # memory per event in addition to its key and value, including the keys of older revisions
+)
 
 Events = tuple[port.Event, ...]
 

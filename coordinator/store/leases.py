@@ -13,9 +13,8 @@ from typing import Final
 from coordinator.store import commands, mvcc
 
 RETRY_S: Final = 1.0
-SPARE: Final = (
-    64  # outdated entries of the heap, besides as many as there are leases, before they are removed
-)
+# The heap is cleaned up when its outdated entries exceed the number of leases by this many.
+SPARE: Final = 64
 
 
 class LeaseClock:

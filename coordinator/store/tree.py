@@ -151,7 +151,7 @@ def _put_leaf(leaf: _Leaf[V], key: bytes, value: V) -> tuple[int, tuple[_Node[V]
     values = (*leaf.values[:position], value, *leaf.values[position:])
     if len(keys) <= FAN_OUT:
         return 1, (_Leaf(keys, values),)
-    # Split unevenly: keys that only rise (numbered records) would leave half-empty leaves after an even split.
+    # Split unevenly, because an even split leaves half-empty leaves if keys only increase (numbered records).
     half = FAN_OUT if position == FAN_OUT else FAN_OUT // 2
     return 1, (_Leaf(keys[:half], values[:half]), _Leaf(keys[half:], values[half:]))
 

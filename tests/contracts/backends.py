@@ -1,7 +1,9 @@
-"""Who answers the contract of the store: a table of backends, each an async context manager around a fresh, empty one.
+"""Lists the backends on which the store's contract tests run.
 
-A new backend is one row here. Law: nothing is left out in silence. What a backend cannot promise stands in its row, by
-the name of the test and with the reason, and that test is an expected failure that must fail.
+Each backend is an async context manager that yields a new, empty store. A new backend needs one row here.
+
+Invariant: no test is skipped silently. If a backend lacks a guarantee, its row gives the test's name and the reason,
+and that test is a strict expected failure.
 """
 
 import contextlib
@@ -24,7 +26,7 @@ Opening = Callable[[pathlib.Path], contextlib.AbstractAsyncContextManager[port.S
 
 
 class Backend(NamedTuple):
-    """One row: how to open it, what its tests need, and what it cannot promise (test name -> reason)."""
+    """One backend: how to open it, what its tests need, and which guarantees it lacks (test name -> reason)."""
 
     opening: Opening
     marks: tuple[pytest.MarkDecorator, ...] = ()
@@ -63,7 +65,7 @@ async def raft_store(directory: pathlib.Path) -> AsyncIterator[port.Store]:
 
 @contextlib.asynccontextmanager
 async def raft_follower(directory: pathlib.Path) -> AsyncIterator[port.Store]:
-    """One of three members, and not the one that leads."""
+    """Open a group of three members, and yield a follower."""
     group = store_group.Group(directory)
     await group.make()
     try:
@@ -82,7 +84,7 @@ async def stock_store(directory: pathlib.Path) -> AsyncIterator[port.Store]:
 
 
 def etcd_store(members: int) -> Opening:
-    """Below a prefix of its own in a cluster that all of these tests share."""
+    """Open a store under its own prefix in the etcd cluster that these tests share."""
 
     @contextlib.asynccontextmanager
     async def opening(_directory: pathlib.Path) -> AsyncIterator[port.Store]:
@@ -97,7 +99,8 @@ BACKENDS: Final[Mapping[str, Backend]] = {
     "memory": Backend(memory_store),
     "raft": Backend(raft_store),
     "raft of three": Backend(raft_follower),
-    # Alone and undisturbed it lacks nothing; when it does not keep what it promised is in `holes`.
+    # As a single member without faults, this backend passes every test. `holes` lists the guarantees that it breaks
+    # otherwise.
     "pysyncobj": Backend(stock_store),
     "etcd": Backend(etcd_store(1), (pytest.mark.etcd,)),
     "etcd of three": Backend(etcd_store(3), (pytest.mark.etcd,)),

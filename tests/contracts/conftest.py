@@ -1,4 +1,4 @@
-"""The two sides of every hole: our store, where it is closed, and the stock library, where it must be seen open."""
+"""Runs each known-defect test on our store, where it must pass, and on stock pysyncobj, where it must fail."""
 
 import pathlib
 from collections.abc import Iterator
@@ -10,7 +10,7 @@ from tests.contracts import holes, machines
 
 @pytest.fixture(params=["raft", pytest.param("pysyncobj", marks=pytest.mark.soak)])
 def side(request: pytest.FixtureRequest) -> str:
-    """Which store a scenario runs on; on the stock library its decisive assertion must fail, and nothing else may."""
+    """Return the store on which a scenario runs. On pysyncobj, the key assertion must fail, and nothing else may."""
     side: str = request.param
     if side == "pysyncobj":
         reason = holes.HOLES[request.function.__name__]
@@ -20,7 +20,7 @@ def side(request: pytest.FixtureRequest) -> str:
 
 @pytest.fixture
 def member(side: str, tmp_path: pathlib.Path) -> Iterator[machines.Maker]:
-    """Makes the member `m1` of a group, to say single messages to."""
+    """Return a factory for the member `m1` of a group, to which a test sends individual messages."""
     maker = machines.Maker(side, tmp_path / "member")
     yield maker
     maker.close()

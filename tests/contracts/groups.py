@@ -1,4 +1,4 @@
-"""Both sides of a hole as three members in this process, one of which can be cut off from the others."""
+"""Runs three members of our store or of pysyncobj in this process. One member can be partitioned from the others."""
 
 import contextlib
 import pathlib
@@ -14,17 +14,17 @@ Opening = Callable[[pathlib.Path], contextlib.AbstractAsyncContextManager["Trio"
 
 
 class Trio(NamedTuple):
-    """Three members that are up, and how to cut one off."""
+    """Three running members, one of which can be partitioned from the others."""
 
     stores: Mapping[str, port.Store]
     cut_off: Callable[[str], None]
     deafen: Callable[[str], None]
-    """From here on nothing reaches it, though what it says arrives."""
+    """Drop all further messages to the member. Its own messages still arrive."""
     failures: Callable[[], Sequence[BaseException]]
-    """What went wrong inside any of them."""
+    """The errors that occurred inside any member."""
 
     async def leader(self, *without: str) -> str:
-        """The one that leads, once all agree, or all but those."""
+        """Return the leader once all members agree on it, apart from the excluded ones."""
         found: set[str | None] = set()
 
         async def agreed() -> bool:
@@ -41,7 +41,7 @@ class Trio(NamedTuple):
 
 
 async def read(store: port.Store, key: bytes) -> bytes | None:
-    """What it answers now; None where it says that it cannot know, or has nothing."""
+    """Return the value that the member reads now, or None if it has no value or cannot confirm the read."""
     try:
         item = await store.get(key)
     except errors.NoQuorumError:
@@ -76,7 +76,7 @@ async def raft_trio(directory: pathlib.Path) -> AsyncIterator[Trio]:
 def _unless(
     is_lost: Callable[[str, str], bool], own: str, send: Callable[[str, messages.Frame], None]
 ) -> Callable[[str, messages.Frame], None]:
-    """Send as before, but what is lost on the way."""
+    """Send as usual, except for the messages that the partition drops."""
 
     def sending(to: str, frame: messages.Frame) -> None:
         if not is_lost(own, to):

@@ -1,7 +1,7 @@
-"""Every hole that stock pysyncobj 0.3.17 was measured to have: what it does instead, by the name of the test.
+"""Lists the defects (*holes*) that were measured in stock pysyncobj 0.3.17, by the name of the test for each.
 
-A test of a hole is one scenario, run on our store, where it must pass, and on the stock library, where the same
-assertion must fail: a hole that closes there is noticed, and so is a test that would not see it open here.
+Each test runs one scenario on our store, where it must pass, and on pysyncobj, where the same assertion must fail. This
+detects both a defect that pysyncobj has fixed and a test that would miss the defect in our store.
 """
 
 import contextlib
@@ -10,12 +10,12 @@ from typing import Final
 
 
 class OpenError(AssertionError):
-    """The assertion that a hole is about does not hold."""
+    """The assertion that checks for a known defect has failed."""
 
 
 @contextlib.contextmanager
 def decisive() -> Iterator[None]:
-    """Around the assertion that the stock library must fail; any other one must hold there as well."""
+    """Wrap the assertion that must fail on pysyncobj. Every other assertion must pass on pysyncobj too."""
     try:
         yield
     except AssertionError as error:
@@ -55,7 +55,7 @@ HOLES: Final = {
     ),
     "test_one_member_that_votes_twice_counts_once": "votes are counted without identity",
     "test_an_answer_from_an_earlier_term_commits_nothing": "the answer to an append carries no term",
-    # Answers.
+    # Responses.
     "test_a_command_that_nobody_can_do_stops_nothing": (
         "a replicated method that raises is tried again for ever, on every member, also after a restart"
     ),
@@ -75,7 +75,7 @@ HOLES: Final = {
         "an entry over 64 KiB is sent in parts by the size of its command, not of its frame: its receivers take the "
         "first of several last parts for the end, and fail until the real one comes"
     ),
-    # Strangers.
+    # Unauthenticated clients.
     "test_no_stranger_has_code_run": "whatever reaches the port is unpickled before anything is checked",
     "test_a_store_works_where_nothing_can_be_pickled": (
         "wire, log, dumps and the file of term and vote are all pickles"

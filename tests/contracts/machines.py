@@ -1,8 +1,11 @@
-"""One member of a group as a thing to say single messages to, over our core with its journal and over stock pysyncobj.
+"""Wraps one group member so that a test can send it individual messages.
 
-Both keep their files on a real directory and have no network: what they send is kept to be looked at. Entries are
-counted as ours are, from 1; the library has an entry of its own before them.
-`python -m tests.contracts.machines SIDE DIRECTORY CANDIDATE TERM` asks for one vote, says it and ends without closing.
+The member is either our Raft core with its journal, or stock pysyncobj. Both keep their files in a real directory and
+have no network: sent messages are recorded for inspection. Log indexes start at 1, as in our store. pysyncobj has one
+entry of its own before them.
+
+`python -m tests.contracts.machines SIDE DIRECTORY CANDIDATE TERM` requests one vote, prints the result and exits
+without closing the member.
 """
 
 import os
@@ -24,35 +27,35 @@ OWN: Final = "m1"
 THREE: Final = (OWN, "m2", "m3")
 FIVE: Final = (*THREE, "m4", "m5")
 CLUSTER: Final = names.ClusterId("c1")
-LONG_S: Final = 60.0  # no leader was heard for so long
+LONG_S: Final = 60.0  # time since the last message from a leader
 SETTLE_S: Final = 5.0
 
 
 class Machine(Protocol):
-    """The member `m1`, spoken to by the others."""
+    """The member `m1`, which receives messages from the other members."""
 
     def follow(self, leader: str, term: int, prev: log.Position, terms: Sequence[int], commit: int) -> None:
-        """An append of entries of these terms behind `prev`."""
+        """Deliver an append with entries of these terms after `prev`."""
         ...
 
     def gives_vote(self, candidate: str, term: int, last: log.Position) -> bool:
-        """Whether it votes for a candidate whose log ends at `last`, nobody having led for a while."""
+        """Return whether the member, after a while without a leader, votes for a candidate whose log ends at `last`."""
         ...
 
     def stand(self) -> None:
-        """It has heard nobody, has asked for votes in a new term, and got none so far."""
+        """Let the member time out and become a candidate in a new term, with no votes received yet."""
         ...
 
     def voted(self, voter: str) -> None:
-        """A member votes for it in the present term."""
+        """Deliver another member's vote in the current term."""
         ...
 
     def propose(self) -> int:
-        """Take a command as a leader; answers where it stands."""
+        """Propose a command as the leader, and return its log index."""
         ...
 
     def agreed(self, follower: str, term: int, index: int) -> None:
-        """The answer of a follower, given in `term`: it has everything up to `index`."""
+        """Deliver a follower's response from `term`, which acknowledges all entries up to `index`."""
         ...
 
     @property
@@ -68,7 +71,7 @@ class Machine(Protocol):
 
 
 Opening = Callable[[pathlib.Path, Sequence[str]], Machine]
-"""Opens, or makes, the member `m1` of these in a directory."""
+"""Open or create the member `m1` of this group in a directory."""
 
 
 def entry(index: int, term: int) -> log.Entry:
@@ -77,7 +80,7 @@ def entry(index: int, term: int) -> log.Entry:
 
 
 class RaftMachine:
-    """Our core, its acts performed on its journal at once."""
+    """Our Raft core, whose outputs are written to its journal immediately."""
 
     def __init__(self, directory: pathlib.Path, members: Sequence[str]) -> None:
         self._files = files.DiskFiles(directory)
@@ -141,7 +144,7 @@ class RaftMachine:
         return self._give(messages.Received(sender, message))
 
     def _give(self, given: messages.Input) -> list[messages.Message]:
-        """Perform what follows; answers what was sent."""
+        """Carry out the resulting outputs, and return the messages that were sent."""
         outputs = self.core.handle(given, self._now)
         writer = self._opened.writer
         for output in outputs:
@@ -155,7 +158,7 @@ class RaftMachine:
 
 
 class Recorder(pysyncobj.transport.Transport):  # type: ignore[misc] # the library has no types
-    """A transport that keeps what is sent."""
+    """A transport that records the messages that are sent."""
 
     def __init__(self) -> None:
         super().__init__(None, None, ())
@@ -167,7 +170,7 @@ class Recorder(pysyncobj.transport.Transport):  # type: ignore[misc] # the libra
 
 
 class StockMachine:
-    """A stock member that is ticked only when it must act by itself."""
+    """A pysyncobj member that is ticked only when it must act on a timer."""
 
     def __init__(self, directory: pathlib.Path, members: Sequence[str]) -> None:
         self._wire = Recorder()
@@ -198,7 +201,7 @@ class StockMachine:
         return {"type": "response_vote", "term": term} in answers
 
     def stand(self) -> None:
-        """Tick until it has asked for votes."""
+        """Tick until the member has requested votes."""
         before, deadline = self.node.raftCurrentTerm, time.monotonic() + SETTLE_S
         while self.node.raftCurrentTerm == before:
             assert time.monotonic() < deadline, "it never stood for election"
@@ -237,7 +240,7 @@ class StockMachine:
         return int(self.node.getStatus()["log_len"]) - 1
 
     def _entry(self, index: int, term: int) -> tuple[bytes, int, int]:
-        return (b"\x01", index + 1, term)  # of no command: no machine has to make sense of it
+        return (b"\x01", index + 1, term)  # not a command, so no state machine has to interpret it
 
     def _hear(self, sender: str, message: Mapping[str, object]) -> list[dict[str, Any]]:
         self._wire.sent.clear()
@@ -249,7 +252,7 @@ MACHINES: Final[Mapping[str, Opening]] = {"raft": RaftMachine, "pysyncobj": Stoc
 
 
 class Maker:
-    """Makes the member of one test, again where it was closed, and closes it in the end."""
+    """Creates the member for one test, reopens it after it was closed, and closes it at the end."""
 
     def __init__(self, side: str, directory: pathlib.Path) -> None:
         self.directory = directory
@@ -257,7 +260,7 @@ class Maker:
         self._made: list[Machine] = []
 
     def __call__(self, members: Sequence[str] = THREE) -> Machine:
-        """Raises what opening raises."""
+        """Errors from opening the member are propagated."""
         self._made.append(self._opening(self.directory, members))
         return self._made[-1]
 

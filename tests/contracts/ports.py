@@ -1,7 +1,8 @@
-"""Both sides of a hole as a port that strangers reach, and the best that each kind of stranger can say there.
+"""Exposes the peer port of our store or of pysyncobj to each kind of hostile client.
 
-The library takes whoever comes for a member. Ours knows three kinds: without TLS, with a certificate of nobody's, and
-a true member of the group that has turned on the others, which is more than any stranger is.
+pysyncobj treats every client as a member. Our store is tested with three kinds: a client without TLS, a client whose
+certificate belongs to no member, and a malicious member of the group, which has more access than any unauthenticated
+client.
 """
 
 import asyncio
@@ -30,16 +31,16 @@ Opening = Callable[[pathlib.Path], contextlib.AbstractAsyncContextManager["Port"
 
 
 class Stranger(NamedTuple):
-    """One way to come to the port."""
+    """One kind of client that connects to the port."""
 
     connect: Callable[[], Awaitable[Connection]]
     head: Callable[[int], bytes]
-    """What stands before a frame of so many bytes."""
+    """Return the header of a frame of the given size."""
     settle: Callable[[asyncio.StreamReader], Awaitable[None]]
-    """Returns once the port has hung up; where it never does, once it had its time to do its worst."""
+    """Wait until the member closes the connection or, if it never does, until the input has had time to cause harm."""
 
     async def say(self, *said: bytes) -> None:
-        """Connect, send that, and see what comes of it."""
+        """Connect, send the data, and wait for the effect."""
         reader, writer = await self.connect()
         try:
             with contextlib.suppress(OSError):
@@ -51,7 +52,7 @@ class Stranger(NamedTuple):
             writer.transport.abort()
 
     def frame(self, message: bytes) -> bytes:
-        """As the library packs a message; ours has no compression that could be bent."""
+        """Encode a message as pysyncobj does. Our protocol has no compression that could be abused."""
         packed = compressed(message)
         return self.head(len(packed)) + packed
 
@@ -62,12 +63,12 @@ def compressed(message: bytes) -> bytes:
 
 
 class Port(NamedTuple):
-    """A member's store, and who comes to its port."""
+    """A member's store, and the clients that connect to its port."""
 
     store: port.Store
     strangers: Sequence[Stranger]
     join: Callable[[], Awaitable[None]]
-    """Start the members that it needs to acknowledge anything."""
+    """Start the other members that are needed for a quorum."""
 
 
 async def _hung_up(reader: asyncio.StreamReader) -> None:
@@ -137,7 +138,7 @@ async def stock_port(directory: pathlib.Path) -> AsyncIterator[Port]:
             await conditions.eventually(ticked)
 
         async def join() -> None:
-            """It is one alone."""
+            """Do nothing, because the group has a single member."""
 
         yield Port(store, [Stranger(connect, _plain_head, settle)], join)
 

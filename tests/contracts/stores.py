@@ -1,4 +1,4 @@
-"""Both sides of a hole as stores on a disk: how one is opened, written to by a process that is killed, and given away."""
+"""Opens our store or pysyncobj on a disk, writes to it from a process that is killed, and passes its files on."""
 
 import asyncio
 import itertools
@@ -19,32 +19,32 @@ from tests.support import conditions, stock_group, stock_store, stock_writer, st
 
 
 class Side(NamedTuple):
-    """What a scenario needs of a store of one in a directory."""
+    """The operations that a scenario needs on a single-member store in a directory."""
 
     opening: Callable[[pathlib.Path], Awaitable[Any]]
-    """Opens it, or makes it where there is nothing; a `port.Store`."""
+    """Open the store, or create it if the directory is empty. Return a `port.Store`."""
     one_of_three: Callable[[pathlib.Path], Awaitable[None]]
-    """Makes a member of three there, and leaves it."""
+    """Create one member of a three-member group in the directory, and close it."""
     as_member: Callable[[pathlib.Path], Awaitable[None]]
-    """Starts the member of three that was made there, and stops it."""
+    """Start and stop the member of a three-member group that was created in the directory."""
     snapshot: Callable[[Any], Awaitable[None]]
     journal: str
     """The names of the journal's files, as a pattern."""
     grow: Callable[[pytest.MonkeyPatch], None]
-    """From here on it is a later program, whose log may hold one kind of command more."""
+    """Simulate an upgrade to a later version, whose log may contain one more kind of command."""
     program: str
-    """Writes until it is killed, and says what was acknowledged."""
+    """Write until the process is killed, and print each acknowledged write."""
     missing: Callable[[pathlib.Path, list[int]], Awaitable[list[int]]]
-    """What a store that is opened anew lacks of that."""
+    """Return the acknowledged writes that are missing after the store is reopened."""
     poison: Callable[[Any], Awaitable[None]]
-    """Put into the log what no member can do."""
+    """Append a command that no member can apply."""
     put_and_fail: Callable[[Any, bytes], Awaitable[None]]
-    """Put a key for a caller that raises when it is told the outcome."""
+    """Put a key for a caller that raises an exception when it receives the outcome."""
     patience_s: float
     """How long a put may take until it counts as never acknowledged."""
 
     async def acknowledges(self, store: port.Store, key: bytes, value: bytes = b"") -> bool:
-        """Put it; whether that is acknowledged."""
+        """Put the key, and return whether the write was acknowledged."""
         try:
             async with asyncio.timeout(self.patience_s):
                 await put(store, key, value)
@@ -102,7 +102,7 @@ async def stock_poison(store: stock_store.StockStore) -> None:
 
 
 class Adopt(msgspec.Struct, frozen=True, array_like=True, tag=99):
-    """A command of a later program."""
+    """A command that only a later version has."""
 
 
 def grow_raft(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -115,7 +115,7 @@ def grow_stock(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 class CallerError(Exception):
-    """Of a caller that fails."""
+    """The exception that a failing caller raises."""
 
 
 def _fail(*_answer: object) -> None:
@@ -155,7 +155,7 @@ SIDES: Final[Mapping[str, Side]] = {
     "pysyncobj": Side(
         opening=stock_store.open_store,
         one_of_three=stock_of_three,
-        as_member=stock_of_three,  # it makes what is not there
+        as_member=stock_of_three,  # pysyncobj creates any missing files
         snapshot=stock_snapshot,
         journal="journal*",
         grow=grow_stock,
@@ -173,7 +173,7 @@ async def put(store: port.Store, key: bytes, value: bytes = b"") -> port.TxnResu
 
 
 async def refused(side: Side, directory: pathlib.Path) -> errors.TiercastError | None:
-    """Why the store there is not opened; None if it is."""
+    """Return the reason why the store cannot be opened, or None if it opens."""
 
     async def act() -> None:
         await (await side.opening(directory)).close()
@@ -182,7 +182,7 @@ async def refused(side: Side, directory: pathlib.Path) -> errors.TiercastError |
 
 
 async def refusal(act: Awaitable[None]) -> errors.TiercastError | None:
-    """What it raises for what it found on the disk; None if it does not."""
+    """Return the error that the store raises for the content of the disk, or None if it raises none."""
     try:
         await act
     except (errors.DamagedError, errors.IdentityError, errors.NotFoundError) as error:
@@ -202,16 +202,16 @@ class Writer:
         )
 
     def read(self, count: int) -> list[int]:
-        """Acknowledged numbers, so many."""
+        """Return the given number of acknowledged writes."""
         assert self._process.stdout is not None
         return [int(line) for line in itertools.islice(self._process.stdout, count)]
 
     def stop(self) -> None:
-        """It does nothing from here on until it is killed: ext4 reports success for some syncs that a cut interrupts."""
+        """Suspend the process until it is killed. ext4 reports success for some syncs that a power cut interrupts."""
         conditions.stopped([self._process.pid])
 
     def kill(self) -> list[int]:
-        """End it at once; answers what it had acknowledged besides."""
+        """Kill the process, and return its remaining acknowledged writes."""
         self._process.send_signal(signal.SIGKILL)
         assert self._process.stdout is not None
         rest = self._process.stdout.read().split("\n")

@@ -1,7 +1,8 @@
-"""Our state machine and our etcd backend answer as etcd does: generated histories, and leases by scripted cases.
+"""Tests that our state machine and our etcd backend respond as etcd does.
 
-What etcd's own client is told (in a process of its own, see `tests/support/etcd_reference.py`) is told to `mvcc` and to the backend
-too; results, revisions, versions and refusals must be the same. The differences that are kept stand in docs/design/store.md.
+The tests use generated histories, and scripted cases for leases. Each request goes to etcd's own client (in a separate
+process, see `tests/support/etcd_reference.py`), to `mvcc` and to the backend. Results, revisions, versions and errors
+must be the same. docs/design/store.md lists the intended differences.
 """
 
 import base64
@@ -31,7 +32,7 @@ Step = list[Any]
 
 
 class Reference:
-    """The other process."""
+    """The process that runs etcd's own client."""
 
     def __init__(self, port_number: int) -> None:
         program = pathlib.Path(__file__).parents[1] / "support" / "etcd_reference.py"
@@ -62,7 +63,7 @@ class Reference:
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[etcd_cluster.Cluster]:
-    """Nothing else writes to it, so that revisions can be counted."""
+    """An etcd with no other writers, so that revisions can be counted."""
     with etcd_cluster.running(tmp_path_factory.mktemp("reference") / "c") as made:
         yield made
 
@@ -82,7 +83,7 @@ def text(value: bytes) -> str:
 
 
 class Story:
-    """Steps as drawn; revisions count from 0."""
+    """The generated steps. Revisions count from 0."""
 
     def __init__(self, source: random.Random) -> None:
         self._source = source
@@ -125,9 +126,7 @@ class Story:
             operand = text(self._source.choice(VALUES))
         elif target == commands.Target.VERSION:
             operand = self._source.randint(0, 3)
-        elif (
-            target == commands.Target.LEASE
-        ):  # ids are etcd's own affair: only whether they are the same is told
+        elif target == commands.Target.LEASE:  # etcd chooses the ids, so only their equality is compared
             operand, relation = self._source.randint(0, self._leases), relation % 2
         return [text(self._source.choice(KEYS)), target, relation, operand]
 
@@ -225,7 +224,7 @@ def items_told(
 
 
 class Machine:
-    """Our state machine, asked as a backend asks it."""
+    """Our state machine, called as a backend calls it."""
 
     def __init__(self) -> None:
         self.state = mvcc.State()
@@ -312,7 +311,7 @@ class Backend:
 # --- the comparison -----------------------------------------------------------------------------------------------------
 
 
-async def test_generated_histories_come_out_as_etcds_own_client_sees_them(
+async def test_generated_histories_give_the_same_results_as_etcds_own_client(
     cluster: etcd_cluster.Cluster, reference: Reference, seed: int
 ) -> None:
     kinds: set[str] = set()
@@ -342,7 +341,7 @@ async def test_generated_histories_come_out_as_etcds_own_client_sees_them(
 
 
 async def same_events(store: port.Store, base: int, wanted: list[port.Event]) -> None:
-    """A watch from the beginning tells the same changes in the same order."""
+    """A watch from the first revision must also deliver the same changes in the same order."""
     watch = store.watch(b"", base + 1)
     found: list[tuple[bytes, bytes, int, bool]] = []
     while len(found) < len(wanted):
@@ -390,7 +389,7 @@ LEASES: dict[str, list[Step]] = {
 
 
 @pytest.mark.parametrize("name", LEASES)
-async def test_leases_come_out_as_etcds_own_client_sees_them(
+async def test_leases_give_the_same_results_as_etcds_own_client(
     cluster: etcd_cluster.Cluster, reference: Reference, name: str
 ) -> None:
     steps = LEASES[name]

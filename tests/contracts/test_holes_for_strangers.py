@@ -1,4 +1,4 @@
-"""What whoever reaches a member's port can do there: nothing, and at little cost to the member."""
+"""Tests that an unauthenticated client on a member's port can change nothing, and costs the member little."""
 
 import pathlib
 import subprocess
@@ -13,7 +13,7 @@ from tests.support import store_without_pickle
 
 pytestmark = [
     pytest.mark.anyio,
-    pytest.mark.filterwarnings("ignore:unclosed file:ResourceWarning"),  # the library's own
+    pytest.mark.filterwarnings("ignore:unclosed file:ResourceWarning"),  # defined by pysyncobj
 ]
 
 BOMB_BYTES = 32 << 20
@@ -29,7 +29,7 @@ def memory() -> Iterator[None]:
 
 
 def peak_bytes() -> int:
-    """The most memory that was held at once since the last call, above what is held now."""
+    """Return the peak memory use since the last call, relative to the current use."""
     held, peak = tracemalloc.get_traced_memory()
     tracemalloc.reset_peak()
     return peak - held

@@ -1,4 +1,4 @@
-"""What an answer is worth: it comes, once, to the one who asked, and is true when it is given."""
+"""Tests that each response arrives exactly once, reaches the right caller, and is correct when it is sent."""
 
 import asyncio
 import pathlib
@@ -11,10 +11,10 @@ from tests.contracts import groups, holes, stores
 
 pytestmark = [
     pytest.mark.anyio,
-    pytest.mark.filterwarnings("ignore:unclosed file:ResourceWarning"),  # the library's own
+    pytest.mark.filterwarnings("ignore:unclosed file:ResourceWarning"),  # defined by pysyncobj
 ]
 
-READS = 800  # stock answers two of five stale where the machine is quiet, and far fewer where it is busy
+READS = 800  # pysyncobj returns two stale reads in five on an idle machine, and far fewer on a busy one
 
 
 async def test_a_command_that_nobody_can_do_stops_nothing(side: str, tmp_path: pathlib.Path) -> None:

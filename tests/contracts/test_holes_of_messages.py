@@ -1,11 +1,11 @@
-"""What one message more, twice, or late may do to a member: nothing that was promised goes."""
+"""Tests that an extra, duplicated or late message never makes a member lose acknowledged state."""
 
 import pytest
 
 from coordinator.store.backends.raft import log
 from tests.contracts import holes, machines
 
-pytestmark = pytest.mark.filterwarnings("ignore:unclosed file:ResourceWarning")  # the library's own
+pytestmark = pytest.mark.filterwarnings("ignore:unclosed file:ResourceWarning")  # defined by pysyncobj
 
 
 def test_a_repeated_old_message_does_not_cut_what_was_committed(member: machines.Maker) -> None:

@@ -1,4 +1,4 @@
-"""What a kill, a power cut or a damaged byte may do to what was promised: nothing, or the store does not open."""
+"""Tests that after a kill, a power cut or a corrupt byte, the store keeps all acknowledged data or fails to open."""
 
 import pathlib
 import subprocess
@@ -14,7 +14,7 @@ from tests.support import loop_disk
 
 pytestmark = [
     pytest.mark.anyio,
-    pytest.mark.filterwarnings("ignore:unclosed file:ResourceWarning"),  # the library's own
+    pytest.mark.filterwarnings("ignore:unclosed file:ResourceWarning"),  # defined by pysyncobj
 ]
 
 ACKNOWLEDGED = 400
@@ -72,7 +72,7 @@ def test_a_vote_outlives_a_power_cut(side: str, disk: loop_disk.LoopDisk) -> Non
 
 
 def vote_elsewhere(side: str, directory: pathlib.Path) -> str:
-    """Ask a process of its own for a vote for m2 in term 5."""
+    """Request a vote for m2 in term 5 from a member in a separate process."""
     asked = [sys.executable, "-m", machines.__name__, side, str(directory), "m2", "5"]
     return subprocess.run(asked, stdout=subprocess.PIPE, check=True, text=True).stdout
 
@@ -82,7 +82,7 @@ def contents(directory: pathlib.Path) -> dict[pathlib.Path, bytes]:
 
 
 def spoil(before: dict[pathlib.Path, bytes], after: dict[pathlib.Path, bytes]) -> None:
-    """Change every byte, as it stands now, that was changed in between."""
+    """Corrupt the current value of every byte that has changed in between."""
     for path, written in after.items():
         old = before.get(path, b"").ljust(len(written), b"\0")
         changed = [at for at, (one, other) in enumerate(zip(old, written, strict=False)) if one != other]

@@ -1,4 +1,4 @@
-"""What the tests rely on of the library that our store is held against."""
+"""Checks the tests' assumptions about pysyncobj, the library with which our store is compared."""
 
 import pathlib
 import re
@@ -11,12 +11,12 @@ from tests.contracts import holes
 from tests.support import stock_store
 
 
-def test_it_is_the_version_that_was_measured_with_the_inside_that_was_read() -> None:
+def test_pysyncobj_has_the_measured_version_and_the_expected_internals() -> None:
     assert pysyncobj.version.VERSION == "0.3.17"
     stock_store.verify()
 
 
-def test_a_private_name_that_is_gone_is_named() -> None:
+def test_missing_private_attribute_is_reported_by_name() -> None:
     with pytest.raises(LookupError, match=r"missing SyncObj\._gone, SyncObj\._too"):
         stock_store.verify({pysyncobj.SyncObj: ("_gone", "_applyCommand", "_too")})
 
@@ -28,7 +28,7 @@ def test_every_hole_has_its_test() -> None:
 
 
 @pytest.mark.anyio
-async def test_it_runs_in_the_thread_of_the_test(tmp_path: pathlib.Path) -> None:
+async def test_pysyncobj_runs_in_the_thread_of_the_test(tmp_path: pathlib.Path) -> None:
     before = threading.active_count()
     async with await stock_store.open_store(tmp_path / "store"):
         assert threading.active_count() == before

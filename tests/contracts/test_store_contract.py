@@ -1,4 +1,4 @@
-"""What every backend of the store answers, whichever it is; the table of backends is `backends`."""
+"""Tests the contract that every store backend must fulfil. `backends` lists the backends."""
 
 import asyncio
 import pathlib
@@ -26,7 +26,7 @@ async def store(request: pytest.FixtureRequest, tmp_path: pathlib.Path) -> Async
 
 
 async def begun(store: port.Store) -> int:
-    """The revision it has by itself: an engine that keeps its own records among the keys begins above 0."""
+    """Return the initial revision, which is above 0 for a backend that stores its own records among the keys."""
     return (await store.scan(b"")).revision
 
 
@@ -49,7 +49,7 @@ async def test_a_value_almost_as_large_as_a_request_to_etcd_is_stored(store):
 
 
 async def said_again_while_in_doubt(store: port.Store, request: commands.Txn) -> port.TxnResult:
-    """As a caller does: 4 MiB may take three members on a busy disk longer than they wait for an answer."""
+    """Retry as a caller does: on a busy disk, three members may need longer than their timeout for 4 MiB."""
     assert request.request is not None
     deadline = time.monotonic() + WAIT_S
     while True:
@@ -59,7 +59,7 @@ async def said_again_while_in_doubt(store: port.Store, request: commands.Txn) ->
             assert time.monotonic() < deadline
 
 
-async def test_what_was_committed_is_read(store: port.Store) -> None:
+async def test_committed_value_is_readable(store: port.Store) -> None:
     after = await begun(store) + 1
     result = await store.commit(txn(commands.put(b"/a", b"1"), commands.put(b"/b", b"2")))
     assert result == port.TxnResult(True, after, (port.PutDone(), port.PutDone()))
@@ -68,14 +68,14 @@ async def test_what_was_committed_is_read(store: port.Store) -> None:
     assert [item.key for item in (await store.scan(b"/")).items] == [b"/a", b"/b"]
 
 
-async def test_a_compare_that_fails_is_an_answer_and_no_error(store: port.Store) -> None:
+async def test_failed_compare_is_a_result_and_not_an_error(store: port.Store) -> None:
     put = await store.commit(txn(commands.put(b"/a", b"1")))
     result = await store.commit(txn(commands.put(b"/a", b"2"), when=(commands.compare_mod(b"/a", 10**9),)))
     assert not result.succeeded
     assert result.revision == put.revision
 
 
-async def test_of_many_who_swap_from_one_state_exactly_one_wins(store: port.Store) -> None:
+async def test_exactly_one_concurrent_compare_and_swap_succeeds(store: port.Store) -> None:
     results = await asyncio.gather(
         *(
             store.commit(txn(commands.put(b"/lock", b"%d" % at), when=(commands.absent(b"/lock"),)))
@@ -85,7 +85,7 @@ async def test_of_many_who_swap_from_one_state_exactly_one_wins(store: port.Stor
     assert sum(result.succeeded for result in results) == 1
 
 
-async def test_a_scan_has_limits_and_goes_back_to_older_revisions(store: port.Store) -> None:
+async def test_scan_supports_limits_and_older_revisions(store: port.Store) -> None:
     base = await begun(store)
     for at in range(4):
         await store.commit(txn(commands.put(b"/k/%d" % at, b"")))
@@ -99,7 +99,7 @@ async def test_a_scan_has_limits_and_goes_back_to_older_revisions(store: port.St
             await store.scan(b"/k/", revision=revision)
 
 
-async def test_a_scan_goes_on_after_the_key_where_the_last_one_stopped(store: port.Store) -> None:
+async def test_scan_continues_after_the_last_key_of_the_previous_page(store: port.Store) -> None:
     await store.commit(txn(*(commands.put(b"/p/%d" % at, b"") for at in range(5)), commands.put(b"/q", b"")))
     found: list[bytes] = []
     more = True
@@ -110,7 +110,7 @@ async def test_a_scan_goes_on_after_the_key_where_the_last_one_stopped(store: po
     assert found == [b"/p/%d" % at for at in range(5)]
 
 
-async def test_a_watch_begins_with_what_is_there_and_goes_on_with_changes(store: port.Store) -> None:
+async def test_watch_delivers_the_current_content_and_then_the_changes(store: port.Store) -> None:
     await store.commit(txn(commands.put(b"/w/a", b"1")))
     watch = store.watch(b"/w/")
     first = await watch.next()
@@ -126,7 +126,9 @@ async def test_a_watch_begins_with_what_is_there_and_goes_on_with_changes(store:
         await watch.next()
 
 
-async def test_a_watch_from_a_revision_misses_nothing_and_wakes_for_no_foreign_key(store: port.Store) -> None:
+async def test_watch_from_a_revision_misses_nothing_and_ignores_keys_outside_its_prefix(
+    store: port.Store,
+) -> None:
     base = await begun(store)
     for at in range(3):
         await store.commit(txn(commands.put(b"/w/%d" % at, b"")))
@@ -136,7 +138,7 @@ async def test_a_watch_from_a_revision_misses_nothing_and_wakes_for_no_foreign_k
     await store.commit(txn(commands.put(b"/x", b"")))
     await asyncio.sleep(0)
     assert not waiting.done()
-    assert base + 3 <= watch.revision <= base + 4  # the foreign key may raise it
+    assert base + 3 <= watch.revision <= base + 4  # the key outside the prefix may advance the revision
     await store.commit(txn(commands.put(b"/w/9", b"")))
     assert len((await waiting).events) == 1
     watch.close()
@@ -160,7 +162,7 @@ async def test_a_watch_ends_when_the_store_closes(store: port.Store) -> None:
     assert len(batches) == 1
 
 
-async def test_a_repeated_request_is_done_once(store: port.Store) -> None:
+async def test_repeated_request_is_applied_once(store: port.Store) -> None:
     session = await store.open_session()
     request = commands.Txn(success=(commands.put(b"/a", b""),), request=commands.RequestId(session, 1))
     first, again = await store.commit(request), await store.commit(request)
@@ -174,7 +176,7 @@ async def test_a_repeated_request_is_done_once(store: port.Store) -> None:
         await store.commit(foreign)
 
 
-async def test_a_lease_ends_with_its_keys_when_nobody_keeps_it_alive(store: port.Store) -> None:
+async def test_lease_expires_with_its_keys_unless_it_is_kept_alive(store: port.Store) -> None:
     lease = await store.grant(3.0)
     await store.commit(txn(commands.put(b"/leased", b"", lease=lease)))
     await store.keep_alive(lease)
@@ -189,7 +191,7 @@ async def test_a_lease_ends_with_its_keys_when_nobody_keeps_it_alive(store: port
         await store.commit(txn(commands.put(b"/leased", b"", lease=lease)))
 
 
-async def test_a_revoked_lease_takes_its_keys_at_once(store: port.Store) -> None:
+async def test_revoking_a_lease_deletes_its_keys_immediately(store: port.Store) -> None:
     lease = await store.grant(60)
     await store.commit(txn(commands.put(b"/leased", b"", lease=lease)))
     await store.revoke(lease)
@@ -198,7 +200,7 @@ async def test_a_revoked_lease_takes_its_keys_at_once(store: port.Store) -> None
         await store.revoke(lease)
 
 
-async def test_a_lease_obeys_nobody_whose_conditions_do_not_hold_any_more(store: port.Store) -> None:
+async def test_lease_command_is_rejected_if_its_conditions_no_longer_hold(store: port.Store) -> None:
     await store.commit(txn(commands.put(b"/term", b"1")))
     before, after = ((commands.compare_value(b"/term", value),) for value in (b"1", b"2"))
     lease = await store.grant(60, before)
@@ -237,15 +239,15 @@ async def test_a_whole_document_of_many_chunks_is_one_transaction(store: port.St
     assert {item.mod_revision for item in found} == {result.revision}
 
 
-async def test_status_tells_size_and_leader(store: port.Store) -> None:
+async def test_status_reports_size_and_leader(store: port.Store) -> None:
     result = await store.commit(txn(commands.put(b"/a", b"12345")))
     await store.get(b"/a")
     status = await store.status()
     assert (status.revision, status.keys) == (result.revision, 1)
-    assert status.size_bytes == 7 or status.backend == "etcd"  # etcd tells the size of its whole database
+    assert status.size_bytes == 7 or status.backend == "etcd"  # etcd reports the size of its whole database
     assert status.leader in [one.member for one in status.members]
 
 
-def test_what_a_backend_lacks_is_named_after_a_test_of_this_suite() -> None:
+def test_every_expected_failure_of_a_backend_names_an_existing_test() -> None:
     for backend in backends.BACKENDS.values():
         assert set(backend.lacks) <= set(globals())

@@ -1,4 +1,4 @@
-"""The measurements of the store run, and what they say of themselves is so; how fast it is, is not judged here."""
+"""Tests that the store's benchmarks run and report consistently. The speed itself is not checked."""
 
 import pathlib
 

@@ -1,4 +1,7 @@
-"""`tiercast store`: a real server, its MIC running and stopped, its store looked at, saved, damaged and put back."""
+"""Tests `tiercast store` on a real server, with the coordinator running and stopped.
+
+The store is inspected, saved, damaged and restored.
+"""
 
 import pathlib
 import shutil
@@ -30,7 +33,7 @@ structure: {{central: {{c1: [mic1, dc1, ws1, greet]}}}}
 
 
 class House:
-    """One server of a system of its own."""
+    """A cluster with a single server."""
 
     def __init__(self, running: cluster.World) -> None:
         self.world = running
@@ -65,7 +68,7 @@ def journals(house: House) -> list[pathlib.Path]:
     return sorted((house.directory / "store").glob("journal-*"))
 
 
-def test_a_store_is_looked_at_saved_and_put_back(house: House) -> None:
+def test_store_is_inspected_saved_and_restored(house: House) -> None:
     house.up()
     shown = house.store("status")
     assert shown.code == 0, shown
@@ -75,7 +78,7 @@ def test_a_store_is_looked_at_saved_and_put_back(house: House) -> None:
     assert refused.code == 10, refused
     assert "another process is using the store" in refused.talk
     assert "`tiercast server stop" in refused.talk
-    saved = house.world.root / "copies" / "saved"  # a folder that is not there yet
+    saved = house.world.root / "copies" / "saved"  # a folder that does not exist yet
     shown = house.store("snapshot", "-o", str(saved))
     assert shown.code == 0, shown
     assert "written by the running coordinator" in shown.out
@@ -126,7 +129,7 @@ def test_a_snapshot_older_than_what_was_issued_is_served_read_only(house: House)
     assert "needs recovery" in house.coordinator()
 
 
-def test_damage_is_found_and_named(house: House) -> None:
+def test_damage_is_detected_and_reported(house: House) -> None:
     house.up()
     house.down()
     (journal,) = journals(house)
@@ -138,7 +141,7 @@ def test_damage_is_found_and_named(house: House) -> None:
     assert "is damaged" in shown.talk
 
 
-def test_where_there_is_no_store_a_command_says_so_and_makes_none(house: House) -> None:
+def test_command_reports_a_missing_store_and_does_not_create_one(house: House) -> None:
     for words in (("status",), ("check",)):
         shown = house.store(*words)
         assert shown.code == 1, shown

@@ -1,6 +1,6 @@
-"""A hand-over that is ended at any of its acts leaves the old group or the new one, never none and never two.
+"""Tests that a handover that is killed at any disk operation leaves exactly one group: the old or the new.
 
-Some of the points here, each run others; all of them: `make soak SOAK="store-crash 1"`.
+Each run tests a different sample of the crash points. To test all of them, run `make soak SOAK="store-crash 1"`.
 """
 
 import pathlib

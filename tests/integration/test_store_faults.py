@@ -1,6 +1,7 @@
-"""Disks that fail, fill up and rot under a member of the store: a defined error each time, and nothing acknowledged is lost.
+"""Tests a member whose disk fails, fills up or corrupts data: the error is defined, and no acknowledged write is lost.
 
-The device mapper is not everywhere; a file system that is shut down under a process answers its syncs with the kernel's own EIO.
+The device mapper is not available everywhere, so the tests shut down a file system while a process uses it. The kernel
+then fails the process's syncs with EIO.
 """
 
 import asyncio
@@ -25,7 +26,7 @@ from tests.support import builders, conditions, loop_disk, mic_world, store_writ
 
 pytestmark = [pytest.mark.integration, pytest.mark.anyio]
 
-DAMAGES = 24  # of each file
+DAMAGES = 24  # per file
 LAST = 60
 
 
@@ -37,7 +38,7 @@ def disk(tmp_path: pathlib.Path) -> Iterator[loop_disk.LoopDisk]:
 
 
 @pytest.mark.root
-async def test_a_disk_that_answers_eio_ends_the_process_and_everything_acknowledged_is_there_again(
+async def test_disk_error_stops_the_process_and_loses_no_acknowledged_write(
     disk: loop_disk.LoopDisk,
 ) -> None:
     argv = [sys.executable, "-m", "tests.support.store_writer", str(disk.path / "store"), "0"]
@@ -56,7 +57,7 @@ async def test_a_disk_that_answers_eio_ends_the_process_and_everything_acknowled
 
 
 @pytest.mark.root
-async def test_a_mic_whose_disk_takes_nothing_says_so_and_goes_on_once_it_does(
+async def test_coordinator_reports_an_unwritable_disk_and_resumes_once_it_is_writable(
     disk: loop_disk.LoopDisk,
 ) -> None:
     world = mic_world.World()
@@ -97,7 +98,7 @@ def fill(ballast: pathlib.Path) -> None:
 
 @pytest.fixture(scope="module")
 def directory(tmp_path_factory: pytest.TempPathFactory) -> pathlib.Path:
-    """Of a member with a snapshot and two files of journal behind it."""
+    """Create the files of a member that has a snapshot followed by two journal files."""
     made = tmp_path_factory.mktemp("damaged") / "store"
 
     async def fill_it() -> None:
@@ -127,7 +128,7 @@ def files_of(made: pathlib.Path) -> list[str]:
 
 @pytest.mark.parametrize("torn", [False, True], ids=["a bit flipped", "torn off"])
 @pytest.mark.parametrize("which", [0, 1, 2])
-def test_damage_to_any_file_of_a_member_is_refused_or_touches_nothing(
+def test_damage_to_any_file_of_a_member_is_rejected_or_harmless(
     directory: pathlib.Path, tmp_path: pathlib.Path, which: int, torn: bool, seed: int
 ) -> None:
     source = random.Random(seed)
@@ -150,7 +151,8 @@ def test_damage_to_any_file_of_a_member_is_refused_or_touches_nothing(
             assert any(word in problem.message for word in ("journal-", "snapshot-", "do not line up"))
             assert problem.hint
         else:
-            # Only the last entry stood behind the last sync: a program that was killed there may not have promised it.
+            # Only the last entry followed the last sync, so a process killed at that point may not have acknowledged
+            # it.
             assert image in (whole_image, whole_image - {b"/last"}), f"byte {at} of {name}"
             assert name == files_of(directory)[1], (
                 "only the newest file of the journal has an end that may be torn"
@@ -160,7 +162,7 @@ def test_damage_to_any_file_of_a_member_is_refused_or_touches_nothing(
 
 
 def looked(directory: pathlib.Path) -> tuple[set[bytes], errors.DamagedError | None]:
-    """Its keys, or why it is refused."""
+    """Return the member's keys, or the reason why it cannot be opened."""
     try:
         with files.held(directory) as held:
             return {item.key for item in files.read(held, store_writer.CLUSTER).items}, None

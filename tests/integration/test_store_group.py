@@ -1,4 +1,4 @@
-"""Three members over mutual TLS on loopback: leaders come and go, and what was acknowledged stays."""
+"""Tests three members over mutual TLS on loopback: acknowledged writes survive leader changes."""
 
 import asyncio
 import contextlib
@@ -18,14 +18,14 @@ from tests.support import conditions, idle_time, store_group
 pytestmark = [pytest.mark.integration, pytest.mark.anyio, pytest.mark.usefixtures("patient_store")]
 
 TRIES = 5
-"""A machine that stops for longer than an election takes changes the leader by itself; not so often in a row."""
+"""A pause of the machine that outlasts an election changes the leader, but not this many times in a row."""
 WAIT_S = 60.0
 QUORUM_S = client_calls.QUORUM_S
 
 
 @pytest.fixture(autouse=True)
 def no_pickle(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nothing of a peer or a disk is ever unpickled."""
+    """No data from a peer or a disk is ever unpickled."""
 
     def refuse(*_args: object) -> None:
         raise AssertionError("pickle was used")
@@ -44,7 +44,9 @@ async def group(tmp_path: pathlib.Path) -> AsyncIterator[store_group.Group]:
     assert made.stops == []
 
 
-async def test_any_member_takes_writes_and_every_member_reads_them_at_once(group: store_group.Group) -> None:
+async def test_any_member_accepts_writes_and_every_member_reads_them_immediately(
+    group: store_group.Group,
+) -> None:
     await group.leader()
     for number, name in enumerate(group.members):
         await group.put(name, f"/k/{number}")
@@ -59,7 +61,9 @@ async def test_any_member_takes_writes_and_every_member_reads_them_at_once(group
     await conditions.eventually(matched)
 
 
-async def test_when_the_leader_goes_another_takes_over_and_nothing_is_lost(group: store_group.Group) -> None:
+async def test_new_leader_is_elected_after_a_leader_failure_and_nothing_is_lost(
+    group: store_group.Group,
+) -> None:
     for round_ in range(3):
         leader = await group.leader()
         other = next(name for name in group.members if name != leader)
@@ -71,10 +75,11 @@ async def test_when_the_leader_goes_another_takes_over_and_nothing_is_lost(group
     assert len((await store.scan(b"/")).items) == 6
 
 
-async def test_a_leader_that_is_closed_has_let_another_lead_before_it_is_gone(
+async def test_leader_transfers_leadership_before_it_closes(
     group: store_group.Group, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(core, "TERMS_APART", 1)  # each election is the next term, so that they can be counted
+    # Each election increments the term by one, so that elections can be counted.
+    monkeypatch.setattr(core, "TERMS_APART", 1)
     tries = []
     for _ in range(TRIES):
         leader = await group.leader()
@@ -127,7 +132,7 @@ async def test_a_group_rises_to_a_new_level_when_asked_once_all_its_members_are_
     await group.close()
 
 
-async def test_without_a_majority_reads_and_writes_say_so_within_two_seconds(
+async def test_reads_and_writes_report_a_missing_quorum_within_two_seconds(
     group: store_group.Group, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     leader = await group.leader()
@@ -148,7 +153,7 @@ async def _leaderless(group: store_group.Group, name: str) -> bool:
     return (await group.stores[name].status()).leader is None
 
 
-async def test_a_member_that_missed_much_is_given_a_snapshot_in_pieces(
+async def test_follower_that_is_far_behind_receives_a_snapshot_in_chunks(
     group: store_group.Group, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(member, "KEEP_ENTRIES", 5)
@@ -219,7 +224,9 @@ async def test_an_answer_to_what_was_asked_in_another_life_is_nobodys(group: sto
     assert abs(route._tickets - before) > 1000, "numbers do not begin anew"
 
 
-async def test_a_lease_outlives_its_leader_and_ends_under_the_next(group: store_group.Group) -> None:
+async def test_lease_survives_a_leader_change_and_expires_under_the_new_leader(
+    group: store_group.Group,
+) -> None:
     leader = await group.leader()
     other = next(name for name in group.members if name != leader)
     lease = await group.stores[other].grant(4.0)
@@ -256,7 +263,7 @@ async def test_a_sealed_group_hands_over_to_a_new_one_of_one_member(
     await successor.close()
 
 
-# Strangers.
+# Unauthenticated clients.
 
 
 async def connect(
@@ -308,12 +315,12 @@ async def test_strangers_and_impostors_are_cut_off_and_the_group_goes_on(group: 
     await group.put(leader, "/still-here")
 
 
-async def test_whoever_says_nothing_is_cut_off(
+async def test_silent_client_is_disconnected(
     group: store_group.Group, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "HELLO_S", 0.3)
     _server, peer = store_group.contexts(group.authority, "m1")
-    with contextlib.suppress(OSError):  # on a slow machine while it still shakes hands
+    with contextlib.suppress(OSError):  # on a slow machine, this can happen during the handshake
         reader, writer = await connect(group, peer, "m2")
         assert await closed(reader)
         writer.close()

@@ -1,4 +1,4 @@
-"""Who leads a group of three: the member that everything comes from, and none whose disk is full."""
+"""Tests that leadership moves to the member that sends all commands, and away from a member with a full disk."""
 
 import errno
 import pathlib
@@ -13,7 +13,7 @@ from tests.support import conditions, store_group
 pytestmark = [pytest.mark.integration, pytest.mark.anyio, pytest.mark.usefixtures("patient_store")]
 
 
-async def test_the_member_that_all_commands_come_from_leads_after_a_while(
+async def test_member_that_sends_all_commands_eventually_becomes_the_leader(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(forwarding, "LEAD_COMMANDS", 10)
@@ -88,7 +88,7 @@ async def test_a_leader_whose_disk_is_full_lets_another_lead_and_where_all_are_f
 
 
 def fill(store: raft.RaftStore) -> None:
-    """Its disk gives no more than it has reserved."""
+    """Prevent the member from reserving any more disk space."""
     held = store._member
     held.opened.writer._refused = lambda _size: OSError(errno.ENOSPC, "full")  # type: ignore[method-assign]
     held.room._ahead = 1 << 30

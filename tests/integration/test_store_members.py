@@ -1,6 +1,7 @@
-"""Three MICs over one store, as real processes: handed over from one member, the active one frozen and killed, two of three lost.
+"""Tests three coordinator processes that share one store.
 
-The test runs the commands of docs/how-to/high-availability.md and docs/how-to/recovery.md.
+The store is handed over from a single member, the active coordinator is frozen and killed, and two of the three are
+lost. The test runs the commands of docs/how-to/high-availability.md and docs/how-to/recovery.md.
 """
 
 import os
@@ -25,7 +26,7 @@ PLACES = {
     for number, name in enumerate(("c1", "c2", "c3"), 1)
 }
 LATE = {name: addresses.Place(name, "central", f"127.0.61.{n}") for n, name in enumerate(("p1", "p2"), 4)}
-"""Invited while c1 has the only MIC, and started when there are three."""
+"""This server is invited while c1 has the only coordinator, and started when there are three."""
 MEANINGS = {f"10.1.0.1{at.address[-1]}": at.address for at in PLACES.values()}
 ETCD_PORT = 2379
 
@@ -60,7 +61,7 @@ structure:
 
 
 def document(word: str, mics: tuple[str, ...], gate: pathlib.Path) -> str:
-    """The program `slow` is not ready before there is a file `gate`."""
+    """The program `slow` is not ready until the file `gate` exists."""
     others = {"c1": ["dc1", "ws1"], "c2": ["icc2", "greet"], "c3": ["slow"]}
     rows = {name: ([f"mic{name[1]}"] if name in mics else []) + roles for name, roles in others.items()}
     return DOCUMENT.format(
@@ -89,12 +90,12 @@ class Trio:
         return ran
 
     def document(self, file: str, word: str, *mics: str) -> None:
-        """Written to a file; it can be ready everywhere at once."""
+        """Write the document to a file. The document can become ready on all servers immediately."""
         self.gate(word).touch()
         (self.world.root / file).write_text(document(word, mics, self.gate(word)), encoding="utf-8")
 
     def gate(self, word: str) -> pathlib.Path:
-        """Removed, it keeps the rollout of this word from its end."""
+        """Return the gate file for this value. While the file is missing, the value's rollout cannot finish."""
         return self.world.root / f"{word}.gate"
 
     def apply(self, word: str, *mics: str, gate: bool = True) -> cluster.Ran:
@@ -105,7 +106,7 @@ class Trio:
         return self.world.run("apply", f"{word}.yaml", "--yes", "--wait", "none")
 
     def to_three(self, word: str) -> None:
-        """From one member, as the page has it."""
+        """Hand the store over from a single member, as the manual describes."""
         self.document("three-mics.yaml", word, *PLACES)
         (self.world.root / "members.file").unlink(missing_ok=True)
         self.operator.types(
@@ -134,13 +135,13 @@ class Trio:
         assert self.world.shells.pop(name).wait(60) == 0
 
     def mics(self) -> dict[str, str]:
-        """What each MIC that answers says of itself."""
+        """Return the status that each responding coordinator reports."""
         found = {}
         for name in PLACES:
             at = settings.Layout(self.world.directory(name)).socket(control_socket.NAME)
             try:
                 answer = control_socket.ask(at, control_socket.Ask("status"), timeout_s=0.5)
-            except errors.TiercastError as problem:  # a frozen one does not answer
+            except errors.TiercastError as problem:  # a frozen coordinator does not respond
                 found[name] = problem.message
                 continue
             if answer is not None:
@@ -151,7 +152,7 @@ class Trio:
         return [name for name, told in self.mics().items() if told == "active"]
 
     def the_active(self) -> str:
-        """The one that is, once each has answered: on a busy machine one may be late with that."""
+        """Return the active coordinator once all have responded. On a busy machine, one may respond late."""
         found: list[str] = []
 
         def one() -> bool:
@@ -181,7 +182,7 @@ def trio() -> Iterator[Trio]:
 
 @pytest.fixture(autouse=True)
 def logs_of_a_failure(trio: Trio) -> Iterator[None]:
-    """Shown by pytest where the test fails."""
+    """pytest shows this output if the test fails."""
     yield
     print(trio.world.log_ends(25))
 
@@ -190,7 +191,7 @@ def mic_pid(name: str) -> int:
     return observe.holder((PLACES[name].address, limits.PORT_MIC)).pid
 
 
-def test_the_store_is_handed_over_to_three_and_a_document_puts_mic_there(trio: Trio) -> None:
+def test_store_is_handed_over_to_three_members_and_a_document_moves_the_coordinator_there(trio: Trio) -> None:
     trio.to_three("first")
     assert trio.operator.said["store members"].count("member ") == 3
     assert (trio.world.root / "members.file").stat().st_mode & 0o777 == 0o600
@@ -204,8 +205,8 @@ def test_the_store_is_handed_over_to_three_and_a_document_puts_mic_there(trio: T
 
 
 @pytest.mark.etcd
-def test_clients_of_etcd_are_answered_at_every_mic(trio: Trio) -> None:
-    """They spread their requests over all members: one that stands by passes them on."""
+def test_every_coordinator_serves_etcd_clients(trio: Trio) -> None:
+    """etcd clients spread their requests over all members, so a standby forwards the requests."""
     trio.run("admin", "add", "tool", "--no-password", "--role", "operator")
     token = trio.run("admin", "token", "create", "tool", "--ttl", "1h").out.strip()
     identity = trio.world.directory("c2") / "identity"
@@ -238,7 +239,7 @@ def test_clients_of_etcd_are_answered_at_every_mic(trio: Trio) -> None:
     assert etcdctl(PLACES["c3"], "endpoint", "health", "--cluster").count("is healthy") == len(PLACES)
 
 
-def test_a_frozen_mic_is_followed_by_another_while_a_rollout_goes_on(trio: Trio) -> None:
+def test_standby_takes_over_from_a_frozen_coordinator_during_a_rollout(trio: Trio) -> None:
     old = trio.the_active()
     pid = mic_pid(old)
     applied = trio.apply("second", "c1", "c2", "c3", gate=False)
@@ -246,7 +247,7 @@ def test_a_frozen_mic_is_followed_by_another_while_a_rollout_goes_on(trio: Trio)
     with conditions.frozen(pid):
         towns.until(lambda: [n for n in trio.active() if n != old], lambda: f"another one: {trio.mics()}")
         trio.gate("second").touch()
-        # Whatever is on the server of the frozen one cannot be ready; everything else is, and is told so.
+        # The roles on the frozen coordinator's server cannot be ready. All others are ready, and are reported as ready.
         towns.until(
             lambda: towns.mic_says(trio.world, "2/3 servers ready"),
             lambda: f"goes on: {trio.world.run('status')}",
@@ -256,7 +257,7 @@ def test_a_frozen_mic_is_followed_by_another_while_a_rollout_goes_on(trio: Trio)
         assert applied.code == 0, applied
     towns.until(lambda: trio.mics().get(old) == "standby", lambda: f"{old} stands by: {trio.mics()}")
     trio.the_active()
-    assert mic_pid(old) == pid  # it did not end for that
+    assert mic_pid(old) == pid  # the process did not exit because of that
     towns.until(trio.converged, lambda: f"converged: {trio.world.run('status')}")
     assert trio.said() == "third from greet revision 4"
 
@@ -277,7 +278,7 @@ def test_servers_that_know_only_a_standby_find_the_active_mic(trio: Trio) -> Non
     trio.stop("p1")
 
 
-def test_a_machine_that_dies_with_its_mic_is_followed_by_another(trio: Trio) -> None:
+def test_standby_takes_over_when_the_active_coordinators_machine_dies(trio: Trio) -> None:
     old = trio.the_active()
     trio.world.cut_power([old])
     towns.until(trio.active, lambda: f"another one: {trio.mics()}")
@@ -291,7 +292,7 @@ def test_a_machine_that_dies_with_its_mic_is_followed_by_another(trio: Trio) -> 
     assert shown.out.count("member ") == 3
 
 
-def test_a_member_is_given_everything_anew_by_one_command(trio: Trio) -> None:
+def test_one_command_rebuilds_a_member_from_the_others(trio: Trio) -> None:
     trio.operator.types(store_page.block("tiercast store rejoin"))
     towns.until(
         lambda: sorted(trio.mics().values()) == ["active", "standby", "standby"],
@@ -304,7 +305,7 @@ def test_a_member_is_given_everything_anew_by_one_command(trio: Trio) -> None:
     towns.until(trio.converged, lambda: f"converged: {trio.world.run('status')}")
 
 
-def test_a_lost_majority_leaves_a_store_of_one_member_and_everything_acknowledged(trio: Trio) -> None:
+def test_recovery_from_a_lost_majority_gives_one_member_with_every_acknowledged_write(trio: Trio) -> None:
     trio.world.cut_power(["c2", "c3"])
     for name in ("c2", "c3"):
         shutil.rmtree(trio.world.directory(name))

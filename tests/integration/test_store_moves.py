@@ -1,4 +1,4 @@
-"""MIC moves by applying a document, as real processes: to another server, to three, and back to one."""
+"""Tests moving the coordinator's processes by applying a document: to another server, to three, and back to one."""
 
 import contextlib
 import shutil
@@ -95,7 +95,7 @@ class Moving:
         towns.until(self.converged, lambda: f"converged: {self.world.run('status')}")
 
     def said(self) -> dict[str, str]:
-        """What each MIC says of itself."""
+        """Return the status that each coordinator reports."""
         found = {}
         for name in PLACES:
             socket = settings.Layout(self.world.directory(name)).socket(control_socket.NAME)
@@ -120,7 +120,7 @@ class Moving:
         return found[0]
 
     def left(self, name: str) -> list[str]:
-        """What is there of MIC on a server."""
+        """Return what exists of the coordinator on a server."""
         directory = self.world.directory(name)
         found = [
             *directory.glob("store*"),
@@ -143,12 +143,12 @@ def moving() -> Iterator[Moving]:
 
 @pytest.fixture(autouse=True)
 def logs_of_a_failure(moving: Moving) -> Iterator[None]:
-    """Shown by pytest where the test fails."""
+    """pytest shows this output if the test fails."""
     yield
     print(moving.world.log_ends(25))
 
 
-def test_mic_moves_to_another_server_with_everything(moving: Moving) -> None:
+def test_coordinator_moves_to_another_server_with_all_its_data(moving: Moving) -> None:
     assert moving.world.run("kv", "put", "before", "kept").code == 0
     assert moving.world.run("server", "enroll", LATE.name, "-o", "late.identity").code == 0
     moving.move("one", "c2")
@@ -167,7 +167,7 @@ def test_a_server_that_was_enrolled_before_the_move_finds_mic(moving: Moving) ->
     moving.world.cut_power([LATE.name])
 
 
-def test_one_becomes_three_though_a_new_member_dies_meanwhile_and_loses_its_copy(moving: Moving) -> None:
+def test_group_grows_to_three_although_a_new_member_dies_and_loses_its_copy(moving: Moving) -> None:
     dies, active = "c3", moving.the_active()
     log = next(moving.world.directory(active).glob("logs/mic*.log"))
     before = log.read_text().count("sealed the store for a move")
@@ -190,7 +190,7 @@ def test_one_becomes_three_though_a_new_member_dies_meanwhile_and_loses_its_copy
     towns.until(moving.converged, lambda: f"converged: {moving.world.run('status')}")
 
 
-def test_three_become_one_again(moving: Moving) -> None:
+def test_group_shrinks_from_three_members_to_one(moving: Moving) -> None:
     moving.move("last", "c3")
     assert moving.world.run("kv", "get", "before").out.strip().endswith("kept")
     towns.until(

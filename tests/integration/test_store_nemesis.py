@@ -1,6 +1,6 @@
-"""Members as processes that are killed, frozen, parted, slowed and broken while clients write and read through all.
+"""Kills, freezes, partitions, slows and breaks member processes while clients write and read through all of them.
 
-Longer runs of the same: `make soak SOAK="store 3600"`.
+For longer runs, use `make soak SOAK="store 3600"`.
 """
 
 import pathlib
@@ -25,7 +25,7 @@ async def lived(base: pathlib.Path, wanted: store_faults.Life) -> store_faults.R
     return result
 
 
-async def test_kills_freezes_and_broken_disks_leave_one_order_of_everything_and_lose_nothing(
+async def test_kills_freezes_and_disk_errors_preserve_linearizability_and_lose_nothing(
     tmp_path: pathlib.Path, seed: int
 ) -> None:
     faults = ("kill leader", "slow disk", "freeze leader", "failing disk", "clocks jump")
@@ -36,7 +36,7 @@ async def test_kills_freezes_and_broken_disks_leave_one_order_of_everything_and_
 
 @pytest.mark.root
 @pytest.mark.system
-async def test_five_members_that_are_parted_and_killed_lose_nothing(
+async def test_five_members_lose_nothing_under_partitions_and_kills(
     tmp_path: pathlib.Path, seed: int
 ) -> None:
     faults = ("part minority", "kill some")
@@ -46,7 +46,7 @@ async def test_five_members_that_are_parted_and_killed_lose_nothing(
 
 
 @pytest.mark.root
-async def test_power_that_goes_for_all_members_at_once_loses_nothing(
+async def test_simultaneous_power_failure_of_all_members_loses_nothing(
     tmp_path: pathlib.Path, seed: int
 ) -> None:
     result = await lived(tmp_path, life(seed, 3, "power cut", "power cut", power=True))
@@ -58,7 +58,7 @@ async def test_the_judges_find_a_store_that_reads_without_asking_a_majority(
     tmp_path: pathlib.Path, seed: int
 ) -> None:
     found: list[str] = []
-    for number in range(TRIES):  # on a busy machine a life may see too few reads for one to be stale
+    for number in range(TRIES):  # on a busy machine, one run may have too few reads for any to be stale
         base = tmp_path / f"{number}"
         base.mkdir()
         result = await lived(base, life(seed + number, 3, "read carelessly"))
@@ -73,7 +73,7 @@ async def test_the_judges_find_next_members_that_begin_before_their_group_has_en
     tmp_path: pathlib.Path, seed: int
 ) -> None:
     lost = 0
-    for number in range(TRIES):  # on a busy machine nothing may be written between the copy and the end
+    for number in range(TRIES):  # on a busy machine, there may be no write between the copy and the seal
         base = tmp_path / f"{number}"
         base.mkdir()
         lost += (await lived(base, life(seed + number, 1, "members change early"))).lost

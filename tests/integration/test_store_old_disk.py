@@ -1,4 +1,4 @@
-"""Members of a store whose disks went back in time: an old copy was put back, or everything on them is gone."""
+"""Tests store members whose disks were restored from an old copy or wiped."""
 
 import pathlib
 import shutil
@@ -22,7 +22,7 @@ async def started(base: pathlib.Path) -> store_group.Group:
 
 
 async def copied(group: store_group.Group, name: str) -> pathlib.Path:
-    """A copy of a member's disk; the member goes on."""
+    """Copy a member's disk, and let the member continue."""
     await group.close(name)
     copy = group.base / f"copy-of-{name}"
     shutil.copytree(group.base / name, copy)
@@ -35,7 +35,7 @@ def put_back(group: store_group.Group, name: str, copy: pathlib.Path) -> None:
     shutil.copytree(copy, group.base / name)
 
 
-async def test_a_member_that_comes_back_says_what_the_others_have_lost_and_keeps_it(
+async def test_returning_member_reports_and_keeps_the_entries_that_the_others_lost(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     group = await started(tmp_path)
@@ -46,7 +46,7 @@ async def test_a_member_that_comes_back_says_what_the_others_have_lost_and_keeps
     committed = (await group.stores[leader].status()).committed
 
     async def noted() -> bool:
-        """Members at rest write down what was acknowledged."""
+        """Idle members record their commit index."""
         return all(store._member._notes._noted >= committed for store in group.stores.values())
 
     await conditions.eventually(noted)
@@ -67,14 +67,14 @@ async def test_a_member_that_comes_back_says_what_the_others_have_lost_and_keeps
         )
 
     await conditions.eventually(noticed)
-    monkeypatch.undo()  # it is asked again and again
+    monkeypatch.undo()  # the check is repeated many times
 
     async def refused_by_name() -> bool:
         try:
             await group.stores["m1"].get(b"/acknowledged")
         except errors.NeedsRecoveryError as problem:
             return "this member still has the changes" in problem.message
-        except errors.NoQuorumError:  # it may stand for election first, in vain
+        except errors.NoQuorumError:  # it may first campaign without success
             return False
         raise AssertionError("a read without a majority")
 

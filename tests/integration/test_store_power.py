@@ -33,7 +33,7 @@ def disk(tmp_path: pathlib.Path) -> Iterator[loop_disk.LoopDisk]:
 
 
 class Writer:
-    """A process that writes until it is ended."""
+    """A process that writes until it is killed."""
 
     def __init__(self, directory: pathlib.Path, start: int) -> None:
         self.process = subprocess.Popen(
@@ -44,12 +44,12 @@ class Writer:
         )
 
     def read(self, count: int) -> list[int]:
-        """Acknowledged numbers, at least so many."""
+        """Return at least the given number of acknowledged writes."""
         assert self.process.stdout is not None
         return [int(line) for line in itertools.islice(self.process.stdout, count)]
 
     def kill(self) -> list[int]:
-        """End it at once; answers what it had acknowledged besides."""
+        """Kill the process, and return its remaining acknowledged writes."""
         self.process.send_signal(signal.SIGKILL)
         assert self.process.stdout is not None
         rest = self.process.stdout.read().split("\n")
@@ -89,7 +89,9 @@ def fill(ballast: pathlib.Path) -> None:
 
 
 @pytest.mark.root
-async def test_a_full_disk_refuses_and_the_store_recovers_by_itself(disk: loop_disk.LoopDisk) -> None:
+async def test_full_disk_rejects_writes_and_the_store_recovers_automatically(
+    disk: loop_disk.LoopDisk,
+) -> None:
     store = await store_writer.opened(disk.path / "store", create=True)
     ballast = disk.path / "ballast"
     fill(ballast)
@@ -111,7 +113,7 @@ async def test_a_full_disk_refuses_and_the_store_recovers_by_itself(disk: loop_d
         assert (await again.status()).revision == 1
 
 
-async def test_a_snapshot_of_50_mb_does_not_hold_up_the_loop(tmp_path: pathlib.Path) -> None:
+async def test_snapshot_of_50_mb_does_not_block_the_event_loop(tmp_path: pathlib.Path) -> None:
     async with await store_writer.opened(tmp_path / "store", create=True) as store:
         for at in range(50):
             puts = tuple(commands.put(b"/%d/%d" % (at, k), bytes(1024)) for k in range(1024))
@@ -123,7 +125,7 @@ async def test_a_snapshot_of_50_mb_does_not_hold_up_the_loop(tmp_path: pathlib.P
 
 
 async def pause_of_a_snapshot(store: raft.RaftStore) -> float:
-    """The longest time in which the loop did nothing else while a snapshot was under way; commits go on, at the disk's speed."""
+    """Return the longest stall of the event loop during a snapshot. Commits continue at the speed of the disk."""
     worst = 0.0
     snapshot = asyncio.ensure_future(store.take_snapshot())
 

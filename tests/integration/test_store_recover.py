@@ -1,4 +1,4 @@
-"""The way back when MIC's store is gone or old: the field gives back what it runs.
+"""Tests recovery of a lost or outdated store from the configuration that the servers are running.
 
 To replace a lost machine, the test runs the commands of docs/how-to/recovery.md.
 """
@@ -96,7 +96,7 @@ def pair() -> Iterator[Pair]:
         print(running.log_ends(25))
 
 
-def test_an_old_store_is_brought_up_to_what_the_field_runs_and_nothing_restarts(pair: Pair) -> None:
+def test_outdated_store_is_recovered_from_the_servers_and_nothing_restarts(pair: Pair) -> None:
     pair.apply("first")
     old = pair.world.root / "old"
     pair.run("store", "snapshot", "-o", str(old), "--dir", pair.dir("c1"))
@@ -105,7 +105,7 @@ def test_an_old_store_is_brought_up_to_what_the_field_runs_and_nothing_restarts(
     towns.until(lambda: observe.answers(port), "n1's ServerShell listens after its first revision")
     shell = observe.holder(port)
 
-    # The master's machine comes back with an old copy of everything that it kept.
+    # The coordinator's machine restarts with an old copy of all its data.
     pair.stop()
     refused = pair.world.run("store", "recover", "--dir", pair.dir("c1"))
     assert refused.code == 64, refused
@@ -133,11 +133,11 @@ def test_an_old_store_is_brought_up_to_what_the_field_runs_and_nothing_restarts(
     assert observe.line(*GREETER) == "third from greet revision 4"
 
 
-def test_on_a_new_machine_with_nothing_but_the_keys_everything_comes_back_from_the_field(pair: Pair) -> None:
+def test_store_is_recovered_from_the_servers_on_a_new_machine_that_has_only_the_keys(pair: Pair) -> None:
     greeter = observe.holder(GREETER)
     refused = pair.world.run("store", "recover", "--yes", "--dir", pair.dir("c1"))
     assert refused.code == 10, refused
-    assert "is in use by process" in refused.talk  # at once, before other servers are asked
+    assert "is in use by process" in refused.talk  # immediately, before other servers are queried
     operator = store_page.Operator(pair.world, {"10.2.0.21": PLACES["n1"].address})
     operator.types(store_page.block("tiercast server export-keys -o c1.keys"))
     pair.world.cut_power(["c1"])

@@ -1,4 +1,4 @@
-"""Packets between the members of a store vanish for a while, and nobody is told."""
+"""Tests an outage in which packets between store members are dropped silently."""
 
 import asyncio
 import pathlib
@@ -13,7 +13,7 @@ from coordinator.store import commands
 from tests.support import store_network
 
 pytestmark = [pytest.mark.integration, pytest.mark.anyio, pytest.mark.root]
-CUT_S = 17.0  # TCP alone repeats its packets after 15 s and then after 29 s
+CUT_S = 17.0  # TCP alone retransmits after 15 s and then after 29 s
 
 
 async def written(group: groups.Group, within_s: float) -> float:
@@ -56,7 +56,7 @@ async def test_members_reconnect_after_an_outage_instead_of_waiting_for_tcp(tmp_
             await written(group, 60)
             assert connections(network)
             network.unplug()
-            await asyncio.sleep(CUT_S)  # the fault itself takes so long
+            await asyncio.sleep(CUT_S)  # this is the duration of the outage itself
             assert not connections(network)
             network.plug()
             await written(group, 60)

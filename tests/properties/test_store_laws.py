@@ -1,4 +1,4 @@
-"""Laws of the state machine and of watches, on any commands at all."""
+"""Tests the invariants of the state machine and of watches on arbitrary commands."""
 
 import random
 from collections.abc import Iterator
@@ -57,7 +57,7 @@ LOGS = st.lists(COMMANDS, max_size=25)
 
 @pytest.fixture(autouse=True, scope="module")
 def newest() -> Iterator[None]:
-    """A program that understands every level that these logs rise to."""
+    """Simulate a version that supports every feature level that these logs reach."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(commands, "LEVEL", 12)
         yield
@@ -76,14 +76,14 @@ def picture(state: mvcc.State) -> list[bytes]:
 
 
 @given(COMMANDS)
-def test_the_encoding_loses_nothing(command: commands.Command | None) -> None:
+def test_command_encoding_round_trips(command: commands.Command | None) -> None:
     if command is not None and command != commands.LeaseGrant(float("nan")):
         read = commands.decode(commands.encode(command))
         assert repr(read) == repr(command)
 
 
 @given(st.binary(max_size=60))
-def test_any_bytes_are_a_command_or_none(data: bytes) -> None:
+def test_arbitrary_bytes_decode_to_a_command_or_are_rejected(data: bytes) -> None:
     try:
         command = commands.decode(b"\x01\x01" + data)
     except commands.AboveLevelError:
@@ -93,7 +93,9 @@ def test_any_bytes_are_a_command_or_none(data: bytes) -> None:
 
 @settings(max_examples=300)
 @given(LOGS)
-def test_apply_is_total_and_moves_the_revision_with_changes_only(log: list[commands.Command | None]) -> None:
+def test_apply_accepts_any_command_and_advances_the_revision_only_on_changes(
+    log: list[commands.Command | None],
+) -> None:
     state = mvcc.State()
     for command in log:
         before = state
@@ -108,7 +110,7 @@ def test_apply_is_total_and_moves_the_revision_with_changes_only(log: list[comma
 
 @settings(max_examples=300)
 @given(LOGS, ON_LEASES)
-def test_a_command_on_a_lease_does_what_it_would_or_nothing_where_its_guard_fails(
+def test_guarded_lease_command_acts_as_usual_or_has_no_effect_if_its_guard_fails(
     log: list[commands.Command | None],
     command: commands.LeaseGrant | commands.LeaseKeepalive | commands.LeaseRevoke,
 ) -> None:
@@ -139,7 +141,7 @@ def test_a_snapshot_and_the_tail_equal_the_whole_log(log: list[commands.Command 
 
 @settings(max_examples=200)
 @given(LOGS, st.sampled_from([b"", b"/a", b"/a/", b"/b"]), st.integers(0, 8), st.integers())
-def test_a_watcher_that_takes_its_batches_holds_the_prefix(
+def test_watcher_that_applies_its_batches_has_the_content_of_the_prefix(
     log: list[commands.Command | None], prefix: bytes, start: int, seed: int
 ) -> None:
     source = random.Random(seed)
@@ -194,7 +196,7 @@ def published(hub: watch.Hub, state: mvcc.State, command: commands.Command, now:
 def test_a_watcher_is_told_of_every_change_however_slow_it_is(
     log: list[commands.Command | None], prefix: bytes, start: int, seed: int
 ) -> None:
-    """What did not fit into its queue was once told as the last change of each key alone."""
+    """Regression test: changes that overflowed the watcher's queue were reduced to the last change of each key."""
     source, state, hub = random.Random(seed), mvcc.State(), watch.Hub(mvcc.State())
     told: list[port.Event] = []
     wanted: list[port.Event] = []
@@ -250,7 +252,7 @@ def test_a_watcher_slower_than_the_history_is_reset_and_its_memory_stays_bounded
     assert hub.open(b"/a", batch.oldest - 1).take(state, hub.history).reset is not None
 
 
-def test_history_is_kept_for_ten_minutes_within_its_bound_of_memory() -> None:
+def test_history_is_kept_for_ten_minutes_within_its_memory_limit() -> None:
     state, hub = mvcc.State(), watch.Hub(mvcc.State())
     for number in range(3 * limits.STORE_HISTORY_REVISIONS):
         state = published(hub, state, put(number), number / 20)
@@ -262,7 +264,7 @@ def test_history_is_kept_for_ten_minutes_within_its_bound_of_memory() -> None:
         assert [item.mod_revision for _key, item in keys.pairs()] == [revision]
 
 
-def test_a_compaction_forgets_what_was_before_it_and_no_more() -> None:
+def test_compaction_discards_only_earlier_revisions() -> None:
     state, hub = mvcc.State(), watch.Hub(mvcc.State())
     for number in range(300):
         state = published(hub, state, put(number))

@@ -1,4 +1,4 @@
-"""The persistent tree is a sorted dict whose every past version stays as it was."""
+"""Tests that the persistent tree behaves like a sorted dict, and that its earlier versions never change."""
 
 import random
 from collections.abc import Iterable
@@ -24,7 +24,7 @@ def follow(steps: Iterable[tuple[bool, bytes, int]]) -> list[tuple[tree.Tree[int
 
 
 @given(STEPS, KEYS, KEYS)
-def test_every_version_equals_its_dict_for_ever(
+def test_every_version_of_the_tree_keeps_matching_its_dict(
     steps: list[tuple[bool, bytes, int]], start: bytes, end: bytes
 ) -> None:
     for version, model in follow(steps):
@@ -54,7 +54,7 @@ def test_a_large_tree_holds_what_a_dict_holds(rising: bool) -> None:
 
 
 @given(st.lists(KEYS, unique=True, max_size=200))
-def test_a_tree_built_at_once_equals_one_built_by_puts(keys: list[bytes]) -> None:
+def test_bulk_loaded_tree_equals_one_built_by_puts(keys: list[bytes]) -> None:
     pairs = [(key, at) for at, key in enumerate(sorted(keys))]
     built = tree.build(pairs)
     assert list(built.pairs()) == pairs

@@ -1,4 +1,4 @@
-"""The store's members with full disks, silent lines, clocks that run apart and power that fails under any of them."""
+"""Simulates store members with full disks, silent packet loss, clock drift and power failures."""
 
 from collections.abc import Callable, Mapping
 
@@ -26,7 +26,7 @@ def made(seed: int, *, put_back: bool = False) -> outage_world.World:
 
 
 def live(world: outage_world.World) -> None:
-    """To its end, with every check that holds there."""
+    """Run the simulation to its end, with every check that applies."""
     (test_old_disks if world.put_back else test_raft_world).live(world)
     world.check_witnesses()
     if not world.put_back:
@@ -34,7 +34,7 @@ def live(world: outage_world.World) -> None:
 
 
 @pytest.mark.parametrize("put_back", [False, True], ids=["", "old disks"])
-def test_outages_lose_nothing_and_end_no_member(
+def test_outages_lose_nothing_and_stop_no_member(
     put_back: bool, seed: int, request: pytest.FixtureRequest
 ) -> None:
     worlds = []
@@ -50,28 +50,31 @@ def test_outages_lose_nothing_and_end_no_member(
 
 
 def no_room_for_votes(patch: pytest.MonkeyPatch) -> None:
-    """After a power cut on a full disk, a member gives back the room that its next vote needs, votes, and ends."""
+    """Planted bug: after a power cut on a full disk, a member releases the space for its next vote, votes and stops."""
     patch.setattr(journal.Journal, "_forget_after", lambda self, end: self._appender.cut(end))
     patch.setattr(room, "_writes_office", lambda _given, _term: False)
 
 
 def nothing_sent_again(patch: pytest.MonkeyPatch) -> None:
-    """A leader waits for answers to what a silent line has lost."""
+    """Planted bug: a leader keeps waiting for responses to messages that were silently dropped."""
     patch.setattr(leadership, "STALLED_BEATS", 10**9)
 
 
 def said_before_synced(patch: pytest.MonkeyPatch) -> None:
-    """Votes and entries count before they are on the disk."""
+    """Planted bug: votes and entries count before they are durable."""
     patch.setattr(journal.Journal, "sync", lambda _self: None)
 
 
 def leads_without_room(patch: pytest.MonkeyPatch) -> None:
-    """A leader whose disk is full refuses changes, and leads on."""
+    """Planted bug: a leader with a full disk rejects changes, but remains the leader."""
     patch.setattr(core.Core, "heir", lambda _self, _now: None)
 
 
 def leases_by_the_clock(patch: pytest.MonkeyPatch) -> None:
-    """A leader that was heard within an election time-out answers reads alone: right only where all clocks run alike."""
+    """Planted bug: a leader serves reads without a quorum check if it had contact within an election timeout.
+
+    That is correct only if all clocks run at the same speed.
+    """
     honest = core.Core._read
 
     def read(self: core.Core, given: messages.Read, now: float) -> list[messages.Output]:
@@ -88,7 +91,7 @@ RARE: Mapping[Callable[[pytest.MonkeyPatch], None], int] = {
     nothing_sent_again: 22,
     leases_by_the_clock: 175,
 }
-"""Seeds that show what most do not: played first, to save time. All others follow."""
+"""Seeds that are known to expose a rare bug. They run first to save time, and all other seeds follow."""
 BUGS = (said_before_synced, leads_without_room, no_room_for_votes, nothing_sent_again, leases_by_the_clock)
 
 

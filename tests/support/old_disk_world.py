@@ -1,7 +1,8 @@
-"""The world of `raft_world` with one more fault: a member's disk goes back in time, as when an old copy is put back.
+"""Extends `raft_world` with one more fault: a member's disk is restored from an old copy.
 
-Raft promises nothing then, so a loss is no violation here. Checked is that no loss stays unnoticed: a member that holds
-what the others lack says so, or a place in the history that the field was shown is contradicted.
+Raft guarantees nothing in that case, so a loss is not a violation here. The simulation checks that every loss is
+detected: either a member reports entries that the others lack, or the log contradicts a position that the servers have
+recorded.
 """
 
 import copy
@@ -11,26 +12,26 @@ from collections.abc import Callable
 from coordinator.store.backends.raft import catching_up, lost_commits, messages
 from tests.support import raft_world
 
-SHOWN_S = 1.0  # how often the field is shown how far the store is
+SHOWN_S = 1.0  # interval at which the store's position is published to the servers
 GREETS_S = 0.3
 WITNESSED_S = 1.5
 
 
 class World(raft_world.World):
-    """See the module."""
+    """A Raft simulation in which disks are restored from old copies."""
 
     def __init__(self, seed: int, size: int, *, put_back: bool = True) -> None:
-        """Without `put_back` nothing is put back, and every law of Raft holds as before."""
+        """Without `put_back`, no disk is restored, and every Raft invariant holds as usual."""
         self.put_back = put_back
         self.copies: dict[str, object] = {}
         self.restored = False
         self.greeted: set[tuple[str, str, int]] = set()
         self.told: dict[tuple[str, str], float] = {}
-        """When a member has told another what its disk holds."""
+        """When a member sent its log summary to another member."""
         self.shown: dict[int, tuple[float, lost_commits.port.Point]] = {}
-        """The newest of each term, as the servers keep them."""
+        """The newest position of each term, as the servers record it."""
         self.broken = ""
-        """The first law of Raft that did not hold."""
+        """The first Raft invariant that was violated."""
         self.noticed: dict[str, str] = {}
         super().__init__(seed, size)
         self.repeat(GREETS_S, self.greet)
@@ -43,10 +44,10 @@ class World(raft_world.World):
 
         self.after(every * self.source.random(), go_on)
 
-    # What the shells do in production.
+    # The work of the I/O layers in production.
 
     def greet(self) -> None:
-        """Links come up again after a start; each end says what its disk holds. Members that catch up ask a leader."""
+        """Reconnect after a start, and exchange log summaries. Members that are catching up query a leader."""
         up = [node for node in self.nodes.values() if node.up]
         for one, other in itertools.permutations(up, 2):
             self.meet(one, other)
@@ -66,7 +67,7 @@ class World(raft_world.World):
             other.give(messages.Claimed(one.name, one.core.claim()))
 
     def arrive(self, sender: str, to: str, message: messages.Message) -> None:
-        """A greeting is the first message on a link."""
+        """The log summary is the first message on a connection."""
         if self.nodes[sender].up and self.nodes[to].up:
             self.meet(self.nodes[sender], self.nodes[to])
         super().arrive(sender, to, message)
@@ -79,7 +80,7 @@ class World(raft_world.World):
             node.give(messages.CaughtUp())
 
     def show(self) -> None:
-        """The active MIC's sign of life, which every server keeps."""
+        """Publish the active coordinator's heartbeat, which every server keeps."""
         for node in self.nodes.values():
             if node.up and node.core.lead is not None and node.core.lead.has_quorum(node.clock - 0.5):
                 point = lost_commits.point(node.core, "")
@@ -90,7 +91,7 @@ class World(raft_world.World):
     # The fault.
 
     def faults(self, until: float) -> None:
-        """Now and then the disk of a member that is down is copied, or put back from its last copy."""
+        """Occasionally copy the disk of a stopped member, or restore the disk from its last copy."""
         node = self.nodes[self.source.choice(self.names)]
         if self.put_back and node.up and self.now < until and self.source.random() < 0.25:
             node.crash()
@@ -130,7 +131,10 @@ class World(raft_world.World):
             self.broken = self.broken or f"{self.now:.1f} s: {problem}"
 
     def lost(self) -> list[bytes]:
-        """What was acknowledged, long enough before any trouble to be witnessed, and is in no leader's state."""
+        """Return the acknowledged writes that no leader has.
+
+        Only writes that servers had time to record before a fault count.
+        """
         leaders = [node for node in self.nodes.values() if node.up and node.core.lead is not None]
         held = {key for node in leaders for key, _item in node.state.keys.pairs()}
         witnessed = [
@@ -141,7 +145,7 @@ class World(raft_world.World):
         return [data for data in witnessed if raft_world.key_of(data) not in held]
 
     def check_witnesses(self) -> None:
-        """After the faults: what is lost was noticed, and nothing is said to be lost where nothing was put back."""
+        """Check after the faults that every loss was detected. If no disk was restored, no loss may be reported."""
         lost = self.lost()
         for node in self.nodes.values():
             if node.core.outvoted:

@@ -1,7 +1,7 @@
-"""The world of `raft_world` with what machines suffer besides: full disks, lines that are silent for long, clocks that run
-apart, and power that fails under any members at one moment.
+"""Extends `raft_world` with outages of machines and networks.
 
-With `put_back`, disks also go back in time; the checks are those of `old_disk_world` then, since Raft promises less.
+The outages are full disks, long packet loss, clock drift, and simultaneous power failures of any members. With
+`put_back`, disks are also restored from old copies. Raft then guarantees less, so the checks of `old_disk_world` apply.
 """
 
 import errno
@@ -15,20 +15,20 @@ FULL_S = (0.5, 8.0)
 SILENT_S = (2.0, 8.0)
 AWAY_S = (0.05, 3.0)
 ALONE = 0.4
-"""Of the outages, the share that hits the leader and no other member."""
+"""The share of outages that affect only the leader."""
 BOTH = 0.7
 EVERY_S = (0.5, 4.0)
 CUTS = 3
 STEP_S = 0.0005
 SERVED = 5
 SERVED_S = 3.0
-"""A leader runs out of room meanwhile, and another is elected."""
+"""During this time, a leader runs out of disk space and another leader is elected."""
 RATES = (0.6, 1.6)
-"""Of clocks; real ones differ by less than a thousandth."""
+"""The range of clock speeds. Real clocks differ by less than a thousandth."""
 
 
 class Node(raft_world.Node):
-    """A member whose disk has an end, and whose clock is its own."""
+    """A member with a disk of limited size and its own clock."""
 
     def __init__(self, world: "World", name: str) -> None:
         self.began = world.clocks.uniform(0, 1e6)
@@ -49,7 +49,7 @@ class Node(raft_world.Node):
         self.room = room.Room(self.opened.writer, alone=False)
 
     def fitting(self, inbox: list[messages.Input]) -> list[messages.Input]:
-        """As `member` does it: what has no room was lost on the way, or is refused."""
+        """Drop or reject the inputs for which the disk has no space, as `member` does."""
         self.disk.full = self.world.now < self.full_until
         received = [one for one in inbox if not isinstance(one, messages.Propose)]
         size = sum(map(proposal_queue.entries_bytes, received))
@@ -60,7 +60,7 @@ class Node(raft_world.Node):
     def admitted(self, asked: list[tuple[int, bytes]]) -> tuple[tuple[int, bytes], ...]:
         """The commands that the leader accepts."""
         for told in self.make_room(sum(len(data) + proposal_queue.ENTRY_BYTES for _ticket, data in asked)):
-            self.core.full = told.full  # what follows from it is done at the next heartbeat
+            self.core.full = told.full  # the consequences are handled at the next heartbeat
         passed, size = [], 0
         for ticket, data in asked:
             needed = size + len(data) + proposal_queue.ENTRY_BYTES
@@ -83,12 +83,12 @@ class Node(raft_world.Node):
         try:
             super().maybe_snapshot()
         except OSError as problem:
-            if problem.errno != errno.ENOSPC:  # it comes again, as in production
+            if problem.errno != errno.ENOSPC:  # it is resent, as in production
                 raise
 
 
 class World(old_disk_world.World):
-    """See the module. What happens besides is drawn apart, so that the other faults stay those of the seed."""
+    """A Raft simulation with outages. They use a separate random source, so a seed's other faults stay the same."""
 
     node_type = Node
 
@@ -97,9 +97,9 @@ class World(old_disk_world.World):
         self.outages = raft_world.random.Random(~seed)
         self.reads_answered = 0
         self.turned_away = 0
-        """How often a disk had no room."""
+        """How often a disk was full."""
         self.refusals: list[errors.TiercastError] = []
-        """What those were told who asked for changes then."""
+        """The responses to the clients that requested changes during that time."""
         self.silent: set[tuple[str, str]] = set()
         super().__init__(seed, size, put_back=put_back)
 
@@ -119,7 +119,7 @@ class World(old_disk_world.World):
         super().faults(until)
 
     def outage(self, until: float) -> None:
-        """One after the other until that time; each ends by itself."""
+        """Inject one outage after another until the given time. Each outage ends automatically."""
         if self.now >= until:
             return
         draw = self.outages
@@ -133,12 +133,12 @@ class World(old_disk_world.World):
         self.after(draw.uniform(*EVERY_S), lambda: self.outage(until))
 
     def fill(self, some: Iterable[str]) -> None:
-        """Their disks take nothing more for a while."""
+        """Make the disks of these members full for a while."""
         for name in some:
             self.nodes[name].full_until = self.now + self.outages.uniform(*FULL_S)
 
     def fall_silent(self, some: Iterable[str]) -> None:
-        """What reaches them is lost, often also what they send, and no end of a link hears of it."""
+        """Drop the packets to these members, and often those from them, without notifying either end of a connection."""
         self.troubled.append(self.now)
         for name in some:
             pairs = {(other, name) for other in self.names if other != name}
@@ -150,17 +150,17 @@ class World(old_disk_world.World):
             )
 
     def cut_power(self, some: Iterable[str]) -> None:
-        """Under all of them at one moment; each disk keeps what was synced, and any part of the rest."""
+        """Cut the power of these members simultaneously. Each disk keeps its synced data and a random part of the rest."""
         for name in some:
             node = self.nodes[name]
             if node.up:
                 node.crash()
                 self.after(self.outages.uniform(*AWAY_S), lambda node=node: None if node.up else node.start())
 
-    # At rest, after all faults.
+    # Checks on the idle group, after all faults.
 
     def run_out_of_room(self) -> None:
-        """First under the leader, then under all members, for as long as it is looked at."""
+        """Fill the leader's disk first and then all disks, for the duration of the check."""
         first = self.leader()
         first.full_until = float("inf")
         self.goes_on("while the disk of one member is full")
@@ -169,7 +169,7 @@ class World(old_disk_world.World):
             node.full_until = float("inf")
         self.fail_without_room()
         done = -1
-        for _ in range(SERVED):  # until the room that was reserved before is used up
+        for _ in range(SERVED):  # until the previously reserved space is used up
             done, self.refusals, reads = len(self.done), [], self.reads_answered
             self.serve()
             if len(self.done) == done:
@@ -183,7 +183,7 @@ class World(old_disk_world.World):
         self.goes_on("once there is room")
 
     def fail_without_room(self) -> None:
-        """The power of all fails a few times while one of them writes; then a leader is elected on full disks."""
+        """Cut the power of all members a few times while one is writing. A leader must then be elected on full disks."""
         for _ in range(CUTS):
             self.clients(self.now + SERVED_S)
             self.run(self.now + self.outages.uniform(0.5, SERVED_S))
@@ -206,7 +206,7 @@ class World(old_disk_world.World):
         assert len(self.done) > done, f"changes go on {when}"
 
     def serve(self) -> None:
-        """Clients ask for a while, and are answered."""
+        """Let clients send requests for a while, and check that they get responses."""
         self.clients(self.now + SERVED_S)
         self.run(self.now + SERVED_S + 1.0)
 

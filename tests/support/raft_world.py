@@ -26,7 +26,7 @@ _MESSAGE: msgspec.msgpack.Decoder[messages.Message] = msgspec.msgpack.Decoder(me
 
 
 class Read(msgspec.Struct, frozen=True):
-    """A requested barrier, and what had been acknowledged by then."""
+    """A requested read barrier, and the writes that had been acknowledged by then."""
 
     acknowledged: int
     at: float
@@ -39,7 +39,7 @@ Batch = tuple[list[messages.Output], list[messages.Persist]]
 
 
 class Node:
-    """One member: what `member.Member` is in production, without its event loop."""
+    """One simulated member: the equivalent of `member.Member`, without the event loop."""
 
     def __init__(self, world: "World", name: str) -> None:
         self.world = world
@@ -81,15 +81,15 @@ class Node:
 
     @property
     def clock(self) -> float:
-        """What this member's own clock says."""
+        """Return the time on this member's own clock."""
         return self.world.now
 
     def until(self, deadline: float) -> float:
-        """The real seconds until its clock says so."""
+        """Return the real seconds until this member's clock reaches the given time."""
         return deadline - self.clock
 
     def fitting(self, inbox: list[messages.Input]) -> list[messages.Input]:
-        """The inputs that the disk has room for."""
+        """Return the inputs for which the disk has space."""
         return inbox
 
     def crash(self) -> None:
@@ -177,7 +177,7 @@ class Node:
                     self.world.elected(self, term)
                 case _:
                     pass
-        # After what is committed along with them, as in production.
+        # As in production, snapshot chunks are saved after the entries that are committed in the same step.
         for kept in [output for output in outputs if isinstance(output, messages.KeepPiece)]:
             self.keep(kept.sender, kept.piece)
 
@@ -187,7 +187,7 @@ class Node:
             self.world.refused.add(data)
 
     def remember(self, life: int) -> None:
-        """It has no vote until it has caught up; on a full disk that is noted as soon as there is room."""
+        """The member does not vote until it has caught up. On a full disk, that is recorded once there is space."""
         if life != self.life or not self.up or self.core.votes:
             return
         try:
@@ -272,7 +272,7 @@ FAULTS = (
         "all links back",
     ),
 )
-"""Faults by number; the last one also for all higher numbers."""
+"""The faults by number. The last fault also applies to all higher numbers."""
 CUTS = {3, 4, 7}
 
 
@@ -299,14 +299,17 @@ class World:
         self.leaders: dict[int, tuple[str, int]] = {}
         self.done: dict[bytes, float] = {}
         self.troubled: list[float] = []
-        """When a member crashed, stood still or was cut off: what it had just acknowledged may have been shown nowhere."""
+        """When a member crashed, paused or was partitioned.
+
+        No server may have seen the writes that it had just acknowledged.
+        """
         self.story: list[tuple[float, str]] = []
         """The events with their times, for troubleshooting a failure."""
         self._events: list[tuple[float, int, Callable[[], None]]] = []
         self._order = itertools.count()
         self._numbers = itertools.count(1)
         self.refused: set[bytes] = set()
-        """What clients were told was not done."""
+        """The writes that were reported to clients as not applied."""
         self.nodes = {name: self.node_type(self, name) for name in self.names}
         for node in self.nodes.values():
             node.start()
@@ -372,7 +375,7 @@ class World:
     # Faults.
 
     def faults(self, until: float) -> None:
-        """One fault after the other until that time."""
+        """Inject one fault after another until the given time."""
         source = self.source
         if self.now >= until:
             return

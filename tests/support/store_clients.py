@@ -31,9 +31,9 @@ class Counts(msgspec.Struct):
     """The results of all clients."""
 
     acknowledged: set[bytes]
-    """Marks of acknowledged writes: each must exist at the end."""
+    """The marker keys of acknowledged writes. Each must exist at the end."""
     refused: set[bytes]
-    """Marks of writes that were refused without an effect: none may exist."""
+    """The marker keys of writes that were rejected without effect. None may exist."""
     attempts: int = 0
     doubts: int = 0
     """Attempts without a result."""
@@ -70,7 +70,7 @@ class Client:
             await self._drop()
 
     async def read_all(self) -> list[history.Operation]:
-        """Read every key once, which must succeed; the end of a history."""
+        """End the history by reading every key once, which must succeed."""
         for key in KEYS:
             while not await self._read(key):  # noqa: ASYNC110 a member that recovers sends no event
                 await asyncio.sleep(PAUSE_S)
@@ -110,7 +110,7 @@ class Client:
     async def _write(
         self, keys: tuple[bytes, ...], value: bytes, expected: bytes | None, counts: Counts
     ) -> None:
-        """One transaction: the value on all keys, and a mark that proves that it was done."""
+        """Write the value to all keys in one transaction, with a marker key that proves that it was applied."""
         self._request += 1
         request = commands.RequestId(self._session, self._request, self._request)
         puts = (*(commands.put(key, value) for key in keys), commands.put(MARKS + value, b""))
@@ -139,9 +139,7 @@ class Client:
             )
 
     async def _resolved(self, txn: commands.Txn, counts: Counts) -> service.Reply | None:
-        """The result of a transaction; `_NOTHING` where the first answer was that nothing was done, None where it is
-        unknown.
-        """
+        """Return a transaction's result: `_NOTHING` if the first response reported no effect, or None if it is unknown."""
         doubtful = False
         while True:
             counts.attempts += 1

@@ -1,8 +1,8 @@
-"""A future member of the store in its own process: `python -m tests.support.store_copier BASE NAME [early]`.
+"""Runs a future store member in its own process: `python -m tests.support.store_copier BASE NAME [early]`.
 
-It copies the store from members of the present group until that has ended, makes its directory `NAME.next` of it and exits
-with 0. It may be killed at any moment and begins anew then. With `early` it does not wait for the end: a defect, to test the
-checkers.
+The process copies the store from members of the current group until that group is sealed, creates the directory
+`NAME.next` from the copy, and exits with code 0. It may be killed at any time, and then starts from scratch. With
+`early`, it does not wait for the seal, which is a deliberate defect that tests the checkers.
 """
 
 import asyncio  # noqa: TID251 the bench's links are asyncio's
@@ -27,12 +27,12 @@ HEAD = struct.Struct("<I")
 PLAN = "copies"
 PAUSE_S = 0.02
 FRAME_S = 2.0
-"""Longest silence of a giver."""
+"""The longest time to wait for a frame from the sender of a copy."""
 _FRAME = msgspec.msgpack.Decoder(copying.Begin | copying.Part | copying.Entries)
 
 
 class Copies(msgspec.Struct, frozen=True):
-    """Where copies are given, and who the next members are."""
+    """The addresses that serve copies, and the members of the next group."""
 
     addresses: dict[str, tuple[str, int]]
     following: tuple[str, ...]
@@ -43,7 +43,7 @@ def plan(base: pathlib.Path) -> Copies:
 
 
 async def give(store: raft.RaftStore, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    """Answer one taker, as MIC does on its port."""
+    """Serve a copy to one receiver, as the coordinator does on its port."""
     try:
         (size,) = HEAD.unpack(await reader.readexactly(HEAD.size))
         giver = copying.Giver(msgspec.msgpack.decode(await reader.readexactly(size), type=copying.Have))
@@ -60,7 +60,7 @@ async def give(store: raft.RaftStore, reader: asyncio.StreamReader, writer: asyn
 
 
 async def _taken(base: pathlib.Path, *, early: bool) -> mvcc.State:
-    """The state with which the group has ended."""
+    """Return the final state of the sealed group."""
     taker, copies, source = copying.Taker(), plan(base), random.Random()
     while True:
         host, port = copies.addresses[source.choice(sorted(copies.addresses))]

@@ -113,7 +113,7 @@ class Place:
         return "ended" if sealed else "old"
 
     def check_new(self, name: str) -> None:
-        """Check that the new group has everything of the old one, and the members that the file names."""
+        """Check that the new group has all data of the old group, and the members that the file lists."""
         layout = self.ground(name).layout
         with files.held(layout.store) as held:
             found = journal.identity(held)
@@ -153,7 +153,7 @@ class Counting:
 
 
 def apart(act: Callable[[], int]) -> int:
-    """Run `act` in its own process; returns its exit status, 1 where it raised."""
+    """Run `act` in its own process, and return its exit status, which is 1 if `act` raised an exception."""
     pid = os.fork()
     if pid:
         return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])

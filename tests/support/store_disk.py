@@ -40,7 +40,7 @@ class FakeFiles:
         self.stop_at: int | None = None
         self.full = False
         self.full_after: int | None = None
-        """How many more operations find disk space."""
+        """The number of further operations that succeed before the disk is full."""
         self.failing_sync = False
         self._names: dict[str, _Content] = {}
         self._durable_names: dict[str, _Content] = {}

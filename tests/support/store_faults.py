@@ -23,7 +23,7 @@ from tests.support import conditions, loop_disk, store_clients, store_moves, sto
 from tests.support import store_history as history
 
 CLIENTS = 8
-PROGRESS_S = 60.0  # after a fault, until another write is acknowledged; the machine may be busy
+PROGRESS_S = 60.0  # limit for the next acknowledged write after a fault; the machine may be busy
 
 
 class Result(msgspec.Struct):
@@ -77,7 +77,7 @@ class Nemesis:
         await asyncio.sleep(self._source.uniform(low_s, high_s))
 
     async def _leader_first(self, count: int) -> list[str]:
-        """So many members, including the leader where there is one."""
+        """Choose the given number of members, including the leader if there is one."""
         leader = await self._group.leader()
         others = [name for name in self._group.names if name != leader]
         self._source.shuffle(others)
@@ -112,7 +112,7 @@ class Nemesis:
             self._group.members[name].signal(signal.SIGCONT)
 
     async def part_minority(self) -> None:
-        """Usually with the leader in the minority."""
+        """Partition the group, usually with the leader in the minority."""
         size = len(self._group.names) // 2
         some = (
             await self._leader_first(size)
@@ -126,7 +126,7 @@ class Nemesis:
         await self._parted(lambda network: network.cut(pairs))
 
     async def part_some_pairs(self) -> None:
-        """Each direction separately, so that a member may receive without being heard."""
+        """Cut each direction separately, so that a member may receive messages while its own are lost."""
         pairs = [(a, b) for a in self._group.names for b in self._group.names if a != b]
         chosen = [pair for pair in pairs if self._source.random() < 0.4]
         await self._parted(lambda network: network.cut(chosen))
@@ -138,7 +138,7 @@ class Nemesis:
         self._network.heal()
 
     async def slow_disk(self) -> None:
-        """One member's disk, usually the leader's: 50 to 400 ms for an operation that normally takes one."""
+        """Slow down one member's disk, usually the leader's, from about 1 ms to between 50 and 400 ms per operation."""
         names = await self._leader_first(1) if self._source.random() < 0.6 else self._some()[:1]
         slow_s = self._source.uniform(0.05, 0.4)
         await self._broken(names, "slow", slow_s)
@@ -146,7 +146,7 @@ class Nemesis:
         await self._broken(names, "slow", 0.0)
 
     async def failing_disk(self) -> None:
-        """EIO of a sync: the process must end by itself, and restart with everything that it had acknowledged."""
+        """Fail a sync with EIO. The process must exit, and restart with everything that it had acknowledged."""
         names = await self._leader_first(1) if self._source.random() < 0.5 else self._some()[:1]
         await self._broken(names, "fail", 1.0)
         for name in names:
@@ -164,7 +164,7 @@ class Nemesis:
         await self._wait(1.5, 2.5)
 
     async def jump_clocks(self) -> None:
-        """The wall clock in any direction, the monotonic one forwards, as after a suspension of the machine."""
+        """Move the wall clock in either direction and the monotonic clock forwards, as after the machine was suspended."""
         for name in self._some():
             await self._broken([name], "wall", self._source.uniform(-1e9, 1e9))
             await self._broken([name], "monotonic", self._source.choice((0.0, 2.0, 3600.0)))
@@ -181,11 +181,11 @@ class Nemesis:
         await self._killed(self._group.names)
 
     async def change_members(self) -> None:
-        """One leaves and another joins, while processes are killed, links break and the power goes."""
+        """Replace one member while processes are killed, connections break and the power fails."""
         await self._group.change(self._source, self._strike_meanwhile)
 
     async def change_members_early(self) -> None:
-        """The next members do not wait for the end of the group. A defect, to test the checkers."""
+        """Start the next members before the old group is sealed. This deliberate defect tests the checkers."""
         await self._group.change(self._source, lambda: self._wait(0.3, 0.5), early=True)
 
     async def _strike_meanwhile(self) -> None:
@@ -254,11 +254,11 @@ class Life(msgspec.Struct, frozen=True):
     network: bool = False
     """Use network namespaces, which allow partitions; needs root."""
     power: bool = False
-    """Use an ext4 of its own whose power can be cut; needs root."""
+    """Whether to use a separate ext4 file system whose power can be cut. This needs root."""
     faults: tuple[str, ...] = ()
-    """These faults only, in this order; empty: random ones, until the time is over."""
+    """The faults to inject, in order. If empty, random faults are injected until the time is over."""
     pause_s: float = 0.0
-    """Between two operations of a client."""
+    """The pause between two operations of a client."""
 
 
 async def lived(base: pathlib.Path, life: Life) -> Result:
@@ -292,7 +292,7 @@ async def lived(base: pathlib.Path, life: Life) -> Result:
 
 
 def _ground(stack: ExitStack, base: pathlib.Path, life: Life) -> Ground:
-    names = [f"m{number}" for number in range(1, life.members + 2)]  # one may join
+    names = [f"m{number}" for number in range(1, life.members + 2)]  # a spare member that may join
     network = stack.enter_context(store_network.Network(names)) if life.network else None
     if not life.power:
         return Ground(base, network, None)
@@ -336,7 +336,7 @@ async def _suffered(
 async def _progress(
     running: Sequence["asyncio.Future[None]"], counts: store_clients.Counts, more: int
 ) -> None:
-    """Wait for so many more acknowledgements."""
+    """Wait for the given number of further acknowledgements."""
     wanted, ends = len(counts.acks) + more, time.monotonic() + PROGRESS_S
     while len(counts.acks) < wanted:
         for task in running:
@@ -348,7 +348,7 @@ async def _progress(
 
 
 async def _marks(group: store_moves.Group) -> set[bytes]:
-    """The marks of all writes that the group has, read from each member."""
+    """Return the marker keys of all writes that the group has, read from each member."""
     found = []
     for name in group.names:
         link = await group.reach(name)

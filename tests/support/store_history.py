@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator, Sequence
 import msgspec
 
 NEVER = float("inf")
-CONFIGURATIONS = 200_000  # of one key at one moment; a history that needs more is undecided
+CONFIGURATIONS = 200_000  # limit per key at any moment; a history that needs more is undecided
 
 
 class Kind(enum.Enum):

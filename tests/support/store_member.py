@@ -54,7 +54,7 @@ class Jumping(ours.Clock):
 
 
 class Giving(service.Service):
-    """It gives copies as well."""
+    """The member also serves copies of the store."""
 
     async def serve(self, path: pathlib.Path) -> None:
         Fate.store = self._store
@@ -65,7 +65,7 @@ class Giving(service.Service):
 
 
 async def _seal(members: tuple[str, ...]) -> None:
-    """Until the group has ended."""
+    """Run until the group is sealed."""
     while not Fate.store.sealed:
         with contextlib.suppress(errors.TiercastError):
             await Fate.store.seal(members)

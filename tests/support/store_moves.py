@@ -1,7 +1,9 @@
-"""A group of member processes whose members change: each next member copies the store, a seal ends the group, and the next
-one begins with its end, as where MIC moves.
+"""Changes the members of a group of processes, in the same steps as when the coordinator moves.
 
-Law: the processes of the old group have ended before one of the next begins, as a MIC ends with its group.
+Each new member copies the store, a seal closes the old group, and the next group starts from its final state.
+
+Invariant: all processes of the old group have exited before any process of the next group starts, just as a coordinator
+exits when its group is sealed.
 """
 
 import asyncio  # noqa: TID251 the bench's links are asyncio's
@@ -28,11 +30,11 @@ from tests.support import store_copier
 LOOK_S = 0.05
 MOVE_S = 60.0
 STRIKES_S = 15.0
-"""So long something breaks meanwhile."""
+"""How long faults are injected during the change of members."""
 
 
 class Group(groups.Group):
-    """`names` are the present members; there is one more process than that, which may become one."""
+    """`names` lists the current members. There is one spare process, which may become a member."""
 
     def __init__(
         self,
@@ -73,7 +75,7 @@ class Group(groups.Group):
     async def change(
         self, source: random.Random, strike: Callable[[], Awaitable[None]], *, early: bool = False
     ) -> None:
-        """One member leaves and another joins; `strike` breaks something and heals it, again and again until all are there."""
+        """Replace one member. `strike` repeatedly injects and heals a fault until all new members are ready."""
         leaves = source.choice(self.names)
         joins = source.choice([name for name in self.pool if name not in self.names])
         following = tuple(sorted({*self.names, joins} - {leaves}))
@@ -103,7 +105,7 @@ class Group(groups.Group):
         await self._follow(following)
 
     async def _seal(self, following: tuple[str, ...]) -> None:
-        """Every member ends the group, as every MIC that finds the decision does."""
+        """Make every member seal the group, as every coordinator does when it finds the decision."""
         value = sum(1 << self.pool.index(name) for name in following)
         for name in self.names:
             with contextlib.suppress(OSError, TimeoutError, errors.TiercastError):
@@ -115,7 +117,7 @@ class Group(groups.Group):
                         await link.close()
 
     async def _follow(self, following: tuple[str, ...]) -> None:
-        """The next group begins."""
+        """Start the next group."""
         for name in self.names:
             self.members[name].kill()
             shutil.rmtree(self.base / name)
@@ -130,7 +132,7 @@ class Group(groups.Group):
 
 
 class Copier:
-    """The process that makes one next member."""
+    """The process that creates one member of the next group."""
 
     def __init__(self, group: Group, name: str, *, early: bool) -> None:
         self._made = group.base / f"{name}.next"
@@ -143,7 +145,7 @@ class Copier:
 
     @property
     def done(self) -> bool:
-        """A power cut may take away what was made, but not what was made durable."""
+        """Return whether the new member exists. A power cut may remove the member until it has been synced."""
         return self._made.exists()
 
     def go_on(self) -> None:

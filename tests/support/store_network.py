@@ -60,14 +60,17 @@ class Network:
         self._cut.clear()
 
     def unplug(self, *some: str) -> None:
-        """Drop every packet on its way to and from these, or all; unlike `cut`, the sender's kernel does not notice."""
+        """Drop all packets to and from these members, or all members.
+
+        Unlike with `cut`, the sender's kernel does not notice.
+        """
         _ip([f"link set {name} nomaster" for name in some or self.hosts], f"{self._tag}-switch")
 
     def plug(self, *some: str) -> None:
         _ip([f"link set {name} master switch" for name in some or self.hosts], f"{self._tag}-switch")
 
     def space(self, name: str) -> str:
-        """The path of its namespace, for a thread that enters it."""
+        """Return the path of the member's namespace, for a thread that enters it."""
         return f"/run/netns/{self._space(name)}"
 
     def _routes(self, act: str, pairs: Iterable[tuple[str, str]]) -> None:

@@ -51,7 +51,7 @@ class Operator:
         self._joining: list[subprocess.Popen[str]] = []
 
     def types(self, lines: Sequence[Line], before_apply: Callable[[], object] = lambda: True) -> None:
-        """Every line in order; an apply waits for `before_apply`, as a person would who looks at `status` first."""
+        """Run every line in order. An apply waits for `before_apply`, like an operator who checks `status` first."""
         for line in lines:
             words = tuple(self._meant(word) for word in line.words)
             if words[0] == "apply":
@@ -86,8 +86,9 @@ class Operator:
             assert self.world.shells.pop(server).wait(60) == 0
 
     def _join(self, server: str, words: tuple[str, ...]) -> None:
-        """In the foreground where the server does not run, because the command then ends by itself; else in the
-        background.
+        """Run in the foreground if the server is stopped, because the command then exits.
+
+        Otherwise run in the background.
         """
         running = self.world.begin(*words)
         if server in self.world.shells:

@@ -113,7 +113,8 @@ def _puts(
     digest, expanded = record.content.digest, expansion.expand(model.decode(result.body))
     pending = (target.content.window and target.content.window.pending) or ()
     own = (one.conditions for one in pending if one.revision == result.best.version.revision)
-    owed = max(own, key=lambda one: one.keep, default=objects.Conditions())  # a rollback takes the same turns
+    # A rollback restarts servers in the same batches.
+    owed = max(own, key=lambda one: one.keep, default=objects.Conditions())
     rollout_record = records.Rollout(
         rollout,
         result.version,
@@ -224,7 +225,7 @@ def _signer(root: effects.Disk, identity: authority.Identity, result: recovery.F
     authority_keys, trust = authority.Authority.load(root), result.trust.content
     sealed = result.state.keys.get(keys.sealed(identity.server_id))
     if sealed is not None:
-        with contextlib.suppress(errors.DamagedError):  # sealed to a former key of this server
+        with contextlib.suppress(errors.DamagedError):  # encrypted for a previous key of this server
             opened = sealing.opened(identity.key_pem, sealed.value, identity.server_id)
             authority_keys = max(
                 authority_keys, authority.Authority.decode(opened), key=lambda one: one.number

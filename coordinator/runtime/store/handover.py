@@ -161,7 +161,8 @@ async def _seal_and_snapshot(
                 "majority is lost permanently, run `tiercast store recover`",
             )
         servers = await servers_of(store, home, wanted)
-        # Not from the files: their last entry may be a seal that no majority accepted and that is gone.
+        # Do not check the files instead: their last entry may be a seal that no majority accepted and that was
+        # discarded.
         if not store.sealed:
             seats = [
                 membership.Seat(ground.random.token(membership.TOKEN_BYTES), servers[name], address)

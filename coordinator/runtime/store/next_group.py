@@ -84,7 +84,7 @@ def alone(layout: settings.Layout, *, wait: bool) -> Iterator[None]:
     """
     try:
         order = os.open(layout.root / ORDER, os.O_RDONLY | os.O_CLOEXEC)
-    except FileNotFoundError:  # nothing is copied
+    except FileNotFoundError:  # no copy is in progress
         yield
         return
     try:

@@ -38,11 +38,13 @@ SAID: Final = "store.said"
 """The file in which the copying process explains, in one line, why it cannot continue to copy the store. If the
 process cannot connect to the coordinator, the server agent reports the explanation instead.
 """
-RETRY_S: Final = 0.1  # nothing can be changed while the end of the log is fetched
+RETRY_S: Final = 0.1  # the store accepts no writes while the end of the log is fetched
 LOOK_S: Final = 1.0
-SOON_S: Final = LOOK_S / 4  # MIC waits for what is said then
-SPARE_BYTES: Final = 64 * 1024 * 1024  # beside the state: a journal, and the next snapshot
-NEEDED: Final = 2  # times the state: one snapshot, and the next one beside it
+SOON_S: Final = LOOK_S / 4  # shorter interval while the coordinator is waiting for the progress report
+SPARE_BYTES: Final = (
+    64 * 1024 * 1024
+)  # free space needed in addition to the state, for a journal and the next snapshot
+NEEDED: Final = 2  # multiple of the state's size: the current and the next snapshot exist at the same time
 
 _LOG = logs.Log("store")
 
@@ -184,7 +186,7 @@ class Receiving:
             was_ready = self._looked and not self._trouble
             with anyio.move_on_after(
                 LOOK_S if was_ready else SOON_S
-            ):  # the next member listens at that port at once
+            ):  # the new member starts listening on that port immediately
                 await self._taken_all.wait()
         if listening is not None:
             listening.close()

@@ -155,7 +155,7 @@ class Found(msgspec.Struct, frozen=True, dict=True):
         """Return the version that the recovered store will have."""
         highest = max(source.content.version.generation for source in self.sources)
         revision = self.best.version.revision
-        if self.is_moved:  # another document needs another number
+        if self.is_moved:  # a changed document needs a new revision number
             revision = 1 + max(
                 *history_revision(self.state), *(one.version.revision for one in self.sources), 0
             )

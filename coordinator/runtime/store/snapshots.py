@@ -21,7 +21,7 @@ from coordinator.support import redaction
 
 DIRECTORY = "snapshots"
 EVERY_S = 3600.0
-FIRST_S = 60.0  # so that a MIC that restarts repeatedly does not write one each time
+FIRST_S = 60.0  # so that a coordinator that restarts repeatedly does not write a snapshot each time
 KEPT = 3
 PREFIX = "store-"
 _PART = "part"

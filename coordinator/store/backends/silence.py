@@ -20,7 +20,7 @@ def bound(connected: socket.socket) -> None:
         return
     every_s = max(1, round(limits.SILENT_S / _KEEPALIVES))
     connected.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    for name, value in (  # some systems lack some of them
+    for name, value in (  # not every system supports all of these options
         ("TCP_KEEPIDLE", every_s),
         ("TCP_KEEPINTVL", every_s),
         ("TCP_KEEPCNT", _KEEPALIVES),

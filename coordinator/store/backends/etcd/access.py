@@ -17,8 +17,12 @@ SCHEME: Final = "etcd"
 PORT: Final = 2379
 _PREFIX = re.compile(r"(/[A-Za-z0-9._-]{1,64}){1,8}")
 _VERSION = re.compile(r"(\d+)\.(\d+)\.(\d+)")
-_NEWEST_BROKEN: Final = (3, 5, 5)  # a crash can corrupt data in its line, up to and including this version
-_OLDEST_34: Final = (3, 4, 22)  # the first version of its line with the fixes for these bugs
+_NEWEST_BROKEN: Final = (
+    3,
+    5,
+    5,
+)  # a crash can corrupt data in this release series, up to and including this version
+_OLDEST_34: Final = (3, 4, 22)  # the first version of each release series that fixes these bugs
 
 
 class Address(msgspec.Struct, frozen=True):

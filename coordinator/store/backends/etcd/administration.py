@@ -35,7 +35,7 @@ from coordinator.support import new_file
 ROOT_BYTES: Final = 4
 BATCH_BYTES: Final = (
     large_values.INLINE_BYTES // 2
-)  # a history is copied in transactions that etcd accepts without nesting
+)  # data is copied in transactions small enough for etcd to accept without nesting
 BATCH_PUTS: Final = 100
 LOOKS: Final = 100  # keys read in one request
 _GUARD: Final = msgspec.json.Decoder(keys.Guard)

@@ -14,10 +14,11 @@ from typing import Final, TypeVar
 from coordinator import effects, errors
 from coordinator.store.backends.etcd import access, keys, members, messages, refusals
 
-CALL_S: Final = 1.8  # for the whole call: a missing quorum must be reported within two seconds
-TURN_S: Final = 0.8  # for one member, if there are others
-WRITE_S: Final = 0.4  # at least, for the answer to a write; its last try may end half of that after `CALL_S`
-BYTES_A_SECOND: Final = 1024 * 1024  # a large request gets the time that a slow line and a slow disk need
+CALL_S: Final = 1.8  # deadline of the whole call: a missing quorum must be reported within two seconds
+TURN_S: Final = 0.8  # timeout for one member, if other members are available
+# Minimum wait for the response to a write. The last attempt may end half this time after `CALL_S`.
+WRITE_S: Final = 0.4
+BYTES_A_SECOND: Final = 1024 * 1024  # a large request gets extra time for a slow network and a slow disk
 PAUSE_S: Final = 0.05
 _LEADER: Final = "Grpc-Metadata-hasleader"
 _NOT_ASKED: Final = errors.NoQuorumError("no request could be sent to etcd")
@@ -128,7 +129,7 @@ class Gateway:
         async with member.checking:
             if member.known:
                 return
-            if member is not self.members.now:  # it has failed in another call
+            if member is not self.members.now:  # the member has failed in another call
                 text = f"etcd at {member.endpoint} is not responding"
                 raise members.NotSentError(errors.NoQuorumError(text))
             await self.members.look(member, call.turn_s)

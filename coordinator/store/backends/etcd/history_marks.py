@@ -24,7 +24,7 @@ from coordinator.store.backends.etcd import gateway, keys, messages, transaction
 from coordinator.store.backends.raft import log
 
 WRITER_BYTES: Final = 6
-WRITERS: Final = 64  # the last ones are kept
+WRITERS: Final = 64  # number of most recent writers that are remembered
 LOST: Final = (
     "servers have seen a newer store than the one in this etcd, so etcd has lost acknowledged writes"
 )
@@ -114,7 +114,7 @@ class Marks:
         """Increment the write counter. Return False if another process has changed the counter since this process
         read it.
         """
-        self.due = False  # what is written from here on needs another mark
+        self.due = False  # any later write needs another increment
         new_mark, key, guard = self._mark.after(self._writer), location.keys.mark, keys.guard(location.prefix)
         unchanged = [
             transactions.compared(at, commands.Target.MOD, commands.Relation.EQUAL, revision)

@@ -21,11 +21,13 @@ import msgspec
 from coordinator import errors
 from coordinator.store import commands
 
-INLINE_BYTES: Final = 1024 * 1024  # keys, values and their envelopes; etcd refuses 1.5 MiB
+INLINE_BYTES: Final = (
+    1024 * 1024
+)  # limit for keys, values and their encoding; etcd rejects requests of 1.5 MiB
 SMALL_BYTES: Final = 256  # smaller values are stored inline
-PIECE_BYTES: Final = 1024 * 1024  # a larger value gets a piece of its own
+PIECE_BYTES: Final = 1024 * 1024  # a larger value gets its own chunk
 GROUP_BYTES: Final = 8
-OPERATION_BYTES: Final = 32  # per operation in etcd's log, besides its key and value
+OPERATION_BYTES: Final = 32  # overhead per operation in etcd's log, in addition to the key and value
 _MARK: Final = b"\x00\xff"
 _REFERENCE: Final = _MARK + b"R"
 _PLAIN: Final = _MARK + b"V"

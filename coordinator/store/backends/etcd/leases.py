@@ -17,8 +17,9 @@ from coordinator import errors
 from coordinator.store import commands, port
 from coordinator.store.backends.etcd import gateway, keys, messages
 
-AT_ONCE: Final = 64  # keys deleted in one transaction, each with a compare; etcd accepts 96 of ours
-TRIES: Final = 8  # for keys that are moved to other leases all the time
+# Keys deleted per transaction, each with one compare. etcd accepts 96 of the store's operations.
+AT_ONCE: Final = 64
+TRIES: Final = 8  # limits the attempts if keys keep moving to other leases
 
 
 class Store(Protocol):

@@ -131,7 +131,7 @@ class Members:
                     data = bytearray()
                     async for part in response.content.iter_any():
                         data += part
-                        patience.reschedule(now() + limit_s)  # a long answer over a slow line is valid
+                        patience.reschedule(now() + limit_s)  # a large response over a slow network is valid
         except TimeoutError:
             raise UnansweredError(_timeout_error(member, limit_s)) from None
         except aiohttp.ClientError as error:
@@ -189,7 +189,7 @@ class Members:
                 cause = cause or await self._cause(member, limit_s)
                 if cause is None:
                     raise
-                try:  # it may have been restarted in between
+                try:  # the member may have been restarted in between
                     version = await self._version(member, limit_s)
                 except BrokenOffError:
                     raise NotSentError(cause) from None
@@ -293,7 +293,7 @@ def _timeout_error(member: Member, limit_s: float) -> errors.NoQuorumError:
 
 def _reason(error: Exception) -> str:
     os_error = getattr(error, "os_error", None)
-    if isinstance(os_error, ssl.SSLError):  # its errno is OpenSSL's
+    if isinstance(os_error, ssl.SSLError):  # the errno is an OpenSSL error code
         return (os_error.reason or "TLS failed").replace("_", " ").lower()
     if isinstance(os_error, OSError) and os_error.errno is not None and os_error.errno > 0:
         return os.strerror(os_error.errno).lower()  # the exception's own text repeats the address

@@ -13,10 +13,12 @@ from coordinator import errors
 from coordinator.store import commands, port
 from coordinator.store.backends.etcd import gateway, keys, large_values, messages, transactions
 
-FIRST_PAGE: Final = 32  # with values of one MiB this is 32 MiB; usually it is little
+FIRST_PAGE: Final = 32  # at most 32 MiB with values of 1 MiB; usually much less
 PAGE_BYTES: Final = 4 * 1024 * 1024
 PAGE_KEYS: Final = 1024
-CACHE_BYTES: Final = 16 * 1024 * 1024  # a piece holds many values, and is fetched once for each of them
+CACHE_BYTES: Final = (
+    16 * 1024 * 1024
+)  # without a cache, a chunk would be fetched once for each of its many values
 
 
 class Wanted(msgspec.Struct, frozen=True):

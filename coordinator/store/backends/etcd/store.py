@@ -37,9 +37,9 @@ from coordinator.store.backends.raft.disk import snapshot
 
 R = TypeVar("R")
 
-ID_BYTES: Final = 7  # of leases and sessions: fits etcd's signed number
-STAGE_S: Final = 60  # the lease of pieces before their transaction; longer than any call
-TIDY_EVERY: Final = 16  # number of large transactions between two cleanups of unused pieces
+ID_BYTES: Final = 7  # size of lease and session ids, which must fit etcd's signed integer
+STAGE_S: Final = 60  # TTL of chunks whose transaction has not committed yet; longer than any call
+TIDY_EVERY: Final = 16  # number of large transactions between two cleanups of unused chunks
 _SEND: Final = {True: gateway.Sending.REPEATABLE, False: gateway.Sending.ONCE}
 
 
@@ -132,7 +132,7 @@ class EtcdStore:
         try:
             return await self._retry_after_upgrade(lambda: self._commit(txn))
         finally:
-            self._marks.due = self._marks.due or _writes(txn)  # also where the outcome is unknown
+            self._marks.due = self._marks.due or _writes(txn)  # also if the outcome is unknown
 
     async def _retry_after_upgrade(self, act: Callable[[], Awaitable[R]]) -> R:
         """Run the store operation `act`, and repeat it if it failed only because the store's feature level has
@@ -169,7 +169,7 @@ class EtcdStore:
                 "committed; nothing was changed"
             ) from error
         finally:
-            await self._revoke_quietly(lease)  # the committed pieces are detached from it
+            await self._revoke_quietly(lease)  # committed chunks are already detached from the lease
             self._tidy_now_and_then(opened)
 
     async def _send_transaction(
@@ -231,7 +231,7 @@ class EtcdStore:
         try:
             await self.revoke(lease)
         except errors.TiercastError:
-            return  # it expires by itself
+            return  # the lease expires anyway
 
     def _tidy_now_and_then(self, opened: administration.Opened) -> None:
         self._larges += 1
@@ -305,7 +305,9 @@ class EtcdStore:
             raise commands.risen(opened.level)
         if self.copies is not None:
             snapshot_path = self.copies / f"{snapshot.BEFORE_LEVEL}{commands.LEVEL}"
-            snapshot_path.unlink(missing_ok=True)  # of an attempt that failed before the level rose
+            snapshot_path.unlink(
+                missing_ok=True
+            )  # left over from an attempt that failed before the level was raised
             await self.snapshot(snapshot_path)
         await administration.put_in_force(self.gateway, opened.ours, self._cluster, commands.LEVEL)
         self._opened = None

@@ -206,12 +206,12 @@ def _compare(root: keys.Root, compare: commands.Compare) -> messages.Message:
     key, operand = root.data(compare.key), compare.operand
     if isinstance(operand, bytes) != (
         compare.target is commands.Target.VALUE
-    ):  # a compare with a value of the wrong type never holds
+    ):  # a compare with a value of the wrong type is always false
         return compared(key, commands.Target.CREATE, commands.Relation.LESS, 0)
     if isinstance(operand, bytes):
         return compared(key, compare.target, compare.relation, large_values.sealed(operand))
     if compare.target in {commands.Target.CREATE, commands.Target.MOD} and operand > 0:
-        # Nobody can write etcd's revision 1, so it lies between a missing key and every existing key.
+        # No client can write at etcd's revision 1, so that revision lies between a missing key and every existing key.
         operand = max(operand - root.revision_offset, 1)
     return compared(key, compare.target, compare.relation, max(-_INT64, min(operand, _INT64)))
 

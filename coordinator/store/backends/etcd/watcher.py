@@ -30,7 +30,7 @@ from coordinator.store.backends.etcd import (
 )
 
 IDLE_S: Final = (
-    2.0  # the stream of a frozen member is silent, like one without changes: then the member is checked
+    2.0  # a frozen member's stream looks like an idle one, so the member is checked after this silence
 )
 LOOK_S: Final = 1.0
 AGAIN_S: Final = 0.2
@@ -139,7 +139,8 @@ class EtcdWatch:
         while True:
             try:
                 opened = await self._owner.connected()
-                if not self._whole and self._seen < opened.root.revision_offset:  # from before a restore
+                # The watch's revision is from before a restore.
+                if not self._whole and self._seen < opened.root.revision_offset:
                     self._whole, self._oldest = True, opened.root.revision_offset + 1
                 if self._whole:
                     return await self._snapshot(opened)
@@ -158,7 +159,7 @@ class EtcdWatch:
             except _LOST:
                 self._drop()
                 await asyncio.sleep(AGAIN_S)
-            except errors.ConflictError:  # compacted while one of its values was read
+            except errors.ConflictError:  # the revision was compacted while one of its values was being read
                 self._drop()
                 self._whole = True
 
@@ -199,7 +200,9 @@ class EtcdWatch:
         root, through = opened.root, self._owner.gateway
         guard = await through.call(messages.RANGE, {"key": keys.guard(opened.ours.prefix)}, messages.Range)
         now = administration.in_force(guard)
-        if now is None or now.root != opened.ours.root:  # its level may have risen
+        if (
+            now is None or now.root != opened.ours.root
+        ):  # compare only the root: the feature level may have risen
             raise errors.NeedsRecoveryError("the watch has ended because the store was replaced")
         member = through.members.now
         headers = await through.stream_headers(member)

@@ -85,7 +85,7 @@ def begin_anew(directory: files.Files, identity: journal.Identity, random: effec
     """Recreate a Raft member with an empty log. The member is marked as catching up, so it does not vote until it
     has fetched the log from the other members. Raises `OSError` on failure.
     """
-    mark(directory)  # first: without it an empty member would vote
+    mark(directory)  # written first, because an empty member would vote without the marker
     journal.create(directory, identity, random).close()
 
 

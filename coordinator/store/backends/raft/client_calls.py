@@ -18,7 +18,9 @@ from coordinator.store import commands, mvcc
 from coordinator.store.backends.raft import forwarding, member, pending
 
 QUORUM_S: Final = 2.0  # how long a caller waits for a leader before it gets NoQuorumError
-DOUBT_S: Final = 6.0  # how long an unknown result is clarified: a lost leader and two elections
+DOUBT_S: Final = (
+    6.0  # how long to retry for an unknown outcome: enough for a leader failure and two elections
+)
 RETRY_S: Final = 0.05
 
 

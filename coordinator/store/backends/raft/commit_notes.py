@@ -14,9 +14,8 @@ Invariants:
 
 from typing import Final
 
-NOTE_S: Final = (
-    0.02  # after the last commit; sooner it would be in the way of a client that writes again at once
-)
+# Delay after the last commit. An earlier write would delay a client that writes again immediately.
+NOTE_S: Final = 0.02
 NEVER: Final = float("inf")
 
 

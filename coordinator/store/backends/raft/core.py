@@ -23,17 +23,18 @@ from typing import Any, Final
 from coordinator.store.backends.raft import leadership, log, messages
 
 HEARTBEAT_S: Final = 0.15
-ELECTION_S: Final = (
-    0.75  # five heartbeats; a member waits that long without a leader before it starts an election
-)
-QUORUM_S: Final = 1.5  # a leader that no majority has answered for so long steps down
+# Election timeout (five heartbeats): how long a member waits without a leader before it starts an election.
+ELECTION_S: Final = 0.75
+QUORUM_S: Final = 1.5  # a leader steps down if no majority has responded for this long
 TERMS_APART: Final = 1000
-FULL_WAITS: Final = 2.0  # so many more time-outs a member with a full disk leaves the election to the others
+FULL_WAITS: Final = (
+    2.0  # extra election timeouts that a member with a full disk waits, so that others campaign first
+)
 
 
 class Standing(enum.Enum):
     FOLLOWER = "follower"
-    ASKING = "asking"  # pre-vote: asks whether it would be elected, without raising the term
+    ASKING = "asking"  # pre-candidate: requests pre-votes without incrementing the term
     CANDIDATE = "candidate"
     LEADER = "leader"
 
@@ -91,7 +92,8 @@ class Core:
     def start(self, now: float) -> None:
         """Start the election timer."""
         if self._others:
-            # Earlier than later elections: an existing leader's followers refuse, and without a leader the group starts at once.
+            # The first election timeout is shorter than later ones. If there is a leader, its followers reject the
+            # pre-vote. Otherwise, the group elects a leader without delay.
             self.deadline = now + HEARTBEAT_S * (2 + 2 * self._jitter())
 
     def handle(self, given: messages.Input, now: float) -> tuple[messages.Output, ...]:
@@ -113,7 +115,7 @@ class Core:
     def _wait_for_election(self, now: float) -> None:
         self.deadline = now + ELECTION_S * (1 + self._jitter() + FULL_WAITS * self.full)
 
-    # Disks without room.
+    # Full disks.
 
     def _space(self, event: messages.Space, now: float) -> list[messages.Output]:
         self.full = event.full
@@ -151,7 +153,8 @@ class Core:
 
     def _campaign(self, now: float, *, bidden: bool = False) -> list[messages.Output]:
         self.standing = Standing.CANDIDATE
-        # Two groups that went on from the same old disks must not give one number to two terms: their logs would look alike.
+        # The term grows by a random step. Two groups that started from copies of the same disks must not use the same
+        # term number, or their different logs would appear to match.
         self.term, self._vote = self.term + 1 + int(self._jitter() * 1e6) % TERMS_APART, self.member
         self._granted = {self.member: True}
         self._wait_for_election(now)
@@ -176,7 +179,7 @@ class Core:
         for member, conflict in self.apart.items():
             self.lead.parted(member, conflict.index)
         self.deadline = now + HEARTBEAT_S if self._others else float("inf")
-        # Only an entry of the own term can be committed by counting, and reads wait for it.
+        # A leader commits only entries of its own term by counting replicas, and reads wait for such an entry.
         opening = log.Entry(self.log.last.index + 1, self.term, log.NOOP, b"")
         beats = self.lead.heartbeat(self.commit)
         self.log.append((opening,))
@@ -185,7 +188,7 @@ class Core:
 
     def _vote_asked(self, sender: str, ask: messages.Vote, now: float) -> list[messages.Output]:
         if ask.term > self.term and self._has_live_leader(now) and not ask.bidden:
-            return []  # a member that was disconnected must not replace a leader that the others hear
+            return []  # a reconnecting member must not disrupt a leader that still reaches the others
         current = (ask.last.term, ask.last.index) >= (self.log.last.term, self.log.last.index)
         owed = self.owed is not None and (ask.last.term, ask.last.index) >= (
             self.owed.term,
@@ -263,7 +266,7 @@ class Core:
             return [self._answer(sender, success=False)]
         prev, entries = sent.prev, sent.entries
         if self._contradicts(sender, prev, entries):
-            return outputs  # without an answer, so that nothing more comes and nothing is cut
+            return outputs  # no response, so the sender sends nothing more and the log is not truncated
         if prev.index < self.log.prev.index:
             # Everything in a snapshot is committed, so the leader's log has the same entries.
             entries = entries[self.log.prev.index - prev.index :]
@@ -465,7 +468,8 @@ class Core:
         if self._differs(peer_commit):
             self.apart[event.member] = peer_commit
         elif before and (peer_commit.index < before.index or not self.lacks(peer_commit)):
-            del self.apart[event.member]  # it has given up what it had, or shares this history again
+            # The peer has discarded its conflicting entries, or its log matches this one again.
+            del self.apart[event.member]
         if self.lead is None or event.member not in self.lead.others:
             return []
         if event.member in self.apart:

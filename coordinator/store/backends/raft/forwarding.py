@@ -24,10 +24,10 @@ from coordinator.store.backends.raft import (
     transport,
 )
 
-SERVED: Final = (
-    1024  # pending requests of other members; further ones are declined and repeated by the sender
+SERVED: Final = 1024  # limit on pending requests from other members; the sender retries any that are declined
+TICKET_BYTES: Final = (
+    6  # the first request number is random, and small enough that increments never exceed 64 bits
 )
-TICKET_BYTES: Final = 6  # random, and small enough that counting on never exceeds 64 bits
 LEAD_COMMANDS: Final = 200
 LEAD_S: Final = 2.0
 """How long one member must be the only source of commands before Raft leadership is handed to it. Such a member
@@ -116,7 +116,7 @@ class Forwarding:
         """Return the error to raise when a read times out while it waits for confirmation from the Raft leader."""
         return self._member.room.silence
 
-    # From the links.
+    # Events from the peer connections.
 
     def received(self, sender: str, frame: messages.Frame) -> None:
         self._member.heard(sender)
@@ -140,7 +140,8 @@ class Forwarding:
 
     def understands(self, other: str, level: int | None) -> None:
         self._member.understands(other, level)
-        # Answers come over the other member's own link: those sent before this one opened or ended may be lost.
+        # Responses arrive on the connection that the other member opened. Any that were sent before that connection
+        # opened or closed may be lost.
         self.doubt(other)
 
     def claim(self) -> messages.Claim:
@@ -195,7 +196,7 @@ class Forwarding:
             raise errors.NoQuorumError("the store currently has no leader")
         return leader, self._links
 
-    # For other members.
+    # Requests from other members.
 
     def _serve(self, act: Coroutine[object, object, None], sender: str, busy: messages.Frame) -> None:
         if len(self._tasks) >= SERVED:

@@ -20,17 +20,17 @@ import msgspec
 
 from coordinator.store.backends.raft import log, messages
 
-APPEND_BYTES: Final = 1088 * 1024  # two of 512 KiB: entries that arrive together share a follower's sync
+APPEND_BYTES: Final = 1088 * 1024  # fits two entries of 512 KiB, which then share one sync on the follower
 APPEND_ENTRIES: Final = 512
-UNDER_WAY: Final = 8  # appends to one member without an answer; bounds the queue of a slow one
-STALLED_BEATS: Final = 20  # heartbeats without an answer until pending appends count as lost
+UNDER_WAY: Final = 8  # limit on in-flight appends per follower, which bounds a slow follower's queue
+STALLED_BEATS: Final = 20  # number of unanswered heartbeats after which in-flight appends count as lost
 FULL: Final = "its disk is full"
 
 
 class Mode(enum.Enum):
-    PROBE = "probe"  # the end of its log is unknown: ask, and send no entries
-    STREAM = "stream"  # its log matches: send without waiting for answers
-    SNAPSHOT = "snapshot"  # the entries that it needs are compacted
+    PROBE = "probe"  # the follower's last index is unknown: probe for it, and send no entries
+    STREAM = "stream"  # the follower's log matches: send entries without waiting for responses
+    SNAPSHOT = "snapshot"  # the entries that the follower needs have been compacted
 
 
 class Progress(msgspec.Struct):
@@ -113,7 +113,7 @@ class Leading:
         return index if self._log.term_at(index) == self._term else 0
 
     def has_quorum(self, since: float) -> bool:
-        """Return whether a majority, including this member, has been heard from since the time `since`."""
+        """Return whether a majority, including this member, has responded since the time `since`."""
         return 1 + sum(p.heard >= since for p in self.others.values()) >= self._majority
 
     def heir(self, wanted: str | None) -> str | None:
@@ -268,7 +268,7 @@ class Leading:
         progress.heard, progress.full = now, answer.full
         progress.round = max(progress.round, answer.round)
         if answer.success and answer.index > self._log.last.index:
-            return []  # its snapshot holds what this log lacks: no place in common is known
+            return []  # the follower's snapshot has entries that this log lacks, so no matching index is known
         if answer.success:
             progress.denied = 0
             if answer.index > progress.match:
@@ -281,7 +281,7 @@ class Leading:
             if progress.match >= self._log.prev.index:
                 progress.mode, progress.piece_offset, progress.piece_end = Mode.STREAM, -1, None
             elif progress.piece_end is not None and progress.piece_end.index <= progress.match:
-                # It has the whole snapshot, and the log has grown beyond it: send the next one.
+                # The follower has the whole snapshot, but the log has grown beyond it. Send the next snapshot.
                 progress.piece_offset, progress.piece_end = -1, None
                 return [messages.SendPiece(member, self._term, 0, None)]
             return []

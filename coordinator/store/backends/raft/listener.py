@@ -23,7 +23,7 @@ from coordinator.store.backends import silence
 from coordinator.support import tcp
 from coordinator.trust import connection_limit
 
-ROOM: Final = 64  # four other members with a few attempts each, and space for unknown peers
+ROOM: Final = 64  # enough for a few attempts by each of four other members, and for unknown peers
 
 
 class Accepting:
@@ -73,6 +73,6 @@ class Accepting:
             await self._loop.connect_accepted_socket(
                 self._make, connected, ssl=self._context(), ssl_handshake_timeout=limits.HELLO_S
             )
-        except OSError:  # of the handshake, with an unknown peer
+        except OSError:  # handshake timeout, while the peer is still unauthenticated
             with contextlib.suppress(OSError):
                 connected.close()

@@ -23,7 +23,7 @@ SILENT_S: Final = 1.5  # the shortest wait for a member whose connection is stil
 PAUSE_S: Final = 3 * core.HEARTBEAT_S  # a longer interval between two frames counts as a pause
 PAUSE_FACTOR: Final = 3.0  # the wait for a member, as a multiple of its longest recent pause
 REMEMBERED_S: Final = 60.0
-AWAKE_S: Final = 0.25  # after a pause of its own, this member first reads the frames that are waiting
+AWAKE_S: Final = 0.25  # after its own pause, this member first reads the frames that are waiting
 
 
 class Liveness:
@@ -71,7 +71,7 @@ class Liveness:
         if member not in self._heard:
             return
         pause_s, self._heard[member] = now - self._heard[member], now
-        if PAUSE_S < pause_s < limits.LEASE_TTL_S:  # a longer silence was an outage
+        if PAUSE_S < pause_s < limits.LEASE_TTL_S:  # a longer silence counts as an outage
             pauses = self._pauses[member]
             pauses.append((now, pause_s))
             while pauses[0][0] < now - REMEMBERED_S:

@@ -16,7 +16,7 @@ import msgspec
 NOOP: Final = 0
 COMMAND: Final = 1
 KINDS: Final = frozenset({NOOP, COMMAND})
-TERMS: Final = 128  # an election each; they must fit into the header of a snapshot
+TERMS: Final = 128  # number of remembered terms (one per election); they must fit into a snapshot's header
 
 
 class Position(msgspec.Struct, frozen=True, array_like=True):

@@ -73,7 +73,7 @@ class Machine:
         if self._leases is not None:
             self._leases = leases.LeaseClock(self.replica.state, self._clock.monotonic())
 
-    # Commands that a leader proposes by itself.
+    # Commands that the leader proposes on its own initiative.
 
     @property
     def deadline(self) -> float:

@@ -39,10 +39,11 @@ from coordinator.store.backends.raft.disk import compaction, files, recovery, sn
 from coordinator.support import disk_thread, redaction
 
 SNAPSHOT_BYTES: Final = 64 * 1024 * 1024
-SNAPSHOT_ENTRIES = 50_000  # replayed in about a second at the start
-KEEP_ENTRIES = 2_000  # for members that are slightly behind, so that they need no snapshot
-KEEP_BYTES: Final = 64 * 1024 * 1024  # limit of these entries, which are kept in memory
-RESIGN_S: Final = 0.5  # two messages and two syncs; without an answer by then, an election would be as fast
+SNAPSHOT_ENTRIES = 50_000  # a journal of this size is replayed in about a second at startup
+KEEP_ENTRIES = 2_000  # entries retained for slow followers, so that they need no snapshot
+KEEP_BYTES: Final = 64 * 1024 * 1024  # size limit of the retained entries, which are kept in memory
+# A leadership transfer takes two messages and two syncs. After this long, an election would be just as fast.
+RESIGN_S: Final = 0.5
 
 
 class Links(Protocol):
@@ -355,7 +356,7 @@ class Member:
         for expire in self.machine.due():
             self._queue(expire)
         if not inputs and self._proposals:
-            return []  # `_propose_batch` makes room
+            return []  # `_propose_batch` reserves the disk space
         size = sum(map(proposal_queue.entries_bytes, inputs))
         return await self._make_room(size) + self.room.fitting(inputs, size, self.core.term)
 
@@ -450,7 +451,8 @@ class Member:
     # Snapshots.
 
     def _consider_snapshot(self) -> None:
-        # As large as the present state: a growing state is thus written twice at most, once as log and once as snapshot.
+        # The threshold is at least the size of the state. A growing state is thus written at most twice: once to the
+        # log and once to a snapshot.
         threshold_bytes = max(SNAPSHOT_BYTES, self.state.size_bytes)
         if self._logged_bytes < threshold_bytes and self.applied - self._snapshot_at < SNAPSHOT_ENTRIES:
             return
@@ -461,7 +463,8 @@ class Member:
         try:
             await self.snapshot_now()
         except OSError as error:
-            # On a full disk, or without descriptors, the journal continues, and the next threshold tries again.
+            # If disk space or file descriptors run out, the journal keeps growing, and the snapshot is retried at the
+            # next threshold.
             if error.errno not in files.SCARCE:
                 self._fail(error)
         except Exception as error:  # noqa: BLE001 a bug; the state on disk is whole, so starting again is safe

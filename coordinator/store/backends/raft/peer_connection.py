@@ -81,7 +81,7 @@ class Incoming(asyncio.BufferedProtocol):
     def abort(self) -> None:
         self._transport.abort()
 
-    # From the loop.
+    # Callbacks from the event loop.
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)

@@ -167,4 +167,4 @@ def refuse(future: "asyncio.Future[Any]", error: BaseException) -> None:
     """Set an exception on a future unless it is already done."""
     if not future.done():
         future.set_exception(error)
-        future.exception()  # marks the exception as retrieved where the caller is gone
+        future.exception()  # marks the exception as retrieved in case the caller is gone

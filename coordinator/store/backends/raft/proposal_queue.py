@@ -12,7 +12,7 @@ from coordinator import errors
 from coordinator.store.backends.raft import log, messages, pending
 
 BATCH_BYTES: Final = 8 * 1024 * 1024
-QUEUE_BYTES: Final = 128 * 1024 * 1024  # of queued commands; further callers wait
+QUEUE_BYTES: Final = 128 * 1024 * 1024  # limit on queued commands; further callers wait
 ENTRY_BYTES: Final = 64  # overhead of a record per entry
 
 

@@ -28,12 +28,11 @@ from coordinator.store.backends.raft import listener, messages, peer_connection
 from coordinator.support import tcp
 
 PROTOCOL: Final = 1
-QUEUE_BYTES: Final = (
-    2 * peer_connection.MESSAGE_BYTES
-)  # the link is closed: it is further behind than it can catch up
+# Above this backlog, the connection is closed, because the peer is too far behind to catch up.
+QUEUE_BYTES: Final = 2 * peer_connection.MESSAGE_BYTES
 BACKOFF_MIN_S: Final = 0.05
 BACKOFF_MAX_S: Final = 0.5  # there are few members, and a group waits for them
-CONNECTIONS: Final = 32  # of members; each has one, and a second while it reconnects
+CONNECTIONS: Final = 32  # limit on connections from members; each has one, and a second while it reconnects
 LOOK_S: Final = 2.0  # checking a few certificates takes a millisecond
 
 
@@ -201,9 +200,8 @@ class Transport:
                 pass  # offline, or another identity: both may change, so try again
             finally:
                 outgoing.cut()
-                if (
-                    outgoing.certificate is not None
-                ):  # also where the peer has ended it, and nothing is linked by now
+                # This also applies if the peer has closed the connection and no connection is left.
+                if outgoing.certificate is not None:
                     outgoing.certificate = None
                     self._events.unlinked(other)
             await asyncio.sleep(self._random.uniform(BACKOFF_MIN_S, BACKOFF_MAX_S))
@@ -304,7 +302,7 @@ class Outgoing:
         the sender retries until it gets a response, so the message may be dropped if the queue is long.
         """
         if again and self._bulk and self._bytes + len(data) > peer_connection.MESSAGE_BYTES:
-            return  # otherwise a slow link that keeps breaking would restart a large entry each time
+            return  # otherwise a slow connection that keeps breaking would restart a large entry each time
         (self._bulk if bulk else self._small).append(data)
         self._bytes += len(data)
         if self._bytes > QUEUE_BYTES:

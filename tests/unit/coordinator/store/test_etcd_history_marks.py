@@ -1,4 +1,4 @@
-"""Marks of a store in etcd: by which points that were seen elsewhere a history is known to have lost something."""
+"""Tests the write counter in etcd, which reveals lost writes by comparison with positions that servers recorded."""
 
 import pytest
 
@@ -26,7 +26,7 @@ def marks(*writers: int) -> history_marks.Mark:
         (6, LATER, True),
     ],
 )
-def test_a_history_lacks_numbers_beyond_its_end_and_those_of_other_writers(
+def test_position_beyond_the_counter_or_from_another_writer_counts_as_lost(
     number: int, writer: int, lost: bool
 ) -> None:
     assert marks(OLD, OLD, NEW, NEW, LATER).lacks(port.Point("", number, writer)) is lost

@@ -1,4 +1,4 @@
-"""A wait for changes in etcd that is given up in the very moment in which they come."""
+"""Tests an etcd watch whose wait is cancelled just as changes arrive."""
 
 import asyncio  # noqa: TID251 the backends are asyncio's
 import itertools
@@ -12,7 +12,7 @@ from coordinator.store.backends.etcd import watcher
 pytestmark = pytest.mark.anyio
 
 
-async def test_what_came_in_the_moment_of_giving_up_is_handed_out_next() -> None:
+async def test_batch_that_arrives_during_cancellation_is_returned_by_the_next_call() -> None:
     owner: Any = None
     watch, came, revisions = watcher.EtcdWatch(owner, b"/w/", 1), asyncio.Event(), itertools.count(7)
 

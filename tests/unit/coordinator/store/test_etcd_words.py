@@ -1,4 +1,4 @@
-"""What is decided about etcd without one: addresses, versions, values over its bound, and transactions in its words."""
+"""Tests the pure parts of the etcd backend: addresses, versions, large values and the encoding of transactions."""
 
 import itertools
 import pathlib
@@ -32,7 +32,7 @@ def test_addresses_and_versions_are_read_strictly() -> None:
             access.check_version(bad, "h:1")
 
 
-def test_a_password_is_never_shown_and_never_sent_in_clear_elsewhere() -> None:
+def test_password_is_never_displayed_or_sent_unencrypted_to_another_machine() -> None:
     far = access.parse_address("etcd://10.0.0.1/x")
     with pytest.raises(errors.UsageError, match="unencrypted"):
         access.check(access.Access(far, user="mic", password="s3cret"))
@@ -46,7 +46,7 @@ def test_a_password_is_never_shown_and_never_sent_in_clear_elsewhere() -> None:
         assert "x" not in raised.value.message
 
 
-def test_the_settings_of_an_engine_are_kept_for_their_owner_alone(tmp_path: pathlib.Path) -> None:
+def test_backend_settings_are_readable_only_by_their_owner(tmp_path: pathlib.Path) -> None:
     root = disk.DirectoryDisk(tmp_path)
     assert engine.load(root) is None
     used = access.Access(access.parse_address("etcd://127.0.0.1/x"), "", "mic", "s3cret")
@@ -65,14 +65,14 @@ def test_the_settings_of_an_engine_are_kept_for_their_owner_alone(tmp_path: path
         st.binary(max_size=6) | st.binary(max_size=4).map(lambda v: b"\x00\xff" + v), min_size=2, max_size=2
     )
 )
-def test_a_value_is_read_as_it_was_put_and_compares_as_it_did(values: list[bytes]) -> None:
+def test_value_encoding_round_trips_and_preserves_order(values: list[bytes]) -> None:
     one, other = values
     assert [large_values.opened(large_values.sealed(value)) for value in values] == values
     assert (large_values.sealed(one) < large_values.sealed(other)) == (one < other)
 
 
 @hypothesis.given(st.lists(st.integers(0, 400_000), max_size=8))
-def test_values_over_the_bound_are_named_and_nothing_is_lost(sizes: list[int]) -> None:
+def test_large_values_are_replaced_by_references_without_loss(sizes: list[int]) -> None:
     puts = tuple(commands.put(b"%d" % at, bytes([at]) * size) for at, size in enumerate(sizes))
     parted = large_values.part(commands.Txn(success=puts), GROUP)
     assert all(len(piece) <= large_values.PIECE_BYTES for piece in parted.pieces)
@@ -89,14 +89,14 @@ def test_values_over_the_bound_are_named_and_nothing_is_lost(sizes: list[int]) -
     )
 
 
-def test_what_is_no_value_of_ours_is_damage() -> None:
+def test_value_that_tiercast_did_not_write_is_reported_as_damage() -> None:
     for broken in (b"\x00\xff", b"\x00\xffR", b"\x00\xffX12345678901234567890", b"\x00\xffR" + bytes(40)):
         with pytest.raises(errors.DamagedError):
             large_values.opened(broken)
 
 
 def allowed(asked: messages.Message, room: int = transactions.MAX_OPERATIONS) -> bool:
-    """Etcd's own rule: what a level holds is taken off the room of those below it."""
+    """Apply etcd's rule: the operations of one nesting level reduce the limit of the levels below it."""
     branches = [asked.get("success", []), asked.get("failure", [])]
     width = max(len(asked.get("compare", [])), *map(len, branches))
     below = [one["request_txn"] for one in itertools.chain(*branches) if "request_txn" in one]
@@ -117,7 +117,7 @@ def puts_in(asked: list[messages.Message]) -> list[bytes]:
     st.integers(0, 3900), st.integers(0, 200), st.integers(0, transactions.COMPARES), st.integers(0, 1)
 )
 @hypothesis.settings(max_examples=40)
-def test_many_operations_are_nested_as_etcd_takes_them(
+def test_many_operations_are_nested_within_etcds_limits(
     done: int, else_done: int, compared: int, known: int
 ) -> None:
     request = commands.RequestId(1, 2, 2) if known else None
@@ -136,10 +136,12 @@ def test_many_operations_are_nested_as_etcd_takes_them(
     assert puts_in(asked["success"])[known:] == [root.data(put.key) for put in success]
     inner = asked["failure"][-1]["request_txn"]["success"]
     assert puts_in(inner)[known:] == [root.data(put.key) for put in failure]
-    assert not done or "request_put" in asked["success"][known]  # etcd's quota looks no deeper
+    assert (
+        not done or "request_put" in asked["success"][known]
+    )  # etcd's quota check ignores nested transactions
 
 
-def test_a_refusal_says_whether_anything_was_done() -> None:
+def test_etcd_error_shows_whether_the_request_may_have_been_executed() -> None:
     fates = {
         "etcdserver: no leader": refusals.Fate.NOT_NOW,
         "etcdserver: request timed out": refusals.Fate.UNKNOWN,
@@ -152,13 +154,13 @@ def test_a_refusal_says_whether_anything_was_done() -> None:
     assert {text: refusals.judge(messages.Refusal(14, text)).fate for text in fates} == fates
 
 
-def test_a_watch_goes_on_under_a_fresh_token_where_that_was_the_reason_alone() -> None:
+def test_watch_resumes_with_a_new_token_only_if_the_token_was_rejected() -> None:
     assert refusals.needs_login("rpc error: code = Unauthenticated desc = etcdserver: invalid auth token")
     assert refusals.needs_login("etcdserver: revision of auth store is old")
     assert not refusals.needs_login("rpc error: code = PermissionDenied desc = etcdserver: permission denied")
 
 
-def test_keys_of_users_and_of_the_store_never_meet() -> None:
+def test_user_keys_never_collide_with_internal_keys() -> None:
     root = keys.Root("/p", "root")
     ours = [root.session(1), root.request(1, 2), root.piece(GROUP, 3), root.holders(GROUP)]
     assert not [key for key in ours if key.startswith(root.data(b""))]

@@ -1,4 +1,7 @@
-"""Stories of single messages, each a way in which a Raft library has lost data; the simulated world tells the long ones."""
+"""Tests the Raft core with short message sequences, each of which has caused data loss in some Raft library.
+
+The simulation covers long sequences.
+"""
 
 import pytest
 
@@ -38,7 +41,7 @@ def append(
 
 
 def leader(*terms: int, members: tuple[str, ...] = (ONE, TWO, THREE)) -> core.Core:
-    """A member that was just elected; its opening entry is durable."""
+    """Return a newly elected leader whose initial no-op entry is durable."""
     made = member(*terms, members=members)
     made.handle(messages.Tick(), 9.0)
     needed = len(members) // 2
@@ -52,7 +55,7 @@ def leader(*terms: int, members: tuple[str, ...] = (ONE, TWO, THREE)) -> core.Co
 
 
 @pytest.mark.parametrize("commit", [0, 1, 3])
-def test_a_repeated_old_message_does_not_cut_what_came_after_it(commit: int) -> None:
+def test_duplicate_old_append_does_not_truncate_later_entries(commit: int) -> None:
     follower = member()
     got(follower, TWO, append(1, (0, 0), 1, 1, 1, commit=commit))
     outputs = got(follower, TWO, append(1, (0, 0), 1))
@@ -61,7 +64,7 @@ def test_a_repeated_old_message_does_not_cut_what_came_after_it(commit: int) -> 
     assert sent(outputs) == [(TWO, messages.Appended(1, success=True, index=1, round=0))]
 
 
-def test_only_a_contradiction_cuts_and_the_cut_is_written() -> None:
+def test_log_is_truncated_only_at_a_conflict_and_the_truncation_is_persisted() -> None:
     follower = member(1, 1, 1)
     outputs = got(follower, TWO, append(2, (1, 1), 2))
     assert follower.log.last == log.Position(2, 2)
@@ -69,13 +72,13 @@ def test_only_a_contradiction_cuts_and_the_cut_is_written() -> None:
     assert persist.cut == log.Position(1, 1)
 
 
-def test_a_commit_beyond_what_was_matched_is_not_believed() -> None:
+def test_follower_does_not_commit_beyond_the_matched_index() -> None:
     follower = member(1, 1, 1)
     outputs = got(follower, TWO, append(2, (1, 1), commit=3))
     assert [o.entries for o in outputs if isinstance(o, messages.Commit)] == [entries(1, 1)]
 
 
-def test_a_vote_is_durable_before_it_is_given_and_given_once_a_term() -> None:
+def test_vote_is_persisted_before_it_is_sent_and_granted_once_per_term() -> None:
     voter = member(1)
     outputs = got(voter, TWO, messages.Vote(2, log.Position(1, 1)))
     persist = next(o for o in outputs if isinstance(o, messages.Persist) and o.vote == TWO)
@@ -93,7 +96,7 @@ def test_a_vote_is_durable_before_it_is_given_and_given_once_a_term() -> None:
 @pytest.mark.parametrize(
     ("last", "granted"), [((2, 1), False), ((3, 1), True), ((1, 2), True), ((9, 0), False)]
 )
-def test_a_candidate_whose_log_lacks_something_gets_no_vote(last: tuple[int, int], granted: bool) -> None:
+def test_candidate_whose_log_is_not_up_to_date_gets_no_vote(last: tuple[int, int], granted: bool) -> None:
     voter = member(1, 1, 1)
     assert sent(got(voter, TWO, messages.Vote(2, log.Position(*last))))[-1] == (
         TWO,
@@ -125,7 +128,7 @@ def test_votes_of_another_term_or_of_a_stranger_count_for_nothing() -> None:
     assert candidate.term == 0
 
 
-def test_a_member_that_was_cut_off_does_not_unseat_a_leader_that_the_rest_hear() -> None:
+def test_partitioned_member_does_not_disrupt_a_healthy_leader() -> None:
     follower = member(1)
     got(follower, TWO, append(1, (1, 1)), 5.0)
     assert got(follower, THREE, messages.Vote(9, log.Position(5, 1)), 5.1) == ()
@@ -134,7 +137,7 @@ def test_a_member_that_was_cut_off_does_not_unseat_a_leader_that_the_rest_hear()
     assert sent(got(follower, THREE, messages.Vote(9, log.Position(5, 1)), 5.1 + core.ELECTION_S)) != []
 
 
-def test_asking_whether_one_would_be_elected_binds_nobody() -> None:
+def test_pre_vote_changes_neither_term_nor_vote() -> None:
     voter = member(1)
     outputs = got(voter, TWO, messages.Vote(2, log.Position(1, 1), pre=True))
     assert sent(outputs) == [(TWO, messages.Voted(2, granted=True, pre=True))]
@@ -142,7 +145,7 @@ def test_asking_whether_one_would_be_elected_binds_nobody() -> None:
     assert voter.term == 1
 
 
-def test_an_answer_of_another_term_is_no_confirmation() -> None:
+def test_response_from_another_term_is_not_an_acknowledgement() -> None:
     chief = leader(1)
     outputs = got(chief, TWO, messages.Appended(chief.term - 1, success=True, index=2, round=9))
     assert outputs == ()
@@ -161,7 +164,7 @@ def test_entries_of_older_terms_are_not_committed_by_counting() -> None:
     assert [e.index for e in commit.entries] == [1, 2, 3]
 
 
-def test_the_own_disk_counts_only_once_it_has_answered() -> None:
+def test_leader_counts_its_own_entry_only_after_it_is_durable() -> None:
     chief = leader()
     got(chief, TWO, messages.Appended(chief.term, success=True, index=1, round=0))
     outputs = chief.handle(messages.Propose(((1, b"x"),)), 9.1)
@@ -188,14 +191,14 @@ def test_a_read_waits_for_a_majority_that_answered_after_it_was_asked() -> None:
     assert messages.Readable(7, 1) in outputs
 
 
-def test_a_leader_reads_nothing_before_an_entry_of_its_own_is_committed() -> None:
+def test_leader_serves_no_read_before_it_commits_an_entry_of_its_term() -> None:
     chief = leader(1)
     chief.handle(messages.Read(7), 9.1)
     outputs = got(chief, TWO, messages.Appended(chief.term, success=True, index=1, round=5))
     assert not any(isinstance(o, messages.Readable) for o in outputs)
 
 
-def test_a_leader_without_a_majority_resigns_and_declines_the_reads_that_wait() -> None:
+def test_leader_without_a_quorum_steps_down_and_rejects_pending_reads() -> None:
     chief = leader()
     got(chief, TWO, messages.Appended(chief.term, success=True, index=1, round=0))
     chief.handle(messages.Read(7), 9.1)
@@ -215,7 +218,7 @@ def test_a_slow_follower_has_a_bounded_amount_on_its_way() -> None:
     assert 0 < count <= leadership.UNDER_WAY
 
 
-def test_a_leader_that_goes_has_the_one_stand_that_holds_most() -> None:
+def test_resigning_leader_transfers_leadership_to_the_most_up_to_date_member() -> None:
     chief = leader(1)
     got(chief, TWO, messages.Appended(chief.term, success=True, index=1, round=0))
     got(chief, THREE, messages.Appended(chief.term, success=True, index=2, round=0))
@@ -234,12 +237,12 @@ def test_whoever_is_bidden_stands_at_once_and_is_heard_though_there_is_a_leader(
     assert sent(outputs) == [(TWO, ask), (THREE, ask)]
     voter = member(1)
     got(voter, TWO, append(1, (1, 1)), 5.0)
-    assert sent(got(voter, ONE, ask, 5.1)) == []  # nobody hears itself
+    assert sent(got(voter, ONE, ask, 5.1)) == []  # a member ignores its own messages
     assert sent(got(voter, THREE, ask, 5.1)) == [(THREE, messages.Voted(2, granted=True))]
     assert got(heir, TWO, messages.Succeed(1), 5.2) == (), "the word of a term that is over"
 
 
-def test_a_group_of_one_leads_by_itself_and_commits_what_its_disk_holds() -> None:
+def test_single_member_elects_itself_and_commits_its_durable_entries() -> None:
     lone = core.Core(ONE, (ONE,), log.Log(log.NOTHING), (0, None), lambda: 0.0)
     outputs = lone.handle(messages.Tick(), 0.0)
     assert [type(o) for o in outputs] == [messages.Persist, messages.Office, messages.Persist]
@@ -249,13 +252,13 @@ def test_a_group_of_one_leads_by_itself_and_commits_what_its_disk_holds() -> Non
     assert lone.handle(messages.Read(2), 0.0) == (messages.Readable(2, 1),)
 
 
-def test_every_input_and_message_has_its_place() -> None:
+def test_every_input_and_message_has_a_handler() -> None:
     assert set(core._HANDLERS) == set(messages.Input.__args__)
     assert set(core._MESSAGES) == set(messages.Message.__args__)
 
 
 def answered(machine: core.Core, other: str, now: float, *, full: bool = False) -> None:
-    """That member holds the whole log, and says what room its disk has."""
+    """Make a follower acknowledge the whole log and report whether its disk is full."""
     assert machine.lead is not None
     answer = messages.Appended(machine.term, success=True, index=machine.log.last.index, round=0, full=full)
     got(machine, other, answer, now)
@@ -277,7 +280,7 @@ def test_a_leader_whose_disk_is_full_hands_over_to_a_member_with_everything_and_
     assert handed_to(first.handle(messages.Space(full=False), 9.5)) == []
 
 
-def test_a_member_that_lacks_entries_or_room_does_not_take_over_from_a_full_disk() -> None:
+def test_leadership_is_not_transferred_to_a_member_that_lacks_entries_or_disk_space() -> None:
     first = leader(1, members=(ONE, TWO, THREE, FOUR, FIVE))
     for other, full in ((TWO, False), (THREE, False), (FOUR, True), (FIVE, False)):
         answered(first, other, 9.1, full=full)
@@ -289,7 +292,7 @@ def test_a_member_that_lacks_entries_or_room_does_not_take_over_from_a_full_disk
     assert handed_to(first.handle(messages.Resign(FOUR), 9.2)) == [], "also not on behalf of its callers"
 
 
-def test_a_member_with_a_full_disk_leaves_the_election_to_the_others_at_first() -> None:
+def test_member_with_a_full_disk_delays_its_campaign() -> None:
     follower = member(1)
     follower.handle(messages.Space(full=True), 0.1)
     got(follower, TWO, append(1, (1, 1)), 5.0)
@@ -297,7 +300,7 @@ def test_a_member_with_a_full_disk_leaves_the_election_to_the_others_at_first() 
     assert sent(follower.handle(messages.Tick(), follower.deadline)), "without them it leads all the same"
 
 
-def test_changes_are_refused_while_no_majority_has_room() -> None:
+def test_proposals_are_rejected_while_no_majority_has_disk_space() -> None:
     first = leader(1)
     for other in (TWO, THREE):
         answered(first, other, 9.1)

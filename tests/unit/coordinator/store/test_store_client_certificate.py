@@ -1,4 +1,4 @@
-"""The certificate that is shown to etcd, from files as people save them."""
+"""Tests loading the client certificate for etcd from files in the formats that users commonly save."""
 
 import pathlib
 from collections.abc import Callable
@@ -39,7 +39,7 @@ def written(folder: pathlib.Path, **files: bytes) -> Callable[[str, str], access
     return read
 
 
-def test_files_in_any_form_give_the_same_certificate_and_it_can_be_shown(tmp_path: pathlib.Path) -> None:
+def test_every_file_format_gives_the_same_usable_certificate(tmp_path: pathlib.Path) -> None:
     clear = serialization.NoEncryption()
     read = written(
         tmp_path,
@@ -74,7 +74,7 @@ def test_files_in_any_form_give_the_same_certificate_and_it_can_be_shown(tmp_pat
         ("key", "key", "no certificate"),
     ],
 )
-def test_what_cannot_be_shown_is_refused_with_its_cause(
+def test_unusable_certificate_is_rejected_with_the_cause(
     tmp_path: pathlib.Path, cert: str, key: str, told: str
 ) -> None:
     read = written(
@@ -90,7 +90,7 @@ def test_what_cannot_be_shown_is_refused_with_its_cause(
     assert not any(line in str(refused.value) for line in KEY.decode().splitlines()[1:-1])
 
 
-def test_a_certificate_is_for_an_etcd_with_tls_alone(tmp_path: pathlib.Path) -> None:
+def test_client_certificate_requires_tls(tmp_path: pathlib.Path) -> None:
     written(tmp_path, cert=CERT, key=KEY)
     files = (tmp_path / "cert", tmp_path / "key")
     with pytest.raises(errors.UsageError) as refused:

@@ -1,4 +1,4 @@
-"""The store's files on a real disk: what is written in many parts is there as a whole, whatever the system takes at once."""
+"""Tests the store's files on a real disk: a vectored write completes even if the system accepts only part of it."""
 
 import errno
 import os
@@ -18,7 +18,7 @@ def parts(source: random.Random) -> list[bytes]:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_parts_are_written_in_order_however_little_the_system_takes(
+def test_buffers_are_written_in_order_despite_short_writes(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
     source = random.Random(seed)
@@ -40,7 +40,7 @@ def test_parts_are_written_in_order_however_little_the_system_takes(
     assert file.offset == len(written)
 
 
-def test_more_parts_than_one_call_takes_are_written(tmp_path: pathlib.Path) -> None:
+def test_write_may_have_more_buffers_than_one_system_call_accepts(tmp_path: pathlib.Path) -> None:
     file = files.DiskAppender(tmp_path / "f", 0)
     given = [bytes([at % 251]) * files.LARGE_BYTES for at in range(files.IOV_MAX + 3)]
     file.write(given)
@@ -48,7 +48,7 @@ def test_more_parts_than_one_call_takes_are_written(tmp_path: pathlib.Path) -> N
     assert (tmp_path / "f").read_bytes() == b"".join(given)
 
 
-def test_room_that_could_be_had_in_part_only_is_given_back(
+def test_partly_reserved_disk_space_is_released(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     real = os.posix_fallocate
@@ -66,7 +66,7 @@ def test_room_that_could_be_had_in_part_only_is_given_back(
     file.close()
 
 
-def test_what_is_kept_for_laggards_is_bounded_in_entries_and_in_bytes() -> None:
+def test_log_retained_for_slow_followers_is_limited_in_entries_and_bytes() -> None:
     held = log.Log(log.Position(10, 1), [log.Entry(at, 1, log.COMMAND, bytes(100)) for at in range(11, 31)])
     assert held.before(30, 5, 1_000_000) == 25
     assert held.before(30, 1000, 350) == 27

@@ -1,4 +1,4 @@
-"""What a member that follows tells its own callers: whoever waits is told something, whatever is lost on the way."""
+"""Tests that every caller of a follower gets a result or an error, whichever messages are lost."""
 
 import asyncio  # noqa: TID251 the backends are asyncio's
 from typing import cast
@@ -39,7 +39,7 @@ class Links:
 
 
 class Following:
-    """A member that follows `a`, which is not there: its part is played by the test."""
+    """A follower of the leader `a`, which the test simulates."""
 
     def __init__(self) -> None:
         self.disk = store_disk.FakeFiles()
@@ -65,7 +65,7 @@ class Following:
                 await asyncio.sleep(0.005)
 
     async def asked(self, kind: type[messages.Frame]) -> messages.Frame:
-        """The first frame of that kind that it sends."""
+        """Return the first frame of that kind that the follower sends."""
         async with asyncio.timeout(50):
             while True:
                 self.heartbeat()
@@ -75,7 +75,7 @@ class Following:
                 await asyncio.sleep(0.005)
 
     async def doubts(self, waiting: "asyncio.Future[mvcc.Result]") -> None:
-        """It is told so, while the leader stays what it is."""
+        """Wait until the caller gets an unknown outcome, while heartbeats keep the leader unchanged."""
         async with asyncio.timeout(50):
             while not waiting.done():
                 self.heartbeat()
@@ -94,7 +94,7 @@ def a_snapshot(index: int) -> bytes:
     return b"".join(snapshot.encode(header, mvcc.State(revision=index)))
 
 
-async def test_an_answer_that_was_lost_with_its_link_leaves_nobody_waiting() -> None:
+async def test_response_lost_with_its_connection_leaves_no_caller_waiting() -> None:
     following = Following()
     await following.led()
     waiting = asyncio.ensure_future(following.route.carry(commands.encode(PUT)))
@@ -130,7 +130,7 @@ async def test_whoever_waits_for_an_entry_that_a_snapshot_stands_for_is_told_tha
     await following.close()
 
 
-async def test_a_disk_too_full_for_a_snapshot_stops_nobody_and_the_snapshot_comes_again() -> None:
+async def test_snapshot_that_does_not_fit_on_the_disk_stops_no_member_and_is_resent() -> None:
     following = Following()
     await following.led()
     data, end = a_snapshot(9), log.Position(9, 1)
@@ -170,14 +170,14 @@ def test_a_large_entry_said_again_while_it_is_on_its_way_does_not_cut_a_slow_lin
 
 
 class Route:
-    """What `calls` asks; sessions are forgotten at will, and answers wait for the test."""
+    """A fake of the member interface that `calls` uses. The test expires sessions and releases responses."""
 
     def __init__(self) -> None:
         self.sessions = 0
         self.forgotten: set[int] = set()
         self.asked: list[commands.RequestId] = []
         self.answered: set[int] = set()
-        """Sessions whose requests are."""
+        """The sessions whose requests get a response."""
 
     async def carry(self, data: bytes) -> mvcc.Result:
         command = commands.decode(data)

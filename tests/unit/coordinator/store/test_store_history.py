@@ -1,4 +1,4 @@
-"""The judges of histories: they find what is wrong, and nothing where all is well."""
+"""Tests that the history checkers find violations and accept correct histories."""
 
 import itertools
 import random
@@ -66,12 +66,12 @@ BAD: dict[str, list[history.Operation]] = {
 
 
 @pytest.mark.parametrize("name", GOOD)
-def test_what_one_order_explains_is_accepted(name: str) -> None:
+def test_linearizable_history_is_accepted(name: str) -> None:
     assert history.unexplained(GOOD[name]) == []
 
 
 @pytest.mark.parametrize("name", BAD)
-def test_what_no_order_explains_is_found(name: str) -> None:
+def test_non_linearizable_history_is_detected(name: str) -> None:
     assert history.unexplained(BAD[name]) != []
 
 
@@ -85,7 +85,7 @@ def test_what_no_order_explains_is_found(name: str) -> None:
     ],
     ids=["stale read", "one revision twice", "an order against time", "two values at a revision"],
 )
-def test_revisions_that_contradict_are_found(operations: list[history.Operation]) -> None:
+def test_contradictory_revisions_are_detected(operations: list[history.Operation]) -> None:
     assert history.contradictions(operations) != []
 
 
@@ -94,7 +94,7 @@ def test_revisions_that_agree_are_accepted() -> None:
 
 
 def explained(operations: Sequence[history.Operation]) -> bool:
-    """By trying every order of every choice of the unknown ones."""
+    """Check by brute force: try every order, with every subset of the operations whose outcome is unknown."""
     known = [one for one in operations if one.end < NEVER]
     unknown = [one for one in operations if one.end == NEVER]
     for count in range(len(unknown) + 1):
@@ -114,7 +114,7 @@ def fits(order: Sequence[history.Operation]) -> bool:
 
 
 @given(st.integers(0, 2**32))
-def test_the_search_finds_what_trying_everything_finds(seed: int) -> None:
+def test_search_agrees_with_brute_force(seed: int) -> None:
     source = random.Random(seed)
     operations = []
     for _ in range(source.randrange(1, 6)):

@@ -1,4 +1,4 @@
-"""The journal and the snapshots beside it, on a disk that forgets, refuses and rots."""
+"""Tests the journal and snapshots on a disk that loses unsynced data, rejects writes and corrupts bytes."""
 
 import pathlib
 import random
@@ -31,7 +31,7 @@ def begun(disk: store_disk.FakeFiles) -> tuple[journal.Journal, journal.Recovere
 
 
 def written(disk: store_disk.FakeFiles, batches: int, *, size: int = 1) -> journal.Journal:
-    """A journal of batches, each synced, of `size` entries."""
+    """Write a journal in synced batches of `size` entries."""
     writer, _found = begun(disk)
     for batch in range(batches):
         writer.append(1, "m1", None, [entry(batch * size + at + 1) for at in range(size)])
@@ -54,7 +54,7 @@ def journal_name(disk: store_disk.FakeFiles) -> str:
     return [name for name in disk.names() if name.startswith(journal.PREFIX)][-1]
 
 
-def test_entries_term_and_vote_are_read_again() -> None:
+def test_entries_term_and_vote_survive_reopening() -> None:
     disk = store_disk.FakeFiles()
     written(disk, 3).append(2, "m1", None, [])
     recovered = found(disk)
@@ -62,7 +62,7 @@ def test_entries_term_and_vote_are_read_again() -> None:
     assert (recovered.term, recovered.vote, recovered.identity) == (2, "m1", IDENTITY)
 
 
-def test_a_cut_removes_what_follows_and_later_entries_take_its_place() -> None:
+def test_truncation_removes_the_suffix_and_new_entries_replace_it() -> None:
     disk = store_disk.FakeFiles()
     writer = written(disk, 3)
     writer.append(2, None, log.Position(1, 1), [entry(2, b"other", 2)])
@@ -71,7 +71,7 @@ def test_a_cut_removes_what_follows_and_later_entries_take_its_place() -> None:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_a_torn_batch_of_many_records_is_cut_and_never_taken_for_damage(seed: int) -> None:
+def test_torn_batch_of_many_records_is_truncated_and_not_reported_as_damage(seed: int) -> None:
     disk = store_disk.FakeFiles()
     writer = written(disk, 2, size=3)
     writer.append(1, "m1", None, [entry(7 + at, bytes([at]) * 700) for at in range(8)])
@@ -97,7 +97,7 @@ def test_every_flipped_byte_before_the_last_batch_is_refused() -> None:
     assert len(journal.check(disk).held.entries) == 5
 
 
-def test_a_value_that_holds_a_copy_of_a_journal_is_no_reason_to_refuse_a_torn_tail() -> None:
+def test_value_that_contains_a_journal_does_not_make_a_torn_tail_count_as_damage() -> None:
     disk = store_disk.FakeFiles()
     writer = written(disk, 3)
     copy = disk.read(journal_name(disk)).rstrip(b"\0")
@@ -115,7 +115,7 @@ def test_a_full_disk_refuses_before_anything_is_written_and_recovers() -> None:
     assert not writer.room(big)
     with pytest.raises(errors.NoSpaceError):
         writer.reserve(big)
-    writer.append(2, "m1", None, [])  # a vote still finds room
+    writer.append(2, "m1", None, [])  # there is still space for a vote
     writer.sync()
     disk.full = False
     writer.reserve(big)
@@ -154,7 +154,7 @@ def test_a_full_disk_does_not_stop_a_journal_from_growing_past_its_usual_size() 
     assert len(found(disk).held.entries) == 2
 
 
-def test_files_before_a_snapshot_go_and_what_is_left_is_read() -> None:
+def test_files_covered_by_a_snapshot_are_removed_and_the_rest_is_readable() -> None:
     disk = store_disk.FakeFiles()
     writer = written(disk, 3)
     writer.roll()
@@ -168,7 +168,7 @@ def test_files_before_a_snapshot_go_and_what_is_left_is_read() -> None:
     assert [e.index for e in recovered.held.entries] == [4]
 
 
-def test_a_file_missing_between_two_is_refused() -> None:
+def test_gap_between_journal_files_is_rejected() -> None:
     disk = store_disk.FakeFiles()
     writer = written(disk, 2)
     writer.roll()
@@ -205,7 +205,7 @@ def test_a_store_of_another_cluster_is_refused() -> None:
         recovery.resume(disk, names.ClusterId("c2"), store_disk.SeededRandom(1))
 
 
-def test_an_empty_directory_is_no_member() -> None:
+def test_empty_directory_is_not_opened_as_a_member() -> None:
     with pytest.raises(errors.NotFoundError):
         recovery.resume(store_disk.FakeFiles(), CLUSTER, store_disk.SeededRandom(1))
 
@@ -227,7 +227,7 @@ def test_every_flipped_byte_of_a_snapshot_is_found() -> None:
     assert snapshot.decode(name, whole).header == header
 
 
-def test_two_stores_cannot_hold_one_directory(tmp_path: pathlib.Path) -> None:
+def test_two_stores_cannot_lock_the_same_directory(tmp_path: pathlib.Path) -> None:
     first = files.DiskFiles(tmp_path)
     with pytest.raises(errors.InUseError):
         files.DiskFiles(tmp_path)
@@ -244,7 +244,7 @@ def _snapshot(index: int) -> tuple[snapshot.Header, Iterator[bytes]]:
 
 
 class Life:
-    """A store's life in small: every act of open, append, roll, compaction and snapshot, and what was promised."""
+    """Run a short store lifecycle (open, append, file rotation, compaction, snapshot), tracking acknowledged writes."""
 
     def __init__(self, disk: store_disk.FakeFiles) -> None:
         self.disk = disk
@@ -283,12 +283,10 @@ def _acts_of_a_life() -> int:
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_a_power_cut_at_any_act_loses_nothing_that_was_promised(
+def test_power_failure_at_any_disk_operation_loses_no_acknowledged_write(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(
-        journal, "RESERVE_BYTES", 4096
-    )  # the made-up disk copies a file whenever it is synced
+    monkeypatch.setattr(journal, "RESERVE_BYTES", 4096)  # the fake disk copies a file on every sync
     monkeypatch.setattr(journal, "MARGIN_BYTES", 1024)
     points = _acts_of_a_life()
     assert points > 60
@@ -318,7 +316,7 @@ def _check_life(disk: store_disk.FakeFiles, promised: int) -> None:
     Life(disk).run()
 
 
-def test_a_record_is_found_by_its_own_salt_only() -> None:
+def test_record_is_valid_only_with_the_salt_of_its_file() -> None:
     record = records.Record(records.ENTRY, 4, 2, b"payload")
     data = records.encode(record, 7, 0)
     got = records.read(data, 0, 7)
@@ -328,7 +326,7 @@ def test_a_record_is_found_by_its_own_salt_only() -> None:
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_what_a_killed_process_left_unsynced_is_durable_once_it_was_read_again(seed: int) -> None:
+def test_unsynced_records_of_a_killed_process_are_durable_after_reopening(seed: int) -> None:
     disk = store_disk.FakeFiles()
     writer = written(disk, 2)
     writer.append(1, "m1", None, [entry(3, b"x" * 2000)])
@@ -337,7 +335,7 @@ def test_what_a_killed_process_left_unsynced_is_durable_once_it_was_read_again(s
     assert len(found(disk).held.entries) == 3
 
 
-def test_a_snapshot_that_kept_a_tail_is_read_right_after_the_file_with_that_tail_went() -> None:
+def test_snapshot_that_kept_later_entries_is_replayed_after_their_file_was_removed() -> None:
     disk = store_disk.FakeFiles()
     writer = written(disk, 39)
     writer.roll()
@@ -350,7 +348,7 @@ def test_a_snapshot_that_kept_a_tail_is_read_right_after_the_file_with_that_tail
     assert (recovered.held.prev, recovered.held.last) == (log.Position(39, 1), log.Position(41, 1))
 
 
-def test_a_cut_is_read_right_after_every_file_that_held_what_it_cut_has_gone() -> None:
+def test_truncation_is_replayed_after_the_files_with_the_truncated_entries_were_removed() -> None:
     disk = store_disk.FakeFiles()
     writer = written(disk, 9)
     writer.roll()
@@ -365,7 +363,7 @@ def test_a_cut_is_read_right_after_every_file_that_held_what_it_cut_has_gone() -
     assert (recovered.held.prev, recovered.held.last) == (log.Position(6, 1), log.Position(14, 2))
 
 
-def test_a_cut_into_a_snapshot_is_damage() -> None:
+def test_truncation_below_the_snapshot_is_reported_as_damage() -> None:
     disk = store_disk.FakeFiles()
     writer = written(disk, 9)
     writer.replace(log.Position(7, 1), log.Position(9, 1))
@@ -375,7 +373,7 @@ def test_a_cut_into_a_snapshot_is_damage() -> None:
         found(disk)
 
 
-def test_a_snapshot_that_left_no_tail_begins_the_log_anew() -> None:
+def test_snapshot_that_kept_no_entries_resets_the_log() -> None:
     disk = store_disk.FakeFiles()
     writer = written(disk, 5)
     writer.replace(log.Position(9, 1), log.Position(9, 1))

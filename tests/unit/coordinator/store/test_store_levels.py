@@ -1,4 +1,7 @@
-"""A group rises to a feature level once every member understands it, and shuts no released program out at once."""
+"""Tests that a group raises its feature level only when every member supports the level.
+
+A released version is never locked out immediately.
+"""
 
 import pytest
 
@@ -8,7 +11,7 @@ from coordinator.store.backends.raft import feature_levels
 DAY = feature_levels.RISE_AFTER_S
 
 
-def test_a_released_level_is_due_once_all_understand_it_and_not_again(
+def test_released_level_is_proposed_once_when_all_members_support_it(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(commands, "LEVEL", 3)
@@ -23,7 +26,7 @@ def test_a_released_level_is_due_once_all_understand_it_and_not_again(
     assert of_three.due(1, 0.0) is None, "it may come back as another"
 
 
-def test_a_newer_level_waits_a_day_in_which_no_older_program_came_back(
+def test_newer_level_is_proposed_only_after_a_day_without_an_older_version(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(commands, "LEVEL", 3)
@@ -42,7 +45,7 @@ def test_a_newer_level_waits_a_day_in_which_no_older_program_came_back(
     assert pair.rises_at(2) == 50.0 + DAY, "the older program was back"
 
 
-def test_a_program_below_the_group_stops_rather_than_guess(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_version_below_the_groups_feature_level_stops(monkeypatch: pytest.MonkeyPatch) -> None:
     level = commands.LEVEL + 1
     state, _result = mvcc.apply(mvcc.State(), commands.RaiseLevel(level))
     chunks = list(image.encode(state))

@@ -1,4 +1,4 @@
-"""What a member's disk has promised, against what others say: old disks, and commits that a group has lost."""
+"""Tests members whose disks disagree: disks restored from old copies, and committed entries that a group has lost."""
 
 import msgspec
 import pytest
@@ -21,7 +21,7 @@ from tests.unit.coordinator.store.test_raft_core import (
 )
 
 
-def test_what_is_known_to_be_committed_is_not_given_up_to_a_leader_that_lacks_it() -> None:
+def test_committed_entry_is_not_truncated_for_a_leader_that_lacks_it() -> None:
     kept = member(1, 1, 1)
     kept.known = 2
     assert sent(got(kept, TWO, append(2, (1, 1), 2))) == []
@@ -29,7 +29,7 @@ def test_what_is_known_to_be_committed_is_not_given_up_to_a_leader_that_lacks_it
     assert kept.apart == {TWO: log.Position(2, 2)}
 
 
-def test_what_is_not_known_to_be_committed_is_cut_as_ever() -> None:
+def test_entry_not_known_to_be_committed_is_truncated_as_usual() -> None:
     kept = member(1, 1, 1)
     kept.known = 2
     got(kept, TWO, append(2, (2, 1), 2))
@@ -42,7 +42,7 @@ def test_what_is_not_known_to_be_committed_is_cut_as_ever() -> None:
     [((2, 1), False), ((2, 3), True), ((9, 1), True)],
     ids=["held", "another entry is there", "beyond the end"],
 )
-def test_behind_a_barrier_a_member_holds_whatever_was_committed(
+def test_member_has_every_committed_entry_after_a_read_barrier(
     committed: tuple[int, int], lost: bool
 ) -> None:
     leads = leader(1, 1, 1)
@@ -52,7 +52,7 @@ def test_behind_a_barrier_a_member_holds_whatever_was_committed(
     assert bool(lost_commits.missing(leads, {}, [port.Point("", *committed)])) is lost
 
 
-def test_members_with_another_history_are_not_heeded_until_they_have_given_it_up() -> None:
+def test_members_with_a_diverged_log_are_ignored_until_they_discard_it() -> None:
     kept = member(1, 1, 1)
     kept.known = 3
     kept.handle(messages.Claimed(TWO, messages.Claim(5, 2, log.Position(2, 4))), 0.1)
@@ -94,7 +94,7 @@ def denied(leads: core.Core, round_: int) -> list[tuple[str, messages.Frame]]:
 
 
 def test_a_member_that_comes_back_with_other_entries_is_asked_once_more_and_then_told() -> None:
-    """Its log is as long as what it had acknowledged, or longer, so that its greeting shows nothing."""
+    """The member's log is at least as long as what it acknowledged, so its log summary reveals no loss."""
     leads = leader(1, 1)
     got(leads, TWO, messages.Appended(leads.term, success=True, index=3, round=0), 9.0)
     leads.handle(messages.Claimed(TWO, messages.Claim(1, 9, log.Position(1, 1))), 9.1)
@@ -111,13 +111,13 @@ def test_a_member_that_comes_back_with_other_entries_is_asked_once_more_and_then
     assert messages.CatchUp() not in got(member(1, 1, 2), TWO, messages.Outdated(2, 3, 2)), "it has the entry"
 
 
-def test_a_member_that_greets_again_with_all_it_acknowledged_is_not_accused() -> None:
+def test_member_that_reconnects_with_all_acknowledged_entries_is_not_suspected_of_loss() -> None:
     leads = leader(1, 1)
     got(leads, TWO, messages.Appended(leads.term, success=True, index=3, round=0), 9.0)
     assert leads.handle(messages.Claimed(TWO, messages.Claim(2, 3, log.Position(3, 2))), 9.1) == ()
 
 
-def test_a_note_is_read_again_and_is_nothing_to_programs_that_know_none() -> None:
+def test_commit_note_survives_reopening_and_is_a_no_op_for_older_versions() -> None:
     disk = store_disk.FakeFiles()
     recovery.begin(disk, journal.Identity("c", ONE, (ONE, TWO, THREE)), store_disk.SeededRandom(1))  # type: ignore[arg-type]
     writer, _found = journal.open_journal(disk, store_disk.SeededRandom(2))
@@ -129,7 +129,7 @@ def test_a_note_is_read_again_and_is_nothing_to_programs_that_know_none() -> Non
     assert (found.committed, found.held.last.index) == (2, 4)
 
 
-def test_at_rest_nothing_is_noted() -> None:
+def test_idle_store_writes_no_commit_note() -> None:
     notes = commit_notes.Notes(0, alone=False)
     notes.plan(7, 3, 10.0)
     assert notes.at == 10.0 + commit_notes.NOTE_S
@@ -139,7 +139,7 @@ def test_at_rest_nothing_is_noted() -> None:
 
 
 def compacted(*terms: int, at: int) -> core.Core:
-    """A member that has committed entries of these terms, and has removed those up to `at`."""
+    """Return a member that has committed entries of these terms, and has compacted its log up to `at`."""
     made = member(*terms)
     last = made.log.last
     got(made, TWO, append(last.term, (last.index, last.term), commit=last.index))
@@ -149,9 +149,7 @@ def compacted(*terms: int, at: int) -> core.Core:
 
 
 @pytest.mark.parametrize(("claimed", "differs"), [((2, 1), False), ((2, 7), True), ((4, 3), False)])
-def test_a_removed_entry_still_contradicts_a_member_that_holds_another_one(
-    claimed: tuple[int, int], differs: bool
-) -> None:
+def test_conflict_with_a_compacted_entry_is_still_detected(claimed: tuple[int, int], differs: bool) -> None:
     kept = compacted(1, 1, 3, 3, 4, at=5)
     claim = messages.Claim(7, 9, log.Position(*claimed))
     kept.handle(messages.Claimed(THREE, claim), 0.1)
@@ -159,14 +157,14 @@ def test_a_removed_entry_still_contradicts_a_member_that_holds_another_one(
     assert bool(lost_commits.missing(kept, {THREE: claim}, ())) is differs
 
 
-def test_a_leader_shows_the_place_where_histories_part_also_when_it_has_removed_it() -> None:
+def test_leader_reveals_where_logs_diverge_even_after_compaction() -> None:
     leads = leader(1, 1, 3, 3)
     got(leads, TWO, messages.Appended(leads.term, success=True, index=5, round=0), 9.0)
     leads.handle(messages.Snapshotted(5), 9.0)
     leads.handle(messages.Claimed(THREE, messages.Claim(2, 2, log.Position(2, 2))), 9.0)
     shown = [
         one.prev
-        for beat in range(2 * 20 + 2)  # also after it has been without an answer for long
+        for beat in range(2 * 20 + 2)  # also after a long time without a response
         for to, one in sent(leads.handle(messages.Tick(), 9.2 + beat * core.HEARTBEAT_S))
         if to == THREE and isinstance(one, messages.Append)
     ]
@@ -187,7 +185,7 @@ def test_a_leader_shows_the_place_where_histories_part_also_when_it_has_removed_
     ],
     ids=["the same", "another from the third on", "too long ago to know", "an older program"],
 )
-def test_a_snapshot_of_another_history_replaces_nothing_that_is_committed(
+def test_snapshot_from_a_diverged_log_replaces_no_committed_entry(
     terms: tuple[log.Position, ...], installed: bool
 ) -> None:
     kept = member(1, 1, 1)
@@ -197,7 +195,7 @@ def test_a_snapshot_of_another_history_replaces_nothing_that_is_committed(
     assert kept.outvoted is not installed
 
 
-def test_the_terms_of_removed_entries_are_those_of_the_entries() -> None:
+def test_log_remembers_the_terms_of_compacted_entries() -> None:
     of = (1, 1, 2, 5, 5, 5, 6, 9, 9, 12)
     held = log.Log(log.NOTHING, entries(1, *of))
     for at in (2, 3, 7, 9):
@@ -208,8 +206,8 @@ def test_the_terms_of_removed_entries_are_those_of_the_entries() -> None:
         assert [told.past_term(index) for index in range(at + 1)] == [0, *of[:at]]
 
 
-def test_the_terms_that_a_snapshot_names_fit_into_what_older_programs_read_of_it() -> None:
-    """They read the first part of the file alone for its end, and pass over what follows."""
+def test_terms_in_a_snapshot_header_fit_into_the_bytes_that_older_versions_read() -> None:
+    """Older versions read only the start of the file to find the snapshot's last position, and skip the rest."""
     held = log.Log(log.Position(2**40, 2**40))
     held.append(log.Entry(2**40 + at, 2**40 + at, log.NOOP, b"") for at in range(1, 2 * log.TERMS))
     terms = held.terms(held.last.index)

@@ -1,4 +1,4 @@
-"""What a running member does when its disk fails, fills up or is held by another."""
+"""Tests a running member whose disk fails, fills up or is locked by another process."""
 
 import asyncio  # noqa: TID251 the backends are asyncio's
 import pathlib
@@ -21,7 +21,7 @@ def put(number: int) -> bytes:
 
 
 class Running:
-    """A member of one on a fake disk, and what made it stop."""
+    """A single-member store on a fake disk, and the error that stopped it."""
 
     def __init__(self, disk: store_disk.FakeFiles) -> None:
         if not journal.exists(disk):
@@ -54,7 +54,7 @@ async def test_a_failing_sync_stops_the_member_and_the_outcome_is_unknown() -> N
     await running.member.close()
 
 
-async def test_a_full_disk_refuses_while_it_is_full_and_nothing_of_it_is_done() -> None:
+async def test_writes_are_rejected_without_effect_while_the_disk_is_full() -> None:
     disk = store_disk.FakeFiles()
     running = Running(disk)
     await running.commit(1)
@@ -73,7 +73,7 @@ async def test_a_full_disk_refuses_while_it_is_full_and_nothing_of_it_is_done() 
     await running.member.close()
 
 
-async def test_a_snapshot_that_a_full_disk_refused_leaves_its_room_to_the_journal() -> None:
+async def test_snapshot_that_fails_on_a_full_disk_releases_its_space_for_the_journal() -> None:
     disk = store_disk.FakeFiles()
     running = Running(disk)
     await running.commit(1)
@@ -88,7 +88,7 @@ async def test_a_snapshot_that_a_full_disk_refused_leaves_its_room_to_the_journa
     await running.member.close()
 
 
-async def test_a_file_that_a_full_disk_refused_lets_the_journal_grow_further() -> None:
+async def test_journal_file_keeps_growing_if_a_full_disk_prevents_rotation() -> None:
     disk = store_disk.FakeFiles()
     running = Running(disk)
     await running.commit(1)
@@ -112,7 +112,7 @@ async def test_many_writers_share_one_sync() -> None:
     await running.member.close()
 
 
-async def test_a_command_above_the_own_level_stops_the_member() -> None:
+async def test_command_above_the_supported_feature_level_stops_the_member() -> None:
     running = Running(store_disk.FakeFiles())
     data = bytearray(put(1))
     data[1] = commands.LEVEL + 1
@@ -192,7 +192,7 @@ async def test_a_store_is_opened_by_one_process_of_its_cluster_and_made_only_on_
         assert not again.empty
 
 
-async def test_a_snapshot_carries_everything_and_an_export_opens_nowhere_by_accident(
+async def test_snapshot_is_complete_and_an_export_cannot_be_opened_by_accident(
     tmp_path: pathlib.Path,
 ) -> None:
     async with await open_store(tmp_path / "s", create=True) as store:
@@ -219,7 +219,7 @@ async def test_a_sealed_store_refuses_everything_but_reading(tmp_path: pathlib.P
         assert (await store.status()).sealed
 
 
-async def test_snapshots_one_right_after_the_other_do_not_take_each_others_files(
+async def test_consecutive_snapshots_do_not_remove_each_others_files(
     tmp_path: pathlib.Path,
 ) -> None:
     async with await open_store(tmp_path / "s", create=True) as store:

@@ -1,4 +1,4 @@
-"""Ids of members say where they are, and a list of members is read strictly."""
+"""Tests that a member id contains the member's location, and that a member list is parsed strictly."""
 
 import anyio
 import pytest
@@ -9,7 +9,7 @@ from coordinator.store import membership, port
 from tests.support import mic_world
 
 
-def test_an_id_says_its_server_and_address() -> None:
+def test_member_id_contains_the_server_and_address() -> None:
     for address in ("10.1.0.11", "fd00::1"):
         made = membership.Seat("12ab", names.ServerId("id-c1"), address)
         assert membership.seat(made.member) == made
@@ -21,12 +21,12 @@ def test_an_id_says_its_server_and_address() -> None:
 @pytest.mark.parametrize(
     "text", ["", "c1", "c1=", "=10.0.0.1", "c1=host", "c1=10.0.0.1,c1=10.0.0.2", "c1=10.0.0.1,c2=10.0.0.2"]
 )
-def test_a_list_that_is_none_is_refused(text: str) -> None:
+def test_invalid_member_list_is_rejected(text: str) -> None:
     with pytest.raises(errors.UsageError):
         membership.wanted(text)
 
 
-def test_a_list_of_three_is_read() -> None:
+def test_list_of_three_members_is_parsed() -> None:
     assert membership.wanted("c1=10.0.0.1, c2=10.0.0.2,c3=fd00::1") == {
         "c1": "10.0.0.1",
         "c2": "10.0.0.2",
@@ -35,7 +35,7 @@ def test_a_list_of_three_is_read() -> None:
 
 
 class Handed(mic_world.Store):
-    """Shows the members that a test wants."""
+    """A fake that reports the members that the test specifies."""
 
     shown: tuple[str, ...] = ()
 

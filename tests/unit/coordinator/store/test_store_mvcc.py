@@ -1,4 +1,4 @@
-"""The state machine's words, one by one, as etcd has them."""
+"""Tests each operation of the state machine against etcd's semantics."""
 
 import msgspec
 import pytest
@@ -8,7 +8,7 @@ from coordinator.store import commands, image, leases, mvcc, port
 
 
 class Machine:
-    """A state that is moved by commands."""
+    """A store state to which the test applies commands."""
 
     def __init__(self) -> None:
         self.state = mvcc.State()
@@ -33,7 +33,7 @@ class Machine:
         return self.state.keys.get(key)
 
 
-def test_a_put_counts_versions_and_keeps_the_revision_of_creation() -> None:
+def test_put_increments_the_version_and_keeps_the_create_revision() -> None:
     machine = Machine()
     machine.txn(commands.put(b"a", b"1"))
     machine.txn(commands.put(b"b", b"1"))
@@ -41,7 +41,7 @@ def test_a_put_counts_versions_and_keeps_the_revision_of_creation() -> None:
     assert machine.get(b"a") == port.KeyValue(b"a", b"2", 1, 3, 2)
 
 
-def test_a_key_that_was_deleted_begins_anew() -> None:
+def test_recreated_key_gets_a_new_version_and_create_revision() -> None:
     machine = Machine()
     machine.txn(commands.put(b"a", b"1"))
     assert machine.txn(commands.delete(b"a")).responses == (port.Deleted(1),)
@@ -59,7 +59,7 @@ def test_all_of_a_transaction_happens_at_one_revision_and_later_operations_see_e
     assert [(i.key, i.mod_revision) for i in ranged.items] == [(b"a", 1), (b"b", 1)]
 
 
-def test_a_range_stops_at_its_limit_and_says_so() -> None:
+def test_range_stops_at_its_limit_and_reports_more_keys() -> None:
     machine = Machine()
     machine.txn(*(commands.put(b"k%d" % at, b"") for at in range(3)))
     result = machine.txn(commands.read_prefix(b"k", limit=2), commands.read_prefix(b"k", limit=3))
@@ -78,7 +78,9 @@ COMPARES = [
 
 
 @pytest.mark.parametrize(("target", "present", "absent"), COMPARES)
-def test_every_number_compares_in_every_relation(target: commands.Target, present: int, absent: int) -> None:
+def test_every_numeric_field_supports_every_compare_operator(
+    target: commands.Target, present: int, absent: int
+) -> None:
     machine = Machine()
     machine.txn(commands.put(b"a", b"1"))
     machine.txn(commands.put(b"a", b"2"))
@@ -104,7 +106,7 @@ def test_values_compare_as_bytes_and_an_absent_key_has_none() -> None:
     ).succeeded
 
 
-def test_a_compare_that_fails_does_the_other_branch() -> None:
+def test_failed_compare_runs_the_failure_branch() -> None:
     machine = Machine()
     command = commands.Txn(
         (commands.absent(b"a"),), (commands.put(b"a", b"first"),), (commands.put(b"b", b"second"),)
@@ -165,7 +167,7 @@ def test_a_request_whose_outcome_was_forgotten_is_refused_and_never_done_again()
     assert machine.state.revision == limits.STORE_REQUESTS + 3
 
 
-def test_sessions_are_bounded_and_the_one_used_longest_ago_goes() -> None:
+def test_sessions_are_limited_and_the_least_recently_used_is_evicted() -> None:
     machine = Machine()
     sessions = [machine.new(commands.SessionOpen()) for _ in range(limits.STORE_SESSIONS)]
     request = commands.Txn(success=(commands.put(b"a", b""),), request=commands.RequestId(sessions[0], 1))
@@ -179,7 +181,7 @@ def test_sessions_are_bounded_and_the_one_used_longest_ago_goes() -> None:
     assert len(machine.state.sessions) == limits.STORE_SESSIONS
 
 
-def test_a_lease_takes_its_keys_with_it_and_a_put_elsewhere_frees_a_key() -> None:
+def test_ending_a_lease_deletes_its_keys_except_those_detached_by_a_put() -> None:
     machine = Machine()
     lease = machine.new(commands.LeaseGrant(5))
     machine.txn(*(commands.put(key, b"", lease=lease) for key in (b"a", b"b", b"c")))
@@ -194,7 +196,7 @@ def test_a_lease_takes_its_keys_with_it_and_a_put_elsewhere_frees_a_key() -> Non
     assert refused.code == "lease_gone"
 
 
-def test_an_expiry_proposed_before_a_renewal_is_void() -> None:
+def test_expiry_proposed_before_a_renewal_has_no_effect() -> None:
     machine = Machine()
     lease = machine.new(commands.LeaseGrant(5))
     machine.apply(commands.LeaseKeepalive(lease))
@@ -202,7 +204,7 @@ def test_an_expiry_proposed_before_a_renewal_is_void() -> None:
     assert isinstance(machine.apply(commands.LeaseExpire(lease, 1)), mvcc.Applied)
 
 
-def test_the_clock_of_leases_waits_a_full_time_to_live_after_each_renewal() -> None:
+def test_lease_timer_waits_a_full_ttl_after_each_renewal() -> None:
     machine = Machine()
     clock = leases.LeaseClock(machine.state, 0.0)
 
@@ -226,7 +228,7 @@ def test_the_clock_of_leases_waits_a_full_time_to_live_after_each_renewal() -> N
     assert clock.deadline is None
 
 
-def test_the_clock_tells_the_ends_of_many_leases_in_order_and_keeps_none_that_are_no_more() -> None:
+def test_lease_timer_reports_expiries_in_order_and_forgets_removed_leases() -> None:
     machine = Machine()
     held = [machine.new(commands.LeaseGrant(5 + at)) for at in range(20)]
     clock = leases.LeaseClock(machine.state, 0.0)
@@ -239,7 +241,7 @@ def test_the_clock_tells_the_ends_of_many_leases_in_order_and_keeps_none_that_ar
     assert told == [set(), {10}, {10, 11}, set(range(10, 20)), set(range(20))]
 
 
-def test_compaction_goes_forward_only_and_not_beyond_the_present() -> None:
+def test_compaction_only_advances_and_never_passes_the_current_revision() -> None:
     machine = Machine()
     machine.txn(commands.put(b"a", b""))
     machine.txn(commands.put(b"a", b""))
@@ -248,21 +250,21 @@ def test_compaction_goes_forward_only_and_not_beyond_the_present() -> None:
     assert isinstance(machine.apply(commands.Compact(2)), mvcc.Rejected)
 
 
-def test_a_sealed_group_takes_nothing_more() -> None:
+def test_sealed_group_accepts_no_more_commands() -> None:
     machine = Machine()
     assert machine.new(commands.Seal(("m1", "m2", "m3"))) == 0
     assert machine.apply(commands.SessionOpen()).code == "sealed"
     assert image.decode(list(image.encode(machine.state))).sealed == ("m1", "m2", "m3")
 
 
-def test_a_command_above_the_own_level_halts_and_is_never_skipped() -> None:
+def test_command_above_the_supported_feature_level_halts_and_is_never_skipped() -> None:
     data = bytearray(commands.encode(commands.SessionOpen()))
     data[1] = commands.LEVEL + 1
     with pytest.raises(commands.AboveLevelError):
         commands.decode(bytes(data))
 
 
-def test_bounds_are_checked_before_anything_is_proposed() -> None:
+def test_limits_are_checked_before_a_command_is_proposed() -> None:
     for operations in (
         (commands.put(b"a", bytes(limits.STORE_VALUE_BYTES + 1)),),
         (commands.put(b"a" * (limits.STORE_KEY_BYTES + 1), b""),),
@@ -277,5 +279,5 @@ def test_bounds_are_checked_before_anything_is_proposed() -> None:
             commands.check(commands.Txn(success=operations))
 
 
-def test_every_command_has_a_step() -> None:
+def test_every_command_has_a_handler() -> None:
     assert set(mvcc._STEPS) == set(commands.Command.__args__)

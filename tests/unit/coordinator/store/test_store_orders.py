@@ -1,4 +1,4 @@
-"""ServerShell's copies of MIC's store to this server."""
+"""Tests how the server agent copies the coordinator's store to its own server."""
 
 import errno
 import pathlib
@@ -33,7 +33,7 @@ class Launcher:
         self.running.remove(process)
 
 
-def test_a_copy_that_could_not_be_found_again_is_ended(
+def test_copy_that_could_not_be_rediscovered_is_stopped(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     launcher: Any = Launcher()
@@ -57,7 +57,7 @@ def test_a_copy_that_could_not_be_found_again_is_ended(
 
 
 @pytest.mark.anyio
-async def test_a_copy_goes_on_after_its_machine_has_died_though_no_mic_can_order_it(
+async def test_copy_resumes_after_a_machine_crash_without_a_coordinator(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     launcher: Any = Launcher()

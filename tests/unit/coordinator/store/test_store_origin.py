@@ -1,4 +1,4 @@
-"""Where a leader's commands come from: what counts towards letting another lead."""
+"""Tests when a leader transfers leadership to the member from which its commands come."""
 
 import asyncio  # noqa: TID251 the backends are asyncio's
 from typing import cast
@@ -15,7 +15,7 @@ ENOUGH = 5
 
 
 class Leading:
-    """A member that leads, accepts everything at once, and notes to whom it would hand the lead."""
+    """A fake leader that accepts every command immediately, and records the target of a leadership transfer."""
 
     def __init__(self) -> None:
         self.core = self
@@ -53,7 +53,7 @@ def leading(monkeypatch: pytest.MonkeyPatch) -> tuple[Leading, forwarding.Forwar
     return one, forwarding.Forwarding(cast("member.Member", one), store_disk.SeededRandom(1))
 
 
-async def test_only_commands_of_one_member_and_of_nobody_else_let_it_lead(
+async def test_leadership_moves_to_a_member_only_if_it_sent_all_recent_commands(
     leading: tuple[Leading, forwarding.Forwarding],
 ) -> None:
     one, route = leading
@@ -65,13 +65,13 @@ async def test_only_commands_of_one_member_and_of_nobody_else_let_it_lead(
     assert one.handed == ["a"]
 
 
-async def test_what_came_before_another_led_counts_no_more(
+async def test_command_count_is_reset_by_a_leader_change(
     leading: tuple[Leading, forwarding.Forwarding],
 ) -> None:
     one, route = leading
     await served(route, "a", ENOUGH)
     assert one.handed == ["a"]
-    route.led_anew()  # `a` leads, and then this member again: `a` cannot hold on to it
+    route.led_anew()  # `a` becomes the leader, but cannot keep leadership, so this member leads again
     await served(route, "a", ENOUGH - 1)
     assert one.handed == ["a"]
     await served(route, "a", 1)

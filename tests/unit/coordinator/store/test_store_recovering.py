@@ -1,4 +1,4 @@
-"""What recovery adopts of what was found: the highest, under a new generation, with every revocation."""
+"""Tests what recovery adopts: the newest data that it found, under a new generation, with every revocation."""
 
 import types
 
@@ -36,7 +36,7 @@ def found(world: mic_world.World, *revoked: tuple[names.ServerId, ...]) -> recov
     return recovery.Found(sources[-1], trusts[-1], together, {}, sources, (), mvcc.State(), "", log.NOTHING)
 
 
-def test_revocations_of_all_are_kept_whoever_has_the_newest_trust() -> None:
+def test_revocations_from_all_servers_are_kept_whichever_has_the_newest_trust() -> None:
     world = mic_world.World()
     told = found(world, (A,), (B,))
     raw = adoption._trust(told, world.authority.signer(), told.version)
@@ -45,7 +45,7 @@ def test_revocations_of_all_are_kept_whoever_has_the_newest_trust() -> None:
     assert keyring.body.serial == names.Serial(2, 1)
 
 
-def test_trust_that_says_it_all_stays_as_it_was_signed() -> None:
+def test_complete_trust_object_is_kept_as_it_was_signed() -> None:
     world = mic_world.World()
     told = found(world, (A,), (A, B))
     assert adoption._trust(told, world.authority.signer(), told.version) == b"raw"
@@ -66,7 +66,7 @@ def test_the_new_generation_is_above_every_one_that_was_seen() -> None:
     ("known", "lost"),
     [(6, "revision 7"), (4, "revisions 5 to 7"), (7, ""), (8, ""), (9, "")],
 )
-def test_lost_records_are_named_only_where_some_can_be_lost(known: int, lost: str) -> None:
+def test_lost_records_are_reported_only_if_some_may_be_lost(known: int, lost: str) -> None:
     told = found(mic_world.World(), ())
     best = told.best
     assert best.content.target is not None
@@ -81,7 +81,7 @@ def test_lost_records_are_named_only_where_some_can_be_lost(known: int, lost: st
 
 
 @pytest.mark.parametrize(("before", "after"), [("", "recovered from r1"), ("new", "recovered from r1: new")])
-def test_the_message_of_the_adopted_revision_ends_where_the_former_one_is_empty(
+def test_message_of_the_adopted_revision_has_no_suffix_if_the_original_is_empty(
     before: str, after: str
 ) -> None:
     assert adoption._message(names.Version(1, 1), before) == after

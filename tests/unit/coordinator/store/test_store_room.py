@@ -1,4 +1,4 @@
-"""What a member of the store takes, refuses and says while its disk has no room, or the machine lacks something else."""
+"""Tests what a member accepts, rejects and reports while disk space or another resource is exhausted."""
 
 import errno
 import os
@@ -24,7 +24,7 @@ def appended(*sizes: int, term: int = 1, kind: int = log.COMMAND) -> messages.Re
 
 
 def fill(disk: store_disk.FakeFiles, writer: journal.Journal, free_bytes: int) -> None:
-    """Leave so much of the reserved space before the margin."""
+    """Fill the reserved space until only the given amount is left before the safety margin."""
     disk.full = True
     used = writer._appender.reserved - writer._appender.offset - journal.MARGIN_BYTES - free_bytes
     writer._appender.write([bytes(used)])
@@ -48,7 +48,7 @@ def test_a_member_says_that_its_disk_is_full_while_it_still_takes_what_is_under_
     assert (held.full, held.alarms) == (False, ())
 
 
-def test_as_many_entries_are_taken_as_there_is_room_for() -> None:
+def test_member_accepts_as_many_entries_as_fit_on_its_disk() -> None:
     disk = store_disk.FakeFiles()
     writer = begun(disk)
     held = room.Room(writer, alone=False)
@@ -61,7 +61,7 @@ def test_as_many_entries_are_taken_as_there_is_room_for() -> None:
     assert held.fitting([appended(500), opening], 564, 1) == [opening], "it has room like a vote"
 
 
-def test_a_member_whose_margin_is_used_up_takes_part_in_no_election_and_goes_on() -> None:
+def test_member_without_a_safety_margin_skips_elections_and_keeps_running() -> None:
     disk = store_disk.FakeFiles()
     writer = begun(disk)
     held = room.Room(writer, alone=False)
@@ -76,7 +76,7 @@ def test_a_member_whose_margin_is_used_up_takes_part_in_no_election_and_goes_on(
 
 
 @pytest.mark.parametrize("code", [errno.EIO, errno.EROFS, errno.ENOMEM, errno.EDQUOT])
-def test_whatever_keeps_a_disk_from_reserving_is_a_refusal_that_names_it(
+def test_any_failure_to_reserve_space_rejects_the_write_and_reports_the_cause(
     code: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     writer = begun(store_disk.FakeFiles())
@@ -91,7 +91,7 @@ def test_whatever_keeps_a_disk_from_reserving_is_a_refusal_that_names_it(
 
 
 @pytest.mark.parametrize("code", [errno.ENOSPC, errno.EMFILE, errno.ENFILE, errno.ENOMEM])
-def test_a_journal_goes_on_in_the_old_file_where_no_new_one_can_be_opened(
+def test_journal_continues_in_the_old_file_if_no_new_file_can_be_opened(
     code: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     disk = store_disk.FakeFiles()
@@ -108,8 +108,10 @@ def test_a_journal_goes_on_in_the_old_file_where_no_new_one_can_be_opened(
     assert journal.check(disk).held.last == log.Position(1, 1)
 
 
-def test_a_new_journal_without_a_durable_name_is_no_full_disk(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The old file must not grow then: after a power cut the new one may follow it."""
+def test_failed_directory_sync_for_a_new_journal_file_is_not_treated_as_a_full_disk(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The old file must not grow any more, because the new file may exist after a power failure."""
     disk = store_disk.FakeFiles()
     writer = begun(disk)
 

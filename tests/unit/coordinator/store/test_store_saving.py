@@ -1,4 +1,4 @@
-"""Snapshots on a timer: whole under their names, and only the last few stay."""
+"""Tests periodic snapshots: a file with its final name is complete, and only the most recent files are kept."""
 
 import pathlib
 
@@ -24,7 +24,7 @@ class Store:
         return self.revision
 
 
-def test_the_last_few_stay_and_what_was_left_half_made_is_no_obstacle(tmp_path: pathlib.Path) -> None:
+def test_recent_snapshots_are_kept_and_a_partial_file_does_not_block_the_next(tmp_path: pathlib.Path) -> None:
     async def main() -> None:
         store, directory = Store(), tmp_path / snapshots.DIRECTORY
         for store.revision in (8, 9, 10, 10, 11):
@@ -36,7 +36,7 @@ def test_the_last_few_stay_and_what_was_left_half_made_is_no_obstacle(tmp_path: 
     anyio.run(main)
 
 
-def test_a_store_that_cannot_be_saved_now_is_saved_the_next_time(
+def test_failed_periodic_snapshot_is_retried_at_the_next_interval(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(snapshots, "FIRST_S", 0.0)

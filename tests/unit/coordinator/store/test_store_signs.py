@@ -1,4 +1,7 @@
-"""Servers as witnesses: what they have seen of MIC's store is shown to parents, and a store that lacks it is not written to."""
+"""Tests the signed store positions that servers keep as evidence of the store's history.
+
+Servers report these positions to their parents. A store that lacks such a position accepts no writes.
+"""
 
 import anyio
 import msgspec
@@ -21,7 +24,7 @@ def sign(index: int, term: int = 3, count: int = 1, by: authority.Authority = AU
     return by.signer().sign(objects.Kind.FRESH, objects.encode(fresh))
 
 
-def test_the_newest_sign_of_each_of_the_last_terms_is_kept() -> None:
+def test_newest_signed_position_of_each_recent_term_is_kept() -> None:
     signs = store_signs.Signs()
     assert signs.shown(sign(10), KEYRING)
     assert not signs.shown(sign(9), KEYRING)
@@ -37,14 +40,14 @@ def test_the_newest_sign_of_each_of_the_last_terms_is_kept() -> None:
     [b"", b"\xc1", sign(99, by=authority.create_authority(names.ClusterId("acme"), 1_700_000_000.0))],
     ids=["empty", "not msgpack", "of another authority"],
 )
-def test_what_mic_has_not_signed_is_no_witness(raw: bytes) -> None:
+def test_position_that_the_coordinator_did_not_sign_is_ignored(raw: bytes) -> None:
     signs = store_signs.Signs()
     assert not signs.shown(raw, KEYRING)
     assert signs.points == ()
 
 
 class Lineage:
-    """A store of which servers may have seen more."""
+    """A fake store that may lack positions that servers have recorded."""
 
     revision = 7
 
@@ -60,7 +63,7 @@ class Lineage:
 
 
 @pytest.mark.anyio
-async def test_a_server_that_has_seen_more_of_the_store_ends_all_changes() -> None:
+async def test_writes_stop_if_a_server_recorded_a_position_that_the_store_lacks() -> None:
     world = mic_world.World()
     mic, tree = await world.open()
     mic.ctx.deps = msgspec.structs.replace(mic.ctx.deps, lineage=Lineage())

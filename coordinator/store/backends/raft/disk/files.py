@@ -27,9 +27,9 @@ REFUSED: Final = SCARCE | {errno.EIO, errno.EROFS}
 """The errors that can occur while reserving disk space and that do not necessarily mean that existing data is
 damaged.
 """
-IOV_MAX: Final = 1024  # the limit of Linux for one call
+IOV_MAX: Final = 1024  # Linux's limit on the number of buffers in one call
 CLEAR_BYTES: Final = 1024 * 1024
-LARGE_BYTES: Final = 16 * 1024  # above it, copying costs more than another part
+LARGE_BYTES: Final = 16 * 1024  # above this size, copying a buffer costs more than passing it separately
 
 
 class Appender(Protocol):
@@ -193,7 +193,7 @@ class DiskFiles:
         """Create and lock the directory. Raises `InUseError` if another process holds the lock."""
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         self._directory = directory
-        # Open from the start: a new name must be made durable also where no descriptor is left.
+        # Opened in advance, so that the directory can be synced even if file descriptors run out.
         self._names = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         self._lock = os.open(directory / "lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         try:

@@ -26,12 +26,11 @@ from coordinator.support import format_number, redaction
 
 FORMAT: Final = 1
 RESERVE_BYTES: Final = 1024 * 1024
-RESERVE_MOST_BYTES: Final = (
-    16 * 1024 * 1024
-)  # reserved at once, because reserving costs a sync as much as writing does
+# Space is reserved in steps of this size, because each reservation costs a sync, just as a write does.
+RESERVE_MOST_BYTES: Final = 16 * 1024 * 1024
 MARGIN_BYTES: Final = 64 * 1024  # space that is always left for term and vote on a full disk
 SEGMENT_BYTES: Final = 64 * 1024 * 1024
-HEADER_BYTES: Final = 4096  # many times five members of 64 bytes and more
+HEADER_BYTES: Final = 4096  # ample for the ids of five members, which have 64 bytes or more each
 PREFIX: Final = "journal-"
 UNFINISHED: Final = ".new"
 
@@ -260,14 +259,15 @@ class Journal:
             self._files.rename(name + UNFINISHED, name)
         except OSError as error:
             if error.errno in files.SCARCE and self._file is not None:
-                with contextlib.suppress(OSError):  # what stays is written anew
+                with contextlib.suppress(OSError):  # a leftover file is overwritten later
                     files.forget(self._files, name + UNFINISHED)
                 return
             raise
         try:
             self._files.sync_directory()
         except OSError as error:
-            # Final, also on a full disk: the new file may be there after a power cut, and the old one must not grow then.
+            # This error is fatal even on a full disk. The new file may exist after a power failure, so the old file
+            # must not grow any more.
             raise OSError(
                 errno.EIO,
                 f"cannot sync the directory after creating a journal file: {redaction.reason(error)}",
@@ -299,7 +299,7 @@ class Journal:
         self._file = self._files.open(starts[-1][0], end)
         if torn:
             self._forget_after(end)
-        # What a killed process wrote without a sync was read from the page cache; this sync makes it durable.
+        # A killed process may have left unsynced records, which were read from the page cache. Make them durable.
         self._file.sync()
         self._base = end
 
@@ -417,7 +417,8 @@ class _Reader:
             case records.CUT if self.held.prev.index <= record.number <= last:
                 self.held.cut(record.number + 1)
             case records.CUT if self.floor <= record.number < self.held.prev.index:
-                # Removed files had the entries that are cut here: a snapshot covers at least as many entries as they had.
+                # The truncated entries were in files that have been removed. A snapshot covers at least as many entries
+                # as those files had.
                 self.held = log.Log(log.Position(record.number, record.term))
             case records.ENTRY if record.number == last + 1 and record.payload:
                 entry = log.Entry(record.number, record.term, record.payload[0], record.payload[1:])

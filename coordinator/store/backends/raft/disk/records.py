@@ -20,7 +20,7 @@ _CHECKED: Final = struct.Struct("<IBQQQ")
 _LEAD: Final = struct.Struct("<4sI")
 HEAD_BYTES: Final = _LEAD.size + _CHECKED.size
 
-# Kinds. Files contain them: never renumber.
+# Record kinds. These numbers are stored in files and must never change.
 HEADER: Final = 1
 ENTRY: Final = 2
 CUT: Final = 3

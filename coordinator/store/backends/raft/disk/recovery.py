@@ -56,7 +56,7 @@ def begin_from(
     end = loaded.header.end
     header = snapshot.Header(snapshot.FORMAT, identity.cluster, end, identity.members)
     state = msgspec.structs.replace(loaded.state, sealed=())
-    # A snapshot without a journal is refused, so after a crash between the two there is no member.
+    # A snapshot without a journal is rejected, so a crash between these two steps leaves no usable member.
     snapshot.write(directory, header, snapshot.encode(header, state))
     journal.create(directory, identity, random, end).close()
 

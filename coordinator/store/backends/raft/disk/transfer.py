@@ -96,7 +96,7 @@ class Incoming:
             if error.errno not in files.SCARCE:
                 raise
             self.close()
-            with contextlib.suppress(OSError):  # what stays is written anew, or removed at the next start
+            with contextlib.suppress(OSError):  # a leftover file is overwritten, or removed at the next start
                 drop(self._files)
             return None
 
