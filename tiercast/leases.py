@@ -35,8 +35,8 @@ def _now() -> float:
 class Lease:
     """A lease that a background thread renews until it is revoked or lost.
 
-    If a renewal takes unusually long, further attempts start beside it, each at the next address. A slow attempt still
-    counts when it succeeds, and an attempt that hangs delays no other.
+    If a renewal takes unusually long, further attempts start concurrently, each at the next address. A slow attempt
+    still counts when it succeeds, and an attempt that hangs delays no other.
     """
 
     def __init__(self, api: transport.Transport, ttl_s: float) -> None:

@@ -16,7 +16,7 @@ from coordinator.client.portable import runtimes
 from coordinator.host import contexts
 
 PAUSE_S = 0.25
-SILENT_S = 5  # after which a server's machine counts as down; a short loss of packets is shorter
+SILENT_S = 5  # a server's machine counts as down after this much silence; a brief packet loss ends sooner
 IDLE_S = 20.0  # the web role closes a connection that has been idle for 30 s
 REPEATABLE_S = 500.0  # the coordinator remembers an idempotency key for ten minutes
 _UNANSWERED = frozenset({"lost", errors.TimedOutError.code})

@@ -11,7 +11,7 @@ from coordinator import errors
 from coordinator.apitypes import base, unsupported
 from coordinator.support import redaction
 
-ANSWER_S = 60.0  # validating the largest document takes half of it
+ANSWER_S = 60.0  # validating the largest document takes half of this time
 JSON = "application/json"
 CFG = "/api/admin/v1/cfg"
 ADMIN = "/api/admin/v1"

@@ -93,7 +93,7 @@ class Connection:
             await runtime.wait(self._socket, max(0.0, deadline - time.monotonic()), write=write)
 
     async def send(self, runtime: runtimes.Runtime, request: bytes, timeout_s: float) -> None:
-        """Send a request, and wait until the server has something to say."""
+        """Send a request, and wait until the server starts to respond."""
         remaining = memoryview(request)
         while remaining:
             sent = await self._complete(runtime, functools.partial(self._socket.send, remaining), timeout_s)
@@ -208,7 +208,7 @@ def _detect_silence(connected: socket.socket, silent_s: int) -> None:
 
 
 def reason(error: Exception) -> str:
-    """Return the cause of a failed connection in a user's words."""
+    """Return the cause of a failed connection as a message for the user."""
     if isinstance(error, ssl.SSLCertVerificationError):
         return error.verify_message
     if isinstance(error, (ssl.SSLEOFError, ssl.SSLZeroReturnError)):

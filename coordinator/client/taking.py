@@ -28,7 +28,9 @@ class _Failed(NamedTuple):
 
 
 class Consumer:
-    """Remembers what the coordinator must be told, so that a failed request can be repeated, even with a new lease."""
+    """Remembers what must be reported to the coordinator, so that a failed request can be repeated, even with a new
+    lease.
+    """
 
     def __init__(
         self,
@@ -69,7 +71,7 @@ class Consumer:
 
     def fail(self, key: str, cause: str) -> None:
         """Have the next request report a failure. The entry's outbox is skipped: for a while if the consumer follows,
-        and otherwise for good.
+        and otherwise permanently.
         """
         now, attempts = self._now(), self._failed.get(key, _Failed(0, 0.0)).attempts
         delay_s = backoff.delay_s(attempts, RETRY_FIRST_S, RETRY_LIMIT_S) if self._follow else float("inf")
@@ -80,7 +82,7 @@ class Consumer:
         self._unreported = key, cause[: limits.DETAIL_CHARACTERS]
 
     def last_request(self, lease: int) -> api_client.Ask | None:
-        """Build the request with which a consumer that stops early tells what it has done, if there is anything."""
+        """Build the request with which a consumer that stops early reports its finished or failed entries, if any."""
         if self._unreported[0]:
             return self._ask(lease, 0.0, 0, ())
         return self._ask(lease, 0.0, 1, ()) if self.done else None  # release 0.5.0 knows no other limit

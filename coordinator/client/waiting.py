@@ -19,7 +19,7 @@ PREPARED = f"{api_client.CFG}/prepared"
 MIGRATION = f"{api_client.CFG}/migration"
 POLL_S = 20.0
 MIGRATION_POLL_S = 10.0
-TRY_S = 3.0  # how long a new address of the API is tried, and how soon again
+TRY_S = 3.0  # how long a new address of the API is tried, and the pause before it is tried again
 _ENDED = frozenset({"converged", "failed", "aborted", "superseded"})
 _HALTED = frozenset({"stopped", "aborted", "paused"})
 

@@ -28,10 +28,10 @@ from coordinator.hop import link
 from coordinator.propagation.protocol import messages, wire
 
 WAIT_S = limits.ROLLUP_FLUSH_S
-BEATS_WAIT_S = limits.HEARTBEAT_S / 8  # little beside the time after which a child counts as silent
-PAUSE_S = 0.002  # little beside `WAIT_S`; 1 and 3 ms save about the same
-DENSE = 4  # acks within `PAUSE_S`; twice what one child may send for long (`limits.FRAMES_PER_S`)
-FEW = 8  # the last acks are read at once, so that a small site and the end of a rollout are not delayed
+BEATS_WAIT_S = limits.HEARTBEAT_S / 8  # short compared with the time after which a child counts as silent
+PAUSE_S = 0.002  # short compared with `WAIT_S`; 1 and 3 ms save about the same
+DENSE = 4  # acks within `PAUSE_S`; twice the sustained rate that one child may send (`limits.FRAMES_PER_S`)
+FEW = 8  # the last acks are read immediately, so that a small site and the end of a rollout are not delayed
 
 Acks = list[tuple[names.LinkId, messages.AckState, float]]
 """Acks, each with its connection and arrival time."""
@@ -89,7 +89,7 @@ class AckBatch:
         if link_id in self._beats:
             self.end()
         now, parts = self._now(), self._split.get(data[_SHARED])
-        if parts is not None:  # as most acks
+        if parts is not None:  # true for most acks
             parts.append((link_id, data[_OWN], now))
         elif data.startswith(wire.BEAT_STARTS[len(data)]):
             self._add_beat(link_id, data, now)

@@ -1,7 +1,7 @@
 """Delivers an imported bundle to a server agent or a site relay, at a site that gets its configuration from bundle
 files instead of from the coordinator.
 
-The server agent and the site relay each have one `Courier`. The couriers use these files:
+The server agent and the site relay each have one `Courier`. These forwarders use these files:
 
 - `bundle/incoming` is a bundle that `tiercast server import` has asked the server agent to verify.
 - `bundle/current` is the last bundle that the server agent has accepted.
@@ -10,7 +10,7 @@ The server agent and the site relay each have one `Courier`. The couriers use th
 - `bundle/jobs-NAME` contains the job reports of the same servers. `tiercast server import` requests new reports by
   deleting these files.
 
-Each courier verifies the current bundle itself. If there is no current bundle, the courier does nothing.
+Each forwarder verifies the current bundle itself. If there is no current bundle, the forwarder does nothing.
 """
 
 import functools
@@ -148,7 +148,7 @@ class Courier:
             if self.bundle is not None and self._receiver.owns_file and not is_new:
                 (
                     self._root / CURRENT
-                ).unlink()  # or else a server that loses its ledger would go back to the bundle
+                ).unlink()  # otherwise a server that loses its configuration cache would go back to the bundle
             self.bundle = None
             return
         if is_new or not bundles.is_taken(self.bundle, receiver):

@@ -25,7 +25,9 @@ from coordinator.trust import peers
 
 WEED_S = 5.0  # a parent of 1,000 children then has 200 handshakes a second
 PROGRESS_S = 0.5  # the shortest time between two checks for frames that arrive slowly
-POSTPONED_S = 0.75  # a timer that is less early stays, because replacing it after every input would cost more
+POSTPONED_S = (
+    0.75  # a timer that is early by less than this is kept, because replacing it after every input costs more
+)
 
 _LOG = logs.Log("hop")
 
@@ -279,7 +281,7 @@ class Driver:
         self._timer = None
         due = self._machine.deadline
         if due > self._now():
-            self._wake_at(due)  # it was set for something that has been done meanwhile
+            self._wake_at(due)  # the timer was set for work that has since been done
         else:
             self._report_slow_frames()
             self.feed(events.Tick())

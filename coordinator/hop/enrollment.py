@@ -30,7 +30,9 @@ from coordinator.support import rate_limit, redaction
 from coordinator.trust import authority, connection_limit, tls
 
 ROOM = 16  # enough to set up a site at once; each costs a handshake and a request to MIC
-PACE = rate_limit.Pace(20, 2.0)  # per source: a rack behind one address; guessing 256 bits needs more
+PACE = rate_limit.Pace(
+    20, 2.0
+)  # per source, which may be a rack behind one address; far too slow to guess 256 bits
 SOURCES = 1024  # remembered sources; the least recent one is removed first
 ANSWER_S = 35.0  # longer than a request to MIC may take
 

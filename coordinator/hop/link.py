@@ -31,7 +31,7 @@ from coordinator.propagation.protocol import messages, packing, wire
 from coordinator.support import rate_limit, redaction
 from coordinator.trust import peers
 
-# asyncio gives each of its own TLS connections, as those of joining machines, a read buffer of 256 KiB.
+# asyncio gives each of its own TLS connections, such as those of joining machines, a read buffer of 256 KiB.
 asyncio.sslproto.SSLProtocol.max_size = 32 * 1024
 
 CLOSE_S = 2.0  # how long written data may still be sent; then a peer that does not read is disconnected

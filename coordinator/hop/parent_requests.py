@@ -31,7 +31,7 @@ class Upward:
         self, verb: str, data: bytes, on_done: Callable[[], None] = lambda: None
     ) -> tuple[str, bytes]:
         """Send a request to the coordinator, and return the response as (code, data). The code is empty on success.
-        If a site relay on the way cannot reach the coordinator, the response comes from that relay instead.
+        If a site relay on the route cannot reach the coordinator, the response comes from that relay instead.
 
         `on_done` is called when the request has finished, even if the caller has stopped waiting.
         """

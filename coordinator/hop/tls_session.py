@@ -15,7 +15,7 @@ import contextlib
 import ssl
 import threading
 
-RECORD_BYTES = 16 * 1024  # the most that a record of TLS carries, so one read leaves nothing of it behind
+RECORD_BYTES = 16 * 1024  # the maximum payload of a TLS record, so one read consumes a whole record
 
 
 class _Buffers(threading.local):
@@ -90,7 +90,7 @@ class Session:
     def end(self) -> bytes:
         """Return the TLS close notification to send. The session can still receive data afterwards."""
         try:
-            with contextlib.suppress(ssl.SSLError):  # mostly that the peer has not said the same yet
+            with contextlib.suppress(ssl.SSLError):  # usually means that the peer has not closed its side yet
                 self.tls.unwrap()
         finally:
             notice = self._outgoing.read()

@@ -56,7 +56,7 @@ async def start(
     Raises a subclass of `OSError` on failure, such as `ssl.SSLError`, `BusyError` or `TimeoutError`.
     """
     loop = asyncio.get_running_loop()
-    # asyncio leaves this out for a socket that was created without the number of its protocol
+    # asyncio omits this option for a socket that was created without a protocol number.
     connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     transport = _Transport(
         tls_session.Session(context, server_side=server_side), protocol, connected, response_s
@@ -173,7 +173,7 @@ class _Transport(asyncio.Transport, asyncio.Protocol):
             self._above.data_received(plain)
         if session.ended:
             self.close()
-            self.abort()  # the peer takes nothing more, so that a queue would never empty
+            self.abort()  # the peer accepts no more data, so a queue would never empty
 
     def eof_received(self) -> None:
         if self._queued is not None and self._has_sent:  # the peer's last messages may follow its handshake

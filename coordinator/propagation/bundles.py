@@ -100,7 +100,7 @@ def check(bundle: Bundle, receiver: intake.Intake, server_id: names.ServerId) ->
 
 
 def _difference(bundle: Bundle, content: mirror.Content) -> str:
-    """Explain, for an error message, in what way a bundle is older than the signed objects that a server has.
+    """Explain, for an error message, how a bundle is older than the signed objects that a server has.
 
     The revision numbers alone are not enough, because the coordinator can sign several targets for one revision.
     """
@@ -116,7 +116,7 @@ def _difference(bundle: Bundle, content: mirror.Content) -> str:
 
 
 def feed(bundle: Bundle, receiver: intake.Intake) -> list[intake.Output]:
-    """Pass the content of a bundle to a server's `Intake`, as if a parent had sent it. The intake stores one batch
+    """Pass the content of a bundle to a server's `Intake`, as if a parent had sent it. The verifier stores one batch
     at a time, so the caller must repeat the call until `is_taken` returns True.
     """
     outputs = list(receiver.offered(_NO_LINK, messages.Offer(bundle.objects, None)))

@@ -37,7 +37,7 @@ class Document(msgspec.Struct, frozen=True):
 
 
 class Delivery(msgspec.Struct, frozen=True, array_like=True):
-    """An interim revision on its way to a server. It includes the whole document, because no parent keeps that."""
+    """An interim revision in transit to a server. It includes the whole document, because no parent keeps that."""
 
     server: names.ServerId
     signed: tuple[bytes, ...]

@@ -41,7 +41,7 @@ _Value = TypeVar("_Value")
 
 
 class Sender(enum.Enum):
-    """The kind of connection on which a request arrives. The values are the manual's words."""
+    """The kind of connection on which a request arrives. The values are the terms that the manual uses."""
 
     PARENT = "parent"
     PEER = "peer"

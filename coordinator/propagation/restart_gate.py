@@ -29,7 +29,7 @@ from coordinator.support import wording
 Reason = restarts.Reason
 LISTED = 3  # replicas of each kind in a shortfall, so that a set of thousands costs no more than a small one
 CLOCK = "the correct time"
-"""The subject of a wait for a window that cannot open, because the time is in doubt."""
+"""The subject of a wait for a window that cannot open, because the clock may be wrong."""
 
 
 class Health(enum.StrEnum):

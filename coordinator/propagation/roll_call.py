@@ -23,7 +23,7 @@ Output = events.Send | events.Authenticated | events.Close
 def _admit_relay(
     _situation: authorization.Situation, admission: objects.Admission, _hello: messages.Hello
 ) -> authorization.Verdict:
-    """Admit a relay without asking the document, because the relay may be newer than every known document."""
+    """Admit a relay without checking the document, because the relay may be newer than every known document."""
     return publisher.Admit(publisher.Scope.EVERYTHING, admission.name)
 
 

@@ -20,7 +20,7 @@ from coordinator import errors
 from coordinator.propagation.protocol import objects
 from coordinator.trust import signing
 
-KEPT = 4  # terms: an old copy is most often put back within one or two
+KEPT = 4  # terms; an old copy is usually restored within one or two
 
 
 class Signs:

@@ -1,4 +1,4 @@
-"""Real sockets on loopback: links over TLS and Unix sockets, on asyncio's loop and on uvloop."""
+"""Connections over TLS and Unix sockets, with real sockets on loopback, on asyncio's event loop and on uvloop."""
 
 import asyncio
 import os
@@ -148,7 +148,9 @@ def test_large_frames_pass_only_after_authentication(run: Run, ours: authority.A
     run(main)
 
 
-def test_a_frame_over_the_bound_closes_an_authenticated_link_too(run: Run, ours: authority.Authority) -> None:
+def test_an_oversized_frame_closes_an_authenticated_connection_too(
+    run: Run, ours: authority.Authority
+) -> None:
     async def main() -> None:
         async with listening(ours) as (server, parent):
             child = linkends.Recorder()
@@ -180,9 +182,7 @@ def test_a_frame_that_only_newer_programs_know_is_skipped_and_counted(
 @pytest.mark.parametrize(
     "bad", [b"\0\0\0\0", b"\0\0\0\1\xc1", b"\0\0\0\2\x91\0", b"\0\0\0\4\x93\x08\xa1\xff", b"\xff" * 9]
 )
-def test_what_is_no_frame_ends_the_link_and_nothing_else(
-    run: Run, ours: authority.Authority, bad: bytes
-) -> None:
+def test_invalid_data_closes_only_its_own_connection(run: Run, ours: authority.Authority, bad: bytes) -> None:
     async def main() -> None:
         async with listening(ours) as (server, parent):
             one, other = linkends.Recorder(), linkends.Recorder()
@@ -200,7 +200,7 @@ def test_what_is_no_frame_ends_the_link_and_nothing_else(
     run(main)
 
 
-def test_frames_survive_any_cutting_up_of_the_stream(run: Run, ours: authority.Authority) -> None:
+def test_frames_survive_any_fragmentation_of_the_stream(run: Run, ours: authority.Authority) -> None:
     async def main() -> None:
         async with listening(ours) as (server, parent):
             up = await dial.dial(ADDRESS, server.port, of(ours, "child"), linkends.Recorder())
@@ -273,7 +273,7 @@ def test_a_whole_document_is_asked_at_once_and_heartbeats_overtake_it(
     run(main)
 
 
-def test_bulk_that_piles_up_without_end_is_slow_too(
+def test_a_peer_with_an_ever_growing_bulk_queue_is_dropped_as_slow(
     run: Run, ours: authority.Authority, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(link, "SMALL_BULK_BYTES", 2**21)
@@ -292,7 +292,7 @@ def test_bulk_that_piles_up_without_end_is_slow_too(
     run(main)
 
 
-def test_a_peer_that_says_no_hello_loses_its_place(
+def test_a_peer_that_sends_no_hello_is_disconnected(
     run: Run, ours: authority.Authority, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def main() -> None:
@@ -301,9 +301,10 @@ def test_a_peer_that_says_no_hello_loses_its_place(
             await dial.dial(ADDRESS, server.port, of(ours, "known"), known)
             await parent.until(lambda: parent.links)
             parent.links[0].authenticated()
-            monkeypatch.setattr(limits, "HELLO_S", 1.0)  # a handshake must not take as long
+            monkeypatch.setattr(limits, "HELLO_S", 1.0)  # a handshake must finish within this time
             await dial.dial(ADDRESS, server.port, of(ours, "silent"), silent)
-            raw = [socket.create_connection((ADDRESS, server.port)) for _ in range(3)]  # not even a handshake
+            # These connections do not even start a handshake.
+            raw = [socket.create_connection((ADDRESS, server.port)) for _ in range(3)]
             await silent.until(lambda: silent.reasons)
             await parent.until(lambda: parent.reasons)
             assert parent.reasons == ["no hello"]
@@ -318,7 +319,7 @@ def test_a_peer_that_says_no_hello_loses_its_place(
 
 
 def ended(connected: socket.socket) -> bool:
-    """Whether the other side has closed it."""
+    """Return whether the peer has closed the connection."""
     try:
         return connected.recv(1) == b""
     except BlockingIOError:
@@ -327,7 +328,7 @@ def ended(connected: socket.socket) -> bool:
         return True
 
 
-def test_a_full_listener_turns_new_ones_away_and_recovers(run: Run, ours: authority.Authority) -> None:
+def test_a_full_listener_rejects_new_connections_and_recovers(run: Run, ours: authority.Authority) -> None:
     async def main() -> None:
         async with listening(ours, links_max=2) as (server, parent):
             children = [
@@ -357,7 +358,9 @@ def test_strangers_are_refused_at_both_ends(run: Run, ours: authority.Authority)
                 await dial.dial(ADDRESS, server.port, of(other, "stranger"), linkends.Recorder())
             foreign = credentials.Credentials(of(other, "s").identity, clock.SystemClock(), [ours.ca_pem])
             events = linkends.Recorder()
-            await dial.dial(ADDRESS, server.port, foreign, events)  # in TLS 1.3 the child is done first
+            await dial.dial(
+                ADDRESS, server.port, foreign, events
+            )  # in TLS 1.3, the child finishes its handshake first
             await events.until(lambda: events.reasons)
             plain = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
             plain.check_hostname, plain.verify_mode = False, ssl.CERT_NONE
@@ -403,7 +406,7 @@ def test_an_expired_identity_is_let_in_and_shows(run: Run, ours: authority.Autho
     run(main)
 
 
-def test_nobody_there_and_nobody_answering_are_unreachable(
+def test_a_closed_port_and_a_silent_peer_are_unreachable(
     run: Run, ours: authority.Authority, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "DIAL_TIMEOUT_S", 0.3)
@@ -413,14 +416,15 @@ def test_nobody_there_and_nobody_answering_are_unreachable(
             port = mute.getsockname()[1]
             with pytest.raises(errors.UnreachableError):
                 await dial.dial(ADDRESS, port, of(ours, "child"), linkends.Recorder())
-        monkeypatch.setattr(limits, "DIAL_TIMEOUT_S", linkends.WAIT_S)  # a refusal comes first, however late
+        # A refused connection is reported before the timeout, even on a slow machine.
+        monkeypatch.setattr(limits, "DIAL_TIMEOUT_S", linkends.WAIT_S)
         with pytest.raises(errors.UnreachableError, match="cannot be reached"):
             await dial.dial(ADDRESS, port, of(ours, "child"), linkends.Recorder())
 
     run(main)
 
 
-def test_a_taken_port_and_a_foreign_address_are_named(run: Run, ours: authority.Authority) -> None:
+def test_the_error_names_a_port_in_use_or_a_non_local_address(run: Run, ours: authority.Authority) -> None:
     async def main() -> None:
         async with listening(ours) as (server, _parent):
             with pytest.raises(errors.InUseError, match=f"{ADDRESS}:{server.port} is already in use"):
@@ -431,7 +435,7 @@ def test_a_taken_port_and_a_foreign_address_are_named(run: Run, ours: authority.
     run(main)
 
 
-def test_a_closing_server_says_so_and_frees_its_port(run: Run, ours: authority.Authority) -> None:
+def test_a_closing_server_notifies_its_peers_and_frees_its_port(run: Run, ours: authority.Authority) -> None:
     async def main() -> None:
         async with listening(ours) as (server, parent):
             child = linkends.Recorder()
@@ -449,7 +453,7 @@ def test_a_closing_server_says_so_and_frees_its_port(run: Run, ours: authority.A
     run(main)
 
 
-def test_a_unix_socket_is_private_and_shows_the_process(run: Run, tmp_path: pathlib.Path) -> None:
+def test_a_unix_socket_is_private_and_identifies_the_peer_process(run: Run, tmp_path: pathlib.Path) -> None:
     async def main() -> None:
         path, parent, child = str(tmp_path / "s"), linkends.Recorder(), linkends.Recorder()
         parent.echo = True
@@ -505,7 +509,7 @@ def test_another_user_at_the_socket_is_refused(
 def test_sixty_children_at_once_are_all_served(
     run: Run, ours: authority.Authority, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(limits, "HELLO_S", linkends.WAIT_S)  # none of them says hello
+    monkeypatch.setattr(limits, "HELLO_S", linkends.WAIT_S)  # no child sends a hello
 
     async def main() -> None:
         async with listening(ours) as (server, parent):

@@ -1,4 +1,4 @@
-"""A listener with more waiting children than it can serve spends its time on those that will still wait for the result."""
+"""An overloaded listener spends its time on the children that will still be waiting when their handshake completes."""
 
 import asyncio
 import contextlib
@@ -26,7 +26,7 @@ def new_credentials():
 
 
 async def answered(children):
-    """How many of these children get an answer to their handshake, after all have waited for a busy listener."""
+    """Return how many children get a response to their handshake, after all of them have waited for a busy listener."""
     own = new_credentials()
     server = await serve.serve(ADDRESS, 0, own, test_crowds.Links())
     session = tls_session.Session(own.client, server_side=False)

@@ -1,4 +1,5 @@
-"""The TLS of links against that of the event loops, which version 0.1.0 uses: as client and server, on both loops."""
+"""Tests Tiercast's TLS transport against the TLS of the event loops, which version 0.1.0 uses. The transport acts as
+client and as server, on both loops."""
 
 import asyncio
 import contextlib
@@ -67,7 +68,7 @@ def sockets():
 
 @contextlib.asynccontextmanager
 async def linked(serves):
-    """Our end, and one with the TLS of the event loop."""
+    """Connect Tiercast's TLS transport to a peer that uses the TLS of the event loop."""
     (far, near), ours, theirs, loop = sockets(), End(), End(), asyncio.get_running_loop()
     await asyncio.gather(
         tls_transport.start(near, CONTEXTS[serves], ours, server_side=serves),
@@ -110,14 +111,14 @@ async def test_the_last_bytes_of_a_peer_that_closes_arrive(serves):
         assert (await ours.lost, await theirs.lost, ours.got) == (None, None, b"bye")
 
 
-async def test_bytes_that_are_not_of_the_session_end_it(serves):
+async def test_bytes_from_outside_the_tls_session_close_it(serves):
     async with linked(serves) as (ours, theirs):
         os.write(theirs.transport.get_extra_info("socket").fileno(), b"\x17\x03\x03\x00\x20" + bytes(32))
         assert isinstance(await ours.lost, ssl.SSLError)
         assert ours.got == b""
 
 
-async def test_a_reset_behind_data_ends_the_connection(serves):
+async def test_a_reset_after_data_closes_the_connection(serves):
     async with linked(serves) as (ours, theirs):
         far = theirs.transport.get_extra_info("socket")
         far.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
@@ -150,8 +151,9 @@ async def test_a_failed_handshake_closes_the_socket_and_calls_no_protocol(serves
 
 
 @pytest.mark.parametrize("turns", range(1, 8))
-async def test_a_start_that_is_cancelled_in_any_turn_ends_what_it_has_opened(serves, turns, monkeypatch):
-    """A process that stands still finds the peer's answer and its own timeout in one turn of its loop."""
+async def test_a_start_cancelled_in_any_loop_iteration_closes_what_it_has_opened(serves, turns, monkeypatch):
+    """A process that was paused finds the peer's response and its own timeout in the same iteration of its event
+    loop."""
     (far, near), ours, loop = sockets(), End(), asyncio.get_running_loop()
     peer, made = (
         tls_session.Session(CONTEXTS[not serves], server_side=not serves),

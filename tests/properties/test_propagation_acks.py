@@ -1,4 +1,5 @@
-"""Laws of what goes upwards: the table of an IC and MIC's copy of it, MIC's counts, and requests."""
+"""Invariants of upstream traffic: a site relay's ack table and the coordinator's copy of it, the coordinator's counts,
+and requests."""
 
 import dataclasses
 import itertools
@@ -28,7 +29,7 @@ ACK = st.builds(
     st.integers(1, 9),
 )
 
-# --- the table of an IC -------------------------------------------------------------------------------------------
+# --- ack table of a site relay ------------------------------------------------------------------------------------
 
 TABLE_STEP = st.one_of(
     st.tuples(st.just("linked"), SERVER, st.none() | ACK),
@@ -40,7 +41,7 @@ TABLE_STEP = st.one_of(
 
 
 class Copy:
-    """What a parent makes of roll-ups."""
+    """The copy of the ack table that a parent builds from roll-ups."""
 
     def __init__(self) -> None:
         self.rows: dict[names.ServerId, messages.Row] = {}
@@ -55,7 +56,7 @@ class Copy:
 
 
 @given(st.lists(TABLE_STEP, max_size=30))
-def test_the_parents_copy_is_the_table_once_nothing_is_left_to_tell(
+def test_the_parents_copy_equals_the_table_once_all_rollups_are_sent(
     steps: list[tuple[str, str, object]],
 ) -> None:
     table, copy, now = ack_table.Table(), Copy(), 0.0
@@ -88,7 +89,7 @@ def test_the_parents_copy_is_the_table_once_nothing_is_left_to_tell(
 
 
 @given(st.lists(st.tuples(SERVER, ACK), max_size=20))
-def test_the_table_keeps_the_greatest_ack_in_any_order(
+def test_the_table_keeps_the_newest_ack_in_any_order(
     told: list[tuple[names.ServerId, messages.AckState]],
 ) -> None:
     table = ack_table.Table()
@@ -103,7 +104,7 @@ def test_the_table_keeps_the_greatest_ack_in_any_order(
 def test_only_progress_waits_for_the_acks_of_many_others(
     before: messages.AckState, after: messages.AckState, gone: bool, awaited: int
 ) -> None:
-    """Trouble is reported within `ROLLUP_FLUSH_S`, whatever waits already."""
+    """A problem is reported within `ROLLUP_FLUSH_S`, whichever other acks are already waiting."""
     one, other = SERVERS[:2]
     table, ready = ack_table.Table(), messages.Level.READY
     table.linked(one, before, 0.0)
@@ -121,7 +122,7 @@ def test_only_progress_waits_for_the_acks_of_many_others(
     assert table.deadline == (2.01 + limits.ROLLUP_FLUSH_S if many and trouble else first)
 
 
-# --- MIC's counts -------------------------------------------------------------------------------------------------
+# --- the coordinator's counts -------------------------------------------------------------------------------------
 
 PICTURE_STEP = st.one_of(
     st.tuples(st.just("row"), st.integers(1, 3), SERVER, st.booleans(), st.none() | ACK),
@@ -134,7 +135,7 @@ PICTURE_STEP = st.one_of(
 
 
 def asked_of(server: names.ServerId, *, leaving: bool) -> dict[names.ServerId, convergence.Asked]:
-    """All but the last server; one of them may be on its way out."""
+    """Target all servers except the last. One of them may be leaving the document."""
     return {
         one: convergence.Asked(names.ServerName(one), names.SiteName("north"), leaving and one == server)
         for one in SERVERS[:-1]
@@ -164,7 +165,7 @@ def check_counts(picture: convergence.Convergence) -> None:
 
 
 @given(st.lists(PICTURE_STEP, max_size=40))
-def test_counts_are_those_of_a_recount(
+def test_incremental_counts_equal_a_full_recount(
     steps: list[tuple[str, int, str, bool, messages.AckState | None]],
 ) -> None:
     picture, now = convergence.Convergence(), 0.0
@@ -197,7 +198,7 @@ def test_counts_are_those_of_a_recount(
 def test_rows_of_several_links_end_in_one_picture_however_they_mix(
     told: list[tuple[int, names.ServerId, messages.AckState]], chance: random.Random
 ) -> None:
-    """One truth per epoch, and each link's own order is kept."""
+    """Each epoch has only one ack, and the order within each connection is kept."""
     truth = {(server, ack.epoch): ack for _, server, ack in told}
     turns = [number for number, _, _ in told]
     chance.shuffle(turns)
@@ -215,7 +216,7 @@ def test_rows_of_several_links_end_in_one_picture_however_they_mix(
     assert pictures[0] == pictures[1]
 
 
-TOLD = st.one_of(  # mostly what healthy servers say
+TOLD = st.one_of(  # mostly the acks of healthy servers
     ACK,
     ACK.map(lambda ack: msgspec.structs.replace(ack, code=messages.STALE)),
     *[
@@ -239,7 +240,7 @@ ROLLUP_STEP = st.one_of(
 def check_taken(
     picture: convergence.Convergence, link: names.LinkId, rows: list[messages.Row], now: float
 ) -> list[messages.Row]:
-    """Take the rows, in groups where they can be, and return their order. A group takes only newer acks."""
+    """Apply the rows, in groups if possible, and return their order. A group accepts only newer acks."""
     order = []
     for shared, some in itertools.groupby(rows, shared_of):
         alike = list(some)
@@ -315,10 +316,10 @@ def vars_of(facts: convergence.Facts) -> dict[str, object]:
 
 
 @given(st.booleans(), st.floats(0.1, 4.9), st.floats(0.0, 4.9), st.booleans())
-def test_who_fell_silent_before_an_activation_is_absent_and_who_took_it_is_lost(
+def test_a_server_silent_before_an_activation_is_absent_and_one_that_accepted_it_is_lost(
     relayed: bool, silence: float, later: float, took: bool
 ) -> None:
-    """A parent notices silence after `SILENT_S`; the activation falls into that time."""
+    """A parent notices silence after `SILENT_S`, and the activation happens within that time."""
     picture, link = convergence.Convergence(), names.LinkId(1)
     old, new = VERSIONS
     asked = {SERVERS[0]: convergence.Asked(names.ServerName("n1"), names.SiteName("north"))}
@@ -353,10 +354,10 @@ def test_who_fell_silent_before_an_activation_is_absent_and_who_took_it_is_lost(
 
 
 @given(st.booleans(), st.floats(0.0, 1e6), st.floats(0.0, 1e6), st.floats(0.0, 1e6))
-def test_an_absence_counts_from_the_last_time_that_any_mic_saw_the_server(
+def test_offline_time_counts_from_the_last_contact_with_any_coordinator(
     linked: bool, written: float, office: float, gap: float
 ) -> None:
-    """What was committed may be old; the MIC that wrote it saw a linked server until its end."""
+    """The committed state may be old, but the coordinator that wrote it saw the server connected until it stopped."""
     picture, wall = convergence.Convergence(), 1e9
     before = wall - gap
     last = before - office
@@ -376,7 +377,7 @@ ASK_STEP = st.tuples(
 
 
 class Asker:
-    """A tier with requests of its own, and what became of them."""
+    """A tier that sends its own requests and records their outcomes."""
 
     def __init__(self) -> None:
         self.machine = requests.Asks()
@@ -415,7 +416,7 @@ class Asker:
 
 
 @given(st.lists(ASK_STEP, max_size=40))
-def test_every_ask_ends_in_exactly_one_answer(steps: list[tuple[str, int, int]]) -> None:
+def test_every_request_gets_exactly_one_response(steps: list[tuple[str, int, int]]) -> None:
     asker = Asker()
     for step in steps:
         asker.perform(asker.step(*step))
@@ -425,7 +426,7 @@ def test_every_ask_ends_in_exactly_one_answer(steps: list[tuple[str, int, int]])
 
 
 @given(st.binary(max_size=3 * limits.ASK_PART_BYTES), st.integers(1, 2**40))
-def test_a_request_in_parts_arrives_whole_and_so_does_its_answer(data: bytes, number: int) -> None:
+def test_a_multipart_request_and_its_response_arrive_whole(data: bytes, number: int) -> None:
     asking, answering = requests.Asks(), requests.Asks()
     link = names.LinkId(1)
     arrived: list[requests.Output] = []

@@ -1,4 +1,4 @@
-"""Laws of what crosses a hop: frames, bodies in pieces, and the mirror as it is kept on disk."""
+"""Invariants of the data that crosses a hop: frames, chunked documents, and the mirror as it is stored on disk."""
 
 import contextlib
 
@@ -69,14 +69,14 @@ FRAME: st.SearchStrategy[messages.AnyFrame] = st.one_of(
 
 
 @given(FRAME)
-def test_a_frame_comes_back_as_it_was(frame: messages.AnyFrame) -> None:
+def test_a_frame_survives_an_encoding_round_trip(frame: messages.AnyFrame) -> None:
     encoded = wire.encode(frame)
     assert int.from_bytes(encoded[: wire.HEADER_BYTES], "big") == len(encoded) - wire.HEADER_BYTES
     assert wire.decode(encoded[wire.HEADER_BYTES :]) == frame
 
 
 @given(st.binary(max_size=300))
-def test_junk_is_a_protocol_error_and_nothing_else(junk: bytes) -> None:
+def test_random_bytes_raise_only_a_protocol_error(junk: bytes) -> None:
     with contextlib.suppress(errors.ProtocolError):
         wire.decode(junk)
 
@@ -101,7 +101,7 @@ BODY = st.one_of(
 
 
 def pieces(body: bytes, base: bytes | None) -> list[messages.Chunk]:
-    """As a parent sends them to a child that asks for one after the other."""
+    """Return the chunks that a parent sends to a child that requests them in order."""
     shelf = encoding.BodyCache()
     digest = encoding.digest_of(body)
     shelf.add(digest, body)
@@ -118,7 +118,7 @@ def pieces(body: bytes, base: bytes | None) -> list[messages.Chunk]:
 
 
 @given(BODY, st.none() | BODY)
-def test_all_pieces_in_order_give_the_body(body: bytes, base: bytes | None) -> None:
+def test_all_chunks_in_order_yield_the_body(body: bytes, base: bytes | None) -> None:
     assembly = encoding.Assembly(encoding.digest_of(body), len(body))
     *before, last = pieces(body, base)
     assert all(assembly.add(chunk, base) is None for chunk in before)
@@ -126,7 +126,7 @@ def test_all_pieces_in_order_give_the_body(body: bytes, base: bytes | None) -> N
 
 
 @given(BODY, st.none() | BODY, st.lists(st.integers(0, 5), max_size=12))
-def test_pieces_in_any_order_give_the_body_or_nothing(
+def test_chunks_in_any_order_yield_the_body_or_nothing(
     body: bytes, base: bytes | None, order: list[int]
 ) -> None:
     assembly = encoding.Assembly(encoding.digest_of(body), len(body))
@@ -139,7 +139,7 @@ def test_pieces_in_any_order_give_the_body_or_nothing(
 
 
 @given(BODY, st.none() | BODY, st.data())
-def test_a_damaged_piece_never_gives_another_body(
+def test_a_damaged_chunk_never_yields_a_different_body(
     body: bytes, base: bytes | None, data: st.DataObject
 ) -> None:
     chunk, *_ = pieces(body, base)
@@ -200,7 +200,7 @@ def issued(revision: int, seq: int) -> tuple[mirror.SignedRecord, mirror.SignedT
 @given(
     st.integers(1, 9), st.dictionaries(st.integers(0, 5), st.integers(1, 99)), st.none() | st.integers(1, 99)
 )
-def test_the_mirror_comes_back_from_its_ledger(
+def test_the_mirror_is_restored_from_the_configuration_cache(
     trust_seq: int, admissions: dict[int, int], revision: int | None
 ) -> None:
     held = tuple(admission(number, seq) for number, seq in admissions.items())

@@ -1,4 +1,5 @@
-"""Laws of the two sides of a hop: what is taken never falls, what is offered is newer, and a parent is found."""
+"""Invariants of both sides of a hop: the accepted version never decreases, each offer is newer than the last, and a
+child finds a parent."""
 
 from collections.abc import Mapping
 
@@ -50,7 +51,7 @@ ISSUES = [Issue(revision) for revision in range(1, REVISIONS + 1)]
 NOTHING = mirror.Content(SIGNED_TRUST)
 ISSUE = st.sampled_from(ISSUES)
 
-# --- taking -------------------------------------------------------------------------------------------------------
+# --- accepting ----------------------------------------------------------------------------------------------------
 
 TAKING_STEP = st.tuples(
     st.sampled_from(("offer", "inline", "chunk", "stored", "gone", "junk")), ISSUE, st.integers(1, 2)
@@ -58,7 +59,9 @@ TAKING_STEP = st.tuples(
 
 
 @given(st.lists(TAKING_STEP, max_size=30))
-def test_what_is_accepted_never_falls_and_always_has_its_body(steps: list[tuple[str, Issue, int]]) -> None:
+def test_the_accepted_version_never_decreases_and_always_has_its_body(
+    steps: list[tuple[str, Issue, int]],
+) -> None:
     taking = intake.Intake(NOTHING, encoding.BodyCache(), CLUSTER, lambda _body: None)
     tickets: list[int] = []
     accepted: list[names.Version] = []
@@ -91,7 +94,7 @@ def test_what_is_accepted_never_falls_and_always_has_its_body(steps: list[tuple[
 
 
 @given(st.permutations(ISSUES))
-def test_in_whatever_order_they_come_the_newest_is_accepted_in_the_end(order: list[Issue]) -> None:
+def test_the_newest_offer_is_eventually_accepted_in_any_order(order: list[Issue]) -> None:
     taking = intake.Intake(NOTHING, encoding.BodyCache(), CLUSTER, lambda _body: None)
     for issue in order:
         for output in taking.offered(LINK, issue.offer(inline=True)):
@@ -161,7 +164,7 @@ MOOD = st.sampled_from(("refuses", "is silent", "says bye", "is another cluster"
 
 
 class Parents:
-    """Places that behave badly for a while; from `good_at` on, one of them behaves well."""
+    """Parents that misbehave for a while. From `good_at` on, one of them works correctly."""
 
     def __init__(self, moods: list[str], good: int, good_at: float) -> None:
         self.places = tuple(
@@ -228,13 +231,13 @@ def test_a_parent_that_answers_is_found(moods: list[str], good: int, good_at: fl
     assert now <= good_at + 60.0
 
 
-# --- nodes --------------------------------------------------------------------------------------------------------
+# --- worker processes ---------------------------------------------------------------------------------------------
 
 NODE = st.sampled_from([names.NodeName(f"r{number}@a") for number in range(5)])
 
 
 @given(st.frozensets(NODE), st.dictionaries(NODE, st.sampled_from(machine.State)))
-def test_reconciling_ends_with_exactly_what_is_wanted_and_stops_nothing_that_is(
+def test_reconciling_reaches_exactly_the_desired_workers_and_stops_none_of_them(
     wanted: frozenset[names.NodeName], observed: Mapping[names.NodeName, machine.State]
 ) -> None:
     state = dict(observed)

@@ -1,4 +1,4 @@
-"""Laws of an IC's shortest way for acks: what it leaves out has no effect."""
+"""Invariants of a site relay's fast path for acks: the steps that the fast path skips have no effect."""
 
 import functools
 
@@ -86,7 +86,7 @@ def test_a_server_is_timed_alike_by_either_way_of_its_ack(
 
 
 @given(st.lists(ACK, max_size=12), st.lists(st.integers(1, 12), max_size=12))
-def test_acks_in_batches_leave_the_same_as_one_after_another(
+def test_batched_acks_have_the_same_result_as_sequential_acks(
     told: list[tuple[int, messages.Level, messages.Outcome, int, float]], sizes: list[int]
 ) -> None:
     made = signed()
@@ -149,7 +149,7 @@ def test_heartbeats_of_servers_that_have_acked_are_handled_alike_by_either_way(t
     assert left[0] == left[1]
 
 
-def test_placed_servers_share_a_heartbeat_and_still_get_a_lost_admission():
+def test_assigned_servers_share_a_heartbeat_and_still_get_a_lost_membership_record():
     made = signed()
     machine, admission = made.ic(), made.admissions[cluster.sid("n2")]
     for link, name in CHILDREN.items():

@@ -1,4 +1,4 @@
-"""One server that lies, shouts or withholds costs nobody but itself."""
+"""A server that sends false data, floods its parent or withholds data harms only itself."""
 
 import io
 import resource
@@ -27,7 +27,7 @@ def made() -> cluster.Cluster:
 
 
 def loud(made: cluster.Cluster, **changes: object) -> messages.AckState:
-    """As long an ack as fits a frame."""
+    """Return the longest ack that fits into a frame."""
     role = messages.RoleAck(
         names.RoleName("r"), messages.Level.HELD, messages.Outcome.FAILED, LONG, "ä" * 1000, LONG
     )
@@ -42,7 +42,7 @@ def come_as_shell(made: cluster.Cluster, machine: cluster.Machine, link: int, se
 # --- acks and roll-ups ----------------------------------------------------------------------------------------------
 
 
-def test_long_acks_do_not_end_the_ic_that_rolls_them_up(made: cluster.Cluster) -> None:
+def test_long_acks_do_not_crash_the_relay_that_rolls_them_up(made: cluster.Cluster) -> None:
     served = made.ic()
     cluster.linked_upwards(served, made)
     outputs: list[object] = []
@@ -58,7 +58,7 @@ def test_long_acks_do_not_end_the_ic_that_rolls_them_up(made: cluster.Cluster) -
         assert all(len(ack.detail) <= limits.DETAIL_CHARACTERS for ack in told)
 
 
-def test_what_an_ic_says_is_cut_as_well(made: cluster.Cluster) -> None:
+def test_acks_from_a_relay_are_truncated_too(made: cluster.Cluster) -> None:
     served = made.mic()
     cluster.come(served, 1, cluster.sid("n1"), made.hello(KINDS.IC, "icn1", "n1"))
     cluster.hear(served, 1, messages.Rollup(1, True, (messages.Row(cluster.sid("n2"), True, loud(made)),)))
@@ -68,7 +68,9 @@ def test_what_an_ic_says_is_cut_as_well(made: cluster.Cluster) -> None:
 
 
 @pytest.mark.parametrize("epoch", [(2**63, 1), (limits.BOOTS + 1, 0), (1, 2**64 - 1), (-1, 0), (0, -1)])
-def test_a_number_that_no_server_reaches_is_no_ack(made: cluster.Cluster, epoch: tuple[int, int]) -> None:
+def test_an_ack_with_an_impossibly_large_number_is_invalid(
+    made: cluster.Cluster, epoch: tuple[int, int]
+) -> None:
     state = made.ack(epoch=names.Epoch(*epoch))
     assert ack_bounds.fitting(state) is None
     served = made.mic()
@@ -79,14 +81,14 @@ def test_a_number_that_no_server_reaches_is_no_ack(made: cluster.Cluster, epoch:
     assert served.convergence.facts[cluster.sid("n2")].sync is convergence.Sync.CONVERGED
 
 
-def test_cutting_is_done_once_and_never_to_what_fits(made: cluster.Cluster) -> None:
+def test_truncation_is_idempotent_and_leaves_a_fitting_ack_unchanged(made: cluster.Cluster) -> None:
     cut = ack_bounds.fitting(loud(made))
     assert cut is not None
     assert ack_bounds.fitting(cut) is cut
     assert ack_bounds.fitting(made.ack()) == made.ack()
 
 
-def test_the_pins_of_a_role_are_cut(made: cluster.Cluster) -> None:
+def test_the_pins_of_a_role_are_truncated(made: cluster.Cluster) -> None:
     pins = ("ä" * 40, *[LONG] * 20)
     role = messages.RoleAck(names.RoleName("r"), messages.Level.HELD, messages.Outcome.FAILED, secrets=pins)
     cut = ack_bounds.fitting(made.ack(roles=(role,)))
@@ -95,14 +97,14 @@ def test_the_pins_of_a_role_are_cut(made: cluster.Cluster) -> None:
     assert ack_bounds.fitting(cut) is cut
 
 
-def test_a_version_above_the_target_counts_for_nothing(made: cluster.Cluster) -> None:
+def test_an_acked_version_above_the_target_does_not_count(made: cluster.Cluster) -> None:
     served = made.mic()
     come_as_shell(made, served, 1, "n2")
     cluster.hear(served, 1, messages.Ack(made.ack(version=names.Version(2**63, 2**63))))
     assert served.convergence.summary.ready == 0
 
 
-def test_an_ic_speaks_for_its_own_site_and_for_servers_that_exist(made: cluster.Cluster) -> None:
+def test_a_relay_reports_only_existing_servers_of_its_own_site(made: cluster.Cluster) -> None:
     served = made.mic()
     cluster.come(served, 1, cluster.sid("n1"), made.hello(KINDS.IC, "icn1", "n1"))
     foreign = [*map(cluster.sid, ("c1", "c2", "u1", "p1")), *(names.ServerId(f"no-{n}") for n in range(5000))]
@@ -131,7 +133,7 @@ def test_an_old_roll_up_said_again_changes_nothing(made: cluster.Cluster) -> Non
     assert before.ready == 1
     cluster.hear(
         served, 1, msgspec.structs.replace(old, seq=3)
-    )  # as its newest word it says less, never more
+    )  # replayed as the newest roll-up, it can report less progress, but never more
     assert served.convergence.facts[cluster.sid("n2")].ack == new.ack
     assert served.convergence.summary.ready == 0
 
@@ -145,7 +147,7 @@ def test_only_a_servershell_acks_for_its_server(made: cluster.Cluster) -> None:
     assert (facts.ack, facts.links) == (None, {})
 
 
-def test_a_server_has_one_link_however_often_it_comes(made: cluster.Cluster) -> None:
+def test_a_server_has_one_connection_however_often_it_reconnects(made: cluster.Cluster) -> None:
     served = made.mic()
     for link in range(1, 200):
         cluster.come(served, link, cluster.sid("n2"), made.hello(KINDS.SHELL, "", "n2"))
@@ -170,7 +172,7 @@ def test_a_parent_cannot_use_up_a_boot_counter(made: cluster.Cluster) -> None:
     assert known <= 3 * limits.BOOTS_AT_ONCE
 
 
-# --- asking ---------------------------------------------------------------------------------------------------------
+# --- requests -------------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -181,7 +183,7 @@ def test_a_parent_cannot_use_up_a_boot_counter(made: cluster.Cluster) -> None:
         (KINDS.WS, "ws2", "n1", limits.ASK_BYTES),
     ],
 )
-def test_unfinished_requests_of_a_link_take_no_more_than_one_whole_one(
+def test_unfinished_requests_of_a_connection_use_no_more_memory_than_one_whole_request(
     made: cluster.Cluster, kind: cluster.KINDS, name: str, server: str, most: int
 ) -> None:
     served = made.mic()
@@ -199,7 +201,7 @@ def test_unfinished_requests_of_a_link_take_no_more_than_one_whole_one(
     assert not served.asks._incoming
 
 
-def test_empty_parts_cost_nothing(made: cluster.Cluster) -> None:
+def test_empty_request_parts_use_no_memory(made: cluster.Cluster) -> None:
     served = made.mic()
     cluster.come(served, 1, cluster.sid("n1"), made.hello(KINDS.WS, "ws2", "n1"))
     tracemalloc.start()
@@ -239,7 +241,7 @@ def test_of_ten_thousand_requests_a_link_has_only_a_few_under_way(
     assert any(isinstance(one, requests.Asked) for one in again), "an answer makes room for the next"
 
 
-def test_a_long_answer_does_not_end_the_ic_that_relays_it(made: cluster.Cluster) -> None:
+def test_a_long_response_does_not_crash_the_relay_that_forwards_it(made: cluster.Cluster) -> None:
     served = made.ic()
     up = cluster.linked_upwards(served, made)
     come_as_shell(made, served, 1, "n2")
@@ -310,7 +312,7 @@ def test_more_admissions_than_one_frame_holds_are_offered_in_several(made: clust
     assert len(mirrored.content.admissions) == len(everything.admissions)
 
 
-def test_pieces_fill_from_the_end_so_that_a_target_stays_with_its_record() -> None:
+def test_offer_frames_fill_from_the_end_so_that_a_target_stays_with_its_record() -> None:
     raws = tuple(bytes([n % 256]) * 700 for n in range(3000))
     parts = chunks.parts(raws)
     assert len(parts) > 1
@@ -319,7 +321,7 @@ def test_pieces_fill_from_the_end_so_that_a_target_stays_with_its_record() -> No
     assert chunks.parts((b"x" * limits.FRAME_BYTES,)) == [(b"x" * limits.FRAME_BYTES,)]
 
 
-def test_a_child_that_offers_without_end_is_closed(made: cluster.Cluster) -> None:
+def test_a_child_that_sends_endless_offers_is_disconnected(made: cluster.Cluster) -> None:
     served = made.ic()
     come_as_shell(made, served, 1, "n2")
     outputs = cluster.hear(served, 1, messages.Offer((b"",) * 100_000, None))
@@ -333,7 +335,7 @@ def test_a_bad_offer_of_a_parent_is_one_line_in_the_log(made: cluster.Cluster) -
     assert len([one for one in outputs if isinstance(one, events.Note)]) == 1
 
 
-def test_a_child_that_withholds_a_body_does_not_keep_it_from_its_parent(made: cluster.Cluster) -> None:
+def test_a_child_that_withholds_a_body_does_not_block_the_pull_from_the_parent(made: cluster.Cluster) -> None:
     body = made.body + b" "
     record, target = made.pair(2, encoding.digest_of(body), len(body))
     offer = messages.Offer((record.raw, target.raw), None)
@@ -372,7 +374,7 @@ def test_a_child_cannot_hide_an_admission_by_showing_a_later_one(made: cluster.C
     )
 
 
-def test_what_is_signed_for_another_number_or_altered_is_not_taken(made: cluster.Cluster) -> None:
+def test_an_altered_object_or_one_signed_for_another_number_is_rejected(made: cluster.Cluster) -> None:
     served = made.ic()
     up = cluster.linked_upwards(served, made)
     other = made.sign(
@@ -395,7 +397,7 @@ def test_what_is_signed_for_another_number_or_altered_is_not_taken(made: cluster
 
 
 @pytest.mark.parametrize("offset", [-1, -(2**63), 2**63, 10**6])
-def test_a_pull_of_what_is_not_there_gets_nothing(made: cluster.Cluster, offset: int) -> None:
+def test_a_pull_of_a_missing_body_gets_no_response(made: cluster.Cluster, offset: int) -> None:
     served = made.ic()
     come_as_shell(made, served, 1, "n2")
     for digest in (made.digest, names.Digest("d" * 64), names.Digest("../../head")):
@@ -413,7 +415,7 @@ def test_a_child_that_pulls_without_end_has_one_piece_under_way(made: cluster.Cl
 
 
 def framed(body: bytes, window_log: int) -> bytes:
-    """One zstd frame that asks for such a window and does not say how much is in it."""
+    """Return a zstd frame that requests this window size and does not declare its content size."""
     options: dict[int, int] = {
         zstd.CompressionParameter.compression_level: 1,
         zstd.CompressionParameter.window_log: window_log,
@@ -447,7 +449,7 @@ def test_a_small_body_cannot_claim_a_large_window() -> None:
 
 
 @pytest.mark.parametrize("size", [100, 200_000, 3_000_000])
-def test_what_we_encode_ourselves_always_fits_the_window(size: int) -> None:
+def test_our_own_encoding_always_fits_the_decompression_window(size: int) -> None:
     body = (b"%d," * (size // 8)) % tuple(range(size // 8))
     assert encoding.decode(encoding.encode(body, None), None, len(body)) == body
     base = body[: size // 2] + b"!" + body[size // 2 :]

@@ -1,6 +1,5 @@
-"""Whatever a peer says within the form of the protocol, no machine of the tree fails over it, grows without bound, or says
-what could not be sent. A machine that raises ends its tier, so one server could end its parents.
-"""
+"""No well-formed frame from a peer makes a state machine raise an exception, grow without limit or produce a frame that
+cannot be sent. An exception stops the tier, so one server could otherwise stop its parents."""
 
 import random
 from collections.abc import Callable
@@ -25,7 +24,7 @@ def made() -> cluster.Cluster:
 
 
 class Attack:
-    """Children of every kind, a parent, and strangers, all of them speaking at random."""
+    """Children of every kind, a parent and unauthenticated clients, all of which send random frames."""
 
     def __init__(self, made: cluster.Cluster, machine: cluster.Machine, seed: int) -> None:
         self.made = made
@@ -111,7 +110,7 @@ class Attack:
 
 @pytest.mark.parametrize("kind", ["mic", "ic", "shell"])
 @pytest.mark.parametrize("number", range(3))
-def test_no_frame_ends_a_tier(made: cluster.Cluster, kind: str, number: int, seed: int) -> None:
+def test_no_frame_crashes_a_tier(made: cluster.Cluster, kind: str, number: int, seed: int) -> None:
     makers: dict[str, Callable[[], cluster.Machine]] = {"mic": made.mic, "ic": made.ic, "shell": made.shell}
     machine = makers[kind]()
     attack = Attack(made, machine, seed + number)

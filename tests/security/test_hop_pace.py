@@ -1,4 +1,5 @@
-"""A child that sends more than any child needs to is read later, over real links; whoever stands beside it notices nothing."""
+"""On real connections, a parent delays reading from a child that sends too much, and the other children are
+unaffected."""
 
 import asyncio
 import contextlib
@@ -22,7 +23,7 @@ WINDOW_S = 1.0
 
 
 class Counting:
-    """Frames by link."""
+    """Counts the frames of each connection."""
 
     def __init__(self) -> None:
         self.frames: dict[names.LinkId, int] = {}
@@ -45,7 +46,7 @@ def own(name: str) -> credentials.Credentials:
 
 @contextlib.asynccontextmanager
 async def stage() -> AsyncIterator[tuple[Counting, link.Link, link.Link]]:
-    """A parent, a good child and a bad one."""
+    """Set up a parent with one well-behaved child and one flooding child."""
     parent = Counting()
     server = await serve.serve(ADDRESS, 0, own("parent"), parent)
     good = await dial.dial(ADDRESS, server.port, own("good"), Counting())
@@ -62,7 +63,7 @@ async def stage() -> AsyncIterator[tuple[Counting, link.Link, link.Link]]:
 
 
 async def test_a_flood_of_frames_is_taken_at_a_pace_and_the_next_child_is_heard_meanwhile() -> None:
-    made = CLOCK.monotonic()  # a link earns room from its beginning on
+    made = CLOCK.monotonic()  # a connection earns its allowance from the moment it opens
     async with stage() as (parent, good, bad):
         flood = wire.encode(BEAT) * (20 * limits.FRAMES_AT_ONCE)
         begun = CLOCK.monotonic()
@@ -79,7 +80,7 @@ async def test_a_flood_of_frames_is_taken_at_a_pace_and_the_next_child_is_heard_
         assert parent.closed_ == []
 
 
-async def test_what_was_sent_too_fast_is_late_and_not_lost() -> None:
+async def test_frames_sent_too_fast_are_delayed_and_not_lost() -> None:
     async with stage() as (parent, good, bad):
         sent = limits.FRAMES_AT_ONCE + 300
         for _ in range(sent):

@@ -1,6 +1,5 @@
-"""What TLS has shown of a peer, and what follows: another key than the admission's, a certificate that has run out, a revoked
-identity. Each at every kind of parent, and at every kind of child.
-"""
+"""Tests how every kind of parent and child treats a peer whose TLS certificate has a key that differs from the
+membership record, has expired, or belongs to a revoked identity."""
 
 from collections.abc import Callable
 from typing import Any
@@ -46,7 +45,7 @@ def below(parent: cluster.Machine) -> dict[names.LinkId, children.Child]:
 
 
 def revoking(made: cluster.Cluster, *servers: str) -> mirror.SignedTrust:
-    """A newer trust, by which these count no more."""
+    """Return a newer trust bundle that revokes these identities."""
     body = msgspec.structs.replace(
         made.trust.content, seq=made.trust.content.seq + 1, revoked=tuple(cluster.sid(one) for one in servers)
     )
@@ -54,7 +53,7 @@ def revoking(made: cluster.Cluster, *servers: str) -> mirror.SignedTrust:
 
 
 def learn(parent: cluster.Machine, made: cluster.Cluster, trust: mirror.SignedTrust) -> tuple[object, ...]:
-    """The parent hears of a newer trust, as it does in the field."""
+    """Deliver a newer trust bundle to the parent, as happens in production."""
     if isinstance(parent, master.Master):
         served = msgspec.structs.replace(parent.served, content=parent.served.content.take(trust))
         return parent.serve(served, 5.0)
@@ -71,7 +70,7 @@ def learn(parent: cluster.Machine, made: cluster.Cluster, trust: mirror.SignedTr
 
 @pytest.mark.parametrize("parent", ["mic", "ic", "shell"])
 @pytest.mark.parametrize("key", ["", cluster.key("c2"), "no digest"], ids=["none", "another", "no digest"])
-def test_who_holds_another_key_than_its_admission_names_is_refused(
+def test_a_peer_whose_key_differs_from_its_membership_record_is_rejected(
     made: cluster.Cluster, parent: str, key: str
 ) -> None:
     served = machine(made, parent)
@@ -84,7 +83,7 @@ def test_who_holds_another_key_than_its_admission_names_is_refused(
 
 
 @pytest.mark.parametrize("parent", ["mic", "ic", "shell"])
-def test_the_key_before_the_last_counts_until_the_admission_forgets_it(
+def test_the_previous_key_is_valid_until_the_membership_record_drops_it(
     made: cluster.Cluster, parent: str
 ) -> None:
     held = made.admissions[cluster.sid("n2")].content
@@ -99,7 +98,7 @@ def test_the_key_before_the_last_counts_until_the_admission_forgets_it(
             assert bool(below(served)) == (key in keys)
 
 
-def test_a_link_ends_when_another_admission_names_another_key(made: cluster.Cluster) -> None:
+def test_a_connection_closes_when_a_new_membership_record_names_another_key(made: cluster.Cluster) -> None:
     served = made.mic()
     cluster.come(served, 1, cluster.sid("n2"), made.hello(KINDS.SHELL, "", "n2"))
     assert below(served)
@@ -112,7 +111,7 @@ def test_a_link_ends_when_another_admission_names_another_key(made: cluster.Clus
 
 
 @pytest.mark.parametrize("child", ["ic", "shell"])
-def test_a_parent_with_another_key_is_no_parent(made: cluster.Cluster, child: str) -> None:
+def test_a_parent_with_the_wrong_key_is_rejected(made: cluster.Cluster, child: str) -> None:
     one = made.ic() if child == "ic" else made.shell()
     parents = (events.Parent(names.ServerName("c1"), "10.1.0.11", 7401),)
     followed = one.subscriber.follow(parents, 1.0)
@@ -131,7 +130,7 @@ def test_a_parent_with_another_key_is_no_parent(made: cluster.Cluster, child: st
     assert "does not match its membership record" in close.reason
 
 
-# --- a certificate that has run out -----------------------------------------------------------------------------------
+# --- an expired certificate -------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(("parent", "kind", "name", "server"), [
@@ -143,7 +142,7 @@ def test_a_parent_with_another_key_is_no_parent(made: cluster.Cluster, child: st
     ("ic", KINDS.SHELL, "", "p1"),
     ("shell", KINDS.SHELL, "", "c2"),
 ])  # fmt: skip
-def test_who_has_run_out_receives_acks_and_renews_and_nothing_else(
+def test_an_expired_peer_may_only_receive_ack_and_renew(
     made: cluster.Cluster, parent: str, kind: messages.ChildKind, name: str, server: str
 ) -> None:
     served = machine(made, parent)
@@ -170,7 +169,7 @@ def test_who_has_run_out_receives_acks_and_renews_and_nothing_else(
 
 @pytest.mark.parametrize("verb", VERBS)
 @pytest.mark.parametrize("parent", ["mic", "ic", "shell"])
-def test_who_has_run_out_may_ask_for_a_certificate_and_nothing_else(
+def test_an_expired_peer_may_request_only_a_certificate(
     made: cluster.Cluster, parent: str, verb: str
 ) -> None:
     served = machine(made, parent)
@@ -206,7 +205,7 @@ def test_that_it_has_run_out_is_told_upwards_and_seen_in_status(made: cluster.Cl
 
 
 @pytest.mark.parametrize("parent", ["mic", "ic", "shell"])
-def test_the_link_of_a_revoked_identity_ends_at_once_and_it_gets_nothing(
+def test_a_revoked_identity_is_disconnected_immediately_and_receives_nothing(
     made: cluster.Cluster, parent: str
 ) -> None:
     served = machine(made, parent)
@@ -224,7 +223,7 @@ def test_the_link_of_a_revoked_identity_ends_at_once_and_it_gets_nothing(
 
 
 @pytest.mark.parametrize("child", ["ic", "shell"])
-def test_a_parent_that_is_revoked_is_left_at_once(made: cluster.Cluster, child: str) -> None:
+def test_a_child_disconnects_immediately_from_a_revoked_parent(made: cluster.Cluster, child: str) -> None:
     one = made.ic() if child == "ic" else made.shell()
     link = cluster.linked_upwards(one, made)
     outputs = learn(one, made, revoking(made, "c1"))
@@ -232,7 +231,7 @@ def test_a_parent_that_is_revoked_is_left_at_once(made: cluster.Cluster, child: 
     assert link in [each.link for each in outputs if isinstance(each, events.Close)]
 
 
-def test_nobody_speaks_for_a_revoked_server(made: cluster.Cluster) -> None:
+def test_no_peer_can_report_for_a_revoked_server(made: cluster.Cluster) -> None:
     served = made.mic()
     learn(served, made, revoking(made, "n2"))
     cluster.come(served, 1, cluster.sid("n1"), made.hello(KINDS.IC, "icn1", "n1"), 6.0)
@@ -271,7 +270,7 @@ def test_what_does_not_verify_is_told_once_and_shown_as_long_as_its_link_stands(
 
 
 @pytest.mark.parametrize("bad", ["foreign", "another generation's", "rolled back", "same number"])
-def test_what_is_foreign_mixed_or_rolled_back_is_refused_and_the_last_good_stays(
+def test_foreign_mixed_or_rolled_back_objects_are_rejected_and_the_last_good_state_stays(
     made: cluster.Cluster, bad: str
 ) -> None:
     one = made.shell()
@@ -298,7 +297,7 @@ def test_what_is_foreign_mixed_or_rolled_back_is_refused_and_the_last_good_stays
 
 
 @pytest.mark.parametrize("child", ["ic", "shell"])
-def test_whoever_was_let_in_with_few_rights_dials_again_with_a_certificate_that_counts(
+def test_a_peer_admitted_with_restricted_rights_reconnects_with_a_valid_certificate(
     made: cluster.Cluster, child: str
 ) -> None:
     one = made.ic() if child == "ic" else made.shell()

@@ -1,4 +1,5 @@
-"""Referrals are unsigned: what they can make a child dial, how often, and which parent may send them."""
+"""Referrals are unsigned. These tests cover which addresses they can make a child dial, how often, and which parent may
+send them."""
 
 import itertools
 
@@ -28,7 +29,8 @@ def made():
 
 
 def dialled(made, answer, *, kind=KINDS.SHELL, unplaced=True, peer="c1"):
-    """The places that a child dials within a minute. `answer` gives the frame of a place, or None where nothing listens."""
+    """Return the endpoints that a child dials within a minute. `answer` returns the frame that an endpoint sends, or
+    None if nothing listens there."""
     content = mirror.Content(made.trust, admissions={sid("p1"): made.admissions[sid("p1")]})
     taking = intake.Intake(content, made.shelf(), cluster.CLUSTER, lambda _body: None)
     child = subscriber.Subscriber(subscriber.Me(cluster.CLUSTER, kind, "", sid("p1")), taking, 1)
@@ -63,12 +65,12 @@ def test_a_server_dials_what_a_standby_names_and_keeps_the_standby(made):
 
 
 @pytest.mark.parametrize("kind", [KINDS.IC, KINDS.WS, KINDS.DC])
-def test_roles_follow_their_document_alone(made, kind):
+def test_roles_ignore_referrals_and_follow_only_their_document(made, kind):
     found, _ = dialled(made, standby(OTHER), kind=kind, unplaced=False)
     assert set(found) == {(MIC.address, MIC.port)}
 
 
-def test_a_revoked_server_refers_to_nothing(made):
+def test_referrals_from_a_revoked_server_are_ignored(made):
     found, _ = dialled(made, standby(OTHER), peer="r1")
     assert set(found) == {(MIC.address, MIC.port), REFERRER}
 
@@ -89,7 +91,7 @@ def test_only_an_ip_address_or_host_name_with_a_port_is_dialled(made, address, p
     assert set(found) == {(MIC.address, MIC.port), REFERRER}
 
 
-def test_referrals_are_bounded_and_lead_no_further(made):
+def test_referrals_are_limited_and_not_transitive(made):
     def answer(place):
         first = 100 if place[0] == MIC.address else 200
         return standby(*(msgspec.structs.replace(OTHER, address=f"10.9.0.{first + n}") for n in range(50)))(
@@ -101,7 +103,7 @@ def test_referrals_are_bounded_and_lead_no_further(made):
     assert referred == {f"10.9.0.{100 + n}" for n in range(limits.REFERRALS)}
 
 
-def test_ever_new_referrals_do_not_end_the_pause_between_dials(made):
+def test_a_stream_of_new_referrals_does_not_end_the_pause_between_dials(made):
     ports = itertools.count(8000)
 
     def answer(place):
@@ -119,7 +121,7 @@ def test_the_servershell_beside_an_absent_mic_is_asked_at_intervals_and_by_unpla
     assert REFERRER not in found
 
 
-def test_the_refusal_of_mic_stays_the_reason_that_is_shown(made):
+def test_the_coordinators_rejection_remains_the_reported_reason(made):
     byes = {
         (MIC.address, MIC.port): messages.Bye("unknown server", 0.0),
         REFERRER: messages.Bye("busy", 30.0),

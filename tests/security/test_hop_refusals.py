@@ -1,4 +1,4 @@
-"""Whatever a parent or an IC refuses is told upwards, so that `status` names it."""
+"""Every rejection by a parent or a site relay is reported upstream, so that `status` shows it."""
 
 import msgspec
 
@@ -14,7 +14,7 @@ def rows(outputs: tuple[object, ...]) -> dict[str, messages.Row]:
     return {row.server: row for rollup in cluster.said(outputs, messages.Rollup) for row in rollup.rows}
 
 
-def test_mic_says_why_it_turned_a_server_away_until_that_is_linked() -> None:
+def test_the_coordinator_reports_why_it_rejected_a_server_until_the_server_connects() -> None:
     made = cluster.Cluster()
     mic = made.mic()
     hello = made.hello(SHELL, "", "n1")
@@ -25,7 +25,7 @@ def test_mic_says_why_it_turned_a_server_away_until_that_is_linked() -> None:
     assert "refused" not in mic.convergence.reason(SID("n1"))
 
 
-def test_an_ic_tells_mic_whom_it_turned_away() -> None:
+def test_a_relay_reports_rejected_servers_to_the_coordinator() -> None:
     made = cluster.Cluster()
     ic, mic = made.ic(), made.mic()
     cluster.linked_upwards(ic, made)
@@ -37,7 +37,7 @@ def test_an_ic_tells_mic_whom_it_turned_away() -> None:
     assert "refused: incompatible protocol version" in mic.convergence.reason(SID("n2"))
 
 
-def test_what_an_ic_itself_refuses_stands_at_each_of_its_servers() -> None:
+def test_a_relays_own_rejection_is_reported_for_each_of_its_servers() -> None:
     made = cluster.Cluster()
     ic = made.ic()
     parent = cluster.linked_upwards(ic, made)

@@ -1,7 +1,7 @@
-"""Hostile peers on real sockets, all of them at once against one listener, beside a good client that must not notice.
+"""Hostile peers on real sockets attack one listener simultaneously, and a well-behaved client must be unaffected.
 
-Each is closed within `CLOSED_S`, or answered with a refusal and then closed; afterwards no task and no descriptor is left.
-"""
+Each hostile connection is closed within `CLOSED_S`, possibly after a rejection. No task or file descriptor is
+leaked."""
 
 import asyncio
 import contextlib
@@ -39,7 +39,7 @@ Raw = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
 @pytest.fixture(scope="module")
 def made() -> cluster.Cluster:
-    """With servers of `north` for the attackers: h0, h1, ..."""
+    """Add the servers h0, h1, ... to the site `north` for the attackers."""
     plain = cluster.Cluster()
     for number in range(40):
         seat = plain.admission(f"h{number}", 100 + number, cluster.STATE.PLACED, "north")
@@ -70,7 +70,7 @@ def open_files() -> int:
 
 
 class Stage:
-    """One tier, listening, and how to come to it."""
+    """One listening tier, and the means to connect to it."""
 
     def __init__(self, made: cluster.Cluster, machine: cluster.Machine, name: str) -> None:
         self.made = made
@@ -104,7 +104,7 @@ class Stage:
         return await asyncio.open_connection(ADDRESS, self.port, ssl=context, server_hostname="")
 
     async def known(self, name: str) -> Raw:
-        """TLS as a server of this cluster."""
+        """Open a TLS connection as a server of this cluster."""
         return await self.raw(tls.client_context(self.identity(name)))
 
     async def child(self, name: str) -> Raw:
@@ -143,7 +143,7 @@ async def standing(made: cluster.Cluster, kind: str) -> AsyncIterator[Stage]:
 
 
 class Good:
-    """A child that behaves: counts the signs of life it gets, and how long its requests take."""
+    """A well-behaved child that counts the heartbeats it receives and measures how long its requests take."""
 
     def __init__(self) -> None:
         self.beats = 0
@@ -193,7 +193,7 @@ class Good:
 
 @contextlib.asynccontextmanager
 async def undisturbed(stage: Stage) -> AsyncIterator[None]:
-    """A good client, before, during and after."""
+    """Run a well-behaved client before, during and after an attack."""
     events_of, over = Good(), asyncio.Event()
     own = credentials.Credentials(stage.identity("n2"), clock.SystemClock())
     up = await dial.dial(ADDRESS, stage.port, own, events_of)
@@ -218,7 +218,7 @@ async def undisturbed(stage: Stage) -> AsyncIterator[None]:
 
 
 async def ended(connection: Raw) -> list[messages.AnyFrame]:
-    """What came before the end; raises where there is none in time."""
+    """Return the data that arrived before the connection closed. Raises an exception if it does not close in time."""
     reader, writer = connection
     frames: list[messages.AnyFrame] = []
     try:
@@ -235,7 +235,7 @@ async def ended(connection: Raw) -> list[messages.AnyFrame]:
 
 
 def say(data: bytes) -> Callable[[Stage, str], Coroutine[None, None, None]]:
-    """Without TLS."""
+    """Send data without TLS."""
 
     async def attack(stage: Stage, _name: str) -> None:
         reader, writer = await stage.raw()
@@ -255,7 +255,7 @@ def say(data: bytes) -> Callable[[Stage, str], Coroutine[None, None, None]]:
 
 
 def say_known(*pieces: bytes, pause_s: float = 0.0) -> Callable[[Stage, str], Coroutine[None, None, None]]:
-    """As a server of the cluster, before any hello."""
+    """Send data as a server of the cluster, before any hello."""
 
     async def attack(stage: Stage, name: str) -> None:
         connection = await stage.known(name)
@@ -269,7 +269,7 @@ def say_known(*pieces: bytes, pause_s: float = 0.0) -> Callable[[Stage, str], Co
 
 
 def say_welcomed(*pieces: bytes) -> Callable[[Stage, str], Coroutine[None, None, None]]:
-    """As a child, which then falls silent if it is not thrown out before."""
+    """Send data as an accepted child, which then falls silent unless it is disconnected first."""
 
     async def attack(stage: Stage, name: str) -> None:
         connection = await stage.child(name)
@@ -342,7 +342,7 @@ def old_tls(stage: Stage, name: str) -> ssl.SSLContext:
 
 
 async def refused_by_name(stage: Stage, _name: str) -> None:
-    """Known to TLS, and not authorized: a reason, then the end."""
+    """A peer that passes TLS but is not authorized receives a reason, and is then disconnected."""
     for name in ("x1", "r1", "u1"):
         connection = await stage.known(name)
         connection[1].write(wire.encode(stage.made.hello(KINDS.SHELL, "", name)))
@@ -351,7 +351,8 @@ async def refused_by_name(stage: Stage, _name: str) -> None:
 
 
 async def with_another_key(stage: Stage, name: str) -> None:
-    """A certificate of the cluster's own CA for that server, over a key that its admission does not name."""
+    """Present a certificate from the cluster's own CA for that server, with a key that its membership record does not
+    list."""
     stolen = authority.enrolled(stage.made.authority, cluster.sid(name), WALL)
     connection = await stage.raw(tls.client_context(stolen))
     connection[1].write(wire.encode(stage.made.hello(KINDS.SHELL, "", name)))
@@ -360,7 +361,7 @@ async def with_another_key(stage: Stage, name: str) -> None:
 
 
 async def drip_after_welcome(stage: Stage, name: str) -> None:
-    """A frame that never becomes whole is no sign of life."""
+    """A frame that is never completed does not count as a heartbeat."""
     reader, writer = await stage.child(name)
 
     async def drip() -> None:
@@ -376,7 +377,7 @@ async def drip_after_welcome(stage: Stage, name: str) -> None:
 
 
 async def flood_and_never_read(stage: Stage, name: str) -> None:
-    """10,000 requests, pulls and forged answers, none of their answers read, with signs of life between."""
+    """Send 10,000 requests, pulls and forged responses with heartbeats in between, and read none of the responses."""
     own = credentials.Credentials(stage.identity(name), clock.SystemClock())
     good = Good()
     up = await dial.dial(ADDRESS, stage.port, own, good)
@@ -457,7 +458,9 @@ ATTACKS: dict[str, Callable[[Stage, str], Coroutine[None, None, None]]] = {
 
 
 @pytest.mark.parametrize("kind", ["mic", "ic", "shell"])
-def test_hostile_peers_are_closed_and_a_good_one_goes_on(made: cluster.Cluster, kind: str) -> None:
+def test_hostile_peers_are_disconnected_and_a_good_client_keeps_working(
+    made: cluster.Cluster, kind: str
+) -> None:
     complaints: list[str] = []
 
     async def main() -> None:
@@ -482,7 +485,7 @@ def served(stage: Stage) -> int:
     return len((machine.peers if isinstance(machine, core.Shell) else machine.publisher).children)
 
 
-def test_two_thousand_connections_leave_the_good_one_alone(made: cluster.Cluster) -> None:
+def test_two_thousand_connections_do_not_disturb_a_good_client(made: cluster.Cluster) -> None:
     async def main() -> None:
         files = open_files()
         async with standing(made, "ic") as stage, undisturbed(stage):

@@ -1,7 +1,7 @@
-"""The table of a hop: kind of parent x kind of child x admission, what each scope may read and say, and who may ask what.
+"""The permission table of a hop: the outcome for each kind of parent, kind of child and membership record, what each
+scope may read and send, and who may send which request.
 
-Written twice on purpose, here and in the product: a change of who may is a change of both.
-"""
+The table deliberately duplicates the product's rules, so that a change of permissions must be made in both places."""
 
 from collections.abc import Callable
 
@@ -17,7 +17,8 @@ from tests.security import cluster
 
 KINDS = cluster.KINDS
 PLACES = {"here": "n", "elsewhere": "c", "parked": "p1", "expelled": "x1", "revoked": "r1", "unknown": "u1"}
-"""Of the server that comes, as seen from n1 and its IC; of the first two the server with the roles where there is one."""
+"""The connecting server for each case, as seen from n1 and its site relay. In the first two cases, it is the server
+with the roles, if there is one."""
 
 NOBODY = dict.fromkeys(PLACES, "refused")
 ROLE = {**NOBODY, "here": "nothing", "elsewhere": "nothing"}
@@ -112,7 +113,7 @@ def test_a_child_gets_what_the_table_says_and_nothing_else(made: cluster.Cluster
     assert found == TABLE[parent]
 
 
-def test_over_the_unix_socket_come_nodes_and_local_programs_of_this_server(made: cluster.Cluster) -> None:
+def test_the_unix_socket_admits_workers_and_local_programs_of_this_server(made: cluster.Cluster) -> None:
     for kind in KINDS:
         served = made.shell()
         cluster.come(served, 1, "process 7", made.hello(kind, cluster.NODE))
@@ -122,8 +123,8 @@ def test_over_the_unix_socket_come_nodes_and_local_programs_of_this_server(made:
     assert scope_of(served, 1) == "refused"
 
 
-def test_a_role_is_itself_alone(made: cluster.Cluster) -> None:
-    """Another server's, another type's, or none at all."""
+def test_a_role_can_connect_only_under_its_own_identity(made: cluster.Cluster) -> None:
+    """A role is rejected if it gives the name of another server's role, of a role of another type, or of no role."""
     for kind, name, server in (
         (KINDS.WS, "ws1", "n1"),
         (KINDS.WS, "dc2", "n1"),
@@ -139,7 +140,9 @@ def test_a_role_is_itself_alone(made: cluster.Cluster) -> None:
         assert scope_of(served, 1) == "refused", (kind, name)
 
 
-def test_who_shows_anothers_or_an_old_admission_is_who_tls_says(made: cluster.Cluster) -> None:
+def test_tls_identifies_a_peer_that_presents_a_foreign_or_old_membership_record(
+    made: cluster.Cluster,
+) -> None:
     for server, shown in (("u1", "n1"), ("p1", "n1"), ("x1", "n1"), ("u1", "c1")):
         served = made.ic()
         hello = made.hello(KINDS.SHELL, "", shown)
@@ -158,7 +161,7 @@ def test_another_cluster_and_another_age_are_refused(made: cluster.Cluster) -> N
         assert scope_of(served, 1) == "refused"
 
 
-def test_a_server_that_loses_its_place_loses_its_link_with_the_change(made: cluster.Cluster) -> None:
+def test_an_expelled_server_is_disconnected_as_soon_as_the_change_is_stored(made: cluster.Cluster) -> None:
     served = made.ic()
     cluster.come(served, 1, cluster.sid("n2"), made.hello(KINDS.SHELL, "", "n2"))
     expelled = made.admission("n2", 99, cluster.STATE.EXPELLED, "north")
@@ -170,7 +173,7 @@ def test_a_server_that_loses_its_place_loses_its_link_with_the_change(made: clus
     assert events.Close(names.LinkId(1), "this server is expelled") in outputs
 
 
-# --- what a scope may read and say ----------------------------------------------------------------------------------
+# --- what a scope may read and send ---------------------------------------------------------------------------------
 
 READS = {
     permissions.Scope.EVERYTHING: {"target", "record", "trust", "admissions", "body"},
@@ -200,7 +203,7 @@ def test_every_scope_has_a_row() -> None:
 
 
 @pytest.mark.parametrize("scope", list(permissions.Scope))
-def test_a_scope_reads_what_the_table_says(made: cluster.Cluster, scope: permissions.Scope) -> None:
+def test_a_scope_reads_only_what_the_table_allows(made: cluster.Cluster, scope: permissions.Scope) -> None:
     served = admitted(made, scope)
     link = names.LinkId(1)
     served.handle(events.Arrived(link, cluster.sid("n1")), 0.0)
@@ -233,7 +236,7 @@ def test_a_scope_reads_what_the_table_says(made: cluster.Cluster, scope: permiss
 
 
 @pytest.mark.parametrize("scope", list(permissions.Scope))
-def test_a_scope_says_what_the_table_says(made: cluster.Cluster, scope: permissions.Scope) -> None:
+def test_a_scope_sends_only_what_the_table_allows(made: cluster.Cluster, scope: permissions.Scope) -> None:
     served = admitted(made, scope)
     link = names.LinkId(1)
     served.handle(events.Arrived(link, cluster.sid("n1")), 0.0)
@@ -253,7 +256,7 @@ def test_a_scope_says_what_the_table_says(made: cluster.Cluster, scope: permissi
     assert found == SAYS[scope]
 
 
-# --- asking ---------------------------------------------------------------------------------------------------------
+# --- requests -------------------------------------------------------------------------------------------------------
 
 UPWARDS = dict.fromkeys(
     (
@@ -290,11 +293,11 @@ LOCALLY = {
 }
 PEERS = {"servers.leave": "relayed", "servers.secret": "relayed", "servers.revision": "relayed"}
 ABOVE = {"status": "answered", "boot": "answered", "log": "asked", "exits": "asked", "restart": "signature"}
-"""A restart is ordered by MIC's signature, which no relay has."""
+"""A restart requires the coordinator's signature, which no relay can produce."""
 
 
 def outcome(outputs: tuple[object, ...]) -> str:
-    """What became of one request."""
+    """Return the outcome of one request."""
     for one in outputs:
         match one:
             case requests.Asked():
@@ -358,7 +361,7 @@ def test_a_parent_may_look_and_not_touch(made: cluster.Cluster) -> None:
 
 
 @pytest.mark.parametrize("server", ["n2", "p1"])
-def test_an_ic_takes_up_what_mic_decides_by_itself_and_nothing_else(
+def test_a_relay_forwards_upstream_only_the_requests_that_the_coordinator_decides_itself(
     made: cluster.Cluster, server: str
 ) -> None:
     for verb in VERBS:
@@ -371,7 +374,7 @@ def test_an_ic_takes_up_what_mic_decides_by_itself_and_nothing_else(
         assert all(isinstance(ask, messages.Ask) and ask.server == "" for ask in relayed)
 
 
-def test_an_ic_asks_its_own_servers_for_mic_and_nobody_elses(made: cluster.Cluster) -> None:
+def test_a_relay_forwards_coordinator_requests_only_to_its_own_servers(made: cluster.Cluster) -> None:
     served = made.ic()
     up = cluster.linked_upwards(served, made)
     cluster.come(served, 1, cluster.sid("n2"), made.hello(KINDS.SHELL, "", "n2"))
@@ -398,7 +401,7 @@ def test_an_ic_asks_its_own_servers_for_mic_and_nobody_elses(made: cluster.Clust
     ],
     ids=lambda frame: type(frame).__name__.lower(),
 )
-def test_before_its_hello_a_peer_can_do_nothing_but_leave(
+def test_before_its_hello_a_peer_can_only_disconnect(
     made: cluster.Cluster, parent: str, frame: messages.AnyFrame
 ) -> None:
     for server in ("n1", "r1", "u1"):
@@ -409,7 +412,7 @@ def test_before_its_hello_a_peer_can_do_nothing_but_leave(
         assert [type(one) for one in outputs] == [events.Close]
 
 
-def test_before_the_welcome_a_parent_can_ask_nothing(made: cluster.Cluster) -> None:
+def test_before_the_welcome_a_parent_can_send_no_request(made: cluster.Cluster) -> None:
     for served in (made.ic(), made.shell()):
         link = cluster.linked_upwards(served, made)
         better = (

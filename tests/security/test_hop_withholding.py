@@ -1,4 +1,5 @@
-"""A parent that keeps things back, goes back in time, or wants more to run than MIC has said: noticed, without effect."""
+"""A parent that withholds updates, replays old data or activates more than the coordinator has signed is detected and
+has no effect."""
 
 import msgspec
 import pytest
@@ -35,7 +36,8 @@ def beat(made: cluster.Cluster, raw: bytes) -> messages.Heartbeat:
 def through(
     shell: core.Shell, made: cluster.Cluster, link: names.LinkId, seconds: int, *, seq: int, renew: bool
 ) -> list[object]:
-    """A parent that shows signs of life of its own for so long; MIC's are new or one and the same."""
+    """Simulate a parent that sends its own heartbeats for this long. The coordinator's heartbeats that it forwards are
+    either new or always the same."""
     outputs: list[object] = []
     for second in range(2, seconds, 2):
         raw = fresh(made, second if renew else 2, seq)
@@ -45,7 +47,7 @@ def through(
 
 
 @pytest.mark.parametrize("seq", [1, 7])
-def test_who_is_shown_the_sign_of_life_and_not_what_it_speaks_of_is_stale_within_a_minute(
+def test_a_child_that_gets_heartbeats_but_not_the_announced_target_is_stale_within_a_minute(
     made: cluster.Cluster, seq: int
 ) -> None:
     shell = made.shell()
@@ -62,7 +64,7 @@ def test_who_is_shown_the_sign_of_life_and_not_what_it_speaks_of_is_stale_within
         assert status.detail.startswith(messages.STALE)
 
 
-def test_who_holds_everything_back_is_left_for_another_parent_once_that_shows_more(
+def test_a_child_leaves_a_withholding_parent_once_another_parent_has_newer_data(
     made: cluster.Cluster,
 ) -> None:
     shell = made.shell()
@@ -74,10 +76,11 @@ def test_who_holds_everything_back_is_left_for_another_parent_once_that_shows_mo
     assert shell.subscriber.stale_since(139.0) is not None
     dialled = {one.parent.server for one in outputs if isinstance(one, events.Dial)}
     assert "n1" in dialled
-    assert shell.subscriber.link == link  # it stays until the other one is open: everything runs on
+    # The connection stays until the other one is open, so everything keeps running.
+    assert shell.subscriber.link == link
 
 
-def test_a_sign_of_life_of_last_month_is_none(made: cluster.Cluster) -> None:
+def test_a_month_old_heartbeat_does_not_count(made: cluster.Cluster) -> None:
     shell = made.shell()
     link = cluster.linked_upwards(shell, made)
     shell.handle(events.Heard(link, beat(made, fresh(made, 500, term=3))), 2.0)
@@ -89,7 +92,7 @@ def test_a_sign_of_life_of_last_month_is_none(made: cluster.Cluster) -> None:
 
 
 @pytest.mark.parametrize("child", ["ic", "shell"])
-def test_what_mic_has_prepared_becomes_active_by_mics_own_word_alone(
+def test_only_the_coordinators_signature_activates_a_prepared_revision(
     made: cluster.Cluster, child: str
 ) -> None:
     """A relay may alter the target as it likes; it cannot sign it."""
@@ -111,7 +114,7 @@ def test_what_mic_has_prepared_becomes_active_by_mics_own_word_alone(
     assert "object is invalid" in one.intake.distrust
 
 
-def test_trust_of_last_month_does_not_bring_a_revoked_server_back(made: cluster.Cluster) -> None:
+def test_a_month_old_trust_bundle_does_not_restore_a_revoked_server(made: cluster.Cluster) -> None:
     shell = made.shell()
     link = cluster.linked_upwards(shell, made)
     held = made.trust.content
@@ -124,7 +127,8 @@ def test_trust_of_last_month_does_not_bring_a_revoked_server_back(made: cluster.
 
 @pytest.mark.anyio
 async def test_nothing_private_is_served_to_anybody() -> None:
-    """Bodies are asked for by digest: that of a draft is known to whoever uploaded it, and its body is nobody's."""
+    """Documents are requested by digest. Whoever uploaded a draft knows its digest, but the draft is served to
+    nobody."""
     world = mic_world.World()
     async with world.running() as (served, tree):
         document = mic_world.basic()

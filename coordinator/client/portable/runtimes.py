@@ -16,7 +16,7 @@ _T = TypeVar("_T")
 
 
 class Runtime(Protocol):
-    """The ways in which a client waits."""
+    """The operations through which a client waits."""
 
     async def sleep(self, duration_s: float) -> None: ...
 

@@ -204,7 +204,7 @@ class Download:
         except (pack.DamagedPackError, pack.DamagedBaseError):
             path.unlink(missing_ok=True)
             raise
-        if self._store.read_only:  # a server agent passes nothing on
+        if self._store.read_only:  # a server agent forwards no artifacts
             path.unlink(missing_ok=True)
         else:
             path.replace(self._store.pack(want.digest, offer.base))

@@ -28,7 +28,7 @@ from coordinator.propagation.protocol import join_messages
 from coordinator.support import pacing, rate_limit, redaction
 from coordinator.trust import connection_limit
 
-ROOM = 32  # the machines of several sites; the others try again
+ROOM = 32  # enough for the machines of several sites; further machines retry
 BLOCK_BYTES = install_blocks.BLOCK_BYTES
 PIECE_BYTES = 16 * 1024  # the other transfers on a limited uplink wait for one piece
 DATA, WAITING, REJECTED, UNAVAILABLE = b"D", b"W", b"R", b"U"

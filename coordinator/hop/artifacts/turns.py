@@ -10,7 +10,7 @@ from coordinator.hop.artifacts import depot
 
 
 class Turn:
-    """The place of one transfer in the queue."""
+    """The position of one transfer in the queue."""
 
     def __init__(self) -> None:
         self._served = anyio.Event()

@@ -20,9 +20,8 @@ from coordinator.support import backoff, redaction
 from coordinator.trust import signing
 
 RETRY_FIRST_S, RETRY_LIMIT_S = 0.1, 3.0
-RETURN_FIRST_S = (
-    1.0  # the first stay with the coordinator is short, because the relay is usually just restarting
-)
+# The first connection to the coordinator is kept briefly, because the relay is usually just restarting.
+RETURN_FIRST_S = 1.0
 RECONSIDER_S = 40.0
 """The longest time that a child waits before it tries a better parent. This applies while the parent is not the first
 choice, or has published keys that are out of date.

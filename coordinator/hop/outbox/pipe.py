@@ -133,7 +133,7 @@ async def _opened(stream: streams.Stream, line: Line) -> AsyncIterator[Pipe]:
 
 @contextlib.asynccontextmanager
 async def accept(connected: socket.socket, until: float, own: link.Own) -> AsyncIterator[Pipe]:
-    """Accept a connection. If the block raises a `TiercastError`, the peer is told the reason."""
+    """Accept a connection. If the block raises a `TiercastError`, the reason is sent to the peer."""
     stream = await streams.accept(connected, until, own, streams.OUTBOX)
     try:
         async with _opened(stream, Line()) as pipe:

@@ -33,11 +33,13 @@ from coordinator.support import rate_limit
 
 T = TypeVar("T")
 
-TRIES = 8  # of a transaction whose keys are changed by others meanwhile
-LOCAL_WRITES = 256  # at a time without request ids; a change of the configuration may have to wait for them
+TRIES = 8  # attempts for a transaction whose keys other clients change concurrently
+LOCAL_WRITES = (
+    256  # concurrent writes without request ids; a change of the configuration may have to wait for them
+)
 MARKER_TTL_S = 900.0  # a request may be repeated for two thirds of this time
 MARKER_RENEWED_S = 300.0
-YIELD_S = 1.0  # longest wait for a change of the configuration; then both go on
+YIELD_S = 1.0  # longest wait for a change of the configuration; then both proceed
 
 
 class Branches(msgspec.Struct, frozen=True):

@@ -28,7 +28,7 @@ DIALLING_S = limits.BACKOFF_BUSY_S + limits.DIAL_TIMEOUT_S + limits.HANDSHAKE_S 
 """The longest time that a connection attempt may take before it is abandoned. It is the sum of the longest
 back-off, the attempt's timeouts and a margin.
 """
-_ROUNDS = 8  # after so many doublings the wait has reached its bound
+_ROUNDS = 8  # after this many doublings, the wait has reached its limit
 _ROUNDS_BEFORE_REFERRERS = 3  # a parent that only restarts is often back by then
 _LAGS_WHEN_CUT_OFF = 3  # a parent that has just restarted has a heartbeat before the third attempt
 

@@ -28,7 +28,7 @@ DISK_FULL = "disk_full"
 """The error code for a new active revision that could not be stored because the disk is full."""
 DIFFERS = "body_differs"
 """The code for a document that differs from the one that the parent announced. The document is requested again."""
-AGAIN_BEATS = 30  # a minute of heartbeats until a full disk is tried again
+AGAIN_BEATS = 30  # a minute of heartbeats before a write to a full disk is retried
 
 
 def full(problem: str, lacks: str = DISK_FULL) -> Refusal:

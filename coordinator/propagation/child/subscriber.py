@@ -114,7 +114,7 @@ class Subscriber:
         self.turned_away = ""
         """Why the last parent denied the connection. It is cleared when the child connects."""
         self.rejections_as_copy = 0
-        """How often this child was told that another machine holds its identity."""
+        """How often this child was notified that another machine holds its identity."""
         self.freshness = freshness.Freshness()
         self._freshness_error = ""
         self._unreported_freshness: list[bytes] = []
@@ -196,7 +196,7 @@ class Subscriber:
         return (*outputs, *self._seek(now))
 
     def yield_to_original(self, now: float) -> tuple[Output, ...]:
-        """Disconnect and wait, because this machine is a copy. Any other parent would only be asked in vain."""
+        """Disconnect and wait, because this machine is a copy. Trying any other parent would be pointless."""
         self.rejections_as_copy += 1
         self.turned_away = seniority.REJECTED
         outputs: list[Output] = [events.Note(events.Severity.WARNING, seniority.REJECTED, {})]

@@ -18,13 +18,13 @@ from coordinator.propagation.failover import records
 from coordinator.propagation.protocol import activity
 
 WAIT_S = 20.0
-"""How long a lease holder with a setback waits for its standbys to report their positions."""
+"""How long a lease holder whose data has regressed waits for its standbys to report their positions."""
 SLIGHT_S = 1.0
-"""A smaller setback does not keep the lease holder waiting for a standby that cannot take over."""
+"""A smaller regression of the data does not keep the lease holder waiting for a standby that cannot take over."""
 
 
 class Verdict(enum.Enum):
-    """The result of comparing a lease holder that has had a setback with its standbys."""
+    """The result of comparing a lease holder whose data has regressed with its standbys."""
 
     CURRENT = enum.auto()
     PENDING = enum.auto()
@@ -61,7 +61,9 @@ def judge_holder(
     others: Mapping[standby.Instance, activity.Told],
     waited_s: float,
 ) -> Verdict:
-    """Decide whether a lease holder with a setback may start. `others` has the states of the reachable instances."""
+    """Decide whether a lease holder whose data has regressed may start. `others` has the states of the reachable
+    instances.
+    """
     if math.isinf(own.setback_s):
         return Verdict.OUTDATED
     verdicts = set()

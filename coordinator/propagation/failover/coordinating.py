@@ -139,7 +139,7 @@ class Coordinator:
         self, record: records.Record, contest: standby.Contest | None, fleet: electorate.Fleet
     ) -> set[names.ServerName]:
         contacts = {contact.server for contact in record.settings.contacts}
-        if not record.instances:  # the servers of a dissolved set are told so once
+        if not record.instances:  # the servers of a dissolved set are notified once
             return {
                 server for server in contacts if (server, record.name, record.version) not in self._informed
             }

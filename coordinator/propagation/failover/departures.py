@@ -1,10 +1,11 @@
-"""Decides whether a server may start a revision that takes an instance out of its failover set. This module does no I/O.
+"""Decides whether a server may start a revision that takes an instance out of its failover set. This module does no
+I/O.
 
-The *heirs* of a set are the instances that keep its data in the new revision. Which instance has the current copy can
-change until the last moment, so the server decides this itself, from the set's record, whatever has produced the
+The *successors* of a set are the instances that keep its data in the new revision. Which instance has the current copy
+can change until the last moment, so the server decides this itself, from the set's record, whatever has produced the
 revision. Three invariants follow:
 
-- The lease holder is removed only after an heir has taken over.
+- The lease holder is removed only after a successor has taken over.
 - The lease holder restarts with another `data_directory` only after a standby has taken over.
 - An instance starts to run without a lease only if it is the holder, and no standby can take over from it any more.
 """

@@ -28,7 +28,8 @@ SERVERS = 5
 failure.
 """
 ABSENT_S = 30.0
-"""A server that nobody has heard for this long is no longer a voter. The server votes again when it returns."""
+"""A server with which no participant has had contact for this long is no longer a voter. The server votes again when it
+returns."""
 
 
 class Fleet(msgspec.Struct, frozen=True):

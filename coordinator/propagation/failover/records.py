@@ -181,9 +181,9 @@ class Report(msgspec.Struct, frozen=True, array_like=True):
     `vote.record` to its instances.
     """
     hears: tuple[names.ServerName, ...] = ()
-    """The participants that the sender has heard from recently."""
+    """The participants with which the sender has had recent contact."""
     in_sync: tuple[standby.Instance, ...] = ()
-    """The standbys that have recently told the sender that they are synced."""
+    """The standbys that have recently reported to the sender that they are synced."""
     cut_off: bool = False
     """Whether the sender had a connection to the lease holder's server and has lost it."""
     bound: bool = True

@@ -37,9 +37,8 @@ FRESH_S = 5.0
 ROUND_S = 4.0
 """How long a round of Paxos may take before another round is started."""
 VOUCH_S = 2.0
-"""A participant tells the others that a standby is in sync only for this long after the standby's last successful check.
-The others count from the time at which they are told.
-"""
+"""A participant tells the others that a standby is in sync only for this long after the standby's last successful
+check. The others count from the time at which they are notified. """
 SETTLE_S = 4.0
 """After a majority of the voters can reach each other again, the lease holder has this long to reconnect before it
 is replaced.
@@ -111,7 +110,7 @@ class Participant:
         self._run = run
         self._began = now
         self._present_at: dict[names.ServerName, float] = {}
-        """When each server was last heard by this participant or by another one."""
+        """The time of each server's last contact with this participant or with another one."""
         self._until_s = 0.0
         """When the lease expires, if the holder runs on this server."""
         self._held_lease_s = records.INDEFINITE
@@ -156,7 +155,7 @@ class Participant:
         return self.vote.promised != records.NO_BALLOT or record.successor is not None or is_starting
 
     def is_steady(self, now: float, within_s: float) -> bool:
-        """Return whether the site's servers run the vote, the holder is active with only synced standbys beside it,
+        """Return whether the site's servers run the vote, the holder is active and all its standbys are synced,
         and every server of the set has reported within `within_s`.
         """
         record = self.record
@@ -336,7 +335,7 @@ class Participant:
         return now - (self._began if received is None else received.at)
 
     def absent_s(self, server: names.ServerName, now: float) -> float:
-        """Return for how long no participant has heard from `server`. Only the time during which this participant
+        """Return for how long no participant has had contact with `server`. Only the time during which this participant
         has reached a majority counts.
         """
         since = max(self._present_at.get(server, self._began), self._majority_since)
@@ -577,7 +576,7 @@ class Participant:
         verdict = comparison.judge_holder(
             record, told, self.states(now), max(now - self._setback_since, silent_s)
         )
-        self._is_cleared = verdict is not comparison.Verdict.PENDING  # an outdated holder is told to stop
+        self._is_cleared = verdict is not comparison.Verdict.PENDING  # an outdated holder is ordered to stop
         return comparison.outdated(told) if verdict is comparison.Verdict.OUTDATED else told
 
     def _may_start(self, told: activity.Told | None, now: float) -> bool:

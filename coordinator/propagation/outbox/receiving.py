@@ -27,7 +27,7 @@ def room(used_bytes: int, total_bytes: int, prefixes: int) -> messages.Room:
 
 
 def has_grown(told: messages.Room, now: messages.Room) -> bool:
-    """Return whether a server that waits for room should be told about the change."""
+    """Return whether a server that waits for free space should be notified of the change."""
     return now.takes_one > told.takes_one or now.size_bytes.bit_length() > told.size_bytes.bit_length()
 
 

@@ -8,8 +8,8 @@ The parent builds its copy of the table from the last full roll-up and the roll-
 
 Invariants:
 
-- The parent's copy contains only acks that have been in the table. This holds even while some roll-ups are still on
-  their way.
+- The parent's copy contains only acks that have been in the table. This holds even while some roll-ups are still in
+  transit.
 - When no change is waiting to be sent, the parent's copy equals the table.
 """
 

@@ -16,7 +16,7 @@ Parts = Sequence[tuple[names.LinkId, bytes, float]]
 connection and arrival time.
 """
 Counted = dict[names.ServerId, messages.SplitAck]
-# Members of enumerations under names of their own: every ack needs them, and Python 3.11 looks up a member by a call.
+# Every ack needs these enum members, and looking one up costs a function call in Python 3.11.
 _ACCEPTED, _REFUSED = messages.Level.ACCEPTED, messages.Outcome.REFUSED
 
 
@@ -67,7 +67,8 @@ def take_group(
             continue
         child.heard, known = now, child.told
         if isinstance(known, split):
-            if own[epoch_slice] <= known.own:  # the same epoch too: a beginning sorts before the whole
+            # Also true for an equal epoch, because a prefix sorts before the whole value.
+            if own[epoch_slice] <= known.own:
                 continue
         elif known is not None and split_acks.epoch_of(own) <= known.epoch:
             continue

@@ -74,7 +74,7 @@ class Child:
     connection.
     """
     challenged_at: float | None = None
-    """When a machine of lower rank first asked for this child's place."""
+    """When a machine of lower rank first tried to replace this child."""
     copy: messages.Claim | None = None
     """The copy of this child's machine that was rejected recently."""
     copy_until: float = 0.0

@@ -12,7 +12,7 @@ from coordinator.propagation.protocol import messages
 
 WINDOW_S = 60.0
 TAKEN_OVER = 3  # replacements within the window that may have other causes, such as restarts
-LIVELY_S = limits.HEARTBEAT_S * 1.5  # a link that was heard this recently was alive
+LIVELY_S = limits.HEARTBEAT_S * 1.5  # a connection that received a frame this recently was alive
 
 Key = tuple[names.ServerId, messages.ChildKind, str]
 

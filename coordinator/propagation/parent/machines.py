@@ -87,7 +87,7 @@ class Machines:
         return links
 
     def take_copies(self, now: float) -> list[tuple[Route, messages.Claim]]:
-        """Return the ignored machines that are due to be told that they are copies."""
+        """Return the ignored machines that are due to be notified that they are copies."""
         due = [(route, entry) for route, entry in self.ignored.items() if entry.reject_at <= now]
         for _route, entry in due:
             entry.reject_at = now + seniority.RETRY_S

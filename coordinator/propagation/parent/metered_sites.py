@@ -88,7 +88,7 @@ class Schedule:
         )
 
     def excuses(self, child: children.Child, now: float) -> bool:
-        """Return whether this child's silence is expected, because the child was told to use a longer heartbeat
+        """Return whether this child's silence is expected, because the child was instructed to use a longer heartbeat
         interval.
         """
         last = self._announced.get(child.link)

@@ -19,7 +19,7 @@ from coordinator.propagation.protocol import messages, objects, permissions
 from coordinator.propagation.transfer import chunks
 
 Scope = permissions.Scope
-# Members under names of their own: every heartbeat needs them, and Python 3.11 looks up a member by a call.
+# Every heartbeat needs these enum members, and looking one up costs a function call in Python 3.11.
 _EVERYTHING, _PARKED = Scope.EVERYTHING, Scope.PARKED
 _NODE, _NO_SCOPE = Scope.NODE, Scope.NOTHING
 _NOTHING = names.Digest("")

@@ -18,9 +18,9 @@ import msgspec
 from coordinator import limits, names
 from coordinator.propagation.protocol import events, messages
 
-ASK_TIMEOUT_S = 30.0  # the slowest verb is validating 32 MiB in a child process
+ASK_TIMEOUT_S = 30.0  # the slowest operation is validating 32 MiB in a child process
 DOWNWARD_BYTES = 1024 * 1024  # only uploads are larger than this
-WORD_CHARACTERS = 64  # of a verb, a code or a server id; longer ones are invalid
+WORD_CHARACTERS = 64  # of an operation, a code or a server id; longer ones are invalid
 
 NO_NODE = "no_node"
 """The error code for a role whose worker process is not running."""

@@ -80,7 +80,8 @@ REVERTED = "reverted"
 time.
 """
 SITE_REVISION_UNKNOWN = "site_revision_unknown"
-"""The ack code of a server that has started the wanted revision because nobody told it which revision its site runs."""
+"""The ack code of a server that has started the wanted revision because it could not find out which revision its site
+runs."""
 EXPIRED = "certificate_expired"
 """The ack code of a server whose certificate has expired and has not been renewed yet."""
 ARTIFACT_PENDING = "artifact_pending"
@@ -288,8 +289,8 @@ _Short = Annotated[str, msgspec.Meta(max_length=64)]
 
 
 class Claim(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Says on which machine a server runs, so that a copy of its disk can be told from the original. It guards against
-    mistakes only: whoever has the disk also has the server's key.
+    """Says on which machine a server runs, so that a copy of its disk can be distinguished from the original. It guards
+    against mistakes only: whoever has the disk also has the server's key.
     """
 
     machine: _Short

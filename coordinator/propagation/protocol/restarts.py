@@ -31,7 +31,7 @@ PLANNED, IMMEDIATE, URGENT, REVERT = "", "immediate", "urgent", "revert"
 DOCUMENT = "document"
 """The value of `Conditions.period` that stands for the window which the document sets for the server's site."""
 POSTPONES = "postpones its restart"
-"""The words with which an ack's detail says that a program's `restart_when` check delays the restart."""
+"""The phrase with which an ack's detail says that a program's `restart_when` check delays the restart."""
 
 
 class Reason(enum.StrEnum):

@@ -23,19 +23,19 @@ from coordinator.propagation.protocol import messages
 from coordinator.propagation.transfer import prefix_digest
 from coordinator.support import redaction, zstd
 
-_LEVEL = 1  # level 3 saves three percent of a document at best; a delta in vain takes twice as long, and all children wait for it
-_ENCODINGS_KEPT = 20  # full and delta of each of MIC's four bodies, so that none is encoded twice
+# Level 3 saves at most 3% of a document; a discarded delta takes twice as long, and all children wait for it.
+_LEVEL = 1
+_ENCODINGS_KEPT = 20  # full and delta for the coordinator's four documents, so none is encoded twice
 _PLAIN_BYTES = 2048  # bodies up to this size are sent uncompressed
 _WORTH_IT = (
     4  # how many times smaller than the body a delta must be; otherwise it costs both ends more than it saves
 )
-_LOCAL_WORTH_IT = (
-    2  # the same of compression, between two processes of one machine: decoding takes longer than copying
-)
+# The same ratio for compression between two processes of one machine, where decoding takes longer than copying.
+_LOCAL_WORTH_IT = 2
 _BASE_BYTES_MIN = 8  # zstd takes no shorter prefix
 _BUCKET_LOG = 6  # with fewer candidates, the copies of a file at a thousand sites hide the one long match
 _WINDOW_LOG_MIN = 17
-_WINDOW_LOG_MAX = 27  # 128 MiB covers prefix and body at the bound of a document (2 x 32 MiB)
+_WINDOW_LOG_MAX = 27  # 128 MiB covers the prefix and the body at the size limit of a document (2 x 32 MiB)
 
 
 def digest_of(body: bytes) -> names.Digest:

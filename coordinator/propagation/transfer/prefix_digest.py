@@ -13,7 +13,7 @@ from typing import Protocol
 
 from coordinator import names
 
-STEP_BYTES = 64 * 1024  # a state has 0.4 KiB: 6 KiB for a body of 1 MiB
+STEP_BYTES = 64 * 1024  # a hash state takes 0.4 KiB, which makes 6 KiB for a body of 1 MiB
 
 
 class State(Protocol):

@@ -1,4 +1,4 @@
-"""Acks that wait for one another lose neither their order nor their place among other inputs."""
+"""Batched acks keep their order, both among themselves and relative to other inputs."""
 
 import types
 
@@ -28,7 +28,7 @@ def ack(seq: int) -> messages.AckState:
 
 
 class Machine:
-    """An IC that awaits `awaited` acks, and remembers in which order it was told what."""
+    """A site relay that awaits `awaited` acks, and records the order of its inputs."""
 
     def __init__(self, awaited: int) -> None:
         self.awaited = awaited
@@ -76,7 +76,7 @@ class Transport:
 
 
 def linked(machine: Machine, count: int) -> tuple[driver.Driver, list[link.Link]]:
-    """Its driver, and so many children that have been authenticated."""
+    """Set up the state machine's driver with this many authenticated children."""
     made = driver.Driver(
         machine, driver.DriverEnv(clock.SystemClock(), clock.SystemRandom(), None), lambda _output: None
     )
@@ -93,7 +93,7 @@ def received(one: link.Link, seq: int) -> None:
     one.data_received(wire.encode(messages.Ack(ack(seq))))
 
 
-def test_acks_go_to_the_machine_together_once_as_many_have_come_as_it_awaits() -> None:
+def test_acks_are_handled_as_one_batch_once_all_awaited_acks_have_arrived() -> None:
     async def main() -> None:
         machine = Machine(awaited=3)
         made, (a, b, c) = linked(machine, 3)
@@ -130,7 +130,7 @@ def test_acks_do_not_wait_for_a_server_that_does_not_answer() -> None:
     anyio.run(main)
 
 
-def test_whatever_comes_after_an_ack_is_handled_after_it() -> None:
+def test_an_input_that_arrives_after_an_ack_is_handled_after_it() -> None:
     async def main() -> None:
         machine = Machine(awaited=9)
         made, (a, b) = linked(machine, 2)
@@ -146,7 +146,7 @@ def test_whatever_comes_after_an_ack_is_handled_after_it() -> None:
     anyio.run(main)
 
 
-def test_a_heartbeat_waits_with_the_acks_and_keeps_its_place_among_those_of_its_link() -> None:
+def test_a_heartbeat_waits_with_the_acks_and_keeps_its_order_within_its_connection() -> None:
     async def main() -> None:
         machine = Machine(awaited=3)
         made, (a, b, c) = linked(machine, 3)
@@ -193,7 +193,7 @@ def test_the_heartbeats_of_a_few_children_need_no_timer() -> None:
     anyio.run(main)
 
 
-def test_acks_wait_no_longer_because_heartbeats_do(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_waiting_heartbeats_do_not_extend_the_wait_of_acks(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ack_batch, "BEATS_WAIT_S", 3600.0)
 
     async def main() -> None:
@@ -248,7 +248,7 @@ def test_acks_of_a_link_that_arrive_at_once_wait_with_the_others():
     anyio.run(main)
 
 
-def test_only_several_whole_acks_are_taken_apart():
+def test_data_is_split_only_if_it_consists_of_several_whole_acks():
     one = wire.encode(messages.Ack(ack(1)))
     found = {size: parts for size in range(3 * len(one)) if (parts := wire.acks_in((one * 3)[:size]))}
     assert found == {2 * len(one): [one, one]}
@@ -322,7 +322,7 @@ def test_a_malformed_split_ack_ends_its_link_and_no_other(fields):
 
 
 def flat(told: list[object]) -> list[tuple[names.LinkId, int]]:
-    """By link and number, in the order in which the machine was told."""
+    """Return the inputs by connection and number, in the order in which the state machine received them."""
     entries = [one for some in told for one in (some if isinstance(some, list) else [some])]
     return [(link, getattr(what, "told", what)) for link, what in entries]
 

@@ -1,4 +1,4 @@
-"""The shell around a machine: whatever becomes of what it wants done, the machine hears of it."""
+"""The driver of a state machine reports the outcome of every action that the state machine requests."""
 
 import errno
 import hashlib
@@ -18,7 +18,7 @@ from tests.simulation import disk
 
 
 class Machine:
-    """Dials once, and keeps what it hears."""
+    """A state machine that dials once and records its inputs."""
 
     def __init__(self) -> None:
         self.heard: list[object] = []
@@ -41,7 +41,7 @@ class Machine:
 
 
 class Own:
-    """An identity that has been damaged meanwhile."""
+    """An identity that has been damaged since it was loaded."""
 
     @property
     def server(self) -> ssl.SSLContext:
@@ -82,7 +82,7 @@ BODY = b"0123456789" * 10
 
 
 class FullDisk(disk.MemoryDisk):
-    """Refuses whatever is written."""
+    """A disk that rejects every write."""
 
     def __init__(self, number: int) -> None:
         super().__init__()
@@ -113,7 +113,7 @@ def test_a_body_is_judged_while_the_loop_goes_on() -> None:
         one.act((events.Judge(names.Digest("d"), BODY, check),))
         for _ in range(3):
             await anyio.lowlevel.checkpoint()
-        waits.set()  # only a loop that has its turns comes here
+        waits.set()  # reached only if the event loop keeps running
         with anyio.fail_after(10.0):
             await machine.answered.wait()
         await one.close("the test ends")
@@ -123,7 +123,7 @@ def test_a_body_is_judged_while_the_loop_goes_on() -> None:
     assert anyio.run(judge) == [events.Judged(names.Digest("d"), refusal)]
 
 
-def test_a_check_that_breaks_ends_the_tier() -> None:
+def test_a_check_that_raises_stops_the_tier() -> None:
     async def judge() -> Exception:
         def check(_body: bytes) -> events.Refusal | None:
             raise ValueError("broken")
@@ -149,7 +149,7 @@ def test_a_check_that_breaks_ends_the_tier() -> None:
         (errno.ENOSPC, False, [], True),
     ],
 )
-def test_only_what_is_not_to_run_yet_may_find_a_full_disk(
+def test_a_full_disk_is_tolerated_only_for_a_body_that_is_not_to_run_yet(
     number: int, spare: bool, heard: list[object], failed: bool
 ) -> None:
     async def store() -> tuple[list[object], bool]:
@@ -164,8 +164,8 @@ def test_only_what_is_not_to_run_yet_may_find_a_full_disk(
     assert anyio.run(store) == (heard, failed)
 
 
-def test_nothing_follows_what_failed_within_another_output() -> None:
-    """Such as an ack of what was to be durable first."""
+def test_no_output_is_carried_out_after_a_nested_output_has_failed() -> None:
+    """For example, an ack must not follow a failed write of the data that it confirms."""
 
     async def act() -> tuple[list[object], bool]:
         performed: list[object] = []

@@ -1,4 +1,4 @@
-"""The ledger's law on a disk that crashes, and what it does with damage."""
+"""The invariant of the configuration cache on a disk that crashes, and the cache's handling of damaged files."""
 
 import contextlib
 import errno
@@ -24,11 +24,11 @@ SIGNER = signing.Signer(names.ClusterId("c1"), b"\1" * 32)
 
 
 class CrashError(Exception):
-    """The power went."""
+    """A simulated power failure."""
 
 
 class CrashingDisk:
-    """Counts its changes; at the chosen one the power goes, just before or just after it reached the platter."""
+    """A disk that counts its writes, and loses power just before or just after the chosen write becomes durable."""
 
     def __init__(self, crash_at: int = -1, *, done: bool = False) -> None:
         self.files: dict[str, bytes] = {}
@@ -76,7 +76,7 @@ def state(revision: int) -> dict[str, bytes]:
 
 
 def filed(disk: CrashingDisk) -> ledger.Ledger:
-    """A ledger to which every body is a large one."""
+    """Return a configuration cache that treats every document as large."""
     return ledger.Ledger(disk, small_bytes=0)
 
 
@@ -85,12 +85,12 @@ def store(book: ledger.Ledger, revision: int, *others: int) -> None:
     book.store(state(revision), body(revision), keep)
 
 
-def test_an_empty_disk_is_an_empty_ledger() -> None:
+def test_an_empty_disk_is_an_empty_cache() -> None:
     found = ledger.Ledger(CrashingDisk()).load()
     assert found == ledger.Contents({}, (), names.NO_VERSION, 0, ())
 
 
-def test_what_was_stored_is_there_after_a_restart() -> None:
+def test_stored_data_survives_a_restart() -> None:
     disk = CrashingDisk()
     book = ledger.Ledger(disk)
     book.store({"trust": b"t", "admission/a": b"1"})
@@ -104,7 +104,7 @@ def test_what_was_stored_is_there_after_a_restart() -> None:
 
 
 @given(st.integers(1, 7), st.integers(0, 30), st.booleans(), st.sampled_from([0, limits.INLINE_BYTES]))
-def test_after_a_crash_anywhere_it_holds_the_last_or_the_one_being_stored(
+def test_after_any_crash_the_cache_holds_the_previous_or_the_new_revision(
     steps: int, crash_at: int, done: bool, small_bytes: int
 ) -> None:
     disk = CrashingDisk(crash_at, done=done)
@@ -115,7 +115,7 @@ def test_after_a_crash_anywhere_it_holds_the_last_or_the_one_being_stored(
             under_way = revision
             store(book, revision)
             acknowledged = revision
-            if revision % 3 == 0:  # now and then something else changes too, or alone
+            if revision % 3 == 0:  # occasionally another object changes too, or is the only change
                 book.store({**state(revision), "trust": b"t%d" % revision})
     except CrashError:
         pass
@@ -140,7 +140,7 @@ def test_after_a_crash_anywhere_it_holds_the_last_or_the_one_being_stored(
 
 
 def large(number: int) -> bytes:
-    """One after the other mostly the same, and none compresses."""
+    """Return a large, incompressible document that is mostly the same as the previous one."""
     return random.Random(1).randbytes(5000) + b"change %d" % number
 
 
@@ -149,7 +149,7 @@ def digest_of(data: bytes) -> names.Digest:
 
 
 def store_change(book: ledger.Ledger, number: int, *, also: dict[str, bytes] | None = None) -> None:
-    """The next large body, as it comes from a parent that knows the one before."""
+    """Store the next large document as it arrives from a parent that has the previous one."""
     old, new = large(number - 1), large(number)
     pointer = objects.Pointer(number, digest_of(new))
     content = objects.Target(1, number, pointer, None, names.RolloutId("r"), 1)
@@ -172,7 +172,7 @@ def test_a_small_change_of_a_large_body_writes_one_small_file() -> None:
     assert again.body(digest_of(large(1))) == large(1)
 
 
-def test_a_long_chain_of_changes_rests_on_few_files_and_not_on_an_old_one() -> None:
+def test_a_long_chain_of_changes_depends_on_few_files_and_on_no_old_file() -> None:
     disk = CrashingDisk()
     book = ledger.Ledger(disk, small_bytes=2000)
     book.store({"trust": b"t"})
@@ -196,12 +196,12 @@ def test_a_delta_upon_a_damaged_body_is_lost_with_it_and_both_are_reported() -> 
     assert again.body(digest_of(large(2))) is None
     assert again.load().damaged == (name,)
     assert again.load().accepted == names.Version(1, 2)
-    store_change(again, 3)  # the base is not whole, so this stands by itself
+    store_change(again, 3)  # the base is damaged, so this document is stored in full
     assert again.body(digest_of(large(3))) == large(3)
 
 
 @given(st.lists(st.integers(1, 6), min_size=1, max_size=12), st.sampled_from([60, 2000, 6000]))
-def test_a_body_that_comes_back_as_a_delta_upon_what_came_from_it_is_whole(
+def test_a_body_that_returns_as_a_delta_against_its_own_successor_is_intact(
     numbers: list[int], small_bytes: int
 ) -> None:
     disk = CrashingDisk()
@@ -275,7 +275,7 @@ def test_the_boot_counter_survives_a_damaged_head_and_a_parent_raises_a_lost_one
 
 
 @given(st.data())
-def test_any_damage_to_the_head_is_found_and_set_aside(data: st.DataObject) -> None:
+def test_any_damage_to_the_head_is_detected_and_quarantined(data: st.DataObject) -> None:
     disk = CrashingDisk()
     store(filed(disk), 1)
     head = bytearray(disk.files["head"])
@@ -284,14 +284,14 @@ def test_any_damage_to_the_head_is_found_and_set_aside(data: st.DataObject) -> N
     book = ledger.Ledger(disk)
     found = book.load()
     assert (found.objects, found.accepted, found.damaged) == ({}, names.NO_VERSION, ("head",))
-    assert found.bodies == (body(1)[0],)  # still good as the base of a delta
+    assert found.bodies == (body(1)[0],)  # still usable as the base of a delta
     assert disk.files["head.damaged"] == bytes(head)
     store(book, 2)
     assert ledger.Ledger(disk).load().objects == state(2)
 
 
 @pytest.mark.parametrize("damage", ["cut", "flipped", "swapped"])
-def test_a_damaged_body_is_set_aside_and_missing(damage: str) -> None:
+def test_a_damaged_body_is_quarantined_and_reported_missing(damage: str) -> None:
     disk = CrashingDisk()
     book = filed(disk)
     store(book, 1)
@@ -312,7 +312,7 @@ def test_a_damaged_body_is_set_aside_and_missing(damage: str) -> None:
 
 
 @pytest.mark.parametrize("small_bytes", [0, limits.INLINE_BYTES])
-def test_the_last_bodies_stay_and_one_in_use_however_old(small_bytes: int) -> None:
+def test_the_latest_bodies_and_any_body_in_use_are_kept(small_bytes: int) -> None:
     disk = CrashingDisk()
     book = ledger.Ledger(disk, small_bytes=small_bytes)
     for revision in range(1, 10):
@@ -337,7 +337,7 @@ def test_a_small_revision_costs_one_write() -> None:
 
 
 @given(st.data())
-def test_without_the_newest_no_older_target_takes_its_place(data: st.DataObject) -> None:
+def test_an_older_target_never_replaces_a_lost_newest_target(data: st.DataObject) -> None:
     disk = CrashingDisk()
     book = ledger.Ledger(disk)
     book.store({"trust": b"t", **state(1)}, body(1))
@@ -352,7 +352,7 @@ def test_without_the_newest_no_older_target_takes_its_place(data: st.DataObject)
     assert ledger.Ledger(disk).load().objects == {"trust": b"t", **state(3)}
 
 
-def test_what_was_accepted_never_falls() -> None:
+def test_the_accepted_version_never_decreases() -> None:
     book = ledger.Ledger(CrashingDisk())
     store(book, 5)
     store(book, 5)
@@ -369,7 +369,7 @@ def test_a_head_of_another_version_is_not_forgotten() -> None:
     assert "head" in disk.files
 
 
-def test_a_body_that_came_as_one_frame_is_kept_as_it_came() -> None:
+def test_a_body_received_as_one_zstd_frame_is_stored_unchanged() -> None:
     body = b"a document " * 1000
     frame, digest = zstd.compress(body, level=1), names.Digest(hashlib.sha256(body).hexdigest())
     there = CrashingDisk()
@@ -398,7 +398,7 @@ def test_a_tiny_body_is_stored_as_an_ordinary_zstd_frame(size: int) -> None:
     assert (len(frame) < 0.6 * size) is (size > 2048), "only a larger one is worth Huffman tables"
 
 
-def test_a_disk_that_is_full_in_between_gets_its_space_back_and_nothing_has_changed() -> None:
+def test_a_write_that_fills_the_disk_frees_its_space_and_changes_nothing() -> None:
     class Full(CrashingDisk):
         full = False
 
@@ -421,7 +421,7 @@ def test_a_disk_that_is_full_in_between_gets_its_space_back_and_nothing_has_chan
 
 
 class FailingDisk(CrashingDisk):
-    """At the chosen change it reports an error, whether the change took effect or not, and works again afterwards."""
+    """A disk that reports an error for the chosen write, whether or not the write took effect, and then works again."""
 
     def _change(self, name: str, data: bytes | None) -> None:
         try:
@@ -431,7 +431,7 @@ class FailingDisk(CrashingDisk):
 
 
 @given(st.integers(0, 14), st.booleans(), st.sampled_from([0, limits.INLINE_BYTES]))
-def test_what_is_stored_after_a_failed_write_is_there_after_a_restart(
+def test_data_stored_after_a_failed_write_survives_a_restart(
     fails_at: int, done: bool, small_bytes: int
 ) -> None:
     disk = FailingDisk(fails_at, done=done)

@@ -1,4 +1,4 @@
-"""The users' own keys at MIC: what they answer, whose they are, their quota, and what never happens twice."""
+"""The coordinator's key-value API for users: responses, ownership of keys, quotas and idempotency."""
 
 import base64
 from collections.abc import AsyncIterator
@@ -74,7 +74,7 @@ async def test_acks_are_read_and_watched_as_keys_without_a_commit():
         assert (await good(world, at, V.KV_WATCH, K.Watch(key=item["key"], revision=1)))["reset"]
 
 
-async def test_what_was_put_is_read_with_its_revisions_by_its_short_and_its_full_name() -> None:
+async def test_a_key_is_read_with_its_revisions_by_its_short_and_its_full_name() -> None:
     async with served() as (world, at):
         first = await good(world, at, V.KV_PUT, put("app/leader", "n1"))
         second = await good(world, at, V.KV_PUT, put("/kv/app/leader", "n2"))
@@ -111,7 +111,7 @@ async def test_a_prefix_is_read_by_page_and_an_absent_key_is_no_error() -> None:
         assert (await good(world, at, V.KV_GET, K.Range(key="none")))["items"] == []
 
 
-async def test_bytes_that_are_no_text_come_back_as_base64() -> None:
+async def test_binary_data_is_returned_as_base64() -> None:
     async with served() as (world, at):
         raw = base64.b64encode(b"\xff\x00").decode()
         name = base64.b64encode(b"blob").decode()
@@ -121,7 +121,7 @@ async def test_bytes_that_are_no_text_come_back_as_base64() -> None:
         assert base64.b64decode(item["key"]) == b"/kv/blob"
 
 
-async def test_a_transaction_does_one_branch_and_says_which() -> None:
+async def test_a_transaction_runs_one_branch_and_reports_which() -> None:
     async with served() as (world, at):
         lock = K.Txn(
             compare=(K.Compare(key="lock", target="version", number=0),),
@@ -163,8 +163,8 @@ async def test_a_lease_that_is_too_long_is_refused_with_the_bounds() -> None:
         )
 
 
-async def test_the_other_branch_is_taken_under_the_keys_as_they_are_when_it_is_done() -> None:
-    """Between the look and the write somebody makes the condition true: then the first branch is done after all."""
+async def test_the_branch_is_chosen_by_the_state_of_the_keys_at_commit_time() -> None:
+    """Another client makes the condition true between the read and the write, so the success branch runs after all."""
     async with served() as (world, at):
         looks = 0
 
@@ -211,7 +211,7 @@ async def test_a_transaction_that_is_sent_again_reports_its_first_results_or_non
         assert again == first | {"repeated": True} | ({} if is_known else {"responses": []})
 
 
-async def test_a_request_that_is_sent_again_is_done_once_and_another_one_under_its_id_is_refused() -> None:
+async def test_a_repeated_request_runs_once_and_a_different_request_with_its_id_is_rejected() -> None:
     async with served() as (world, at):
         asked = K.Txn(success=(K.Operation(op="put", key="n", value="1"),), request="once")
         first = await good(world, at, V.KV_TXN, asked)
@@ -223,7 +223,7 @@ async def test_a_request_that_is_sent_again_is_done_once_and_another_one_under_i
         assert await refused(world, at, V.KV_TXN, other) == errors.ReusedKeyError.code
 
 
-async def test_an_outcome_that_was_lost_is_found_and_nothing_is_done_twice() -> None:
+async def test_a_lost_outcome_is_recovered_and_nothing_runs_twice() -> None:
     async with served() as (world, at):
         lost = 0
 
@@ -251,7 +251,7 @@ async def test_a_deposed_mic_writes_no_key_in_either_branch() -> None:
         assert (await world.store.scan(keys.KV)).items == ()
 
 
-async def test_a_watch_tells_what_happened_since_and_waits_for_what_comes() -> None:
+async def test_a_watch_returns_past_changes_and_waits_for_new_ones() -> None:
     async with served() as (world, at):
         first = await good(world, at, V.KV_PUT, put("w/a", "1"))
         await good(world, at, V.KV_DELETE, K.Delete(key="w/", prefix=True))
@@ -275,7 +275,7 @@ async def test_a_watch_tells_what_happened_since_and_waits_for_what_comes() -> N
         assert [one["item"]["value"] for one in answers[0]["events"]] == ["2"]
 
 
-async def test_a_watch_from_a_forgotten_revision_says_so() -> None:
+async def test_a_watch_from_a_compacted_revision_reports_the_compaction() -> None:
     async with served() as (world, at):
         await good(world, at, V.KV_PUT, put("a"))
         await world.store.compact((await world.store.status()).revision)
@@ -283,7 +283,7 @@ async def test_a_watch_from_a_forgotten_revision_says_so() -> None:
         assert told["reset"]
 
 
-async def test_keys_under_a_lease_end_with_it_and_only_users_leases_can_be_ended() -> None:
+async def test_leased_keys_expire_with_the_lease_and_only_user_leases_can_be_revoked() -> None:
     async with served() as (world, at):
         lease = (await good(world, at, V.KV_GRANT, K.Grant(ttl_s=10.0)))["lease"]
         await good(world, at, V.KV_PUT, put("eph", "1", lease=lease))
@@ -301,7 +301,9 @@ async def test_keys_under_a_lease_end_with_it_and_only_users_leases_can_be_ended
         assert await refused(world, at, V.KV_PUT, put("x", lease=office.lease)) == "not_found"
 
 
-async def test_a_full_quota_refuses_keys_and_no_configuration(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_full_quota_rejects_keys_but_not_configuration_changes(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(limits, "KV_QUOTA_BYTES", 100)
     async with served() as (world, at):
         await good(world, at, V.KV_PUT, put("a", "x" * 80))
@@ -315,7 +317,7 @@ async def test_a_full_quota_refuses_keys_and_no_configuration(monkeypatch: pytes
         assert (usage["keys"], usage["size_bytes"]) == (1, len("/kv/b") + 80)
 
 
-async def test_one_token_is_slowed_down_before_it_takes_everything(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_one_token_is_rate_limited_before_it_uses_all_capacity(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "KV_REQUESTS_BURST", 3.0)
     async with served() as (world, at):
         codes = [(await world.ask(at, V.KV_GET, K.Range(key="a")))[0] for _ in range(5)]
@@ -349,7 +351,7 @@ async def test_one_token_is_slowed_down_before_it_takes_everything(monkeypatch: 
         (V.KV_REVOKE, K.LeaseAsked(lease=-1), "not_found"),
     ],
 )
-async def test_what_cannot_be_is_refused_and_nothing_is_done(
+async def test_an_invalid_request_is_rejected_and_changes_nothing(
     verb: base.Verb, asked: msgspec.Struct, code: str
 ) -> None:
     async with served() as (world, at):
@@ -392,7 +394,9 @@ OURS = {b"/kv/app/a", b"/kv/@branch/a", b"/kv/@bran", b"/kv/branch/a"}
         (person(accounts.Rank.ADMINISTRATOR, "acme", "cfg"), set(), set()),
     ],
 )
-def test_whose_key_it_is(who: accounts.Person, reads: set[bytes], writes: set[bytes]) -> None:
+def test_the_owner_of_a_key_follows_from_its_name(
+    who: accounts.Person, reads: set[bytes], writes: set[bytes]
+) -> None:
     rights = key_access.Rights(who, "acme")
 
     def may(check: Any, key: bytes) -> bool:

@@ -1,4 +1,5 @@
-"""MIC takes the whole ack of a server where it knew it from the store, or by a program that leaves out newer fields."""
+"""The coordinator replaces an incomplete ack with the complete one. An ack is incomplete if it was loaded from the
+store, or was relayed by a version that omits newer fields."""
 
 import msgspec
 
@@ -33,21 +34,23 @@ def told(made: convergence.Convergence, ack: messages.AckState, link: int = 1) -
     return made.facts[SERVER].ack
 
 
-def test_one_that_an_earlier_mic_committed_is_replaced_by_the_same_over_a_link() -> None:
+def test_an_ack_committed_by_an_earlier_coordinator_is_replaced_by_the_same_ack_from_a_connection() -> None:
     for stored in (BY_RELEASED, msgspec.structs.replace(WHOLE, roles=())):
         made = picture()
         made.seen({SERVER: convergence.Seen(stored, 2.0)}, 2.0, 2.0)
         assert told(made, WHOLE) == WHOLE
 
 
-def test_one_through_an_ic_of_the_released_version_is_replaced_once_the_ic_is_upgraded() -> None:
+def test_an_ack_from_a_relay_of_the_released_version_is_replaced_once_the_relay_is_upgraded() -> None:
     made = picture()
     assert told(made, BY_RELEASED) == BY_RELEASED
     assert told(made, WHOLE, 2) == WHOLE
-    assert told(made, BY_RELEASED) == WHOLE  # the link through the former IC, which is about to end
+    assert (
+        told(made, BY_RELEASED) == WHOLE
+    )  # the connection through the former site relay, which is about to close
 
 
-def test_an_older_one_never_replaces_it() -> None:
+def test_an_older_ack_never_replaces_the_known_ack() -> None:
     made = picture()
     made.seen({SERVER: convergence.Seen(BY_RELEASED, 2.0)}, 2.0, 2.0)
     assert told(made, msgspec.structs.replace(WHOLE, epoch=names.Epoch(2, 6))) == BY_RELEASED

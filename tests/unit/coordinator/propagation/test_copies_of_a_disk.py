@@ -45,7 +45,7 @@ def test_of_two_identical_machines_the_one_that_was_connected_first_stays():
 
 
 def greet(parent, claim, now):
-    """Return the reasons with which the parent turns the machine away."""
+    """Return the reasons for which the parent rejects the machine."""
     parent.links += 1
     link, shell = names.LinkId(parent.links), messages.ChildKind.SHELL
     hello = messages.Hello(1, children.CLUSTER, shell, "", 1, objects.Numbers(), "", b"", None, claim=claim)

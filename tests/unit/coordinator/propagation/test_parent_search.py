@@ -1,4 +1,4 @@
-"""Where a child looks whose parents tell nothing new of MIC."""
+"""Which parents a child tries if its own parents have no new data from the coordinator."""
 
 from coordinator import limits, names
 from coordinator.propagation.child import parent_search
@@ -9,7 +9,8 @@ HOURS_S = 3 * limits.STALE_S
 
 
 def dialled(parents: tuple[events.Parent, ...], *, answers: tuple[events.Parent, ...]) -> list[events.Parent]:
-    """The candidates of a stale child that begins at the first parent; those that answer are as stale as it is."""
+    """Return the candidates that a stale child dials, starting at the first parent. Those that respond are equally
+    stale."""
     search, found, now = parent_search.Search(), [], 0.0
     search.follow(parents, now)
     search.seek(now, stale=False)
@@ -25,7 +26,7 @@ def dialled(parents: tuple[events.Parent, ...], *, answers: tuple[events.Parent,
     return found
 
 
-def test_a_site_that_missed_a_move_of_mic_asks_other_sites_though_its_own_servers_answer() -> None:
+def test_a_site_that_missed_a_coordinator_move_asks_other_sites_although_its_own_servers_respond() -> None:
     found = dialled((IC, MIC, OWN, OTHER, LAST), answers=(IC, OWN))
     assert {OTHER, LAST} <= set(found)
 
@@ -36,8 +37,9 @@ def test_every_other_parent_is_tried() -> None:
         assert set(dialled(parents, answers=())) == set(parents[1:])
 
 
-def test_stale_parents_are_passed_over_faster_than_the_first_was_left() -> None:
-    """A site of three servers that all missed a move of MIC, and the last of the others knows of it."""
+def test_further_stale_parents_are_left_faster_than_the_first() -> None:
+    """All three servers of a site have missed a move of the coordinator, and only the last of the other servers knows
+    of it."""
     sites = tuple(events.Parent(names.ServerName(f"s{n}"), f"10.0.1.{n}", 7400) for n in range(8))
     search, now, found = parent_search.Search(), 0.0, list[events.Parent]()
     search.follow(sites, now)

@@ -1,4 +1,4 @@
-"""The server of an IC that hears nothing of MIC asks other servers whether they know more."""
+"""If a site relay has no contact with the coordinator, the relay's server asks other servers for a newer target."""
 
 import pytest
 
@@ -14,7 +14,7 @@ IC, OTHER, LAST = (events.Parent(names.ServerName(name), name, 7402) for name in
 
 
 class Child:
-    """A server `n1` whose parent is an IC; every other server answers, and knows the target `theirs`."""
+    """A server `n1` whose parent is a site relay. Every other server responds, and has the target `theirs`."""
 
     def __init__(self, peer: str, theirs: int) -> None:
         trust = mirror.SignedTrust(b"", signing.TrustBody(1, 1, (), ()))
@@ -24,7 +24,7 @@ class Child:
         self.numbers = objects.Numbers(names.Serial(1, theirs) if theirs else names.NO_SERIAL)
         self.links = 0
         self.asked: dict[str, float] = {}
-        """By address, when it was asked first."""
+        """The time of the first request to each address."""
         self._carry_out(self.machine.follow((IC, OTHER, LAST), 0.0), names.ServerId(peer), 0.0)
 
     def _carry_out(self, outputs: tuple[object, ...], peer: names.ServerId, now: float) -> None:
@@ -38,7 +38,7 @@ class Child:
             self.machine.handle(events.Heard(link, welcome), now)
 
     def passes(self, until: float) -> None:
-        """Time, in which its parent sends heartbeats that say nothing new."""
+        """Advance the time, while the parent sends heartbeats that contain nothing new."""
         now = 0.0
         while now < until:
             now += 1.0
@@ -48,13 +48,13 @@ class Child:
                 self._carry_out(self.machine.handle(event, now), names.ServerId("elsewhere"), now)
 
 
-def test_it_leaves_its_ic_for_a_server_that_knows_a_newer_target() -> None:
+def test_a_server_leaves_its_relay_for_a_server_that_has_a_newer_target() -> None:
     child = Child("n1", theirs=7)
     child.passes(freshness.QUIET_S + limits.HEARTBEAT_S)
     assert child.machine.parent == OTHER
 
 
-def test_it_asks_them_all_and_stays_where_none_does() -> None:
+def test_a_server_asks_all_others_and_stays_if_none_has_a_newer_target() -> None:
     child = Child("n1", theirs=0)
     child.passes(limits.STALE_S - 1)
     assert child.machine.parent == IC
@@ -63,7 +63,7 @@ def test_it_asks_them_all_and_stays_where_none_does() -> None:
 
 
 @pytest.mark.parametrize("theirs", [0, 7])
-def test_the_other_servers_of_its_site_do_not_ask(theirs: int) -> None:
+def test_the_other_servers_of_the_relays_site_do_not_ask(theirs: int) -> None:
     child = Child("another server", theirs)
     child.passes(limits.STALE_S - 1)
     assert set(child.asked) == {IC.address}

@@ -1,4 +1,5 @@
-"""The body of a prepared revision at one tier: what counts as held is here, on the disk too, whatever crosses it."""
+"""The document of a prepared revision at one tier. A document that counts as held is in memory and on disk, whichever
+other events intervene."""
 
 import random
 
@@ -15,12 +16,13 @@ MADE = cluster.Cluster()
 
 
 def body(text: str) -> bytes:
-    """More than one piece."""
+    """Return a document that needs more than one chunk."""
     return random.Random(text).randbytes(limits.CHUNK_BYTES + 1)
 
 
 class Tier:
-    """Takes offers, and answers its own pulls by what its parent has; `disk` is what a ledger keeps that keeps no more than it is told."""
+    """A tier that accepts offers, and serves its own pulls from its parent's documents. `disk` is the content of a
+    configuration cache that keeps only what it is instructed to keep."""
 
     def __init__(self) -> None:
         shelf = encoding.BodyCache()
@@ -29,7 +31,7 @@ class Tier:
         self.room = True
         self.stores: list[events.Store] = []
         self.judging: list[events.Judge] | None = None
-        """Where a test wants to answer itself."""
+        """The pending validation requests, for a test that responds to them itself."""
         self.parent = encoding.BodyCache()
         self.intake = intake.Intake(MADE.content, shelf, cluster.CLUSTER, lambda _body: None)
         self.intake.hold()
@@ -37,7 +39,7 @@ class Tier:
         self.target = MADE.content.target.content
 
     def moves(self, **changed: object) -> messages.Offer:
-        """The next target."""
+        """Offer the next target."""
         self.target = msgspec.structs.replace(self.target, seq=self.target.seq + 1, **changed)
         return self.offer(MADE.sign(objects.Kind.TARGET, self.target))
 
@@ -59,7 +61,7 @@ class Tier:
         return messages.Offer(signed, None)
 
     def settle(self, outputs: tuple[intake.Output, ...]) -> None:
-        """Everything that follows, until nothing does."""
+        """Process all resulting outputs until none is left."""
         todo = list(outputs)
         while todo:
             match todo.pop(0):
@@ -85,7 +87,7 @@ class Tier:
         self.settle(self.intake.offered(PARENT, offer))
 
 
-def test_a_body_that_comes_when_another_is_prepared_already_is_not_taken_for_that() -> None:
+def test_a_late_body_is_not_mistaken_for_that_of_a_newer_prepared_revision() -> None:
     tier = Tier()
     first, second = tier.pointer("first", 2), tier.pointer("second", 3)
     outputs = tier.intake.offered(PARENT, tier.moves(prepared=first))
@@ -141,7 +143,7 @@ def beats(tier: Tier, count: int) -> None:
         tier.settle(tier.intake.nudge(PARENT))
 
 
-def test_a_body_that_the_disk_has_no_room_for_is_refused_by_name_and_taken_once_there_is() -> None:
+def test_a_body_that_does_not_fit_on_disk_is_rejected_with_a_reason_and_accepted_once_space_is_free() -> None:
     tier = Tier()
     first = tier.pointer("first", 2)
     tier.room = False
@@ -159,7 +161,7 @@ def test_a_body_that_the_disk_has_no_room_for_is_refused_by_name_and_taken_once_
     assert first.digest in tier.intake.shelf
 
 
-def test_what_there_was_no_room_for_is_pulled_again_where_it_becomes_active_meanwhile() -> None:
+def test_a_body_that_did_not_fit_on_disk_is_pulled_again_when_its_revision_becomes_active() -> None:
     tier = Tier()
     first = tier.pointer("first", 2)
     tier.room = False
@@ -184,7 +186,7 @@ def test_a_large_body_is_judged_aside_and_a_verdict_that_comes_too_late_counts_f
     assert told(tier) == ("held", [])
 
 
-def test_what_the_tier_does_not_like_is_taken_when_somebody_says_retry() -> None:
+def test_a_body_that_the_tier_rejected_is_accepted_after_a_retry() -> None:
     tier = Tier()
     tier.judging = []
     first = tier.pointer("first", 2)
@@ -217,8 +219,8 @@ def test_a_body_over_the_bound_and_one_that_differs_are_told() -> None:
     assert told(tier) == ("held", [])
 
 
-def test_a_full_disk_refuses_what_is_to_run_by_name_and_takes_it_once_there_is_room() -> None:
-    """A server that ended for it would be away, and nobody would hear why."""
+def test_a_full_disk_rejects_the_active_revision_with_a_reason_and_accepts_it_once_space_is_free() -> None:
+    """A server that exited because of a full disk would be offline, and could not report the reason."""
     tier = Tier()
     tier.intake.patient = True
     tier.room = False
@@ -238,7 +240,7 @@ def test_a_full_disk_refuses_what_is_to_run_by_name_and_takes_it_once_there_is_r
 
 
 def pulled(tier: Tier, offer: messages.Offer) -> list[object]:
-    """What follows once the whole body has come."""
+    """Return the outputs that follow once the whole document has arrived."""
     outputs: list[object] = list(tier.intake.offered(PARENT, offer))
     for one in outputs:
         if isinstance(one, events.Send) and isinstance(one.frame, messages.Pull):

@@ -1,4 +1,4 @@
-"""Which encoding of a body a child is given."""
+"""Which encoding of a document a parent sends to a child."""
 
 import base64
 import random
@@ -37,7 +37,7 @@ def came(chunk: messages.Chunk, base: bytes) -> encoding.Assembly:
     return assembly
 
 
-def test_a_small_body_travels_as_it_is() -> None:
+def test_a_small_body_is_sent_uncompressed() -> None:
     small = b'{"a": 1}' * 20
     chunk = whole(shelved(small), small, b"")
     assert chunk.data == small
@@ -51,7 +51,7 @@ def test_a_delta_is_used_where_it_saves_three_quarters() -> None:
     assert whole(shelved(old, new), new, old).base == ""
 
 
-def test_a_relay_passes_on_the_encoding_that_came() -> None:
+def test_a_relay_forwards_the_encoding_that_it_received() -> None:
     old = body(1, 20_000)
     new = touched(old)
     chunk = whole(shelved(old, new), new, old)
@@ -60,7 +60,7 @@ def test_a_relay_passes_on_the_encoding_that_came() -> None:
     assert whole(relay, new, old).data == chunk.data
 
 
-def test_a_relay_that_was_given_the_whole_gives_the_whole() -> None:
+def test_a_relay_that_received_the_full_body_sends_the_full_body() -> None:
     old = body(1, 20_000)
     new = touched(old)
     chunk = whole(shelved(new), new, b"")
@@ -69,7 +69,7 @@ def test_a_relay_that_was_given_the_whole_gives_the_whole() -> None:
     assert whole(relay, new, old).base == ""
 
 
-def test_a_delta_against_another_base_than_the_own_says_nothing_of_the_own() -> None:
+def test_a_delta_against_another_base_does_not_decide_the_encoding_for_the_relays_own_base() -> None:
     older, old = body(3, 20_000), body(1, 20_000)
     new = touched(older)
     chunk = whole(shelved(older, new), new, older)
@@ -79,7 +79,7 @@ def test_a_delta_against_another_base_than_the_own_says_nothing_of_the_own() -> 
     assert whole(relay, new, older).base == encoding.digest_of(older)
 
 
-def test_a_base_that_a_child_invents_leaves_nothing_behind() -> None:
+def test_an_unknown_base_from_a_child_leaves_nothing_in_the_cache() -> None:
     new = body(1, 5_000)
     shelf = shelved(new)
     for number in range(100):
@@ -112,7 +112,7 @@ def test_compression_that_saves_little_is_left_out_within_a_machine(
     came(chunk, b"")
 
 
-def test_a_body_fits_an_offer_within_a_machine_where_it_does_over_a_network() -> None:
+def test_a_body_that_fits_an_offer_over_a_network_also_fits_within_a_machine() -> None:
     large, small = text(limits.INLINE_BYTES + 1), text(limits.INLINE_BYTES)
     shelf = shelved(large, small)
     for sent in (large, small):

@@ -1,4 +1,4 @@
-"""Who counts as the same child of a parent, and what is noted when two claim to be it."""
+"""Which connections count as the same child of a parent, and what is recorded if two claim to be that child."""
 
 from coordinator import names
 from coordinator.propagation import mirror
@@ -21,7 +21,7 @@ def admit(_peer: names.ServerId, hello: messages.Hello, _proof: events.Proof) ->
 
 
 class Parent:
-    """A parent with children that greet it."""
+    """A parent with children that send it a hello."""
 
     def __init__(self) -> None:
         trust = mirror.SignedTrust(b"", signing.TrustBody(1, 1, (), ()))
@@ -54,7 +54,7 @@ def test_of_two_processes_of_one_worker_node_the_newer_one_is_heard() -> None:
     assert parent.linked() == [2]
 
 
-def test_two_worker_nodes_and_two_servers_are_two() -> None:
+def test_two_workers_or_two_servers_count_as_separate_children() -> None:
     parent = Parent()
     parent.greet("process 100", messages.ChildKind.NODE, "hello1")
     parent.greet("process 200", messages.ChildKind.NODE, "hello2")
@@ -77,7 +77,7 @@ def warnings(outputs: tuple[publisher.Output, ...]) -> list[str]:
     return [one.phrase for one in outputs if isinstance(one, events.Note)]
 
 
-def test_two_machines_with_one_identity_are_noticed_once_in_a_while() -> None:
+def test_two_machines_with_one_identity_are_reported_at_intervals() -> None:
     parent = Parent()
     noted = [
         (now, phrase)
@@ -88,13 +88,13 @@ def test_two_machines_with_one_identity_are_noticed_once_in_a_while() -> None:
     assert len(parent.linked()) == 1
 
 
-def test_a_child_that_comes_again_after_a_silence_is_no_twin() -> None:
+def test_a_child_that_reconnects_after_a_silence_is_not_a_duplicate() -> None:
     parent = Parent()
     for now in range(0, 130, 5):
         assert warnings(parent.greet("s1", messages.ChildKind.SHELL, "", float(now))) == []
 
 
-def test_many_children_that_come_again_now_and_then_are_no_twins() -> None:
+def test_many_children_that_reconnect_occasionally_are_not_duplicates() -> None:
     parent = Parent()
     for now in range(0, 130, 2):
         peer = f"s{now % 40}"
@@ -105,7 +105,7 @@ def test_many_children_that_come_again_now_and_then_are_no_twins() -> None:
 # --- the child's side -----------------------------------------------------------------------------------------------
 
 
-def test_a_dial_that_is_never_answered_is_not_the_last_one() -> None:
+def test_a_dial_that_gets_no_response_is_followed_by_another() -> None:
     trust = mirror.SignedTrust(b"", signing.TrustBody(1, 1, (), ()))
     taking = intake.Intake(mirror.Content(trust), encoding.BodyCache(), CLUSTER, lambda _body: None)
     me = subscriber.Me(CLUSTER, messages.ChildKind.NODE, "hello1", names.ServerId(""))

@@ -1,4 +1,5 @@
-"""Links between programs of different protocols: what an older peer is sent, and what is made of a newer one's words."""
+"""Connections between different protocol versions: what is sent to an older peer, and how a newer peer's unknown values
+are interpreted."""
 
 import enum
 import typing
@@ -18,14 +19,14 @@ OLD, NEW, FIRST = names.LinkId(1), names.LinkId(2), 1
 
 
 class Outcome(enum.StrEnum):
-    """As a newer program may have it."""
+    """The outcomes as a newer version might define them."""
 
     OK = "ok"
     WARNED = "warned"
 
 
 class Mood(messages.Frame, frozen=True, tag=99):
-    """A frame that this program does not know."""
+    """A frame that this version does not know."""
 
     text: str
 
@@ -41,7 +42,7 @@ def rollup(*rows: object) -> messages.Rollup:
     return frame
 
 
-def test_every_frame_word_and_kind_stands_in_the_table() -> None:
+def test_every_frame_enum_value_and_kind_is_in_the_protocol_table() -> None:
     known = [("frame", kind.__name__) for kind in typing.get_args(messages.AnyFrame)]
     for words in (messages.Level, messages.Outcome, messages.ChildKind, objects.Kind, objects.AdmissionState):
         known += [(words.__name__, member.name.lower()) for member in words]
@@ -49,7 +50,9 @@ def test_every_frame_word_and_kind_stands_in_the_table() -> None:
     assert sorted(known) == sorted(listed), "say in versions.SINCE since which protocol it exists"
 
 
-def test_what_is_not_in_the_table_is_never_sent_to_an_older_peer(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_anything_missing_from_the_protocol_table_is_never_sent_to_an_older_peer(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     assert versions.spoken(Mood("well"), FIRST) is None
     monkeypatch.setitem(versions._NEWER, FIRST, versions._Newer(words=True, kinds=True))
     role = messages.RoleAck("web1", READY, Outcome.WARNED)
@@ -79,7 +82,7 @@ def test_an_unknown_frame_is_told_apart_from_a_malformed_one() -> None:
         assert not isinstance(caught.value, wire.UnknownFrameError)
 
 
-def test_an_unknown_word_has_a_meaning() -> None:
+def test_an_unknown_enum_value_has_a_defined_fallback() -> None:
     odd = rollup(row("s1", outcome="warned"), row("s2", level=9)).rows
     assert [(one.ack.outcome, one.ack.level) for one in odd] == [(OK, READY), (OK, messages.Level.NONE)]
     hello = [1, 1, "c1", "gateway", "", 0, [[0, 0]] * 3, "", b"", None]
@@ -88,7 +91,7 @@ def test_an_unknown_word_has_a_meaning() -> None:
     assert msgspec.msgpack.decode(b"\xa4gone", type=objects.AdmissionState) is objects.AdmissionState.PARKED
 
 
-def test_one_bad_row_of_a_roll_up_costs_one_server() -> None:
+def test_an_invalid_row_of_a_roll_up_affects_only_one_server() -> None:
     found = rollup(
         row("s1"), row("s2", epoch="never"), ["s3", False, 5], [7, True, None], "x", row("s4")
     ).rows
@@ -102,7 +105,7 @@ def test_one_bad_row_of_a_roll_up_costs_one_server() -> None:
     assert len(wire.UNREADABLE) <= limits.DETAIL_CHARACTERS
 
 
-def test_a_greeting_is_one_that_protocol_1_takes() -> None:
+def test_the_hello_is_valid_in_protocol_1() -> None:
     me = handshake.Me(names.ClusterId("c1"), messages.ChildKind.SHELL, "", names.ServerId("s1"))
     trust = mirror.SignedTrust(b"", handshake.signing.TrustBody(0, 0, (), ()))
     said = handshake.hello(me, 1, mirror.Content(trust), STATE)
@@ -113,7 +116,7 @@ def test_a_greeting_is_one_that_protocol_1_takes() -> None:
     assert versions.agreed(messages.PROTOCOL + 5) == messages.PROTOCOL
 
 
-def test_the_version_is_that_of_the_project() -> None:
+def test_the_announced_version_is_the_project_version() -> None:
     import tomllib  # noqa: PLC0415
     from pathlib import Path  # noqa: PLC0415
 
@@ -123,7 +126,9 @@ def test_the_version_is_that_of_the_project() -> None:
     assert project["project"]["version"] == program.VERSION
 
 
-def test_an_ack_is_stored_in_words_that_the_next_mic_reads(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_ack_is_stored_with_values_that_the_next_coordinator_can_read(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     told = msgspec.structs.replace(STATE, outcome=Outcome.WARNED)
     assert versions.stated(STATE, FIRST) is STATE
     monkeypatch.setitem(versions._NEWER, FIRST, versions._Newer(words=True, kinds=False))

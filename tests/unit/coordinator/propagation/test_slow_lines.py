@@ -30,7 +30,7 @@ def metered_parent(kind=IC, speaks=messages.PROTOCOL):
 
 
 def announcements(parent, seconds):
-    """The intervals that the parent announces to a child that keeps sending, by the second."""
+    """Return the intervals that the parent announces, second by second, to a child that keeps sending."""
     announced = {}
     for second in seconds:
         parent.handle(events.Receiving(LINK), float(second))
