@@ -20,9 +20,8 @@ from coordinator.store import mvcc, port, tree
 
 BLOCK: Final = 128  # changes per block; replaying half of them takes about 0.2 ms
 BLOCK_BYTES: Final = limits.STORE_HISTORY_BYTES // 16  # a block with large values holds fewer changes
-EVENT_BYTES: Final = (
-    850  # memory per event in addition to its key and value, including the keys of older revisions
-)
+# Memory per event in addition to its key and value, including the keys of older revisions.
+EVENT_BYTES: Final = 850
 
 Events = tuple[port.Event, ...]
 

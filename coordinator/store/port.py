@@ -196,7 +196,7 @@ class Replicated(Protocol):
         ...
 
     def has_failed(self, server: names.ServerId) -> bool:
-        """Return whether this member is the Raft leader and has stopped hearing from the store member on `server`."""
+        """Return whether this member is the Raft leader and has lost contact with the store member on `server`."""
         ...
 
     def restart_lease_timers(self) -> None:

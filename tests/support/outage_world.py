@@ -138,7 +138,7 @@ class World(old_disk_world.World):
             self.nodes[name].full_until = self.now + self.outages.uniform(*FULL_S)
 
     def fall_silent(self, some: Iterable[str]) -> None:
-        """Drop the packets to these members, and often those from them, without notifying either end of a connection."""
+        """Drop the packets to these members, and often from them, without notifying either end of a connection."""
         self.troubled.append(self.now)
         for name in some:
             pairs = {(other, name) for other in self.names if other != name}
@@ -150,7 +150,7 @@ class World(old_disk_world.World):
             )
 
     def cut_power(self, some: Iterable[str]) -> None:
-        """Cut the power of these members simultaneously. Each disk keeps its synced data and a random part of the rest."""
+        """Cut the power of these members simultaneously. Each disk keeps synced data and any part of the rest."""
         for name in some:
             node = self.nodes[name]
             if node.up:
@@ -183,7 +183,7 @@ class World(old_disk_world.World):
         self.goes_on("once there is room")
 
     def fail_without_room(self) -> None:
-        """Cut the power of all members a few times while one is writing. A leader must then be elected on full disks."""
+        """Repeatedly cut all members' power while one is writing. A leader must then be elected on full disks."""
         for _ in range(CUTS):
             self.clients(self.now + SERVED_S)
             self.run(self.now + self.outages.uniform(0.5, SERVED_S))

@@ -139,7 +139,7 @@ class Client:
             )
 
     async def _resolved(self, txn: commands.Txn, counts: Counts) -> service.Reply | None:
-        """Return a transaction's result: `_NOTHING` if the first response reported no effect, or None if it is unknown."""
+        """Return a transaction's result: `_NOTHING` if the first response reported no effect, None if unknown."""
         doubtful = False
         while True:
             counts.attempts += 1

@@ -164,7 +164,7 @@ class Nemesis:
         await self._wait(1.5, 2.5)
 
     async def jump_clocks(self) -> None:
-        """Move the wall clock in either direction and the monotonic clock forwards, as after the machine was suspended."""
+        """Move the wall clock in either direction and the monotonic clock forwards, as after a machine suspend."""
         for name in self._some():
             await self._broken([name], "wall", self._source.uniform(-1e9, 1e9))
             await self._broken([name], "monotonic", self._source.choice((0.0, 2.0, 3600.0)))

@@ -30,7 +30,7 @@ from coordinator.support import redaction
 from coordinator.trust import peers, signing
 
 BEAT_S: Final = 1.0
-HEARD_S: Final = 5.0  # time for ten progress reports of a store copy; an older report is ignored
+HEARD_S: Final = 5.0  # a store copy's progress report is ignored after this long
 
 _LOG = logs.Log("store")
 

@@ -41,9 +41,8 @@ process cannot connect to the coordinator, the server agent reports the explanat
 RETRY_S: Final = 0.1  # the store accepts no writes while the end of the log is fetched
 LOOK_S: Final = 1.0
 SOON_S: Final = LOOK_S / 4  # shorter interval while the coordinator is waiting for the progress report
-SPARE_BYTES: Final = (
-    64 * 1024 * 1024
-)  # free space needed in addition to the state, for a journal and the next snapshot
+# Free space needed in addition to the state, for a journal and the next snapshot.
+SPARE_BYTES: Final = 64 * 1024 * 1024
 NEEDED: Final = 2  # multiple of the state's size: the current and the next snapshot exist at the same time
 
 _LOG = logs.Log("store")
@@ -184,9 +183,8 @@ class Receiving:
                 self._trouble = trouble
                 self._looked = True
             was_ready = self._looked and not self._trouble
-            with anyio.move_on_after(
-                LOOK_S if was_ready else SOON_S
-            ):  # the new member starts listening on that port immediately
+            # The new member starts listening on that port immediately.
+            with anyio.move_on_after(LOOK_S if was_ready else SOON_S):
                 await self._taken_all.wait()
         if listening is not None:
             listening.close()

@@ -39,7 +39,7 @@ STORE = "the store"
 
 
 class Source(msgspec.Struct, frozen=True):
-    """A configuration that was found during a recovery, and the name of the place where it was found."""
+    """A configuration that was found during a recovery, and the name of its source."""
 
     name: str
     content: mirror.Content

@@ -5,7 +5,7 @@ Use the command when the member's disk is damaged, lost or restored to an older 
 
 Invariants:
 
-- The member keeps its place in the Raft group, but does not vote until it has caught up. The entries that the
+- The member remains in the Raft group, but does not vote until it has caught up. The entries that the
   member had acknowledged are therefore safe, provided that the other members still have them.
 - The member's old files are moved aside.
 """

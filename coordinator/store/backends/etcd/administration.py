@@ -33,9 +33,8 @@ from coordinator.store.backends.raft.disk import snapshot
 from coordinator.support import new_file
 
 ROOT_BYTES: Final = 4
-BATCH_BYTES: Final = (
-    large_values.INLINE_BYTES // 2
-)  # data is copied in transactions small enough for etcd to accept without nesting
+# Data is copied in transactions small enough for etcd to accept without nesting.
+BATCH_BYTES: Final = large_values.INLINE_BYTES // 2
 BATCH_PUTS: Final = 100
 LOOKS: Final = 100  # keys read in one request
 _GUARD: Final = msgspec.json.Decoder(keys.Guard)

@@ -21,9 +21,8 @@ import msgspec
 from coordinator import errors
 from coordinator.store import commands
 
-INLINE_BYTES: Final = (
-    1024 * 1024
-)  # limit for keys, values and their encoding; etcd rejects requests of 1.5 MiB
+# Limit for keys, values and their encoding; etcd rejects requests of 1.5 MiB.
+INLINE_BYTES: Final = 1024 * 1024
 SMALL_BYTES: Final = 256  # smaller values are stored inline
 PIECE_BYTES: Final = 1024 * 1024  # a larger value gets its own chunk
 GROUP_BYTES: Final = 8

@@ -16,9 +16,8 @@ from coordinator.store.backends.etcd import gateway, keys, large_values, message
 FIRST_PAGE: Final = 32  # at most 32 MiB with values of 1 MiB; usually much less
 PAGE_BYTES: Final = 4 * 1024 * 1024
 PAGE_KEYS: Final = 1024
-CACHE_BYTES: Final = (
-    16 * 1024 * 1024
-)  # without a cache, a chunk would be fetched once for each of its many values
+# Without a cache, a chunk would be fetched once for each of its many values.
+CACHE_BYTES: Final = 16 * 1024 * 1024
 
 
 class Wanted(msgspec.Struct, frozen=True):

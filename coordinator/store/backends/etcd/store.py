@@ -305,9 +305,8 @@ class EtcdStore:
             raise commands.risen(opened.level)
         if self.copies is not None:
             snapshot_path = self.copies / f"{snapshot.BEFORE_LEVEL}{commands.LEVEL}"
-            snapshot_path.unlink(
-                missing_ok=True
-            )  # left over from an attempt that failed before the level was raised
+            # Left over from an attempt that failed before the level was raised.
+            snapshot_path.unlink(missing_ok=True)
             await self.snapshot(snapshot_path)
         await administration.put_in_force(self.gateway, opened.ours, self._cluster, commands.LEVEL)
         self._opened = None

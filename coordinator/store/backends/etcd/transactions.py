@@ -204,9 +204,8 @@ def _operation(root: keys.Root, operation: commands.Operation) -> messages.Messa
 
 def _compare(root: keys.Root, compare: commands.Compare) -> messages.Message:
     key, operand = root.data(compare.key), compare.operand
-    if isinstance(operand, bytes) != (
-        compare.target is commands.Target.VALUE
-    ):  # a compare with a value of the wrong type is always false
+    # A compare with a value of the wrong type is always false.
+    if isinstance(operand, bytes) != (compare.target is commands.Target.VALUE):
         return compared(key, commands.Target.CREATE, commands.Relation.LESS, 0)
     if isinstance(operand, bytes):
         return compared(key, compare.target, compare.relation, large_values.sealed(operand))

@@ -29,9 +29,8 @@ from coordinator.store.backends.etcd import (
     refusals,
 )
 
-IDLE_S: Final = (
-    2.0  # a frozen member's stream looks like an idle one, so the member is checked after this silence
-)
+# A frozen member's stream looks like an idle one, so the member is checked after this silence.
+IDLE_S: Final = 2.0
 LOOK_S: Final = 1.0
 AGAIN_S: Final = 0.2
 LINE_BYTES: Final = 64 * 1024 * 1024  # etcd sends fragments of about 2 MiB
@@ -200,9 +199,8 @@ class EtcdWatch:
         root, through = opened.root, self._owner.gateway
         guard = await through.call(messages.RANGE, {"key": keys.guard(opened.ours.prefix)}, messages.Range)
         now = administration.in_force(guard)
-        if (
-            now is None or now.root != opened.ours.root
-        ):  # compare only the root: the feature level may have risen
+        # Compare only the root: the feature level may have risen.
+        if now is None or now.root != opened.ours.root:
             raise errors.NeedsRecoveryError("the watch has ended because the store was replaced")
         member = through.members.now
         headers = await through.stream_headers(member)

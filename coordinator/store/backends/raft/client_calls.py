@@ -18,9 +18,8 @@ from coordinator.store import commands, mvcc
 from coordinator.store.backends.raft import forwarding, member, pending
 
 QUORUM_S: Final = 2.0  # how long a caller waits for a leader before it gets NoQuorumError
-DOUBT_S: Final = (
-    6.0  # how long to retry for an unknown outcome: enough for a leader failure and two elections
-)
+# How long to retry for an unknown outcome: enough for a leader failure and two elections.
+DOUBT_S: Final = 6.0
 RETRY_S: Final = 0.05
 
 

@@ -27,9 +27,8 @@ HEARTBEAT_S: Final = 0.15
 ELECTION_S: Final = 0.75
 QUORUM_S: Final = 1.5  # a leader steps down if no majority has responded for this long
 TERMS_APART: Final = 1000
-FULL_WAITS: Final = (
-    2.0  # extra election timeouts that a member with a full disk waits, so that others campaign first
-)
+# Extra election timeouts that a member with a full disk waits, so that others campaign first.
+FULL_WAITS: Final = 2.0
 
 
 class Standing(enum.Enum):

@@ -25,9 +25,8 @@ from coordinator.store.backends.raft import (
 )
 
 SERVED: Final = 1024  # limit on pending requests from other members; the sender retries any that are declined
-TICKET_BYTES: Final = (
-    6  # the first request number is random, and small enough that increments never exceed 64 bits
-)
+# The first request number is random, and small enough that increments never exceed 64 bits.
+TICKET_BYTES: Final = 6
 LEAD_COMMANDS: Final = 200
 LEAD_S: Final = 2.0
 """How long one member must be the only source of commands before Raft leadership is handed to it. Such a member

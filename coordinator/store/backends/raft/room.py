@@ -23,9 +23,8 @@ from coordinator.store.backends.raft.disk import journal
 
 AHEAD_BYTES: Final = 256 * 1024  # how much a leader may send before it learns that this disk is full
 LOOK_S: Final = 1.0  # interval between attempts to reserve space on a full disk
-VITAL_BYTES: Final = (
-    1024  # part of the margin; more than enough for one batch of votes, no-op entries and commit notes
-)
+# Part of the margin; more than enough for one batch of votes, no-op entries and commit notes.
+VITAL_BYTES: Final = 1024
 _IN_TERM: Final = (messages.Append, messages.Appended, messages.Install, messages.Installed)
 """The message types that a member can handle without writing its term or vote to disk, provided that the message
 does not have a newer term.

@@ -136,9 +136,8 @@ def test_many_operations_are_nested_within_etcds_limits(
     assert puts_in(asked["success"])[known:] == [root.data(put.key) for put in success]
     inner = asked["failure"][-1]["request_txn"]["success"]
     assert puts_in(inner)[known:] == [root.data(put.key) for put in failure]
-    assert (
-        not done or "request_put" in asked["success"][known]
-    )  # etcd's quota check ignores nested transactions
+    # etcd's quota check ignores nested transactions.
+    assert not done or "request_put" in asked["success"][known]
 
 
 def test_etcd_error_shows_whether_the_request_may_have_been_executed() -> None:

@@ -25,9 +25,8 @@ PREFIX: Final = "snapshot-"
 UNFINISHED: Final = ".new"
 BEFORE_LEVEL: Final = "before-level-"
 SYNC_BYTES: Final = 16 * 1024 * 1024  # a sync of the whole file at once would delay the journal's syncs
-HEADER_BYTES: Final = (
-    4096  # fits five member ids of 64 bytes or more, and the first entries of log.TERMS terms
-)
+# Fits five member ids of 64 bytes or more, and the first entries of log.TERMS terms.
+HEADER_BYTES: Final = 4096
 
 
 class Header(msgspec.Struct, frozen=True, array_like=True):
