@@ -27,6 +27,10 @@ class Upgrade(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
     """Return to the release from before the last upgrade, without stages and windows unless the request sets them."""
     message: str = ""
     dry_run: bool = False
+    refresh: bool = False
+    """Also replace the outdated worker processes of each server after its upgrade. That restarts their programs, in
+    their maintenance windows and with `keep`. Without `version`, the release stays the same.
+    """
 
 
 class Look(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -68,3 +72,5 @@ class UpgradeView(msgspec.Struct, frozen=True):
     revision: int = 0
     """The revision of an upgrade that is still in its stages, or 0."""
     servers: tuple[ServerRelease, ...] = ()
+    refresh: bool | None = None
+    """Whether the outdated worker processes are being replaced. It is None if the coordinator cannot do that."""

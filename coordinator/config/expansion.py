@@ -69,6 +69,8 @@ class PlacedRole(msgspec.Struct, frozen=True, gc=False):
     has none. The value is None if the instance has no standbys, so that the job always runs.
     """
     followed_identity: str = ""
+    refresh: str = ""
+    """The last request to replace the role's worker process if that is outdated."""
 
     @property
     def running(self) -> bool:
@@ -378,7 +380,15 @@ def _second_instances(
                 interface=interface,
                 address=_listening_address(server, interface),
                 second=True,
+                refresh=_refresh_request(server, placed.name),
             )
+
+
+def _refresh_request(server: model.Server, role: names.RoleName) -> str:
+    if model.REFRESH_LABEL not in server.labels:
+        return ""
+    request, _, roles = server.labels[model.REFRESH_LABEL].partition(" ")
+    return request if role in roles.split() else ""
 
 
 def _following_jobs(
@@ -571,6 +581,7 @@ class _Expander:
             node=template.node if role.node is None else role.node,
             site=site,
             server=server_name,
+            refresh=_refresh_request(server, name),
         )
 
     def _params(self, role: model.Role, server: model.Server, name: names.ServerName | None) -> Params:

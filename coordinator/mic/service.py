@@ -38,7 +38,7 @@ from coordinator.mic.rollout import controller as rollout_controller
 from coordinator.mic.secrets import upkeep
 from coordinator.mic.servers import enroll, rotate_keys, ws_certificate
 from coordinator.mic.state import leadership
-from coordinator.mic.upgrades import interim_revisions
+from coordinator.mic.upgrades import interim_revisions, worker_refresh
 from coordinator.mic.views import last_seen, machines
 from coordinator.propagation import master, operations
 from coordinator.propagation.keys import messages as key_messages
@@ -106,6 +106,7 @@ CONTROLLERS = (
     controllers.Controller("secrets", upkeep.encrypt_again),
     controllers.Controller("newer sites", newer_sites.reconcile),
     controllers.Controller("interim revisions", interim_revisions.reconcile),
+    controllers.Controller("outdated workers", worker_refresh.reconcile),
     controllers.Controller("lost memberships", memberships.reconcile),
     controllers.Controller("losses", losses.find),
     controllers.Controller("lost artifacts", losses.fetch_artifacts),

@@ -39,6 +39,7 @@ class _Group(command_group.Group):
     epilog=options.examples(
         "tiercast upgrade tiercast-0.4.1.tar.zst --by site --stages 1,10%,rest",
         "tiercast upgrade status",
+        "tiercast upgrade refresh",
         "tiercast upgrade rollback",
     ),
 )
@@ -50,16 +51,18 @@ def upgrade() -> None:
 
 
 # fmt: off
+_SKIP_FROZEN = rollout_options.option("skip_frozen", "Proceed although a site is frozen. That site follows after the thaw.")
+_COMMON = options.together(
+    options.wait, options.timeout, options.message, options.yes, options.dry_run, options.system,
+    printing.output("table", "json", "yaml"),
+)
 _ROLLOUT = options.together(
     click.option("--stages", default="", metavar="1,10%,rest",
                  help="Proceed in these stages, and stop at the first failure. The coordinators always come last."),
     rollout_options.option("by"),
     rollout_options.option("stage_s"),
     rollout_options.option("window", "Switch each site only during this period, in the site's local time."),
-    rollout_options.option("skip_frozen", "Proceed although a site is frozen. That site follows after the thaw."),
-    rollout_options.replace,
-    options.wait, options.timeout, options.message, options.yes, options.dry_run, options.system,
-    printing.output("table", "json", "yaml"),
+    _SKIP_FROZEN, rollout_options.replace, _COMMON,
 )
 # fmt: on
 
@@ -80,10 +83,12 @@ def _carry_out(
     request |= {
         name: given[name]
         for name in ("by", "stage_s", "window", "skip_frozen", "replace", "message")
-        if given[name] is not None
+        if given.get(name) is not None
     }
-    request["stages"] = [stage.strip() for stage in given["stages"].split(",")] if given["stages"] else []
+    request["stages"] = [stage.strip() for stage in given["stages"].split(",")] if given.get("stages") else []
     sender = _Change(console, client, choice, "")
+    if not (request.get("version") or request.get("rollback")):
+        sender.undo = change.ABORT
     if not (choice.yes or choice.dry_run):
         planned = sender.send(PATH, request | {"dry_run": True}, sources.Named()).as_(base.Applied)
         plan_text.tell(console, planned.plan_text, planned.left_out, "")
@@ -93,6 +98,9 @@ def _carry_out(
                 f"  hint: to follow the document's windows, run `tiercast upgrade {as_scheduled}`"
             )
         action = "change the version of Tiercast on these servers"
+        if request.get("refresh"):
+            restart = "restart the programs of outdated worker processes"
+            action = f"{action}, and then {restart}" if request.get("version") else restart
         if (early or not planned.unchanged) and not review.confirmed(console, action, planned.forecast):
             return exits.Exit.OK
     answer = sender.send(PATH, request | {"dry_run": choice.dry_run}, sources.Named())
@@ -140,8 +148,14 @@ def _upload(
     is_flag=True,
     help="Start now, everywhere. Changes that wait for a maintenance window start too.",
 )
+@click.option(
+    "--refresh",
+    "refreshes",
+    is_flag=True,
+    help="Also replace each upgraded server's outdated worker processes, as `tiercast upgrade refresh` does.",
+)
 @_ROLLOUT
-def start(source: str, *, at_once: bool, **given: Any) -> int:  # noqa: ANN401 click's options, each typed where it is declared
+def start(source: str, *, at_once: bool, refreshes: bool, **given: Any) -> int:  # noqa: ANN401 click's options, each typed where it is declared
     """Roll out a release, and wait until all reachable servers run it.
 
     FILE is an archive from `make dist`, and VERSION is a release that was uploaded earlier. Unless the document or an
@@ -159,11 +173,63 @@ def start(source: str, *, at_once: bool, **given: Any) -> int:  # noqa: ANN401 c
         )
     review.must_be_able_to_ask(console, _choice(given))
     client = console.client()
-    view(client)  # an older coordinator fails here, before a long upload
+    current = view(client)  # an older coordinator fails here, before a long upload
     version = source if is_version else _upload(console, client, path)[0]
-    return _carry_out(
-        console, client, {"version": version, "at_once": at_once}, given, version if at_once else ""
+    request: dict[str, Any] = {"version": version, "at_once": at_once}
+    if refreshes and current.refresh is not None:
+        request["refresh"] = True
+    elif refreshes:
+        console.message(
+            "the coordinator accepts --refresh only after its own upgrade, so that request follows afterwards"
+        )
+    code = _carry_out(console, client, request, given, version if at_once else "")
+    if not refreshes or current.refresh is not None or given["dry_run"]:
+        return code
+    return _refresh_after_upgrade(console, client, code, given)
+
+
+def _refresh_after_upgrade(
+    console: session.Session, client: api_client.Client, code: int, given: dict[str, Any]
+) -> int:
+    """Send the request that the coordinator could not accept before its upgrade, which has ended with `code`."""
+    if code in {exits.Exit.OK, exits.Exit.ABSENT, exits.Exit.TIMED_OUT}:
+        current = view(client)
+        if current.refresh is not None and not current.revision:
+            own = {
+                name: value
+                for name, value in given.items()
+                if name not in {"stages", "by", "stage_s", "replace"}
+            }
+            return _carry_out(console, client, {"refresh": True}, own, "") or code
+    console.message("error: the replacement of the outdated worker processes has not been requested")
+    console.message(
+        "  hint: run `tiercast upgrade refresh` once `tiercast upgrade status` shows the coordinators as current"
     )
+    return code or exits.Exit.TIMED_OUT
+
+
+@upgrade.command(
+    epilog=options.examples("tiercast upgrade refresh", "tiercast upgrade refresh --window 22:00-05:00")
+)
+@rollout_options.option(
+    "window", "Restart the programs during this period, instead of in the document's windows."
+)
+@_SKIP_FROZEN
+@_COMMON
+def refresh(**given: Any) -> int:  # noqa: ANN401 as above
+    """Replace the worker processes that still run an older version of Tiercast.
+
+    Their programs restart as in an ordinary change: in their maintenance windows, and with `keep`. A server that is
+    offline or not upgraded yet follows after its upgrade.
+    """
+    console = session.current()
+    review.must_be_able_to_ask(console, _choice(given))
+    client = console.client()
+    if view(client).refresh is None:
+        raise errors.RefusedError(
+            "this coordinator cannot replace worker processes", hint="upgrade the coordinators first"
+        )
+    return _carry_out(console, client, {"refresh": True}, given, "")
 
 
 @upgrade.command(epilog=options.examples("tiercast upgrade rollback", "tiercast upgrade rollback --by site"))
@@ -272,6 +338,8 @@ def _next_steps(current: upgrades.UpgradeView) -> list[str]:
         )
     if any(server.old_workers for server in current.servers):
         lines.append(
-            "old worker processes keep their programs running; `tiercast server refresh --all` on their server restarts them"
+            "old worker processes are being replaced, in the maintenance windows of their programs"
+            if current.refresh
+            else "old worker processes keep their programs running; `tiercast upgrade refresh` restarts them in their windows"
         )
     return lines

@@ -296,7 +296,7 @@ def _compatibility(view: base.StatusView) -> Iterator[str]:
         named = (
             wording.listing(view.old_workers) if view.old_workers_count == len(view.old_workers) else servers
         )
-        yield f"worker processes of an older version run on {named}; `tiercast server refresh --all` restarts them with their programs"
+        yield f"worker processes of an older version run on {named}; `tiercast upgrade refresh` restarts them with their programs"
     for mode in view.compatibility_modes or filter(None, [view.compatibility]):
         yield f"compatibility mode {mode} is on; {_LEAVING.get(mode, _LEAVING_0_2)}"
 

@@ -14,7 +14,15 @@ from typing import Any, Literal
 import msgspec
 
 from coordinator import names, role
-from coordinator.config import active_references, expansion, identities, model, release_labels, topology
+from coordinator.config import (
+    active_references,
+    expansion,
+    identities,
+    model,
+    references,
+    release_labels,
+    topology,
+)
 
 _PLAIN = {
     "site": "site",
@@ -26,6 +34,7 @@ _PLAIN = {
     "group": "group",
     "id": "id",
     "separate": "separate",
+    "refresh": "refresh",
     "node": "label",  # the path "node" is that of the node's name
 }
 _PLAIN_PATHS = tuple(_PLAIN.values())
@@ -302,6 +311,8 @@ class _Comparer:
         if old.server != new.server:
             return Action.MOVE
         if renamed or _needs_restart(old) != _needs_restart(new):
+            return Action.RESTART
+        if new.refresh not in {"", old.refresh} and new.type not in references.JOBS:
             return Action.RESTART
         key = (new.type, _running_key(old), _running_key(new))
         if key not in self._is_hot:

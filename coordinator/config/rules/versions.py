@@ -218,7 +218,5 @@ def _described(server: names.ServerName, installed: Installed) -> str:
 def upgrade_step(servers: Iterable[names.ServerName], older: Older) -> str:
     """Return the advice for servers that are too old for a feature."""
     if all(older[server].agent >= max(features.RELEASES) for server in servers):
-        return (
-            "run `tiercast server refresh --all` on these servers, which restarts their programs, then apply"
-        )
+        return "run `tiercast upgrade refresh`, which restarts the programs of these servers in their windows, then apply"
     return "upgrade these servers, then apply; `tiercast servers -o wide` shows their versions"

@@ -18,7 +18,7 @@ class Users:
     """The sites and servers for which one document names each artifact."""
 
     def __init__(self, document: model.Document) -> None:
-        self._releases = {one.digest for one in release_labels.of(document) if one is not None}
+        self._releases = {one.digest for one in release_labels.of(document).references}
         self._sites: dict[str, set[str]] = collections.defaultdict(set)
         self._servers: dict[str, set[str]] = collections.defaultdict(set)
         expanded, places = expansion.expand(document), topology.places(document)

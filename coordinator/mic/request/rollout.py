@@ -228,6 +228,10 @@ def earlier_revisions(ctx: context.RequestContext) -> Iterator[int]:
     """
     active, records = ctx.state.last_change.revision, ctx.state.records
     steps = {entry.version.revision for entry in ctx.state.rollouts.values() if entry.is_step}
+    refreshes = {entry.version.revision for entry in ctx.state.rollouts.values() if entry.is_refresh}
+    if active in refreshes:  # the change to undo is the one before
+        changes = {entry.version.revision for entry in ctx.state.rollouts.values()} - refreshes - steps
+        active = max((number for number in changes if number < active), default=active)
     earlier = {number for number in records if number < active}.difference(steps, _between_steps(ctx))
     if ctx.applications:
         earlier &= {entry.version.revision for entry in tracks.changes(ctx.state, ctx.applications)}

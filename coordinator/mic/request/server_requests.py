@@ -76,7 +76,7 @@ class Failure(msgspec.Struct, frozen=True):
         if self.is_unsupported and self.release == program.VERSION:
             return errors.RefusedError(
                 f"a worker process on {server} still runs an older version, which cannot {self.operation.action}",
-                hint=f"on {server}, run `tiercast server refresh --all`",
+                hint=f"run `tiercast upgrade refresh`, or `tiercast server refresh --all` on {server}",
             )
         if self.is_unsupported:
             return errors.RefusedError(

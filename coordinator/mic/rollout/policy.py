@@ -40,6 +40,10 @@ class Kind(enum.StrEnum):
     """A revision that a site has kept from before a recovery."""
     UPGRADE = "upgrade"
     UPGRADE_ROLLBACK = "upgrade rollback"
+    REFRESH = "refresh"
+    """The replacement of outdated worker processes. It has no stages, which would block other changes for days, and a
+    revert could not bring the old processes back.
+    """
     ABORT = "abort"
     """An abort by an operator, or an automatic revert after a failure."""
     DEADLINE = "deadline"
@@ -257,6 +261,8 @@ def _stages(given: _Inputs, *, by_site: bool, is_as_in_0_2: bool) -> _Setting[tu
     options, situation = given.options, given.situation
     if options.stages and not options.stages_default:
         return _Setting(options.stages, Origin.OPTION)
+    if given.kind is Kind.REFRESH:
+        return _Setting((), Origin.DEFAULT)
     stages: _Setting[tuple[str, ...]]
     if options.stages and not (options.at_once or options.urgent):
         stages = _Setting(options.stages, Origin.OPTION)
@@ -326,7 +332,7 @@ def _auto_revert(given: _Inputs) -> _Setting[bool]:
         return _Setting(value=True, origin=Origin.OPTION)
     situation = given.situation
     cannot_revert = situation.passes_rollout or situation.joins_migration or situation.is_irreversible
-    override = Origin.KIND if cannot_revert or given.kind in UNDOS else None
+    override = Origin.KIND if cannot_revert or given.kind in {*UNDOS, Kind.REFRESH} else None
     return _from_document(given.section.auto_revert, _DEFAULTS.auto_revert, override)
 
 
@@ -351,4 +357,4 @@ def _respects_windows(given: _Inputs) -> bool:
         return True
     if given.schedule_override:
         return False
-    return given.kind is Kind.ROTATION or maintenance_windows.has_site_windows(given.document)
+    return given.kind in {Kind.ROTATION, Kind.REFRESH} or maintenance_windows.has_site_windows(given.document)

@@ -22,7 +22,7 @@ from coordinator.support import wording
 
 _Prepared = document_source.Prepared
 _SHARED = composition.SHARED
-_UPGRADES = frozenset({policy.Kind.UPGRADE, policy.Kind.UPGRADE_ROLLBACK})
+_UPGRADES = frozenset({policy.Kind.UPGRADE, policy.Kind.UPGRADE_ROLLBACK, policy.Kind.REFRESH})
 
 
 class Part(msgspec.Struct, frozen=True):

@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 
 from coordinator import errors, names
-from coordinator.config import expansion, identities
+from coordinator.config import expansion, identities, release_labels
 from coordinator.config.changes import application_changes, change_summary, diff
 from coordinator.mic.config import document_source, kept_source, plan, revision_changes, revision_traces
 from coordinator.mic.members import prepare as store_members
@@ -406,6 +406,7 @@ class Transaction:
             request="" if self.caller is None else self.caller.request,
             request_digest=self.request_digest,
             implies_keep=bool(self.target.recent_mode),
+            is_refresh=release_labels.differ_only_in_refresh(self.ctx.state.document, expanded.document),
         )
 
     def add_to_history(self, entry: records.Rollout) -> None:

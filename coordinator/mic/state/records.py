@@ -58,6 +58,8 @@ class Rollout(msgspec.Struct, frozen=True, array_like=True):
     """The applications that the revision has changed, or nothing if the system had no applications."""
     keeps_versions: bool = False
     """Whether the revision has at most added or removed servers with their roles, or has changed no role at all."""
+    is_refresh: bool = False
+    """Whether the revision only replaces outdated worker processes, which a rollback cannot undo."""
 
 
 class Draft(msgspec.Struct, frozen=True, array_like=True):

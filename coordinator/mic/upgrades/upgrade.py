@@ -7,7 +7,7 @@ audited and rolled out like any other change.
 import anyio.to_thread
 import msgspec
 
-from coordinator import errors, features, names
+from coordinator import errors, features, names, program
 from coordinator.apitypes import base, stages, upgrades
 from coordinator.artifacts import release
 from coordinator.config import applications, model, release_labels
@@ -17,7 +17,7 @@ from coordinator.mic.config import document_source, known_versions, secret_pins
 from coordinator.mic.request import context, idempotency
 from coordinator.mic.rollout import policy, request, submit
 from coordinator.mic.state import membership
-from coordinator.mic.upgrades import downgrade, interim_revisions
+from coordinator.mic.upgrades import downgrade, interim_revisions, worker_refresh
 from coordinator.propagation.protocol import by_application, messages
 from coordinator.support import wording
 
@@ -30,18 +30,29 @@ async def upgrade(
     """Roll out a release. Raises `NotFoundError` if the release is not stored, `RefusedError` if it cannot run this
     system, and the errors of an apply.
     """
-    if bool(arguments.version) == arguments.rollback:
+    if bool(arguments.version) == arguments.rollback and (arguments.rollback or not arguments.refresh):
         raise errors.UsageError("the request must set exactly one of the fields version and rollback")
+    if arguments.refresh and arguments.rollback:
+        raise errors.UsageError("the fields refresh and rollback cannot be combined")
     digest = idempotency.digest(caller, arguments)
     kind = policy.Kind.UPGRADE_ROLLBACK if arguments.rollback else policy.Kind.UPGRADE
     change = request.ChangeRequest(source=base.Source(), kind=kind, digest=digest, dry_run=arguments.dry_run)
     if earlier := submit.earlier_response(ctx, caller, change):
         return idempotency.kept_response(ctx, caller) or earlier
+    current = release_labels.version(release_labels.current(ctx.state.document))
+    if arguments.refresh and arguments.version in {"", current}:
+        return await _refresh(ctx, caller, arguments, change, current or program.VERSION)
     own = await releases.own(ctx, caller)  # the base of the deltas, and the way back from the first upgrade
     base_revision, active = ctx.state.version.revision, await secret_pins.active_document(ctx)
     wanted = _wanted(ctx, arguments, release_labels.of(active.document), own)
     if wanted.current is not None:
         await _check(ctx, wanted.current)
+        if arguments.refresh:
+            wanted = wanted._replace(
+                refresh=release_labels.Refresh(
+                    arguments.version, base_revision, stages.options_of(arguments).window
+                )
+            )
     labelled = release_labels.with_releases(active.document, wanted)
     version = release_labels.version(wanted.current) or "the installed versions"
     change = msgspec.structs.replace(
@@ -59,6 +70,30 @@ async def upgrade(
     return msgspec.structs.replace(applied, warnings=(*applied.warnings, warning)) if unmanaged else applied
 
 
+async def _refresh(
+    ctx: context.RequestContext,
+    caller: context.Caller,
+    arguments: upgrades.Upgrade,
+    change: request.ChangeRequest,
+    version: str,
+) -> base.Applied:
+    refresh = release_labels.Refresh(version, ctx.state.version.revision, stages.options_of(arguments).window)
+    servers = worker_refresh.due_roles(ctx, refresh)
+    change = msgspec.structs.replace(change, options=stages.options_of(arguments), message=arguments.message)
+    applied = await submit.submit(
+        ctx, caller, await worker_refresh.build_change(ctx, change, refresh, servers)
+    )
+    later = [
+        one.server
+        for one in _servers(ctx, version)
+        if one.server not in servers
+        and one.state != upgrades.NOT_ENROLLED
+        and (one.old_workers or one.version != version)
+    ]
+    warning = f"the worker processes of {wording.listing(later)} are replaced later, once these servers run Tiercast {version} and wait for no other change"
+    return msgspec.structs.replace(applied, warnings=(*applied.warnings, warning)) if later else applied
+
+
 def _wanted(
     ctx: context.RequestContext,
     arguments: upgrades.Upgrade,
@@ -71,7 +106,7 @@ def _wanted(
                 "there is no earlier release to return to",
                 hint="to change to any other version, run `tiercast upgrade FILE` with its archive",
             )
-        return release_labels.Releases(active.previous)
+        return release_labels.Releases(active.previous, refreshed=active.refreshed)
     reference = releases.find(ctx, arguments.version)
     if reference is None:
         raise errors.NotFoundError(
@@ -80,7 +115,9 @@ def _wanted(
     previous = active.current or own
     if reference == active.current:
         return active
-    return release_labels.Releases(reference, None if previous == reference else previous)
+    return release_labels.Releases(
+        reference, None if previous == reference else previous, refreshed=active.refreshed
+    )
 
 
 async def _options(ctx: context.RequestContext, arguments: upgrades.Upgrade) -> stages.Options:
@@ -89,7 +126,10 @@ async def _options(ctx: context.RequestContext, arguments: upgrades.Upgrade) -> 
     if not arguments.rollback or record is None or not record.activated:
         return options
     before = await ctx.document(record.base.revision)
-    is_upgrading = before is not None and release_labels.of(before) != release_labels.of(ctx.state.document)
+    is_upgrading = (
+        before is not None
+        and release_labels.of(before).references != release_labels.of(ctx.state.document).references
+    )
     return msgspec.structs.replace(options, replace=options.replace or is_upgrading)
 
 
@@ -137,7 +177,11 @@ async def status(
             wanted, revision = release_labels.of(staged), record.version.revision
     version = release_labels.version(wanted.current)
     return upgrades.UpgradeView(
-        version, release_labels.version(wanted.previous), revision, _servers(ctx, version)
+        version,
+        release_labels.version(wanted.previous),
+        revision,
+        _servers(ctx, version),
+        wanted.refresh is not None,
     )
 
 

@@ -98,6 +98,14 @@ class Node:
         return self.planned is not None and all(role.type in references.JOBS for role in self.planned.roles)
 
     @property
+    def can_exit_between_runs(self) -> bool:
+        return (
+            self.runs_only_jobs
+            and self.process.state is machine.State.RUNNING
+            and self.speaks >= dormancy.SINCE
+        )
+
+    @property
     def deadline(self) -> float | None:
         """The next time at which `look` must be called, or None if no timer is running. The call is due when the
         worker process has not responded in time, or when a supervision timer expires.
@@ -184,18 +192,12 @@ class Node:
         """Record how the accepted document describes this worker process."""
         if planned != self.planned:
             if self.adopted and self.planned is not None and planned is not None:
-                self._note_change(self.planned)
+                self.replacement.note_change(self.planned, planned, self._ack)
             self.configured()
             self._has_new_roles |= self.planned is not None
         self.planned, self.last_planned = planned, planned or self.last_planned
         if self.adopted and self._cannot_resolve_references(self.ack):
             self.outdated = True
-
-    def _note_change(self, earlier: topology.Node) -> None:
-        """Pass a change on to `replacement`, unless a role runs with other parameters than those in `earlier`."""
-        is_as_planned = self._ack is None or all(role.health for role in self._ack.roles)
-        if is_as_planned or self.replacement.state is not replacement.State.IDLE:
-            self.replacement.note_change(earlier)
 
     def _cannot_resolve_references(self, ack: messages.AckState | None) -> bool:
         """Return whether the worker process is too old for its roles. That is the case if a role refers to another

@@ -136,6 +136,14 @@ class Crew:
         elif (item := self.nodes.get(event.planned.name)) is not None and item.planned == event.planned:
             item.replacement.note_assessment(restarts=event.restarts)
 
+    def _replace_between_runs(self, item: node.Node) -> list[Output]:
+        """Let a process exit as soon as its jobs are idle. Without a stand-in, a new process follows immediately."""
+        assert item.process.process is not None
+        item.replacement.reset()
+        item.dormancy.ask_to_leave()
+        item.dormancy.end()
+        return [events.SignalNode(item.name, item.process.process, machine.SIGUSR1, group=False)]
+
     @property
     def assessing(self) -> frozenset[str]:
         """The applications whose processes must not receive their configuration yet; see `replacement`."""
@@ -155,6 +163,9 @@ class Crew:
                 continue
             if not node_refresh.is_outdated(item):
                 item.replacement.reset()
+                continue
+            if item.replacement.state is replacement.State.REQUESTED and item.can_exit_between_runs:
+                outputs += self._replace_between_runs(item)
                 continue
             stock = frozenset[str]().union(*self.stock.values())
             outputs += item.replacement.advance(item.planned, item.ack, stock)
@@ -182,9 +193,7 @@ class Crew:
     def may_become_dormant(self, item: node.Node) -> bool:
         """Return whether a worker process could exit without any effect on the server's state or its other roles."""
         return (
-            item.runs_only_jobs
-            and item.process.state is machine.State.RUNNING
-            and item.speaks >= dormancy.SINCE
+            item.can_exit_between_runs
             and not (item.dormancy.is_leaving or item.dormancy.stand_in)
             and dormancy.is_untroubled(item.ack)
             and item.reached(self._revisions.get(item.application, _UNKNOWN)[0]) is messages.Level.READY

@@ -1,4 +1,5 @@
-"""Decides when an outdated worker process is replaced because all of its programs restart anyway. The module is pure.
+"""Decides when an outdated worker process is replaced because all of its programs restart anyway, or because a
+revision asks for that. The module is pure.
 
 The outdated process cannot hand a restart over to the agent, so the agent must know the effect of a change in advance.
 It keeps the change from the process until `checks.restart_check` has assessed it. A change that a program would apply in
@@ -20,6 +21,8 @@ class State(enum.Enum):
     """The progress of one replacement."""
 
     IDLE = enum.auto()
+    REQUESTED = enum.auto()
+    """The server has started a revision that asks for the replacement (`tiercast upgrade refresh`)."""
     CHANGED = enum.auto()
     """The roles have changed, and the change has not been assessed yet."""
     ASSESSING = enum.auto()
@@ -43,9 +46,16 @@ class Replacement:
     def require(self) -> None:
         self.state = State.DUE
 
-    def note_change(self, earlier: topology.Node) -> None:
-        """Note that the roles no longer are as in `earlier`."""
-        if self.state is not State.DUE:
+    def note_change(
+        self, earlier: topology.Node, planned: topology.Node, ack: messages.AckState | None
+    ) -> None:
+        """Note a change of the roles. Its effect cannot be assessed while a role runs with fallback parameters."""
+        if self.state in {State.DUE, State.REQUESTED}:
+            return
+        is_as_planned = ack is None or all(role.health for role in ack.roles)
+        if {role.refresh for role in planned.roles} - {"", *(role.refresh for role in earlier.roles)}:
+            self.state, self._running = State.REQUESTED, self._running or earlier
+        elif is_as_planned or self.state is not State.IDLE:
             self.state, self._running = State.CHANGED, self._running or earlier
 
     def note_assessment(self, *, restarts: bool) -> None:
@@ -59,7 +69,9 @@ class Replacement:
         self, planned: topology.Node, ack: messages.AckState, stock: Container[str]
     ) -> tuple[events.AssessChange, ...]:
         """Take the next step for an outdated process. `stock` holds the stored artifacts and secrets."""
-        if not has_only_programs(planned):
+        if self.state is State.REQUESTED:
+            self.require()
+        if self.state is State.DUE or not has_only_programs(planned):
             return ()
         have_crashed = bool(ack.roles) and all(role.code == _RESTARTING for role in ack.roles)
         if have_crashed or (self.state is State.DOWNLOADING and _is_stocked(planned, stock)):

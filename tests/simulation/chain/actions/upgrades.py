@@ -95,6 +95,15 @@ def upgrade(world, quality, options):
         world.request("apply", words)
 
 
+@registry.action(
+    weight=0,
+    options=("", "--window 22:00-05:00"),
+    when=lambda world, **_: "releases of Tiercast" in world.notes,
+)
+def refresh_workers(world, options):
+    world.request("apply", ("upgrade", "refresh", "--yes", "--wait", "none", *options.split()))
+
+
 @registry.action(weight=4, part=registry.UNDO, when=lambda world: "releases of Tiercast" in world.notes)
 def roll_back_upgrade(world):
     if (status := _status(world)) is not None and (status["revision"] or status["previous"]):

@@ -13,7 +13,7 @@ import math
 import msgspec
 
 from tests.simulation.chain import document
-from tests.simulation.chain.promises import addresses, changes
+from tests.simulation.chain.promises import addresses, changes, refreshes
 from tests.simulation.chain.records import BrokenPromiseError
 
 ARRIVAL_S = 20.0  # from a command to the last stop that a server had decided before it
@@ -134,6 +134,8 @@ def _check_announced(records, entries, unseen, run):
         reverted.is_reverted = not _is_cut_off(records, reverted, run)
     elif _is_reverted_start(records, run) or _follows_unseen_change(records, own, unseen, run):
         return
+    elif not valid and refreshes.explains(records, run):
+        records.excuse("P8: a server that is upgraded later")
     elif valid:
         raise BrokenPromiseError(
             "P8", f"{run} was stopped before {valid[-1].group['local_time']}: {valid[-1]}"

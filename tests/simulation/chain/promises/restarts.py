@@ -1,6 +1,6 @@
 """P3: a program restarts only if a change or a failure says so."""
 
-from tests.simulation.chain.promises import addresses, changes
+from tests.simulation.chain.promises import addresses, changes, refreshes
 from tests.simulation.chain.records import BrokenPromiseError
 
 CAUSE_S = 100.0  # the longest lease, and the time to stop
@@ -60,7 +60,7 @@ def check_stop(records, run):
         ]
     else:
         causes = records.disturbed(since, server=run.server, only={"handover", "stop", "crash"})
-    if not causes:
+    if not causes and not refreshes.explains(records, run):
         raise BrokenPromiseError("P3", f"{run} was stopped, although no change and no failure concerns it")
 
 

@@ -49,7 +49,7 @@ def check_start(records, run):
         if _is_kept_per_system(records, stopped):
             records.excuse("P2: `--keep-per system`", stopped)
         else:
-            _check_keep(records, stopped)
+            check_keep(records, stopped)
         _check_kept_number(records, stopped, run)
 
 
@@ -130,7 +130,7 @@ def _is_in_time(stopped, records, role, setting, old, new):
     ):  # it follows the active document
         undone = records.accepted() if any(map(changes.can_undo, later)) else later
         windows += [(asking[0], _document_window(one.document, stopped.site)) for one in undone]
-    if any(_is_open(records, one, window, stopped) for one, window in windows):
+    if any(is_open(records, one, window, stopped) for one, window in windows):
         return True
     is_released = any(_releases(records, one, stopped) for one in later)
     return is_released and records.excuse("P2: unless the plan said so")
@@ -201,7 +201,7 @@ def _core_role(wanted, role, server):
     return wanted["roles"].get(role), wanted["servers"][server]
 
 
-def _is_open(records, request, window, stopped):
+def is_open(records, request, window, stopped):
     """Return whether the window was open when the restart, or the first restart of the site, was decided."""
     if not window:
         return False
@@ -305,7 +305,7 @@ def _replaces(request, earlier):
     )
 
 
-def _check_keep(records, stopped):
+def check_keep(records, stopped):
     """The last replica that serves must not stop while another one is down for a change."""
     now = stopped.stopped_at
     others = [

@@ -36,3 +36,13 @@ def test_an_install_line_for_a_server_that_the_document_lacks_has_a_warning(driv
     done = driven.run("token", "create", "--install", "--server", "b02-a")
     assert (done.exit, "no server 'b02-a'; did you mean 'b002-a'?" in done.talk) == (0, True)
     assert "warning" not in driven.run("token", "create", "--install", "--server", "b002-a").talk
+
+
+def test_an_older_coordinator_cannot_refresh(driven):
+    done = driven.run("upgrade", "refresh", "--yes")
+    assert (done.exit, "upgrade the coordinators first" in done.talk) == (4, True)
+
+
+def test_an_upgrade_fails_if_its_refresh_could_not_be_requested(driven):
+    done = driven.run("upgrade", "0.4.1", "--refresh", "--yes", "--wait", "none")
+    assert (done.exit, "run `tiercast upgrade refresh`" in done.talk) == (6, True)

@@ -50,7 +50,7 @@ def test_an_old_worker_process_blocks_the_features_that_its_roles_must_know(role
     older = {server: versions.Installed(max(features.RELEASES), {node.name: 3})}
     assert {feature for feature in CHANGES if verdicts(feature, older) == [True]} == blocked
     (obstacle,) = versions.obstacles(BEFORE, expanded("keys"), CATALOGUE, older)
-    assert "refresh --all" in obstacle.steps[0]
+    assert "upgrade refresh" in obstacle.steps[0]
 
 
 def test_a_new_parameter_must_not_restart_a_program_that_the_plan_leaves_running():

@@ -98,6 +98,24 @@ async def test_only_an_upgrade_and_its_rollback_change_the_release(system):
     assert [one["server"] for one in view["servers"] if one["state"] == upgrades.UNMANAGED] == ["b2"]
 
 
+async def test_a_rollback_after_a_refresh_undoes_the_change_before(system):
+    await system.change(branches.document("v2"), 10)
+    assert (await system.upgrade(refresh=True))[0] == ""
+    assert (await system.apply(branches.document("v2")))[1]["unchanged"]
+    assert (await system.ask(Verb.ROLLBACK, base.Rollback()))[0] == ""
+    await system.run(30)
+    assert system.versions() == "v1 v1 v1 v1 v1 v1"
+    assert (await system.ask(Verb.UPGRADE_STATUS, upgrades.Look()))[1]["refresh"]
+
+
+async def test_a_plain_upgrade_ends_the_request_of_an_earlier_refresh(system):
+    for version, refresh in (("1.0", True), ("2.0", False)):
+        await system.upload(version)
+        await system.upgrade(version, refresh=refresh)
+        assert (await system.ask(Verb.UPGRADE_STATUS, upgrades.Look()))[1]["refresh"] is refresh
+    assert (await system.upgrade(rollback=True, refresh=True))[0] == "usage"
+
+
 async def test_the_rollback_of_an_upgrade_starts_waiting_changes_in_turn(system):
     for version in ("1.0", "2.0"):
         await system.upload(version)

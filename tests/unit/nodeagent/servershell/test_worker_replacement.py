@@ -16,10 +16,10 @@ DIGEST = "a" * 64
 READY = messages.RoleAck("shop", messages.Level.READY, messages.Outcome.OK, health="healthy")
 
 
-def worker(kind="process", **params):
+def worker(kind="process", refresh="", **params):
     role = expansion.PlacedRole(
         name="shop", type=kind, params=params, interface="", address="10.0.0.1", order=None, group=None, id=None,
-        enabled=True, separate=False, node=None, site="north", server="n1",
+        enabled=True, separate=False, node=None, site="north", server="n1", refresh=refresh,
     )  # fmt: skip
     return topology.Node(NAME, (role,))
 
@@ -91,6 +91,26 @@ def test_the_assessment_of_a_superseded_change_is_ignored():
     assert crew.steer(2.0).outputs == (events.AssessChange(first, first),)
     crew.heard(events.ChangeAssessed(second, restarts=True), 2.0)
     assert crew.steer(2.0).outputs == ()
+
+
+@pytest.mark.parametrize(("version", "expected"), [("0.0.1", [machine.SIGUSR1]), (program.VERSION, [])])
+def test_a_refresh_restarts_only_an_outdated_process(version, expected):
+    crew = adopted(worker(), ack(version=version))
+    crew.plan([worker(refresh="1.0/5")])
+    assert signals(crew.steer(2.0).outputs) == expected
+
+
+def test_the_refresh_of_an_earlier_upgrade_restarts_nothing():
+    assert adopted(worker(refresh="1.0/5"), ack()).steer(2.0).outputs == ()
+
+
+def test_a_refresh_lets_a_job_finish_its_run():
+    crew = adopted(worker("job"), ack())
+    crew.plan([worker("job", refresh="1.0/5")])
+    assert signals(crew.steer(2.0).outputs) == [machine.SIGUSR1]
+    assert crew.nodes[NAME].process.state is machine.State.RUNNING, "no stop timeout applies"
+    crew.heard(events.NodeExited(NAME, effects.Exit(PROCESS, 0)), 900.0)
+    assert [type(output) for output in crew.steer(900.0).outputs] == [events.SpawnNode]
 
 
 def test_a_crash_of_the_program_replaces_its_process():

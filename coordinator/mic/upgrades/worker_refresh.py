@@ -1,0 +1,117 @@
+"""Replaces the worker processes that an upgrade has left on the old version, by means of ordinary changes.
+
+A request is stored in the document (`release_labels.Refresh`). A change then labels the servers that have outdated worker
+processes, which counts as a restart of their programs. An older agent would pass that change without a restart, so a
+server is labelled only after it has been upgraded. The coordinator therefore submits a further change when a server
+upgrades later, for example because its site was offline. Each request labels a server at most once.
+"""
+
+from collections.abc import Mapping, Sequence
+
+import anyio.to_thread
+import msgspec
+
+from coordinator import errors, names
+from coordinator.apitypes import base, stages
+from coordinator.config import applications, model, release_labels, rollout_settings, topology
+from coordinator.host import logs
+from coordinator.mic.config import document_source, secret_pins
+from coordinator.mic.request import context
+from coordinator.mic.restarts import pending
+from coordinator.mic.rollout import policy, request, submit
+from coordinator.propagation.protocol import by_application, messages
+from coordinator.support import wording
+
+CHECK_S = 5.0
+GATHER_S = 30.0  # the servers that upgrade at about the same time share one revision
+
+Due = Mapping[names.ServerName, Sequence[names.RoleName]]
+_LOG = logs.Log("mic")
+
+
+class _Progress:
+    def __init__(self) -> None:
+        self.due: float | None = None
+        self.submitted: set[tuple[str, names.ServerName]] = set()
+        """The request and the server of each automatic change, which is not repeated if an operator aborts it."""
+
+
+def due_roles(ctx: context.RequestContext, refresh: release_labels.Refresh) -> Due:
+    """Return the programs and jobs in outdated worker processes, for each upgraded server that the request has not
+    labelled. A server that waits to start another change is left out, because that change must keep its own window.
+    """
+    view, servers, due = ctx.master.convergence, ctx.state.document.servers, {}
+    for server, entry in view.asked.items():
+        ack = view.facts[server].ack
+        if ack is None or not ack.workers or ack.program != refresh.version or entry.name not in servers:
+            continue
+        outdated = {worker.node for worker in ack.workers}
+        nodes = (node for node in topology.nodes(ctx.state.expanded, entry.name) if node.name in outdated)
+        roles = [role.name for node in nodes for role in node.roles if role.type not in model.CORE_TYPES]
+        if (
+            roles
+            and not servers[entry.name].labels.get(model.REFRESH_LABEL, "").startswith(f"{refresh.id} ")
+            and by_application.ack_of(ack, (applications.DEFAULT,)).code != messages.UPGRADE_PENDING
+            and pending.restart_of(ctx, server) is None
+        ):
+            due[entry.name] = roles
+    return due
+
+
+async def build_change(
+    ctx: context.RequestContext,
+    change: request.ChangeRequest,
+    refresh: release_labels.Refresh,
+    servers: Due,
+) -> request.ChangeRequest:
+    """Complete a change so that it stores a request and labels `servers`. The highest `keep` of any application applies."""
+    revision, active = ctx.state.version.revision, await secret_pins.active_document(ctx)
+    releases = release_labels.of(active.document)
+    refreshed = {
+        **releases.refreshed,
+        **{name: " ".join((refresh.id, *roles)) for name, roles in servers.items()},
+    }
+    labelled = release_labels.with_releases(
+        active.document, releases._replace(refresh=refresh, refreshed=refreshed)
+    )
+    sections = (rollout_settings.of(labelled), *(one.rollout for one in labelled.applications.values()))
+    keep = max(section.keep for section in sections if section is not None)
+    where = f" on {wording.listing(sorted(servers))}" if servers else ""
+    return msgspec.structs.replace(
+        change,
+        kind=policy.Kind.REFRESH,
+        options=msgspec.structs.replace(change.options, keep=keep),
+        message=change.message or f"replace the outdated worker processes{where}",
+        if_revision=revision,
+        adopted=await anyio.to_thread.run_sync(document_source.of_document, labelled, active.texts),
+    )
+
+
+async def reconcile(ctx: context.RequestContext) -> float:
+    """Submit a change for the servers that have become due since the request. A rollout in its stages goes first."""
+    progress, refresh = ctx.component(_Progress), release_labels.requested_refresh(ctx.state.document)
+    if refresh is None or not ctx.settled:
+        return CHECK_S
+    servers = {
+        name: roles
+        for name, roles in due_roles(ctx, refresh).items()
+        if (refresh.id, name) not in progress.submitted
+    }
+    rollouts = (latest.in_progress for latest in ctx.state.tracks.values())
+    if not servers or not all(record is None or record.is_replaceable for record in rollouts):
+        progress.due = None
+    elif progress.due is None:
+        progress.due = ctx.clock.monotonic() + GATHER_S
+    elif ctx.clock.monotonic() >= progress.due:
+        progress.due = None
+        options = stages.Options(window=refresh.window, skip_frozen=True)
+        change = await build_change(
+            ctx, request.ChangeRequest(source=base.Source(), options=options), refresh, servers
+        )
+        try:
+            await submit.submit(ctx, context.Caller(context.COORDINATOR, "", base.Verb.UPGRADE, ""), change)
+        except errors.TiercastError as error:
+            _LOG.warning("cannot replace the outdated worker processes yet", reason=error.message)
+        else:
+            progress.submitted.update((refresh.id, server) for server in servers)
+    return CHECK_S
