@@ -246,7 +246,7 @@ async def _measure_reconnection(
     they do not all connect.
     """
     await testbed.programs[tiercast_system.IC][0].end()
-    while await testbed.linked():  # noqa: ASYNC110 it is asked of other processes
+    while await testbed.linked():  # noqa: ASYNC110 the condition depends on other processes
         await asyncio.sleep(LOOK_S)
     await testbed.returned()  # discard the links from before
     began = time.monotonic()

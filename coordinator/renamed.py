@@ -571,7 +571,7 @@ creates a module object in memory.
 
 class Finder(importlib.abc.MetaPathFinder, importlib.abc.Loader):
     """An import finder that resolves the former names of moved modules. It comes last in `sys.meta_path`, so it is
-    asked only for module names that have no file.
+    consulted only for module names that have no file.
     """
 
     def find_spec(

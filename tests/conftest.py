@@ -1,7 +1,7 @@
 """What every suite shares: its order, its time-out, the table of seconds, and how chance is kept repeatable.
 
-Law: in CI nothing is left out (a skipped test is a failure), and nothing is random unless a seed is asked for (Hypothesis
-derives its examples from the test itself). Warnings are errors everywhere (pyproject.toml).
+Law: in CI nothing is left out (a skipped test is a failure), and nothing is random unless a seed is requested
+(Hypothesis derives its examples from the test itself). Warnings are errors everywhere (pyproject.toml).
 """
 
 import collections

@@ -27,7 +27,7 @@ class Show:
             self.say(f"     {line}")
 
     def detail(self, *lines: str) -> None:
-        """Print an observation only if the user has asked for details."""
+        """Print an observation only if the user has requested details."""
         if self._verbose:
             self.seen(*lines)
 

@@ -12,7 +12,7 @@ _SHOWS_ALL = "tiercast.help_all"
 
 
 def shows_all(context: click.Context) -> bool:
-    """Return whether the user has asked for the complete help."""
+    """Return whether the user has requested the complete help."""
     return _SHOWS_ALL in context.meta
 
 

@@ -1,4 +1,4 @@
-"""Records on which machine a server's directory is, so that a copy of the disk can be told from the original.
+"""Records on which machine a server's directory is, so that a copy of the disk can be distinguished from the original.
 
 A directory that finds itself on another machine cannot know whether it was moved or copied. It is therefore *on
 probation*: it works as usual, but yields to the machine from which it came (see `propagation.parent.seniority`).

@@ -1,8 +1,8 @@
 """The launcher, which is the `tiercast` command of an installed release. It runs the current version, and returns to
 the previous version if a new server agent fails.
 
-The launcher stays the parent process of `tiercast server run`. To switch versions, the agent records a *trial* in the
-state file and exits with `SWITCH`. The new agent ends the trial once it has proved itself.
+The launcher stays the parent process of `tiercast server run`. To switch versions, the agent records a *probation* in
+the state file and exits with `SWITCH`. The new agent ends the probation once it has proved itself.
 
 Invariants:
 
@@ -33,7 +33,7 @@ SWITCH = 75
 """The exit code with which an agent asks the launcher to start the version in the state file."""
 START_S = 50.0  # shorter than the 60 s after which systemd's watchdog would end the launcher
 TRIAL_S = 300.0  # longer than the agent's own limit, so it only ends an agent that hangs
-STARTS = 3  # a power cut during a trial is no fault of the new version, but a series of restarts may be
+STARTS = 3  # a power cut during probation is no fault of the new version, but a series of restarts may be
 LOOK_S = 0.2
 STATE, INSTALLED, LOCK = "state.json", "installed", "launcher.lock"
 _FORWARDED = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
@@ -90,7 +90,7 @@ def replace(path: pathlib.Path, data: bytes, mode: int) -> None:
 
 
 def given_up(state: State, cause: str) -> State:
-    """Return the state after a failed trial."""
+    """Return the state after a failed probation."""
     failure = {"version": state["current"], "cause": cause[:_CAUSE_CHARACTERS]}
     return {"current": state["previous"], "failure": failure}
 
@@ -119,7 +119,7 @@ def _command(prefix: pathlib.Path, version: str, arguments: list[str]) -> list[s
 
 
 class _Agent:
-    """One run of the server agent. During a trial, the agent's log passes through the launcher, because its last line
+    """One run of the server agent. During probation, the agent's log passes through the launcher, because its last line
     usually says why the agent has failed.
     """
 
@@ -163,7 +163,7 @@ class _Agent:
 
 
 def _feed_watchdog() -> None:
-    """Restart the timer of systemd's watchdog. During a trial, the launcher's own deadlines apply instead."""
+    """Restart the timer of systemd's watchdog. During probation, the launcher's own deadlines apply instead."""
     import socket  # noqa: PLC0415 every command starts with this module
 
     address = re.sub(r"^@", "\0", os.environ.get("NOTIFY_SOCKET", ""))
@@ -173,7 +173,7 @@ def _feed_watchdog() -> None:
 
 
 def _try(prefix: pathlib.Path, command: list[str]) -> tuple[int, str]:
-    """Run an agent that is on trial. Return its exit code, and the cause if the trial has failed."""
+    """Run an agent that is on probation. Return its exit code, and the cause if the probation has failed."""
     try:
         agent = _Agent(command, is_trial=True)
     except OSError as error:

@@ -175,7 +175,7 @@ def run(
     child_setup.heed_signals()
     if installation.is_launched():
         syscalls.signal_on_parent_exit(signal.SIGKILL)  # the service manager knows only the launcher
-    # During a trial, the log passes through a pipe, and the launcher copies it to its own standard error.
+    # During probation, the log passes through a pipe, and the launcher copies it to its own standard error.
     is_journal = logs.is_journal(f"/proc/{os.getppid()}/fd/2" if installation.is_launched() else 2)
     logs.configure(form=settings.read(os.environ).log_form, level=log_level, journal=is_journal)
     if reserve.release(layout.root):

@@ -144,7 +144,7 @@ class SiteLookedUp(msgspec.Struct, frozen=True):
 
 
 class WallClock(msgspec.Struct, frozen=True):
-    """The outcome of `ReadClock`: the number of seconds since 1970, and whether that time is in doubt."""
+    """The outcome of `ReadClock`: the number of seconds since 1970, and whether that time is uncertain."""
 
     wall: float
     is_doubtful: bool = False

@@ -52,7 +52,9 @@ class Upgrader:
         self._protect_return()
 
     def _protect_return(self) -> None:
-        """Stay on an interim revision until the trial has passed, because the previous version cannot read the next one."""
+        """Stay on an interim revision until the probation has passed, because the previous version cannot read the next
+        one.
+        """
         is_on_trial = self._state.trial is not None or self._state.current != self._own
         self._shell.intake.keeps_target = is_on_trial and interim.is_interim(self._shell.content.target)
 
@@ -156,7 +158,7 @@ class Upgrader:
         return download.detail if download.failure else ""
 
     async def _switch(self, needed: Mapping[str, Reference]) -> bool:
-        """Begin the trial of the wanted version if that is due. Return whether the server runs another version."""
+        """Begin the probation of the desired version if that is due. Return whether the server runs another version."""
         shell, now = self._shell, self._clock.monotonic()
         progress = upgrade.Progress(self._versions.platform, self._state, self._versions.installed())
         expanded, own = shell.expanded, shell.admission

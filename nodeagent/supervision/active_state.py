@@ -71,7 +71,9 @@ class Grant(msgspec.Struct, frozen=True):
     excuse: str = ""
     """For a standby, why it cannot be expected to be synced, such as `standby.STARTING`."""
     cleared: bool | None = None
-    """Whether the instance may start although it has reported a setback. Agents before 0.5.0 compare nothing."""
+    """Whether the instance may start although it has reported a data regression. Agents before 0.5.0 compare
+    nothing.
+    """
 
 
 class State(msgspec.Struct, frozen=True):

@@ -30,7 +30,7 @@ CRASH, CHANGE, PROBE, REQUEST, STOP, DONE, LOST, FAILOVER = (
 CRASH: the exit was not requested.
 CHANGE: the parameters changed.
 PROBE: a probe failed.
-REQUEST: a user asked for a restart.
+REQUEST: a user requested a restart.
 STOP: the role was stopped.
 DONE: the program's work was complete.
 LOST: the exit was not observed.

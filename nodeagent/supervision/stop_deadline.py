@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from nodeagent.supervision import ready_marks
 
-LOOK_S = 1.0  # each look reads a file of every worker process
+LOOK_S = 1.0  # each check reads a file of every worker process
 
 
 class Deadline:

@@ -1,4 +1,4 @@
-"""Branches send receipts through outages, power cuts and kills, and the head office books each one once."""
+"""Branches send receipts through outages, power cuts and kills, and the head office records each one once."""
 
 import concurrent.futures
 import json
@@ -63,7 +63,7 @@ def _sell(chain, server, sales):
 
 @step(_plain_branches)
 def book_sales_through_kills(chain, name):
-    """A till sells and two consumers book, while the server agent and the consumers are killed."""
+    """A till sells and two consumers record the sales, while the server agent and the consumers are killed."""
     server, till = chain.branches[name].servers[-1], uuid.uuid4().hex[:8]
     sales, book = [f"{till}-{number}" for number in range(SALES)], chain.root / f"book-{till}"
     book.write_text("", encoding="utf-8")

@@ -1,4 +1,4 @@
-"""What the operator has asked for and which faults were injected. The checker compares this with what programs saw."""
+"""What the operator has requested and which faults were injected. The checker compares this with what programs saw."""
 
 import collections
 import dataclasses

@@ -166,7 +166,7 @@ class System:
 
 
 class Swallower:
-    """Stands between a joining machine and the door, and loses the answer: nothing comes back once the request has passed."""
+    """Sits between a joining machine and the join endpoint, and drops everything that comes back after the request."""
 
     REQUEST = 2
     """Of the encrypted records that a machine sends: the end of its handshake, then its request."""
@@ -176,7 +176,7 @@ class Swallower:
         self._listener = socket.create_server((address, 0))
         self.at = f"{address}:{self._listener.getsockname()[1]}"
         self.passed = threading.Event()
-        """A request has gone to the door, and its answer was lost."""
+        """A request has reached the join endpoint, and its response was lost."""
 
     def serve_one(self) -> None:
         inside, _ = self._listener.accept()

@@ -95,7 +95,7 @@ class Node:
         return self.log(name).read_text(encoding="utf-8") if self.log(name).exists() else ""
 
     def state(self) -> tuple[int, str, str, str]:
-        """Revision, level, outcome and code said last."""
+        """The revision, level, outcome and code that were last reported."""
         if not self.acks:
             return (0, "", "", "")
         last = self.acks[-1]

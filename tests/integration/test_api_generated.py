@@ -253,7 +253,7 @@ def test_a_source_that_is_not_there_is_told_so(
 
 
 def test_two_administrators_at_once_do_not_overwrite_each_other(running: Running) -> None:
-    """Both saw the same revision; the second is told that its base has moved."""
+    """Both administrators saw the same revision; the second learns that the base revision has changed."""
     version = running.served.ctx.state.version
     etag = f'"{version.generation}.{version.revision}"'
     first, second = (

@@ -327,7 +327,7 @@ async def test_the_api_describes_itself() -> None:
 
 
 class Waiting:
-    """Answers nobody until told."""
+    """Responds to no request until the test allows it."""
 
     may_wait = 32
 

@@ -31,7 +31,7 @@ def bearer(token: str = "viewer") -> dict[str, str]:
 
 
 class Mic:
-    """Keeps a journal, and counts how often it is asked."""
+    """Keeps a journal, and counts the requests that it receives."""
 
     may_wait = limits.ASKS_WAITING
 

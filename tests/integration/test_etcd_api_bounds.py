@@ -77,7 +77,7 @@ async def test_a_watch_ends_with_the_right_to_it(
 async def test_what_would_answer_too_much_is_not_begun(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It was done first and then refused, so that whoever asked could not know."""
+    """The request used to be executed first and then rejected, so the client could not know the outcome."""
     monkeypatch.setattr(limits, "KV_ETCD_ANSWER_BYTES", 1000)
     async with shops.opened(tmp_path) as shop:
         for number in range(3):

@@ -1,4 +1,6 @@
-"""An etcd that wants certificates of its clients and answers to HTTP at an address of its own, and what is said of mistakes."""
+"""An etcd that requires client certificates and serves HTTP at a separate address, and the error messages for
+mistakes.
+"""
 
 import pathlib
 from collections.abc import Iterator

@@ -26,7 +26,7 @@ PATIENT = pytest.mark.usefixtures("patient_store")
 
 @pytest.fixture(scope="module")
 def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[etcd_cluster.Cluster]:
-    """Three members; whoever breaks them mends them."""
+    """Three members. A test that breaks them must repair them."""
     with etcd_cluster.running(tmp_path_factory.mktemp("three") / "c", 3) as cluster:
         yield cluster
 

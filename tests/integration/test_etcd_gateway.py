@@ -17,7 +17,7 @@ from tests.support import etcd_cluster, idle_time, mic_world
 
 pytestmark = [pytest.mark.integration, pytest.mark.anyio]
 PATIENT = pytest.mark.usefixtures("patient_store")
-"""For tests that count what is sent: a late answer is asked for again."""
+"""For tests that count what is sent: a request is repeated if its response is late."""
 
 Reply = Callable[[web.Request], web.Response | None]
 """None: the connection breaks off without an answer."""
@@ -47,7 +47,7 @@ STALE_STREAM = {
 
 
 class Member:
-    """One endpoint; what it was asked stands in `asked`."""
+    """One endpoint; its requests are recorded in `asked`."""
 
     def __init__(self, *replies: Reply, version: str = "3.4.23", cluster: str = "7") -> None:
         self.asked: list[str] = []
@@ -89,8 +89,8 @@ class Member:
 class Guarded(Member):
     """Of a release that Debian does not have: 3.4.42, 3.5.28 or 3.6, by what etcd's own notes say of them.
 
-    Without the newest token it answers to nothing but `/version` and a login, and a user who is not root is told neither
-    its status nor its members.
+    Without the newest token it answers to nothing but `/version` and a login, and a user who is not root can read
+    neither its status nor its members.
     """
 
     stream = STALE_STREAM["as 3.5 says it"]

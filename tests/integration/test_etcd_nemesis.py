@@ -1,4 +1,6 @@
-"""Three real members of etcd, killed and frozen at random under clients that never stop; what they saw is judged."""
+"""Three real members of etcd, killed and frozen at random under clients that never stop; the clients' history is
+checked.
+"""
 
 import pathlib
 

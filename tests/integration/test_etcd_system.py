@@ -155,7 +155,9 @@ def init(system: System, address: str, *more: str) -> demo_cluster.Ran:
     )
     command = ("server", "init", *words, "--dir", system.dir("c1"), "--store", address, *more)
     ran = [system.world.run(*command)]
-    while ran[-1].code == exits.Exit.NO_COORDINATOR and len(ran) < TRIES:  # a busy etcd is asked again
+    while (
+        ran[-1].code == exits.Exit.NO_COORDINATOR and len(ran) < TRIES
+    ):  # the request is retried if etcd is busy
         ran.append(system.world.run(*command))
     return ran[-1]
 

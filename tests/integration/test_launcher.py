@@ -256,7 +256,7 @@ def test_a_log_is_cut_at_its_bound_and_the_program_writes_on(tmp_path: pathlib.P
 
 
 class Kept:
-    """A keeper with the notices it gave."""
+    """A process supervisor and the notices that it has sent."""
 
     def __init__(self, work: effects.Command, policy: machine.Policy | None = None) -> None:
         self.notices: list[supervisor.Notice] = []

@@ -85,7 +85,7 @@ async def test_a_program_sees_the_view_now_and_after_every_change(tmp_path: path
         program = await asking(server.path, b'{"watch": "view"}')
         first = await program.line()
         assert (first["revision"], list(first["roles"]), "document" in first) == (1, ["web1"], False)
-        server.accept(view(1, web1="process"))  # nothing new: nobody is told
+        server.accept(view(1, web1="process"))  # nothing has changed, so no client is notified
         server.accept(view(2, web1="process", web2="process"))
         assert list((await program.line())["roles"]) == ["web1", "web2"]
         await program.stream.aclose()

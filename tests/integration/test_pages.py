@@ -149,7 +149,7 @@ async def test_the_first_screen_says_who_is_not_there_yet_and_why(chromium):
             ["n2"],
             [],
             [],
-        ]  # as soon as an event says that n2 runs it, and not with the next look
+        ]  # as soon as an event says that n2 runs it, and not at the next poll
         await link.click()
         await expect(person.page.get_by_role("heading", level=1)).to_have_text("n2")
         await expect(person.page.get_by_text("exited with 1").first).to_be_visible()

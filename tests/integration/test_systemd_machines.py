@@ -132,7 +132,9 @@ def test_a_purge_removes_the_release_together_with_the_python_that_runs_the_comm
 
 
 def settled(machine, version):
-    """Wait until a version has passed its trial and the launcher is its own, and return the launcher's first line."""
+    """Wait until a version has passed its probation and the launcher is its own, and return the launcher's
+    first line.
+    """
     state, launcher = machine.path("/opt/tiercast/state.json"), machine.path("/opt/tiercast/bin/tiercast")
     source = machine.path(f"/opt/tiercast/versions/{version}/release/launcher.py").read_text()
     wait(f"{version} has replaced the launcher", lambda: launcher.read_text().endswith(source))

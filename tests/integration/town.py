@@ -1,6 +1,6 @@
 """Two sites of two servers as real processes, for tests that break them: a document that changes with one word.
 
-Everything is asked of the programs themselves; `status` is only read to see whether it tells the truth.
+The tests query the programs directly, and read `status` only to check that it is accurate.
 """
 
 import os
@@ -246,7 +246,7 @@ class Truth:
             self.asked += 1
 
     def _lies(self) -> list[str]:
-        """Said before and after the programs were asked: a change in between is no lie."""
+        """Reported before and after the programs were queried, so a change in between is not a false status."""
         revision = self._town.revision
         if self._town.state() != "converged" or not (wrong := self._town.wrong()):
             return []

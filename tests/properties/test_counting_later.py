@@ -1,6 +1,8 @@
-"""MIC offers a revision before it counts whom it waits for: whatever is read in between, the picture is that of counting first.
+"""MIC offers a revision before it counts whom it waits for: whatever is read in between, the snapshot is that of
+counting first.
 
-Two machines take the same history: `Eager` counts within `serve`, before any offer; the product when the picture is needed.
+Two machines take the same history: `Eager` counts within `serve`, before any offer; the product when the snapshot is
+needed.
 """
 
 import functools

@@ -1,4 +1,4 @@
-"""Who has to give way where strangers crowd: never one whose source holds fewer than the others."""
+"""Which unauthenticated connection a full listener drops: never one whose source holds fewer than the others."""
 
 import collections
 import functools

@@ -1,4 +1,4 @@
-"""No silent gap: whatever a client of etcd's watches is told, it can go on from there after its connection is lost.
+"""No silent gap: whatever a client of etcd's watches receives, it can resume from there after its connection is lost.
 
 The clients here remember what etcd's own client remembers, over connections that are slow and break at any message.
 """

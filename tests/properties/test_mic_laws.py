@@ -49,7 +49,7 @@ class Disk(mic_world.Disk):
 
 
 class Play:
-    """Two masters upon one store; the newest in office wins, the other learns it."""
+    """Two masters share one store. The most recent leader wins, and the other master learns of it."""
 
     def __init__(self) -> None:
         self.world = mic_world.World()
@@ -64,7 +64,7 @@ class Play:
 
     async def _opened(self, which: int) -> service.Mic:
         self.world.disk = self.disks[which]
-        self.world.disk.full = False  # it takes office only where it can note that
+        self.world.disk.full = False  # it becomes the leader only if it can record that
         opened = (await self.world.open())[0]
         assert opened.recovery == ""
         return opened

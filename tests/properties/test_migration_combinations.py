@@ -180,7 +180,9 @@ def _check(goal: model.Document) -> None:
     """Every step is valid, leads to the goal and back, and starts no program elsewhere without its data."""
     before = _base()
     made = steps.way(before, goal, _seen(before))
-    if any(refusal.rule == "D12" for refusal in made.refusals):  # a ws far away is no way in
+    if any(
+        refusal.rule == "D12" for refusal in made.refusals
+    ):  # a remote ws does not count as an admin endpoint
         return
     assert not made.refusals, made.refusals
     assert (made.steps[-1].document if made.steps else before) == goal

@@ -1,4 +1,4 @@
-"""Laws of people, whatever is asked of MIC in whatever order and by whomever."""
+"""Invariants of user accounts, for any requests to the coordinator, in any order and from any caller."""
 
 from typing import Any
 
@@ -72,7 +72,7 @@ class Told:
         return {item.key: item.value for item in found.items}
 
     async def step(self, verb: Verb, asked: Any, which: int) -> None:
-        """Asked by one of those who hold a token, of the eight newest."""
+        """The caller holds one of the eight newest tokens."""
         token = self.tokens[-8:][which % len(self.tokens[-8:])]
         if verb is Verb.TOKEN_REVOKE:
             asked = apitypes_people.RevokeToken(self.tokens[which % len(self.tokens)].split("_")[1])

@@ -1,9 +1,9 @@
 """Tells a story of a few lines to the simulated world and writes down what it answers.
 
-A line is a command; what it answers stands behind `->`. `#` begins a remark. `STORIES=rewrite pytest tests/scenarios`
+A line is a command; what it answers stands behind `->`. `#` begins a comment. `STORIES=rewrite pytest tests/scenarios`
 writes the answers anew; read the difference before you keep it.
 
-    site NAME: SERVERS [via SERVERS]    who is where, and who holds its ICs (the first server, if nothing is said)
+    site NAME: SERVERS [via SERVERS]    who is where, and who holds its ICs (the first server, by default)
     apply [SECONDS] | confirm    with SECONDS, it waits so long to be confirmed
     stage SERVERS|SITES|N% | withdraw | runs SERVERS
     prepare | activate | held SERVERS | enroll S | place S SITE | remove S | roles S COUNT MODE | mode S MODE | large
@@ -329,7 +329,7 @@ class Story:
         return str(self._server(server)._pids)
 
     def do_sent(self, server: str) -> str:
-        """Of configuration, since this was asked last."""
+        """Of configuration, since the last call."""
         found = {key: count for key, count in self._sent.items() if key.startswith(f"{server} ")}
         for key in found:
             del self._sent[key]

@@ -1,4 +1,4 @@
-"""The stories of the folder `standby`: which instance of a program is active, told as in `test_stories`.
+"""The stories of the folder `standby`: which instance of a program is active, written as in `test_stories`.
 
 A story begins with `group` (three servers) or `pair`. Each line is an event of `happen`, and the states of the instances
 follow the arrow. `STORIES=rewrite pytest tests/scenarios` rewrites those states.

@@ -1,4 +1,6 @@
-"""The stories of this folder, told to the production machines: what stands behind an arrow is what happens."""
+"""Runs the scenarios of this folder on the production state machines. The text after an arrow is the expected
+result.
+"""
 
 import os
 import pathlib

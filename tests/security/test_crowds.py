@@ -1,6 +1,7 @@
-"""Crowds of strangers at every port: they are bounded before anybody has shown who it is, and a good one gets through.
+"""Floods of unauthenticated clients at every port are limited before authentication, and a legitimate client gets
+through.
 
-`test_http_strangers` has the same for WS, `test_door_strangers` for the door of a hop.
+`test_http_strangers` has the same for WS, `test_door_strangers` for the join endpoint of a hop.
 """
 
 import asyncio  # noqa: TID251 links are asyncio's

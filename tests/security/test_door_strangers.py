@@ -1,6 +1,7 @@
-"""The door: what a machine without an identity may say at a hop's port, and everything that it may not.
+"""The join endpoint: what a machine without an identity may send at a hop's port, and everything that it may not.
 
-Real sockets against a real listener with its mutual TLS; behind the door stands a MIC that only writes down what it hears.
+Real sockets against a real listener with its mutual TLS; the coordinator behind the endpoint only records what it
+receives.
 """
 
 import contextlib
@@ -43,7 +44,9 @@ class Slow:
 
 
 class Stage:
-    """One listener with a door, what came through it, and which links were made."""
+    """One listener with a join endpoint, the requests that the endpoint received, and the links that were
+    established.
+    """
 
     def __init__(self) -> None:
         self.authority = authority.create_authority(CLUSTER, WALL)
@@ -85,7 +88,7 @@ class Stage:
         return inside
 
     def greeted(self) -> ssl.SSLSocket:
-        """As `encrypted`, again where a busy machine takes longer over the handshake than the door has patience."""
+        """As `encrypted`, but retry if the handshake on a busy machine exceeds the join endpoint's timeout."""
         for number in range(TRIES):
             with contextlib.suppress(OSError, EOFError):
                 return self.encrypted(f"127.0.90.{10 + number}")  # no source comes too often
@@ -135,7 +138,7 @@ async def standing(**changes: Any) -> AsyncIterator[Stage]:
 
 
 def played(act: Callable[[Stage], object], **changes: Any) -> Stage:
-    """`act` in a thread, for the strangers here are blocking ones."""
+    """Run `act` in a thread, because the unauthenticated clients here use blocking calls."""
 
     async def main() -> Stage:
         async with standing(**changes) as stage:

@@ -1,7 +1,7 @@
 """No key and no token stands where others could read it: command lines, environments, logs, files.
 
-A real server, as `server init` makes it, with its MIC, DC and WS in real worker nodes, asked over HTTPS with a good token
-and with bad ones.
+A real server, as `server init` makes it, with its MIC, DC and WS in real worker nodes, queried over HTTPS with a good
+token and with bad ones.
 """
 
 import base64
@@ -207,7 +207,7 @@ def test_nothing_below_the_directory_is_for_anybody_else(server: Server) -> None
 def joining(
     server: Server, line: str, at: str, directory: pathlib.Path, *more: str
 ) -> "subprocess.Popen[bytes]":
-    """The real command, the line said as people say it."""
+    """The real command, with the command line written as a user would type it."""
     command = pathlib.Path(sys.executable).with_name("tiercast")
     words = [str(command), "server", "join", line, "--at", at, "--dir", str(directory), *more]
     return subprocess.Popen(words, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)

@@ -1,7 +1,7 @@
 """After a rotation of the CA has ended: a certificate of the old one opens nothing, and what it had opened ends, with no restart.
 
-The other ports have the same in other places: those where no certificate is asked for (the door, WS) show a certificate
-of the newest CA (`test_ws_certificate`), and the sockets of a machine know no certificates.
+The other ports have the same in other places: those where no certificate is requested (the join endpoint, WS) show a
+certificate of the newest CA (`test_ws_certificate`), and the sockets of a machine know no certificates.
 """
 
 import asyncio  # noqa: TID251 links are asyncio's

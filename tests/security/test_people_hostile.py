@@ -1,4 +1,6 @@
-"""Bad input about people, through the HTTP side and a real MIC: refused by code, told without the secret, and nothing kept."""
+"""Bad input about people, through the HTTP side and a real MIC: refused by code, reported without the secret, and
+nothing kept.
+"""
 
 import contextlib
 import io

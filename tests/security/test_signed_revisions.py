@@ -1,7 +1,7 @@
 """A target's signature counts for the record that it names by digest, and for nothing else.
 
 Every pair of a record and a target is offered twice: as the product checks it, and with both signatures checked. What
-is said, stored and refused must be the same.
+is reported, stored and rejected must be the same.
 """
 
 import hashlib

@@ -46,7 +46,7 @@ class Heard:
 
 def of(held: authority.Authority, name: str) -> ssl.SSLContext:
     context = tls.client_context(authority.enrolled(held, cluster.sid(name), WALL))
-    context.verify_mode = ssl.CERT_NONE  # a stranger does not mind whom it attacks
+    context.verify_mode = ssl.CERT_NONE  # an attacker does not verify its peer
     return context
 
 

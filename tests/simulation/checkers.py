@@ -96,7 +96,7 @@ class Checks:
         self._accepted[tier] = version
 
     def disk_lost(self, tier: str) -> None:
-        """It comes back with less than it had: what it said then and says now may carry one number."""
+        """It comes back with less than it had: its earlier and its current report may carry one number."""
         self._accepted.pop(tier, None)
         self._lost[tier] = None
 
@@ -127,7 +127,7 @@ class Checks:
             if role.enabled
         }
 
-    # --- stages and trials ----------------------------------------------------------------------------------------
+    # --- stages and unconfirmed revisions -------------------------------------------------------------------------
 
     def runs_one(
         self, server: names.ServerName, views: set[names.Digest], wanted: names.Digest, now: float
@@ -154,7 +154,7 @@ class Checks:
     # --- I5 -------------------------------------------------------------------------------------------------------
 
     def says(self, server: names.ServerId, ack: messages.AckState) -> None:
-        """A ServerShell said this of itself."""
+        """Record what a ServerShell has reported about itself."""
         said = self._said.setdefault((server, ack.epoch), [])
         if ack in said:
             return
@@ -175,7 +175,7 @@ class Checks:
             self.expect(ran, "I5", f"{name} says {ack.level.word} {ack.version}, and {role} never ran {how}")
 
     def holds(self, tier: str, server: names.ServerId, ack: messages.AckState) -> None:
-        """Somebody holds, or passes on, an ack of that server: it must be one that it said."""
+        """Check that an ack which a component holds or forwards is one that the server has sent."""
         said = self._said.get((server, ack.epoch), [])
         name = self.names.get(server, server)
         self.expect(ack in said, "I5", f"{tier} holds what {name} never said: {_short(ack)}")

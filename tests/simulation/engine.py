@@ -23,7 +23,7 @@ class Engine:
         """When, and what happened, for a person who looks for the reason of a failure."""
 
     def after(self, delay_s: float, act: Callable[[], None]) -> None:
-        """Do it later; what is due at one moment happens in the order in which it was asked for."""
+        """Schedule a call. Calls that are due at the same time run in the order in which they were scheduled."""
         self._count += 1
         heapq.heappush(self._heap, (self.now + delay_s, self._count, act))
 

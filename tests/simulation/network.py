@@ -53,7 +53,7 @@ class Connection:
         self.local = local
         self.held: list[tuple[int, bytes | None]] = []
         self.silent = False
-        """Nothing arrives any more, and neither end is told."""
+        """Nothing arrives any more, and neither end is notified."""
 
 
 class Network:
@@ -218,7 +218,7 @@ class Network:
             self._pass(made, sender, payload)
 
     def gone(self, process: Peer, *, silently: bool) -> None:
-        """A process has ended: its peers are told, unless the power went and nobody is left to tell them."""
+        """A process has ended: its peers are notified, unless the machine has lost power."""
         self.deaf(process)
         for link in [k for k, (made, i) in self._ends.items() if made.ends[i].process is process]:
             made, index = self._ends.pop(link)

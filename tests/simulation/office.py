@@ -1,4 +1,4 @@
-"""MIC's store and its office as the world has them: issues signed objects by the rules, and remembers for ever.
+"""The simulated store and leadership of the coordinator: issues signed objects by the rules, and remembers for ever.
 
 It does what the tier of MIC does with the replicated store, in one step and without a disk: a revision gets the next
 number, the target the next seq, servers are admitted, placed, left to leave and parked again.
@@ -205,7 +205,7 @@ class Office:
         }
 
     def released(self, server: names.ServerId) -> bool:
-        """Nothing runs there any more; whether that was news."""
+        """Nothing runs there any more. Return whether that is a change."""
         asked = self._asked.get(server)
         if asked is None or not asked.leaving:
             return False

@@ -64,7 +64,7 @@ def relay_acks_its_own_version(patch: pytest.MonkeyPatch) -> None:
 
 
 def acks_lost_among_others(patch: pytest.MonkeyPatch) -> None:
-    """Of acks that arrive together, an IC takes the first alone; heartbeats show it, and all is told again."""
+    """Of acks that arrive together, an IC takes the first alone; heartbeats show it, and everything is sent again."""
     honest = publisher.Publisher.take_acks
     patch.setattr(publisher.Publisher, "take_acks", lambda self, acks: honest(self, acks[:1]))
     of_group = publisher.Publisher.take_group
@@ -83,7 +83,7 @@ def heartbeats_heal_nothing(patch: pytest.MonkeyPatch) -> None:
 
 
 def ledger_only_in_memory(patch: pytest.MonkeyPatch) -> None:
-    """Stored is said before anything is on the disk."""
+    """A revision is reported as stored before anything is on the disk."""
     patch.setattr(ledger, "HEAD", "lost")
     honest = ledger.Ledger._read
 

@@ -28,7 +28,9 @@ def run(seed: int, trouble_s: float = TROUBLE_S) -> tuple[world.World, float]:
 
 
 def live(one: Run, trouble_s: float = TROUBLE_S, kind: type[faults.Faults] = faults.Faults) -> float:
-    """Start, trouble, rest; the seconds it took to converge. Raises `ViolationError`."""
+    """Start, inject faults and let the system settle. Return the seconds it took to converge. Raises
+    `ViolationError`.
+    """
     chance, stage = one.chance, one.stage
     stage.engine.run(START_S, lambda: stage.mic is not None)
     for name in [*stage.design.everyone()[1:], "x1"]:

@@ -45,7 +45,7 @@ class ShellProcess(process.Process):
         return outputs
 
     def _do(self, output: object) -> None:
-        """What it says of itself is judged the moment it is said."""
+        """Each report of the server about itself is checked as soon as it is sent."""
         match output:
             case hop.Send(frame=messages.Ack(state)):
                 self.ground.checks.says(self._server.id, state)

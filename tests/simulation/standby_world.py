@@ -118,7 +118,7 @@ class Program:
         return self.duty.present == duty.ACTIVE
 
     def host(self, world):
-        """One look of the role host."""
+        """Run one periodic check of the role host."""
         placed = self.server.roles.get(self.instance.role)
         self.duty.take(self.grant)
         wanted = duty.STOPPED

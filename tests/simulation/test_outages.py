@@ -54,7 +54,7 @@ def test_whenever_a_disk_has_room_again_its_server_converges_within_seconds() ->
 
 
 def full_disks_count_as_written(patch: pytest.MonkeyPatch) -> None:
-    """A revision is run though the disk had no room for it: after a restart the server has never heard of it."""
+    """A revision is run though the disk had no room for it: after a restart the server has no record of it."""
     honest = intake.Intake.stored
     patch.setattr(intake.Intake, "stored", lambda self, ticket, *_problem: honest(self, ticket))
 

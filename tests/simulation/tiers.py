@@ -15,7 +15,7 @@ from coordinator.runtime.relay import state_machine
 from nodeagent.basedrole import events as roles
 from tests.simulation import copies, disk, nodes, office, process
 
-LOOK_S = 1.0  # how often MIC's picture is judged and what it has seen is committed
+LOOK_S = 1.0  # how often the coordinator's snapshot is checked and its observations are committed
 
 
 class RelayProcess(process.Process):
@@ -120,7 +120,7 @@ class RelayProcess(process.Process):
 
 
 class MasterProcess(process.Process):
-    """MIC in office."""
+    """The coordinator while it is the leader."""
 
     machine: master.Master
 
@@ -154,7 +154,7 @@ class MasterProcess(process.Process):
         """It knows better than its own server."""
 
     def serve(self) -> None:
-        """The office has issued something."""
+        """The leader has issued an object."""
         self.call(lambda now: self.machine.serve(self.office.served(), now))
 
     def ask(self, server: names.ServerId) -> None:

@@ -109,11 +109,11 @@ class World:
 
     @property
     def mic(self) -> tiers.MasterProcess | None:
-        """The one in office, if there is one now."""
+        """The current leader, if there is one."""
         return self.master if self.master is not None and self.master.alive else None
 
     def serve(self) -> None:
-        """What the office has issued goes out, if MIC is there; else it goes out when MIC takes office."""
+        """Send what has been issued. If no coordinator is the leader, it is sent when one becomes the leader."""
         if self.mic is not None:
             self.mic.serve()
 
@@ -188,7 +188,7 @@ class World:
                 mine = {server: one.raw for server, one in relay.machine.content.admissions.items()}
                 self.checks.expect(mine == theirs, "mirror", f"{relay.tier} has other admissions than MIC")
 
-    # --- the picture ----------------------------------------------------------------------------------------------
+    # --- the snapshot ---------------------------------------------------------------------------------------------
 
     @property
     def picture(self) -> convergence.Convergence | None:

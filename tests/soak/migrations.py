@@ -1,7 +1,7 @@
 """Every kind of change in several steps on a real system, done by the command that its plan prints. After each step MIC dies, or the
 old or the new machine, or the line between them is cut; the seed chooses.
 
-Each change starts from the result of the one before it. The plan is asked first; what it says is compared with what
+Each change starts from the result of the one before it. The plan is requested first; what it says is compared with what
 the servers run in the end.
 """
 

@@ -34,7 +34,7 @@ VIOLATIONS = """async () => (await axe.run({ resultTypes: ["violations"] })).vio
 
 
 class Mic(fake_mic.FakeUpstream):
-    """One that has news only when a test gives it some."""
+    """One that has new events only when a test gives it some."""
 
     def __init__(self):
         super().__init__()

@@ -1,4 +1,6 @@
-"""Requests that a real etcd and our listener are both asked, in this order; each is made for the side that is asked."""
+"""Requests that are sent to both a real etcd and our listener, in this order. Each is built for the side that
+gets it.
+"""
 
 from collections.abc import Callable, Sequence
 from typing import Any

@@ -82,7 +82,9 @@ class Side:
         return told
 
     async def watch(self, requests: Sequence[Any], count: int) -> list[Any]:
-        """The first `count` answers of a stream on which all these are asked, one after the other's first answer."""
+        """The first `count` answers of a stream on which all these requests are sent, each after the first response to
+        the previous one.
+        """
         call = self._channel.stream_stream(
             f"/{WATCH}/Watch", rpc_pb2.WatchRequest.SerializeToString, rpc_pb2.WatchResponse.FromString
         )(metadata=self.metadata, timeout=ANSWER_S)

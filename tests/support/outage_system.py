@@ -2,7 +2,8 @@
 
 The store is MIC's own, or an etcd whose members stand on the machines of the MICs.
 
-Needs root. The greeters are asked on their own machines, so that a server without a network still tells what it runs.
+Needs root. The greeters are queried on their own machines, so that a server without a network still reports what it
+runs.
 """
 
 import contextlib
@@ -91,9 +92,9 @@ class Monitor:
         """When each answered last."""
         self.lies: list[str] = []
         self.converged = 0
-        """The revision of which `status` said last that all servers have converged."""
+        """The revision on which `status` last reported all servers as converged."""
         self.told = 0
-        """How often `status` said of a server that it has converged, and its program was asked."""
+        """How often `status` reported a server as converged and the server's program was then queried."""
         asked = [threading.Thread(target=self._ask, args=(name,), daemon=True) for name in SITES]
         self._threads = [*asked, threading.Thread(target=self._compare, daemon=True)]
 
@@ -277,7 +278,7 @@ class System:
         self.run("apply", str(file), "--yes", "--wait", "none")
 
     def status(self) -> dict[str, Any]:
-        """As the API gives it, asked from the calling thread's network. Raises `TiercastError`."""
+        """As the API gives it, requested from the calling thread's network. Raises `TiercastError`."""
         known = contexts.read(self.world.context_file)
         asked = https.HttpsClient(known.contexts[known.current])
         ask = api_client.Ask(path=f"{api_client.CFG}/status?details=true", timeout_s=5.0)

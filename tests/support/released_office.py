@@ -1,4 +1,4 @@
-"""A MIC of 0.1.0 in office: it neither reads nor writes some keys, so they stand in the store afterwards as before."""
+"""A leader of version 0.1.0. It neither reads nor writes some keys, so they remain unchanged in the store."""
 
 from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager

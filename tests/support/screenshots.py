@@ -1,6 +1,6 @@
 """Takes screenshots of the web UI with the simulated retail chain.
 
-`python -m tests.support.screenshots docs/images` renews the manual's pictures. With `--all`, the folder receives
+`python -m tests.support.screenshots docs/images` renews the manual's screenshots. With `--all`, the folder receives
 every page in both colour schemes and at phone width, for reviewing a change to the design.
 """
 
@@ -15,7 +15,7 @@ from coordinator.apitypes import base, kv, secrets
 from tests.support import browser, mic_world, simulated_chain
 
 BRANCHES = 100
-STEP_S = 180  # if one picture takes longer than this, the script prints where it is stuck and exits
+STEP_S = 180  # if one screenshot takes longer than this, the script prints where it is stuck and exits
 MANUAL = {"overview", "sites", "role", "plan", "rollout"}
 VARIANTS = (("light", 1280, 800), ("dark", 1280, 800), ("light", 390, 844), ("dark", 390, 844))
 PAGES = {

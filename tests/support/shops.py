@@ -1,4 +1,4 @@
-"""Four servers with a web role each, at a MIC in memory: what they are told to run, and what they say of it."""
+"""Four servers with a web role each, and an in-memory coordinator: what the servers must run, and what they report."""
 
 import json
 from typing import Any
@@ -58,7 +58,7 @@ class Shops:
         self.checked()
 
     def checked(self, *troubles: str) -> None:
-        """What servers answer when they are asked about the prepared revision."""
+        """The servers' responses to a query about the prepared revision."""
         prepared = self.at.ctx.state.prepared
         digest = "" if prepared is None else prepared.record.digest
         told = [{"role": "web1", "code": "port", "message": message} for message in troubles]
@@ -81,7 +81,7 @@ class Shops:
         return self.at.ctx.rollout_progress.waiting.code
 
     def running(self) -> dict[str, int]:
-        """The revision that each shop is told to run."""
+        """The revision that each shop is instructed to run."""
         return {
             name: effective.running(self.target, self.ids[name], names.SiteName("north")).revision
             for name in SERVERS
@@ -105,7 +105,7 @@ class Shops:
             self.tree.say(server, ack)
 
     def later(self, seconds: float) -> None:
-        """Time passes, and every server is heard."""
+        """Advance the time, with a heartbeat from every server."""
         self.world.clock.now += seconds
         self.obey()
 

@@ -110,7 +110,7 @@ class Chain:
         self.report()
 
     def report(self, site="", application=""):
-        """Let every connected server, or those of one site, acknowledge the revision that it is told to run. With
+        """Let every connected server, or those of one site, acknowledge the revision that it is instructed to run. With
         `application`, the other applications keep their revisions.
         """
         state = self.mic.ctx.state

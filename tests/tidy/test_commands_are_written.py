@@ -21,9 +21,9 @@ from tests.tidy import tree
 PAGE = tree.ROOT / "docs" / "reference" / "commands.md"
 MARK = "<!-- from here on: what the commands say of themselves -->\n"
 BENCH = "bench"
-"""Told in a page of its own, by name."""
+"""Documented on a separate page, by name."""
 SHARED = {"--server", "--context", "--output", "--help"}
-"""Told once, at the top of the page, where they mean the same everywhere."""
+"""Documented once, at the top of the page, where they mean the same everywhere."""
 COMMON_USES = 4
 """An option that this many commands define identically is described once, at the end of the page."""
 FENCE = re.compile(r"^ *```\w*\n(.*?)^ *```", re.MULTILINE | re.DOTALL)
@@ -141,7 +141,7 @@ def called(page: pathlib.Path) -> Iterator[str]:
 
 
 def wrong_with(call: str, known: dict[tuple[str, ...], click.Command]) -> str:
-    """What a person who types it would be told; empty where it is well."""
+    """The error that a user who types the command would see, or an empty string if the command is valid."""
     try:
         words = shlex.split(call.replace("...", ""))
     except ValueError:

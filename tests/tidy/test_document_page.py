@@ -63,7 +63,7 @@ OVERRIDES = next(found for block in BLOCKS.findall(TEXT) if set(found := plain(b
 
 
 def check(*changes: Any) -> reading.Reading:
-    """The page's document after changes, judged."""
+    """Validate the page's document after the changes."""
     whole: Any = BASE
     for change in changes:
         whole = expansion.merged(whole, change)

@@ -26,7 +26,7 @@ def locked() -> dict[str, tuple[str, str]]:
     return {utils.canonicalize_name(match[1]): (match[2], match[3] or "") for match in pins.values() if match}
 
 
-UNLOCKED = {"bench"}  # a picture for people; no test needs it, and it would triple what is installed
+UNLOCKED = {"bench"}  # a diagram for readers; no test needs it, and it would triple what is installed
 
 
 def asked() -> list[requirements.Requirement]:

@@ -40,7 +40,7 @@ def text_files() -> Iterator[pathlib.Path]:
 
 @functools.cache
 def syntax(path: pathlib.Path) -> ast.Module:
-    """Kept to the end, and out of sight of the garbage collector: its looks took longer than reading all files."""
+    """Kept to the end, and out of sight of the garbage collector: its scans took longer than reading all files."""
     gc.disable()
     try:
         return ast.parse(path.read_text(encoding="utf-8"), filename=str(path))

@@ -1,4 +1,4 @@
-"""The drill's checker reports what a promise forbids, and accepts what the operator has asked for."""
+"""The drill's checker reports what a promise forbids, and accepts what the operator has requested."""
 
 import time
 import types

@@ -121,7 +121,7 @@ class _Watches:
         await anyio.sleep_forever()
 
     async def notice(self) -> None:
-        """Send a progress notification to each idle watch that has asked for such notifications."""
+        """Send a progress notification to each idle watch that has requested such notifications."""
         while True:
             await anyio.sleep(PROGRESS_S)
             await self._current_revision()

@@ -145,7 +145,7 @@ class Hub:
         """Recheck every client's token immediately, because a token may have been revoked."""
         self.doubts += 1
         for feed in self._feeds.values():
-            feed.pending.cancel()  # its answer is asked for again
+            feed.pending.cancel()  # its response is requested again
 
     @property
     def now(self) -> float:
@@ -179,7 +179,7 @@ class _Feed:
 
     def check(self, view: views.EventsView) -> None:
         """Raise `NotAllowedError` if a response was made for other rights than those of this feed. The error ends
-        the stream of the client that asked, and the client joins the other feed when it reconnects.
+        the stream of the requesting client, and the client joins the other feed when it reconnects.
         """
         if view.output_hidden != self._output_hidden:
             raise errors.NotAllowedError("the rights of the token have changed")

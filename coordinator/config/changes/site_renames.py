@@ -38,7 +38,7 @@ class Found(msgspec.Struct, frozen=True):
     """The part of `renames` that rests on equal addresses."""
     doubts: tuple[identities.Doubt, ...] = ()
     replacements: tuple[identities.Doubt, ...] = ()
-    """The new sites that have the addresses of a removed site. Confirming the removal settles these doubts."""
+    """The new sites that have the addresses of a removed site. Confirming the removal resolves these ambiguities."""
 
 
 def find(
@@ -82,7 +82,7 @@ def find(
 
 
 def doubt(rename: identities.Rename, evidence: str) -> identities.Doubt:
-    """Return the doubt about a guessed rename against which there is evidence."""
+    """Return the ambiguity of a guessed rename that some evidence contradicts."""
     return identities.Doubt(
         f"the site {rename.new} has the addresses of the removed site {rename.old}, but {evidence}",
         (

@@ -11,7 +11,7 @@ from collections.abc import Iterator, Sequence
 from coordinator.config.changes import text_changes
 from coordinator.support import wording
 
-LINES = 40  # of one text, unless everything is asked for
+LINES = 40  # of one text, unless everything is requested
 LINES_ALL = 200  # of all texts together
 CHARACTERS = 160  # of a line
 BEFORE = 40  # characters shown before the first one that differs

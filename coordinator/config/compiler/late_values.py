@@ -1,7 +1,7 @@
 """Guards the values that are filled in after a file template has been rendered, such as addresses, ports and secrets.
 
 A template sees only the placeholder of such a value, so an operation would change the placeholder instead of the
-value. Unless the result is right for every possible value, the functions here record a doubt, which
+value. Unless the result is right for every possible value, the functions here record a warning, which
 `template_samples` then settles. The module is pure.
 """
 
@@ -93,7 +93,7 @@ def _doubt(operation: str, match: re.Match[str]) -> None:
 
 
 def require_known(operation: str, *values: object) -> None:
-    """Record a doubt if one of the values, or an item of one, contains a placeholder."""
+    """Record a warning if one of the values, or an item of one, contains a placeholder."""
     for value in values:
         if isinstance(value, list | tuple):
             require_known(operation, *value)
@@ -102,7 +102,7 @@ def require_known(operation: str, *values: object) -> None:
 
 
 def require_no_secret(operation: str, value: object) -> None:
-    """Record a doubt if a text contains the unencoded value of a secret."""
+    """Record a warning if a text contains the unencoded value of a secret."""
     for match in found(value):
         if match["kind"] == _SECRET:
             _doubt(operation, match)
@@ -114,7 +114,7 @@ def is_port(value: object) -> bool:
 
 
 def check_equality(operation: str, left: object, right: object) -> None:
-    """Record a doubt unless the placeholders in two values have no influence on whether the values are equal."""
+    """Record a warning unless the placeholders in two values have no influence on whether the values are equal."""
     if left == right:
         return
     for value, other in ((left, right), (right, left)):
@@ -138,7 +138,7 @@ def _differ_anyway(text: str, other: str) -> bool:
 
 
 def check_search(operation: str, text: object, sought: object) -> None:
-    """Record a doubt if `sought` could occur in a placeholder of `text` or in the placeholder's value."""
+    """Record a warning if `sought` could occur in a placeholder of `text` or in the placeholder's value."""
     require_known(operation, sought)
     for match in found(text):
         is_foreign = sought is None or (
@@ -153,7 +153,7 @@ def check_search(operation: str, text: object, sought: object) -> None:
 
 
 def check_affix(operation: str, text: str, affixes: object, *, at_end: bool) -> None:
-    """Record a doubt unless the text outside the placeholders decides whether `text` has a prefix or suffix."""
+    """Record a warning unless the text outside the placeholders decides whether `text` has a prefix or suffix."""
     require_known(operation, affixes)
     matches = found(text)
     for affix in (affixes if isinstance(affixes, tuple) else (affixes,)) if matches else ():

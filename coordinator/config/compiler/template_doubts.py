@@ -48,7 +48,7 @@ def follows_0_5() -> bool:
 
 
 def record(message: str, hint: str, rejection: str = "") -> None:
-    """Record a doubt about the line of the template that is being evaluated."""
+    """Record a warning about the line of the template that is being evaluated."""
     frame = inspect.currentframe()
     while frame is not None and "__jinja_template__" not in frame.f_globals:
         frame = frame.f_back

@@ -44,7 +44,7 @@ _FIELD = re.compile(r"%(?:\((?P<name>[^()%]*)\))?(?P<form>[-+ #0-9.]*[a-zA-Z%])"
 
 
 def tested(value: Any, line: int = 0) -> Any:  # noqa: ARG001, PT028 a released parameter
-    """Return a value that is used as a condition, and record a doubt if the value only looks false."""
+    """Return a value that is used as a condition, and record a warning if the value only looks false."""
     if template_values.reads_as_false(value):
         _doubt_boolean(value)
     return value

@@ -4,7 +4,7 @@ role) keeps running until an administrator has reached the new one.
 If the next step would remove every current admin endpoint, the old web servers stay, and a temporary web server
 starts at the new endpoint first.
 
-Clients may be watching the migration through a web server's former address. They are told the new address before
+Clients may be watching the migration through a web server's former address. They receive the new address before
 the web server stops listening on the former one.
 """
 

@@ -75,7 +75,7 @@ async def unused(ctx: context.RequestContext) -> tuple[str, ...]:
     """Return the names of the artifacts that can be removed without making a kept revision unusable, oldest first.
 
     A revision keeps the content that it mentions anywhere, even for a disabled role or under another name. The
-    releases of Tiercast that a new server may be told to install are kept too.
+    releases of Tiercast that a new server may be instructed to install are kept too.
     """
     mentioned: set[bytes] = set()
     for revision in tuple(ctx.state.records):

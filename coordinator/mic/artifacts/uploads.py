@@ -110,7 +110,7 @@ async def name_content(
     known, imports = catalogue.of(ctx), ctx.component(Uploads).admissions
     for digest, earlier in tuple(
         imports.items()
-    ):  # nobody has asked for the result, which may be outdated by now
+    ):  # nobody has requested the result, which may be outdated by now
         if earlier.ended_at is not None and ctx.clock.monotonic() - earlier.ended_at > 2 * ANSWER_S:
             del imports[digest]
     current_import = imports.get(request.digest)

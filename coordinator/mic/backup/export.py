@@ -54,7 +54,7 @@ class _Backup(msgspec.Struct):
     """The name of each artifact by its digest, in the order of the archive."""
     used_at: float
     packing: depot.Job | None = None
-    """The job that writes the increments, once the client has asked for one."""
+    """The job that writes the increments, once the client has requested one."""
 
     @property
     def increments(self) -> pathlib.Path:

@@ -23,7 +23,7 @@ async def ask(ctx: context.RequestContext, prepared: state_state.Prepared) -> No
     """Ask the connected servers whether they have stored the prepared revision. Calls within `LOOK_S` seconds of
     the previous round of requests do nothing.
 
-    Servers that have already confirmed the revision are not asked again.
+    Servers that have already confirmed the revision are not queried again.
     """
     known, digest = ctx.component(prepare_answers.Looks), prepared.record.digest
     async with known.turn:

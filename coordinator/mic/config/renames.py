@@ -19,12 +19,12 @@ from coordinator.support import wording
 from coordinator.trust import secret_values
 
 RULE = "rename"
-LISTED = 3  # doubts in one error
+LISTED = 3  # ambiguous renames in one error
 SEARCHED_BYTES = earlier_roles.SEARCHED_BYTES
 
 
 class Found(msgspec.Struct, frozen=True):
-    """The renames that an uploaded document does not state, and the doubts about them."""
+    """The renames that an uploaded document does not state, and their ambiguities."""
 
     roles: tuple[identities.Rename, ...] = ()
     doubts: tuple[identities.Doubt, ...] = ()
@@ -69,7 +69,7 @@ async def resolve(
 def announce(
     found: Found, plan: transition.Plan, way: steps.Way | None
 ) -> tuple[transition.Plan, steps.Way | None]:
-    """Add the inferred renames and the harmless doubts to a plan, and to the last step of its migration."""
+    """Add the inferred renames and the harmless ambiguities to a plan, and to the last step of its migration."""
     inferred = (*found.sites.renames, *found.roles)
     warnings = tuple(
         transition.Warned(RULE, "; ".join((one.message, *one.readings)))

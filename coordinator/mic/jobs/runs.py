@@ -2,7 +2,7 @@
 
 Invariants:
 
-- A request is written to the audit log before any server is told to run a job.
+- A request is written to the audit log before any server is instructed to run a job.
 - The id of a run is derived from the request's idempotency key, and a server starts each id at most once, so a
   retry does not run a job twice.
 """

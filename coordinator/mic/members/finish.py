@@ -46,7 +46,7 @@ async def finish(ctx: context.RequestContext, *, late: bool = False) -> tuple[st
     """Advance the cleanup after the store has moved to other servers. Return descriptions of what the cleanup is
     still waiting for, or an empty tuple if it is done.
 
-    If `late` is set, new members that are not running yet are told to start. Raises the error of the store if the
+    If `late` is set, new members that are not running yet are instructed to start. Raises the error of the store if the
     commit fails.
     """
     move = await prepare.record(ctx)

@@ -31,7 +31,7 @@ from coordinator.store import commands, port
 from coordinator.store import membership as seats
 from coordinator.trust import sealing
 
-SILENT_S = 2.0  # a standing member that the leader has not heard for longer is waited for
+SILENT_S = 2.0  # the change waits for an existing member that the leader has not heard from for longer
 LAG = 1000  # entries; it takes them in a moment
 
 _LOG = logs.Log("mic")

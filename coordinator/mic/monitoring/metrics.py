@@ -27,7 +27,7 @@ from coordinator.store import port
 from coordinator.support import conditions, group_states, machine_facts, measurements
 from coordinator.trust import certificates
 
-COUNTED = 200  # servers asked for one answer; the next answer goes on with the others
+COUNTED = 200  # servers queried for one response; the next response continues with the others
 COUNTED_WITHIN_S = 1.0  # Prometheus waits 10 s by default
 
 _value, _values, _labelled = measurements.value, measurements.values, measurements.labelled

@@ -24,7 +24,7 @@ from coordinator.propagation import convergence, operations, stopwatch
 from coordinator.propagation.protocol import messages
 from coordinator.support import trace_context
 
-DETAILED = 20  # sites whose slowest server is asked
+DETAILED = 20  # sites whose slowest server is queried
 ASKED_WITHIN_S = 2.0
 _RUNNING = convergence.RolloutState.RUNNING
 _LOG = logs.Log("mic")

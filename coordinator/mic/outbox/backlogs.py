@@ -51,8 +51,8 @@ def present(ctx: context.RequestContext, server: names.ServerId) -> backlog.Back
 
 
 def unconfirmed(ctx: context.RequestContext, server: names.ServerId) -> backlog.Backlog | None:
-    """Return the backlog of a server that cannot be asked, or None if it can have none. A server may have sent its very
-    first entries since the last contact.
+    """Return the backlog of a server that cannot be queried, or None if it can have none. A server may have sent its
+    very first entries since the last contact.
     """
     known = of_server(ctx, server)
     has_outboxes = ctx.kv is not None and bool(ctx.kv.server_keys.delivered)
@@ -67,7 +67,9 @@ def warning(ctx: context.RequestContext, server: names.ServerId, name: names.Ser
 
 
 async def fresh_warning(ctx: context.RequestContext, server: names.ServerId, name: names.ServerName) -> str:
-    """Like `warning`, but ask the server. A server that the document does not list tells its backlog only if asked."""
+    """Like `warning`, but query the server. A server that is not in the document reports its backlog only on
+    request.
+    """
     facts = (await ctx.servers.call_each(operations.MACHINE, {server: (server, None)}, ASK_S))[server]
     if isinstance(facts, server_requests.Failure):
         return _described(name, unconfirmed(ctx, server))

@@ -180,7 +180,7 @@ def _teams_card(lines: _Lines) -> bytes:
 
 
 def _mail(origin: str, receiver: receivers.Receiver, message: outbox.Message, lines: _Lines) -> bytes:
-    """Return an e-mail. Its ID and its date depend only on its news, so that a mailbox recognises a repetition."""
+    """Return an e-mail. Its ID and its date depend only on its updates, so that a mailbox recognises a repetition."""
     news = [one for one in message.notices if one.is_news]
     first, text = min(news, key=lambda one: one.is_resolved), _paragraphs(lines)
     events = sorted((one.problem.id, one.problem.severity, one.is_resolved, one.changed) for one in news)

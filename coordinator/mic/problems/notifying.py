@@ -240,7 +240,7 @@ async def _secret_url(ctx: context.RequestContext, name: str) -> str:
 async def test(
     ctx: context.RequestContext, caller: context.Caller, request: problems.TestReceiver
 ) -> problems.Tested:
-    """Send a trial message, and resolve the alert that it opens. Raises `NotFoundError` if the active document has no
+    """Send a test message, and resolve the alert that it opens. Raises `NotFoundError` if the active document has no
     such receiver.
     """
     name, known = request.receiver, receivers.of(ctx.state.document)

@@ -21,7 +21,7 @@ from coordinator.propagation.parent import seniority
 from coordinator.propagation.protocol import messages, restarts
 from coordinator.support import backlog, conditions, group_states, machine_facts, wording
 
-STUCK_S = 900.0  # a change that takes longer is worth a look, even if it only waits for a download
+STUCK_S = 900.0  # a change that takes longer deserves attention, even if it only waits for a download
 BACKLOG_S = backlogs.PROBLEM_S
 GROUP_LAG_S = 10.0  # the state of a group can follow that of its servers this much later
 CLOCK_S = 60.0  # maintenance windows and schedules are given in minutes

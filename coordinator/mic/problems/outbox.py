@@ -7,7 +7,7 @@ Invariants:
 
 - A problem that has lasted for `after` is reported before its end is, even if it has ended in the meantime.
 - A notice is forgotten only after its end has been delivered, or if its delivery still fails after `GIVE_UP_S`.
-- A message that cannot be delivered delays no other group, unless the receiver has asked for a pause.
+- A message that cannot be delivered delays no other group, unless the receiver has requested a pause.
 """
 
 from collections.abc import Collection, Mapping
@@ -19,7 +19,7 @@ from coordinator.config import receivers, selection
 from coordinator.mic.problems import register
 from coordinator.support import backoff, units
 
-QUIET_S = 5.0  # news waits this long for more news
+QUIET_S = 5.0  # an update waits this long for further updates
 EXPECTED_S = 30.0  # or this long if more is likely; sites reconnect within this time
 GATHER_S = 90.0  # but never longer; the silence of a metered site is noticed within this time
 FIRST_RETRY_S, LAST_RETRY_S = 5.0, 300.0
@@ -178,7 +178,7 @@ class Outbox:
         """Return the message to send now. The caller must report the result to `record`."""
         if self._sending is not None or now < self._paused_until:
             return None
-        if self._last_group in self._due:  # news and regular messages take turns
+        if self._last_group in self._due:  # updates and regular messages alternate
             message = self._next_news(wall, now) or self._next_regular(wall, now)
         else:
             message = self._next_regular(wall, now) or self._next_news(wall, now)
@@ -218,7 +218,7 @@ class Outbox:
         return None
 
     def _is_ready(self, notices: Collection[Notice], wall: float) -> bool:
-        """Return whether a group has news, and has waited long enough for further news."""
+        """Return whether a group has updates, and has waited long enough for further updates."""
         news = [one for one in notices if one.is_news]
         if not news:
             return False

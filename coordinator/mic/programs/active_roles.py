@@ -193,8 +193,8 @@ class ActiveRoles:
         return self._named[1]
 
     async def _current_contests(self) -> Mapping[str, standby.Contest]:
-        """Return the standby groups that servers are told to run. A group that was removed from the document is included
-        as long as one of its instances still exists.
+        """Return the standby groups that servers are instructed to run. A group that was removed from the document is
+        included as long as one of its instances still exists.
         """
         formed = {name for name, one in self._machine.participants.items() if one.record.instances}
         contests, expanded = dict(await self._revisions.contests(formed)), self._ctx.state.expanded

@@ -1,7 +1,7 @@
 """Tells servers which instance of a standby group is active. A server needs to know this if one of its programs
 refers to the group, as in `{address:redis1}`.
 
-A server is told only what the store records, and learns of a new instance only after that instance is active. The
+A server receives only what the store records, and learns of a new instance only after that instance is active. The
 coordinator repeats the message until the server has saved it. While the coordinator is unreachable, the server
 keeps using the saved instance. A server's references come from the revision that it runs, which may be older than the
 active revision, or a staged one.

@@ -1,5 +1,5 @@
-"""Finds the standby groups in the revisions that servers are told to run: the active revision, and the revision that
-a staged rollout has given to some servers.
+"""Finds the standby groups in the revisions that servers are instructed to run: the active revision, and the revision
+that a staged rollout has given to some servers.
 """
 
 from collections.abc import Container, Mapping

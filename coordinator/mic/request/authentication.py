@@ -105,7 +105,7 @@ class Reception:
 
 def _kind(caller: context.Caller, error: errors.TiercastError) -> tuple[str, str, str]:
     """Return the key that groups similar rejected requests for the audit log's rate limit. Unauthenticated callers
-    are not told apart, because they can send any name.
+    are not distinguished, because they can send any name.
     """
     if caller.name:
         return caller.name, caller.verb, error.code

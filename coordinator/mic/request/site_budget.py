@@ -21,6 +21,6 @@ async def send(ctx: context.RequestContext, site: names.SiteName, piece: pacing.
 
 
 async def receive(ctx: context.RequestContext, site: names.SiteName, piece: pacing.Piece) -> None:
-    """Wait until a site may be asked for a piece."""
+    """Wait until a piece may be requested from a site."""
     lines = ctx.component(site_lines.Lines)
     await lines.wait(site, site_lines.Direction.FROM_SITE, piece, bytes_per_s(ctx, site))

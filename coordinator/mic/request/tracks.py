@@ -139,7 +139,7 @@ def for_change(ctx: context.RequestContext, applications: Collection[str]) -> co
 
 
 def of_entry(ctx: context.RequestContext, entry: records.Rollout) -> context.RequestContext:
-    """Return the view in which the rollout of a revision is judged."""
+    """Return the view in which the rollout of a revision is evaluated."""
     if not entry.applications:
         return ctx.root
     return view(ctx, entry.applications[0] if len(entry.applications) == 1 else JOINT, entry.applications)

@@ -466,7 +466,7 @@ def _cause(server: Server, own: Programs, earlier: Timing, timing: Timing) -> st
 
 def _either(reported: Programs, expected: Programs, server: Server) -> Programs:
     """Combine the programs for a server that runs either the revision that it has reported, or the one that it should
-    run. A connected server has not started the latter yet, so only an offline server's reported programs are in doubt.
+    run. A connected server has not started the latter yet, so only an offline server's reported programs are uncertain.
     """
     result = {program.role: program for program in _uncertain(expected)}
     for program in reported:

@@ -54,7 +54,7 @@ class Server(msgspec.Struct, frozen=True):
     since: float = 0.0
     """The monotonic time at which the server entered this state."""
     released: bool = False
-    """Whether the server has been told to run the new revision."""
+    """Whether the server has been instructed to run the new revision."""
     healthy_s: float | None = None
     """The longest time for which the server was healthy on the new revision without a break, or None if it never was."""
     stops: tuple[tuple[names.RoleName, str], ...] = ()

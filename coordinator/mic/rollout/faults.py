@@ -1,6 +1,7 @@
 """Attributes the failures of roles to a change.
 
-A change is judged by the roles that it changes and by the roles that depend on them, from when it starts on a server.
+A change is evaluated by the roles that it changes and by the roles that depend on them, from when it starts on a
+server.
 """
 
 from collections.abc import Callable, Collection, Iterator
@@ -51,7 +52,7 @@ def already_failing(ctx: context.RequestContext, difference: diff.Difference) ->
 
 
 class Attribution:
-    """Judges the servers for one change, according to their latest reports."""
+    """Evaluates the servers for one change, according to their latest reports."""
 
     def __init__(
         self,
@@ -109,7 +110,7 @@ class Attribution:
         return role.role not in self.already_failing or (role.serves and self._is_changed(role.role))
 
     def verdict(self, server: names.ServerId, now: float) -> Verdict:
-        """Judge a connected server by the roles that the change can have affected."""
+        """Evaluate a connected server by the roles that the change can have affected."""
         own = self._own_verdict(server)
         if (
             own.health is not _Health.HEALTHY

@@ -23,7 +23,7 @@ from coordinator.propagation import convergence, restart_gate, role_states, serv
 from coordinator.propagation.protocol import effective, messages
 from coordinator.support import wording
 
-CHECK_S = 30.0  # a server that has not checked the revision by then is judged by how it runs the revision
+CHECK_S = 30.0  # a server that has not checked the revision by then is evaluated by how it runs the revision
 PLANNING_SHARE = 10  # planning for thousands of servers is slow, so it gets at most a tenth of the time
 
 _Sync, _Health = convergence.Sync, decide.Health
@@ -40,7 +40,7 @@ Check = Callable[
 
 
 def is_released(ctx: context.RequestContext, record: Record, server: names.ServerId) -> bool:
-    """Return whether a server has been told to run the revision of this rollout."""
+    """Return whether a server has been instructed to run the revision of this rollout."""
     target, entry = ctx.state.content.target, ctx.master.convergence.asked.get(server)
     if record.activated or target is None or entry is None or not record.in_progress:
         return record.activated
@@ -110,7 +110,9 @@ class Observer:
         for server in filter(view.asked.__contains__, record.servers):
             entry, facts = view.asked[server], view.facts[server]
             is_excused = server in skipped or entry.site in frozen
-            actual = _verdict(view, server, attribution, now)  # an excused server can still prove its stage
+            actual = _verdict(
+                view, server, attribution, now
+            )  # a skipped or frozen server can still prove its stage
             health = _Health.MAINTENANCE if is_excused else actual.health
             released = is_released(ctx, record, server)
             is_exposed = released and server in on_trial and not view.defers(server)
@@ -349,7 +351,7 @@ async def _no_freeze(
 
 def needs_checks(ctx: context.RequestContext, record: Record) -> bool:
     """Return whether the servers must still check the rollout's revision. That is the case while the revision has
-    been distributed but no server has been told to run it.
+    been distributed but no server has been instructed to run it.
     """
     target = ctx.state.content.target
     is_untried = target is not None and target.content.early is None and ctx.state.prepared is not None

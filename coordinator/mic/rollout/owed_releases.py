@@ -147,7 +147,7 @@ def continued(view: convergence.Convergence, record: Record, reason: str) -> Rec
 
 
 class Watcher:
-    """Judges the servers that start an owed release, and remembers since when each of them has been healthy."""
+    """Evaluates the servers that start an owed release, and remembers since when each of them has been healthy."""
 
     is_per_track = True
 

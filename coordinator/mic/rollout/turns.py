@@ -1,9 +1,9 @@
-"""Applies `restart_gate` to the pending restarts that a site cannot judge on its own, whether or not a rollout is in
+"""Applies `restart_gate` to the pending restarts that a site cannot evaluate on its own, whether or not a rollout is in
 progress.
 
-A site relay sees only the servers that are connected to it. The coordinator judges the replicas at other sites, behind
-another relay, or at a site without a relay. It publishes its verdicts in the target: a *queued* server must wait, and
-the turn of a *cleared* server has come. It also tells the sites about freezes.
+A site relay sees only the servers that are connected to it. The coordinator evaluates the replicas at other sites,
+behind another relay, or at a site without a relay. It publishes its verdicts in the target: a *queued* server must
+wait, and the turn of a *cleared* server has come. It also tells the sites about freezes.
 """
 
 from collections.abc import Collection, Iterable, Mapping
@@ -165,7 +165,7 @@ class _Round:
         return topology.place(self._state.document, self._view.asked[server].name) is None
 
     def _verdict(self, server: names.ServerId) -> restart_gate.Go | restart_gate.Wait:
-        """Judge a restart, but leave the count within a site to a relay that sees the whole site."""
+        """Evaluate a restart, but leave the count within a site to a relay that sees the whole site."""
         restart = self._unguarded(server)
         if restart.site not in self._unseen and not self._is_removed(server):
             if restart.conditions.keep_per == replica_sets.SITE:

@@ -259,7 +259,7 @@ def _stage(ctx: context.RequestContext, record: Record, index: int, state: State
 
 def _is_updated(known: convergence.Convergence, record: Record, server: names.ServerId) -> bool:
     """Return whether a server is starting the new revision or has reported that revision. The server must already
-    have been told to run the revision.
+    have been instructed to run the revision.
     """
     facts = known.facts[server]
     has_started = facts.ack is not None and (

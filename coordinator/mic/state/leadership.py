@@ -73,7 +73,7 @@ async def name_of(store: port.Store, server: names.ServerId) -> str:
     try:
         return objects.decode_admission(signing.opened(item.value).payload).name
     except (errors.SignatureError, msgspec.DecodeError, UnicodeDecodeError):
-        return server  # the MIC that takes office reports the damage
+        return server  # the coordinator that becomes the leader reports the damage
 
 
 class Means(msgspec.Struct, frozen=True):

@@ -35,7 +35,9 @@ class Table:
         self.low: set[names.ServerId] = set()
         """The servers that have a disk which is nearly full or has become read-only."""
         self._asked: dict[names.ServerId, tuple[float, float, object]] = {}
-        """For each server, when it was last asked, the pause until the next request, and its connection at the time."""
+        """For each server, when it was last queried, the pause until the next request, and its connection at
+        the time.
+        """
 
     def load(self, stored: Mapping[bytes, bytes]) -> None:
         """Add the stored facts, keyed by store key, of the servers that have not reported since."""

@@ -94,7 +94,7 @@ class Policy(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Step(msgspec.Struct, frozen=True, array_like=True):
-    """One step of a rollout. In each step, a set of servers is told to run the revision. The last step makes the
+    """One step of a rollout. In each step, a set of servers is instructed to run the revision. The last step makes the
     revision active everywhere.
     """
 
@@ -174,7 +174,7 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
     skipped: tuple[names.ServerId, ...] = ()
     """Servers that an operator has told the rollout not to wait for."""
     released_offline: tuple[names.ServerId, ...] = ()
-    """The servers that were already offline when they were told to run the revision. The revision cannot have
+    """The servers that were already offline when they were instructed to run the revision. The revision cannot have
     caused their outage.
     """
     retried: bool = False
@@ -315,7 +315,7 @@ def advanced(record: Record) -> Record:
 
 def after_migration_step(record: Record) -> Record:
     """Record that another step of the migration is complete. Pause the migration if it has run as many steps as
-    the operator asked for.
+    the operator requested.
     """
     migration = record.migration
     assert migration is not None

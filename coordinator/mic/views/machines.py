@@ -1,7 +1,7 @@
 """Collects the facts about the servers' machines in the background, stores them, and adds them to the views.
 
 The facts are stored only occasionally and when a server goes offline, because the store has to remember only what a
-server cannot be asked for.
+server cannot report on request.
 """
 
 import collections

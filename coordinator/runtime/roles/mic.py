@@ -231,7 +231,7 @@ class MicRole:
             await self._pass_on()
             standby_report = await self._looked(self._store)
             if standby_report is None:
-                if await self._move.end_group():  # the office is free because the store moves
+                if await self._move.end_group():  # there is no leader because the store moves
                     await self._stand()
                 else:
                     await self._serve(self._store)

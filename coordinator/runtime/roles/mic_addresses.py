@@ -51,5 +51,5 @@ class MicAddresses:
             digest = objects.decode_target(signing.opened(item.value).payload).active.digest
             self.configured(await state.body(store, digest) or b"")
         except (errors.DamagedError, errors.SignatureError, msgspec.DecodeError, UnicodeDecodeError):
-            pass  # the MIC that takes office reports the damage
+            pass  # the coordinator that becomes the leader reports the damage
         self._read = item.mod_revision

@@ -140,7 +140,7 @@ class StoreMove:
             return False
         if not store.sealed:
             if self._created_by_move(store):
-                return False  # also while there is no majority that could be asked
+                return False  # also while there is no majority that could be queried
             item = await store.get(keys.MOVE)
             move = None if item is None else moves.MOVE.decode(item.value)
             if move is None or not move.decided or move.begun(store.group):

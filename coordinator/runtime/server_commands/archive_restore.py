@@ -153,7 +153,7 @@ def _exclusive(root: pathlib.Path) -> Iterator[None]:
 
 def _own_address(given: str, server: model.Server) -> str:
     """Return the address that the restored server gets. If the other sites use the server's public name, the server
-    can take this machine's only address without being told.
+    can take this machine's only address without being given that address.
     """
     address, own = given or expansion.control_address(server), machine_addresses.ipv4()
     try:

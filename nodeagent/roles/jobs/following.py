@@ -34,7 +34,7 @@ async def obstacle(nodes: pathlib.Path, instance: str | None) -> tuple[str, str]
 
 
 async def until_demoted(nodes: pathlib.Path, instance: str) -> None:
-    """Return when the instance has become a standby or has been told to stop."""
+    """Return when the instance has become a standby or has been instructed to stop."""
     while _mode(nodes, instance) not in {Mode.STANDBY, Mode.STOPPED}:  # noqa: ASYNC110 another process writes the files
         await anyio.sleep(POLL_S)
 

@@ -183,14 +183,16 @@ class Activity:
         return instance_data.Data(self._directory, current.params.directory, current.data_directory)
 
     def _is_doubted(self) -> bool:
-        """Return whether the chosen instance has had a setback, and has not been found current since."""
+        """Return whether the data of the chosen instance has regressed, and has not been found current since."""
         grant = self._duty.grant
         if not self._setback_s or grant is None or grant.marker is None:
             return False
         return math.isinf(self._setback_s) or grant.cleared is False
 
     def _measure_setback(self) -> float:
-        """Return the setback of the files. Without `position` and `data_directory`, only the loss of all files can be judged."""
+        """Return how far the files have regressed. Without `position` and `data_directory`, only the loss of all files
+        can be detected.
+        """
         data, params = self._data(), self._hands.now().params
         if params.position is None and params.data_directory is None and data.size_bytes(is_exact=False):
             return 0.0

@@ -1,8 +1,8 @@
 """Notices when the files of a program with standbys have gone back in time while the program was not running.
 
 The role host keeps a note of the program's newest file. The note is in the directory of the worker process, so a
-restore of the data does not restore the note. A *setback* is only a reason to compare the instance with its standbys,
-because the files may as well be code that was rolled back, or a queue that was worked off.
+restore of the data does not restore the note. A *regression* is only a reason to compare the instance with its
+standbys, because the files may as well be code that was rolled back, or a queue that was worked off.
 """
 
 import contextlib
@@ -22,7 +22,7 @@ FILES_PER_S = 100
 SETTLED_S = 60.0
 """After this time, the kernel has written a file's modification time to the disk."""
 EMPTIED_S = 0.001
-"""The setback of files that disappeared while the program was running."""
+"""The regression that is assumed for files that disappeared while the program was running."""
 _PRECISIONS_NS = (10**6, 10**7, 10**9, 2 * 10**9)
 """The precisions to which tar, zip, scp and some file systems cut the time of a file that they copy."""
 _ROUNDING_NS = 1000

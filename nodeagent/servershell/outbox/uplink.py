@@ -36,14 +36,14 @@ class Route(msgspec.Struct, frozen=True):
     admission: mirror.SignedAdmission
     templates: upward_keys.Templates
     leader: tuple[int, int]
-    """The newest generation and leadership term that the server has heard of."""
+    """The newest generation and leadership term that the server knows of."""
     identity: Callable[[], authority.Identity]
     trust: Callable[[], signing.TrustBody]
     parents: Callable[[], parent_search.Order]
     me: subscriber.Me
 
     def is_covered_by(self, earlier: "Route | None") -> bool:
-        """Return whether what the coordinator has said on an earlier route still holds."""
+        """Return whether what the coordinator has reported on an earlier route still holds."""
         return (
             earlier is not None
             and (earlier.admission.raw, earlier.templates) == (self.admission.raw, self.templates)
@@ -58,7 +58,7 @@ class Uplink:
         self._spool, self._ground = stored, ground
         self._route: Route | None = None
         self._checked: Route | None = None
-        """The route on which the coordinator has last said what its store holds of every outbox."""
+        """The route on which the coordinator has last reported what its store holds of every outbox."""
         self._receipt: messages.Receipt | None = None
         self._problem = ""
         self._failures = self._turn = 0

@@ -18,7 +18,7 @@ from coordinator.support import exec_messages
 READ_BYTES = 64 * 1024
 BUFFER_BYTES = 256 * 1024  # several of the coordinator's largest pieces
 ON_REQUEST = "on request"
-"""Why a session was stopped, if its caller has asked for that or has gone away."""
+"""Why a session was stopped, if its caller has requested that or has gone away."""
 
 
 class Stream:

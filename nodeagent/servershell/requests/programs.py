@@ -21,7 +21,7 @@ from nodeagent.supervision import exits, limit_note, log_reader
 
 LOOK_S = 0.25  # how late a new line is seen by one who waits for it
 WAIT_S = 10.0
-ROLES = 1000  # whose exits are told in one answer, some 300 bytes each
+ROLES = 1000  # roles whose exits are reported in one response, about 300 bytes each
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,119}")
 
 

@@ -2,7 +2,7 @@
 The module is pure.
 
 This is the last condition of every revision, so it also applies to a revert at a deadline and to a bundle, for which
-the coordinator cannot be asked.
+the coordinator cannot be queried.
 """
 
 from collections.abc import Callable, Iterable

@@ -99,8 +99,8 @@ class Running:
         the server runs.
         """
         self.refused: tuple[names.Version, names.Digest, intake.Refusal] | None = None
-        """The version, digest and reason for the rejection if the server cannot run a revision that it was told to
-        run ahead of its activation.
+        """The version, digest and reason for the rejection if the server cannot run a revision that it was instructed
+        to run ahead of its activation.
         """
 
     def sibling(self, application: str) -> "Running":

@@ -46,7 +46,7 @@ class Scheduler:
         self._running, self._deferral = revisions, revisions.deferral
         self._parent, self._asks, self._worker_link = parent, asks, worker_link
         self._reported: Mapping[names.RoleName, bool] | None = None
-        """What the other servers have reported for the latest request, or None if they were not asked."""
+        """What the other servers have reported for the latest request, or None if they were not queried."""
 
     def check_line(self, now: float) -> list[Output]:
         """Note whether the server has lost or regained contact with the coordinator."""

@@ -178,7 +178,7 @@ def withdraw(layout: settings.Layout, present: Sequence[Home], role: names.RoleN
 
 
 def has_grant(layout: settings.Layout, present: Sequence[Home], role: names.RoleName) -> bool:
-    """Return whether a role has been told a failover mode that has not been withdrawn."""
+    """Return whether a role has received a failover mode that has not been withdrawn."""
     return any(
         (one / active_state.FOLDER / f"{role}.grant").exists() for one in _folders(layout, present, role)
     )

@@ -1,12 +1,14 @@
 """Decides the next step by which a server reaches the release of its revision. The module is pure.
 
 A server downloads and installs a release as soon as a revision names it, and switches when it runs that revision. The
-new agent is then on trial: it restarts Tiercast's own worker processes, and must reach whatever the old agent reached.
+new agent is then on probation: it restarts Tiercast's own worker processes, and must reach whatever the old agent
+reached.
 
 Invariants:
 
-- A server does not report its revision as ready before its version is the right one and has passed the trial.
-- A version that has failed its trial is not tried again until the wanted version changes or an operator asks for it.
+- A server does not report its revision as ready before its version is the right one and has passed its probation.
+- A version that has failed its probation is not tried again until the desired version changes or an operator asks for
+  it.
 """
 
 import enum
@@ -127,8 +129,8 @@ def begin(state: State, version: str, nodes: Mapping[names.NodeName, node.Node],
 
 
 def needs_refresh(trial: Trial | None, nodes: Mapping[names.NodeName, node.Node]) -> bool:
-    """Return whether Tiercast's own worker processes should be restarted now. In a trial, a worker process that does
-    not work with the new version protects the remaining ones.
+    """Return whether Tiercast's own worker processes should be restarted now. During probation, a worker process that
+    does not work with the new version protects the remaining ones.
     """
     expected = [nodes[name] for name in (() if trial is None else trial.ready) if name in nodes]
     return all(node_refresh.is_outdated(one) or _is_ready(one) for one in expected) and any(
@@ -137,7 +139,7 @@ def needs_refresh(trial: Trial | None, nodes: Mapping[names.NodeName, node.Node]
 
 
 def unready(trial: Trial, nodes: Mapping[names.NodeName, node.Node]) -> str:
-    """Describe a worker process that was ready before the trial and is not ready with the new version."""
+    """Describe a worker process that was ready before the probation and is not ready with the new version."""
     waiting = [nodes[name] for name in trial.ready if name in nodes and node_refresh.is_ours(nodes[name])]
     for worker in sorted(waiting, key=node_refresh.is_outdated):
         if node_refresh.is_outdated(worker) or not _is_ready(worker):
@@ -148,7 +150,9 @@ def unready(trial: Trial, nodes: Mapping[names.NodeName, node.Node]) -> str:
 
 
 def judged(state: State, workers: str, reach: Reach, elapsed_s: float) -> tuple[State, str]:
-    """Return the next state of a trial, and what the trial still waits for. `workers` is the result of `unready`."""
+    """Return the next state of a probation, and what the probation still waits for. `workers` is the result of
+    `unready`.
+    """
     assert state.trial is not None
     needs = Reach.NOTHING if workers or reach >= state.trial.needs else state.trial.needs
     lacking = workers or (

@@ -38,7 +38,7 @@ class Node:
         self.given_up = ""
         """The reason why the worker process must start with its last good parameters. Empty for a normal start."""
         self.renewed = False
-        """Whether a new configuration has arrived that the state machine supervising this process has not been told
+        """Whether a new configuration has arrived that the state machine supervising this process has not been notified
         about yet.
         """
         self.trouble = ""

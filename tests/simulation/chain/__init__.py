@@ -8,6 +8,6 @@
 - `world` has the servers and the operator's command line, and `document` builds the operator's document.
   `naming`, `example` and `teams` decide how that document is written.
 - `programs` and `database` are what the roles run. They write down what they experience in `records`.
-- `promises` judges those records, and imports nothing from the product.
+- `promises` checks those records, and imports nothing from the product.
 - `play` runs one scenario in a child process, and `shrink` makes a failing scenario short.
 """

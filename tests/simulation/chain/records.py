@@ -1,4 +1,4 @@
-"""Everything that the checker knows: what the operator asked for, what happened to the machines, and what the programs
+"""Everything that the checker knows: what the operator requested, what happened to the machines, and what the programs
 experienced. Times are the kernel's seconds, and `wall` is the time of day.
 """
 
@@ -82,7 +82,7 @@ class Run(msgspec.Struct, eq=False, kw_only=True):
     """The run of this role before, on the same disk."""
     ready_at: float = math.inf
     stopped_at: float = math.inf
-    """When Tiercast told the program to stop."""
+    """When Tiercast instructed the program to stop."""
     stopped_wall: float = 0.0
     ended_at: float = math.inf
     is_active: bool = False
@@ -171,7 +171,7 @@ class Records:
     def excuse(self, limit, case=None):
         """Count a case that a check has passed over because of a limit of its promise, and return True.
 
-        `limit` is the promise's ID and a phrase from its section of docs/reference/promises.md. A check that judges
+        `limit` is the promise's ID and a phrase from its section of docs/reference/promises.md. A check that evaluates
         the same case repeatedly passes `case`, so that the case counts once.
         """
         if case is None or (limit, case) not in self._excused:

@@ -95,7 +95,7 @@ class Kernel:
         self.current = self.outside
         self.calls = 0
         self.crashed = lambda _process, _problem: None
-        """Is told about each exception that ends a process or escapes from a callback."""
+        """Is notified of each exception that ends a process or escapes from a callback."""
         self.failure = None
         self.numbers = 0
         self._timers = []

@@ -29,7 +29,7 @@ def refused(*words: str) -> errors.UsageError:
 
 
 def limited(monkeypatch: pytest.MonkeyPatch, descriptors: int) -> None:
-    """No more can be had, whatever is asked for."""
+    """No more can be had, whatever is requested."""
     monkeypatch.setattr(resource, "getrlimit", lambda _: (descriptors, descriptors))
     monkeypatch.setattr(resource, "setrlimit", lambda *_: None)
 
@@ -196,7 +196,7 @@ def test_a_figure_is_marked_from_a_tenth_of_the_machine_on() -> None:
 
 
 class Gone:
-    """A server that has ended before anybody asked."""
+    """A server that has ended before any request."""
 
     name = "redis-server"
 

@@ -1,4 +1,4 @@
-"""The emulated lines delay, limit and lose packets as they are told to."""
+"""The emulated lines delay, limit and lose packets as configured."""
 
 import random
 import socket

@@ -33,7 +33,7 @@ def traced(
     try:
         basis = console.client().call(api_client.Ask(path=f"{api_client.CFG}/basis")).as_(base.Basis)
     except errors.TiercastError as error:
-        if console.context or console.server:  # the user has asked for this system
+        if console.context or console.server:  # the user has requested this system
             raise
         console.message(f"{ASSUMED} ({error.message})")
         return result

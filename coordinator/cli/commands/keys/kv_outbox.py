@@ -149,7 +149,7 @@ def take(prefix: str, ttl: float, *, follow: bool, keep_going: bool = False) -> 
                     continue
                 code, signals = _process(console, taken.item, taken.id, lease, mark)
                 name = wording.one_line(taken.item.name)
-                if signals:  # a command that was told to stop may exit with 0 without having finished
+                if signals:  # a command that was signalled to stop may exit with 0 without having finished
                     console.message(f"the command was interrupted, so {name} was not removed")
                     return kv_programs.SIGNALLED + signals[0]
                 if not code:

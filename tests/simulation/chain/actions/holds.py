@@ -26,7 +26,7 @@ def _thaw(world, site):
 
 
 def thaw_again(world):
-    """A restored coordinator cannot end a freeze until a late site has told it of that freeze."""
+    """A restored coordinator cannot end a freeze until a late site has notified it of that freeze."""
     for site in sorted({one.site for one in world.records.freezes if one.ended_at == math.inf}):
         _thaw(world, site)
 

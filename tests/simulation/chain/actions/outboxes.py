@@ -1,4 +1,4 @@
-"""Branches send receipts and report their tills, and the head office books the receipts."""
+"""Branches send receipts and report their tills, and the head office records the receipts."""
 
 import contextlib
 import functools

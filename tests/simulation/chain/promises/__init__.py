@@ -49,7 +49,9 @@ class Checker:
         customers.check(self._records, now)
 
     def rested(self, sight, now, wall):
-        """Judge what needs the output of the commands so far. `sight` is what the operator has just seen."""
+        """Check the promises that need the output of the commands so far. `sight` is what the operator has
+        just seen.
+        """
         for own in applications.views(self._records):
             releases.check_identity(own, sight.rollout, now)
             releases.check_fixes(own, sight.problems, now)

@@ -1,8 +1,8 @@
 """P14: nothing done to one application restarts, delays, reverts or unpauses another.
 
-Each team's programs are judged by a *view* of the records, which lacks everything that was done only to the other team's
-application. A restart, a revert or an ignored pause that the other team has caused therefore breaks P2, P3 or P12.
-This module builds the views, and checks for delays.
+Each team's programs are checked against a *view* of the records, which lacks everything that was done only to the other
+team's application. A restart, a revert or an ignored pause that the other team has caused therefore breaks P2, P3 or
+P12. This module builds the views, and checks for delays.
 """
 
 import copy
@@ -39,7 +39,7 @@ def _include(request, team):
 
 
 def note_result(records, request):
-    """Judge the response to a request. Only the response shows whether the change is a migration."""
+    """Check the response to a request. Only the response shows whether the change is a migration."""
     _check_accepted(records, request)
     if request.parts and changes.is_migration(request):
         for team in PROGRAMS:
@@ -100,7 +100,7 @@ def _since_last_apply(requests):
 
 
 def view(records, program):
-    """Return the records by which a program is judged."""
+    """Return the records against which a program is checked."""
     return _restricted(records, teams.of_program(program)) if _are_separate(records) else records
 
 

@@ -1,7 +1,7 @@
 """P8: every restart that no fault caused was in a forecast, and every forecast restart happens unless a later change
 has replaced it.
 
-A program can stop before its command has printed the forecast, so stops are judged between the steps. Whether a
+A program can stop before its command has printed the forecast, so stops are checked between the steps. Whether a
 restart is missing shows only at the end of the story.
 """
 
@@ -174,7 +174,7 @@ def _is_restored(records, entry, run):
 
 
 def _is_current(records, replaced_at, run):
-    """Return whether a server may not have heard of the command that has replaced a forecast."""
+    """Return whether a server may not have learned of the command that has replaced a forecast."""
     if run.stopped_at < replaced_at + ARRIVAL_S:
         return True
     heard_at = replaced_at + ARRIVAL_S

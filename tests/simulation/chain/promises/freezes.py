@@ -42,7 +42,9 @@ def _holds(records, freeze, request, run, moment):
 
 
 def _known_at(records, freeze, site):
-    """Return by when a site knows of a freeze. A restored coordinator may have lost a freeze that no site has heard of."""
+    """Return by when a site knows of a freeze. A restored coordinator may have lost a freeze that no site has learned
+    of.
+    """
     known_at = freeze.began_at + windows.BEGUN_S
     faults = [one for one in records.disturbed(freeze.began_at - RECONNECT_S) if one.site in {site, "hq"}]
     for fault in sorted(faults, key=lambda one: one.began_at):

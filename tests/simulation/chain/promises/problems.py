@@ -121,7 +121,7 @@ def _crashes_in_a_row(run):
 
 
 def is_faultless(records):
-    """Return whether nothing has happened that the operator should be told about."""
+    """Return whether nothing has happened that the operator should be notified of."""
     may_be_reverted = any("--confirm" in request.words for request in records.accepted())
     return not (records.disturbances or records.has_failing_programs() or may_be_reverted)
 

@@ -8,7 +8,7 @@ READY_NOTICED_S = 1.0  # between two readiness checks
 
 
 def check_start(records, run):
-    """A program starts only with settings that the operator has asked for."""
+    """A program starts only with settings that the operator has requested."""
     if run.previous is None or records.disturbed(run.previous.started_at, server=run.server, only={"image"}):
         return
     for setting, old, new in changes.changed(run):

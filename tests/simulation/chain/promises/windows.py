@@ -1,4 +1,4 @@
-"""P2: no program restarts outside its window or against `keep`, unless an operator has asked for exactly that."""
+"""P2: no program restarts outside its window or against `keep`, unless an operator has requested exactly that."""
 
 import datetime as dt
 import zoneinfo
@@ -20,7 +20,7 @@ DAYS = ("Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun")
 
 
 def check_start(records, run):
-    """Judge a restart when it ends, because only the new run shows what it was for."""
+    """Check a restart when it ends, because only the new run shows what it was for."""
     stopped = run.previous
     if stopped is None or run.program == "report":
         return

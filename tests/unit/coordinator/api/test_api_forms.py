@@ -1,4 +1,4 @@
-"""From path, query and body to a request: every form is either understood or told what it should be."""
+"""From path, query and body to a request: every form is either understood or rejected with the expected form."""
 
 import json
 import re

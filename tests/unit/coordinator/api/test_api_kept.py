@@ -1,4 +1,4 @@
-"""What was answered before and is told again while MIC is away: to nobody whom MIC has refused since."""
+"""Cached responses are served while the coordinator is unavailable, but not to a caller that it has since denied."""
 
 from typing import Any
 

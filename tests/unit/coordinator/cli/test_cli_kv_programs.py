@@ -1,4 +1,6 @@
-"""`kv lock`, `kv watch -- COMMAND`, `kv export` and `kv import`: what programs are told, and what an import may overwrite."""
+"""`kv lock`, `kv watch -- COMMAND`, `kv export` and `kv import`: what programs receive, and what an import may
+overwrite.
+"""
 
 import base64
 import json

@@ -1,4 +1,4 @@
-"""Changes that need several steps, on the command line: when they start, what is told, how it ends."""
+"""Changes that need several steps, on the command line: when they start, what is printed, how it ends."""
 
 import json
 import pathlib

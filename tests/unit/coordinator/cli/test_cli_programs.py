@@ -1,4 +1,4 @@
-"""`logs` and `restart` at a terminal: what is printed, what is asked, and where a rolling restart stops."""
+"""`logs` and `restart` at a terminal: what is printed, what is requested, and where a rolling restart stops."""
 
 import pathlib
 from typing import Any

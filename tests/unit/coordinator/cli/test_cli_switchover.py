@@ -1,4 +1,4 @@
-"""`switchover` at a terminal: what is asked beforehand, what is waited for, and how it ends."""
+"""`switchover` at a terminal: what is requested beforehand, what is waited for, and how it ends."""
 
 import pathlib
 

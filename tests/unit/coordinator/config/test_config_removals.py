@@ -1,4 +1,4 @@
-"""What a change takes away, what must be said of it, and whose change it takes back."""
+"""What a change removes, what must be reported about it, and whose change it reverts."""
 
 from typing import Any
 

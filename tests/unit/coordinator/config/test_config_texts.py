@@ -1,4 +1,4 @@
-"""Changed texts are told by their lines, whole, once for all roles that share them."""
+"""Changed texts are shown line by line, in full, once for all roles that share them."""
 
 from typing import Any
 

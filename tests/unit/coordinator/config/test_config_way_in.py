@@ -1,4 +1,4 @@
-"""D12: a change that would leave nobody a way in is refused, and what does not is not."""
+"""D12: a change that would leave no admin endpoint is rejected, and other changes are accepted."""
 
 import datetime as dt
 from collections.abc import Callable

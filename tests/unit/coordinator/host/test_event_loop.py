@@ -30,7 +30,7 @@ print(before, faults())
 
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="other allocators have other thresholds")
 def test_buffers_for_records_of_tls_are_reused() -> None:
-    """Otherwise the kernel is asked for each of them, and gives fresh pages."""
+    """Otherwise each of them is requested from the kernel, which returns fresh pages."""
     command = [sys.executable, "-c", _COUNTED]
     counted = subprocess.run(command, check=True, capture_output=True, text=True)
     before, after = map(int, counted.stdout.split())

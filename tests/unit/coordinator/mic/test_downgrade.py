@@ -1,4 +1,6 @@
-"""The coordinator lists the obstacles to a downgrade, and judges the options of a rollout by the last known versions."""
+"""The coordinator lists the obstacles to a downgrade, and validates the options of a rollout against the last known
+versions.
+"""
 
 import pytest
 

@@ -58,7 +58,7 @@ async def step(system):
 
 
 def receive(system, name, held, frames, revision=None):
-    """Pass the frames to a server that holds the state `held`, and return its intake and what it then runs."""
+    """Pass the frames to a server that holds the state `held`, and return its verifier and what it then runs."""
     shelf, server = encoding.BodyCache(), system.agents[name].id
     shelf.add(held.content.digest, held.body)
     taking = intake.Intake(held.content, shelf, mic_world.CLUSTER, site_reader.unreadable)

@@ -1,4 +1,6 @@
-"""What has happened is kept: in a few lines for an apply that goes well, by name for who was in trouble, and within a bound."""
+"""What has happened is kept: in a few lines for an apply that goes well, by name for servers that had a problem, and
+within a bound.
+"""
 
 import random
 from typing import Any

@@ -1,4 +1,4 @@
-"""MIC over its store: one history, each number given once, by whoever holds the office."""
+"""MIC over its store: one history, each number given once, by the current leader."""
 
 import errno
 import functools

@@ -55,7 +55,7 @@ class Town:
                 self.tree.ack(server)
 
     async def look(self) -> migration.MigrationView:
-        """One look of the controller, and the state after it."""
+        """Run one check of the controller, and return the resulting state."""
         await mic_world.reconcile(self.served)
         return await self.view()
 
@@ -74,7 +74,7 @@ class Town:
 
 
 def town_of(test: Callable[[Town], Coroutine[Any, Any, None]]) -> Callable[[], None]:
-    """Run a coroutine test with a fresh town."""
+    """Run a coroutine test with a fresh cluster."""
 
     @functools.wraps(test)
     def run() -> None:
@@ -146,7 +146,7 @@ async def test_the_next_mic_goes_on_after_every_step(town: Town) -> None:
 
 
 async def changed_by_released(town: Town, change: Callable[[Any], object]) -> None:
-    """A MIC of 0.1.0 takes office, applies this change of the active document, and leaves again."""
+    """A MIC of 0.1.0 becomes the leader, applies this change of the active document, and leaves again."""
     async with released_office.released(town.world):
         await town.open()
         code, answer = await town.world.apply(town.served, builders.bent(change, town.active))
@@ -400,7 +400,7 @@ async def test_the_last_of_the_steps_that_were_asked_for_ends_it(town: Town) -> 
 
 @town_of
 async def test_one_whose_goal_is_active_is_in_the_way_of_no_other_change(town: Town) -> None:
-    """A MIC of an older version ends it a look after its last step, and may end itself before that."""
+    """A MIC of an older version ends it one check after its last step, and may end itself before that."""
     await town.world.apply(town.served, GOAL, steps=-1)
     town.ack()
     with pytest.MonkeyPatch.context() as patch:

@@ -104,7 +104,7 @@ async def test_one_behind_an_ic_is_shown_with_its_link_can_be_asked_and_ends_no_
         assert waited == rotate_keys.Waited("n9", server, True, "connected through icc1 at central")
         assert not await rotate_keys.retire(at)
         site.tell(messages.Row(server, True, holding(served, server, 1)))
-        site.go()  # what it has said stays said
+        site.go()  # its last report remains valid
         assert not seat(served, server).linked
         assert await rotate_keys.retire(at)
 

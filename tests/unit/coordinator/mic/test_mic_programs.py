@@ -1,4 +1,6 @@
-"""What MIC makes of questions about the programs of roles: who is asked, what an old or absent server means, signed orders."""
+"""What MIC makes of questions about the programs of roles: which servers are queried, what an old or absent server
+means, signed orders.
+"""
 
 from typing import Any
 

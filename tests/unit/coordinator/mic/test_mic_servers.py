@@ -1,4 +1,4 @@
-"""MIC and its servers: who is asked, who has come, who may go; and who may ask MIC what."""
+"""The coordinator and its servers: which are targeted, which have joined, which may leave, and who may request what."""
 
 import anyio
 import msgspec

@@ -1,4 +1,4 @@
-"""A rollout in stages at MIC: what servers are told to run, who may steer it, and that another MIC goes on."""
+"""A rollout in stages at MIC: what servers are instructed to run, who may steer it, and that another MIC goes on."""
 
 from typing import Any
 

@@ -1,4 +1,6 @@
-"""D12 at MIC: whatever becomes active leaves a way in, by apply, by preparing, by rolling back; the plan says it beforehand."""
+"""D12 in the coordinator: every apply, prepare and rollback leaves an admin endpoint, and the plan reports
+this first.
+"""
 
 from typing import Any
 

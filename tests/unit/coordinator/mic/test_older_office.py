@@ -1,4 +1,4 @@
-"""What was under way when a MIC of 0.1.0 took office ends with what that one issues."""
+"""An operation in progress when a 0.1.0 coordinator became the leader ends with what that coordinator issues."""
 
 import pytest
 

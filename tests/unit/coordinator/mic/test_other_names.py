@@ -1,4 +1,4 @@
-"""What is copied out of tables and logs, where the name of a server or a role is asked for."""
+"""What is copied out of tables and logs, where the name of a server or a role is expected."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""What a domain centre is told, by its link alone, and that nothing in it lets anybody in."""
+"""What a domain centre receives, by its link alone, and that nothing in it lets anybody in."""
 
 import msgspec
 import pytest

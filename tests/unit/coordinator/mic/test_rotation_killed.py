@@ -69,7 +69,7 @@ async def ended(served: service.Mic, tree: mic_world.Tree, epoch: int) -> None:
 
 
 async def newest(world: mic_world.World) -> authority.Authority:
-    """As a MIC that comes into office finds it."""
+    """The state as a coordinator finds it when it becomes the leader."""
     item = await world.store.get(keys.sealed(mic_world.FIRST))
     if item is None:
         return world.authority

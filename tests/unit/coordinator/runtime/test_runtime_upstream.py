@@ -1,4 +1,4 @@
-"""The link of those who only ask: every request ends, and nothing is told to a parent that it need not know."""
+"""The link of those who only ask: every request ends, and nothing is sent to a parent that it need not know."""
 
 import pytest
 

@@ -21,7 +21,7 @@ pytestmark = pytest.mark.anyio
 
 
 async def moved() -> tuple[mic_world.World, service.Mic]:
-    """The only way in is another one since revision 2."""
+    """Revision 2 has replaced the only admin endpoint with another one."""
     world = mic_world.World()
     served, _ = await world.open()
     assert (await world.apply(served, document(port=9443, override=True)))[0] == ""

@@ -1,4 +1,4 @@
-"""One kind of token bucket for frames, strangers, keys and passwords."""
+"""One kind of token bucket for frames, unauthenticated clients, keys and passwords."""
 
 from hypothesis import given
 from hypothesis import strategies as st

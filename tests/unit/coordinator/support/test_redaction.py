@@ -1,4 +1,6 @@
-"""No message, log line or answer shows the text of an exception that may hold a secret; type and place are always told."""
+"""No message, log line or answer shows the text of an exception that may hold a secret; type and location are always
+reported.
+"""
 
 import http.client
 import io

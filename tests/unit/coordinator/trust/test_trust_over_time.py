@@ -43,7 +43,7 @@ def shake(server: ssl.SSLContext, client: ssl.SSLContext) -> list[ssl.SSLObject]
                 continue
             waiting.remove(end)
     assert not waiting
-    ends[1].write(b"x")  # under TLS 1.3 the client's certificate is judged with the first byte
+    ends[1].write(b"x")  # under TLS 1.3 the client's certificate is verified with the first byte
     assert ends[0].read(1) == b"x"
     return ends
 

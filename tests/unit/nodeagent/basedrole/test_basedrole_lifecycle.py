@@ -1,4 +1,4 @@
-"""The roles of one node, as short stories told to the pure machine."""
+"""The roles of one node, as short scenarios for the pure state machine."""
 
 from typing import Any
 
@@ -33,7 +33,7 @@ def configured(revision: int, *roles: events.WantedRole) -> events.Configured:
 
 
 class Node:
-    """A machine with what it said last, and what it asked to be done."""
+    """A state machine with its last report and the actions that it has requested."""
 
     def __init__(self) -> None:
         self.machine = lifecycle.Machine()

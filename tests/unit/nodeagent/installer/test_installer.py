@@ -162,7 +162,7 @@ def test_another_machine_is_rejected_before_anything_changes(tmp_path):
 
 
 def on_trial(directory, code, **trial):
-    """Return an installation whose agent of version 1.0 has just asked for version 2.0, which runs `code`."""
+    """Return an installation whose agent of version 1.0 has just requested version 2.0, which runs `code`."""
     prefix = directory / "opt"
     install(small_releases.folder(directory, "1.0") / "install.py", prefix)
     install(small_releases.folder(directory, "2.0", code) / "install.py", prefix, "--stage")

@@ -1,4 +1,6 @@
-"""`server join` and `import-keys`, killed at every write: said again they finish, and nobody has become two servers."""
+"""`server join` and `import-keys`, killed at every write: a second run finishes, and no machine has become
+two servers.
+"""
 
 import pathlib
 from collections.abc import Callable

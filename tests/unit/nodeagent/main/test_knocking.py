@@ -1,4 +1,4 @@
-"""A conversation at a door that goes wrong on the other side."""
+"""Exchanges with a join endpoint that fail on the remote side."""
 
 import contextlib
 import socket

@@ -1,6 +1,6 @@
-"""`server leave`, killed at every point of it: said again it goes on, and nothing is left half-done.
+"""`server leave`, killed at every point of it: a second run resumes, and nothing is left half-done.
 
-Killed after MIC's answer it could never be said again, for nobody answers a server that is out.
+Killed after MIC's answer it could never be run again, for nobody answers a server that is out.
 """
 
 import functools

@@ -1,4 +1,4 @@
-"""Starting a server: a clock that is certainly wrong is said, and stops nothing; so is a disk without room, which is waited for."""
+"""Starting a server: a clearly wrong clock is reported and stops nothing. A full disk is reported and waited for."""
 
 import errno
 import pathlib

@@ -1,4 +1,4 @@
-"""`server check`: what is wrong with a machine is said before it becomes a server, with what to do about it."""
+"""`server check` reports what is wrong with a machine before it becomes a server, and how to fix it."""
 
 import json
 import pathlib

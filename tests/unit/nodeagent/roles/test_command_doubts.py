@@ -1,4 +1,4 @@
-"""The one look that most commands of programs get finds whatever the looks at each word would."""
+"""The single scan that most commands of programs get finds everything that checking each word would find."""
 
 import random
 

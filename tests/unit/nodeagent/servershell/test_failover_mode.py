@@ -1,4 +1,4 @@
-"""The agent judges its standbys by the compatibility mode that the target or the environment selects."""
+"""The agent evaluates its standbys by the compatibility mode that the target or the environment selects."""
 
 import anyio
 import msgspec

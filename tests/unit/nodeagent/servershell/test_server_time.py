@@ -68,7 +68,9 @@ def test_a_heartbeat_from_before_a_step_of_the_clock_corrects_nothing(tmp_path, 
 
 
 def hear(agent, machine, after_s, coordinator_error_s=0.0):
-    """Deliver a current heartbeat, and return whether the agent doubts its time, and the error of that time."""
+    """Deliver a current heartbeat, and return whether the agent considers its time uncertain, and the error of that
+    time.
+    """
     machine.uptime_s += after_s
     true = machine.wall() - machine.error_s
     agent.observe(true + coordinator_error_s, current_since=machine.uptime_s)

@@ -14,7 +14,7 @@ READY = (messages.Level.READY, messages.Outcome.OK, "", "", "healthy")
 
 
 def said(crew: node_set.Crew, **troubles: tuple[object, ...]) -> acks.Verdict:
-    """Every node has said that its roles are ready, but these."""
+    """Every node has reported its roles as ready, except for these."""
     for one in crew.nodes.values():
         told = tuple(messages.RoleAck(name, *troubles.get(name, READY)) for name in one.roles)  # type: ignore[arg-type]
         level = min(ack.level for ack in told)

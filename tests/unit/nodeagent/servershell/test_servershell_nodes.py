@@ -1,4 +1,4 @@
-"""What a ServerShell does with its worker nodes, as short stories told to the pure machine."""
+"""What a ServerShell does with its worker nodes, as short scenarios for the pure state machine."""
 
 import pathlib
 
@@ -227,7 +227,7 @@ def test_a_node_is_not_blamed_for_the_time_its_servershell_stood_still(made: clu
     assert signals(ticking(shell, 541.0, 560.0)) == [KILLED]
 
 
-# --- what is said of roles ------------------------------------------------------------------------------------------
+# --- reports about roles -- ------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""A server judges a new version by what the old version could do, and reports the result."""
+"""A server evaluates a new version against what the old version could do, and reports the result."""
 
 import pytest
 
