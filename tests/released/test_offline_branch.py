@@ -1,17 +1,19 @@
-"""A system of a release is upgraded while its branch is off, and then uses a key that the release rejects."""
+"""A system of a release is upgraded while a branch is offline."""
 
+import datetime as dt
 import subprocess
 import sys
 
 import pytest
 
 from coordinator import program
-from tests.released import check_0_1, system
+from tests.released import check_0_1, releases, system
 from tests.support import release_builds
 
 pytestmark = pytest.mark.timeout(1800)
 
-ADDRESSES = {"c1": "127.0.71.1", "a1": "127.0.72.1", "a2": "127.0.72.2"}
+TIERCAST = sys.executable.rpartition("/")[0] + "/tiercast"
+ADDRESSES = {"c1": "127.0.71.1", "a1": "127.0.72.1", "a2": "127.0.72.2", "b1": "127.0.73.1"}
 NEW_KEY = (
     (
         "coordinator/config/model.py",
@@ -35,6 +37,31 @@ roles:
   ic1: {type: ic}
   shop1: {type: process, params: {command: [sh, -c, "echo WORD >> lives; exec sleep 9999"]}}
   shop2: {type: process, params: {command: [sh, -c, "echo WORD >> lives; exec sleep 9999"]}}
+"""
+APPLICATIONS = """schema: tiercast/2
+sites:
+  north:
+    window: "SITE_WINDOW"
+    servers:
+      a1: {address: 127.0.72.1, roles: [ic1, shop-a1, signs-a1]}
+  south:
+    window: "SITE_WINDOW"
+    servers:
+      b1: {address: 127.0.73.1, roles: [shop-b1, signs-b1]}
+applications:
+  shop:
+    window: "SHOP_WINDOW"
+    templates:
+      shop: {type: process, params: {command: [sh, -c, "echo start >> lives; exec sleep 9999"]}}
+  signs:
+    templates:
+      signs: {type: process, params: {command: [sh, -c, "echo start >> lives; exec sleep 9999"]}}
+roles:
+  ic1: {type: ic}
+  shop-a1: {like: shop}
+  shop-b1: {like: shop}
+  signs-a1: {like: signs}
+  signs-b1: {like: signs}
 """
 
 
@@ -61,6 +88,27 @@ def apply(running, text):
     return running.do("apply", "system.yaml", "--yes", "--wait", "none")
 
 
+def set_up(running, earlier, document, servers):
+    install(running, "c1", earlier, "init", "--name", "c1", "--address", ADDRESSES["c1"])
+    check_0_1.log_in_within(lambda: running.do("login", "ada", "--password-stdin", given="the first login\n"))
+    apply(running, document)
+    system.until(lambda: running.ask("status", codes=check_0_1.SETTLED)["rollout"]["ready"], "c1 is ready")
+    for name in servers:
+        token = running.ask("token", "create", "--server", name)
+        install(
+            running,
+            name,
+            earlier,
+            "join",
+            token["line"],
+            "--at",
+            token["at"][0],
+            "--local-address",
+            ADDRESSES[name],
+        )
+    running.converged()
+
+
 def lives(running, number):
     return (running.directory(f"a{number}") / f"state/shop{number}/lives").read_text(encoding="utf-8").split()
 
@@ -79,29 +127,8 @@ def wait_for_upgrade(running, server):
 @pytest.mark.parametrize("release", release_builds.UPGRADABLE, ids=str)
 def test_a_branch_that_cannot_read_the_document_upgrades_itself(release, archive, tmp_path_factory):
     earlier, root = release_builds.released(release), tmp_path_factory.mktemp("s")
-    with system.System(sys.executable.rpartition("/")[0] + "/tiercast", root) as running:
-        install(running, "c1", earlier, "init", "--name", "c1", "--address", ADDRESSES["c1"])
-        check_0_1.log_in_within(
-            lambda: running.do("login", "ada", "--password-stdin", given="the first login\n")
-        )
-        apply(running, DOCUMENT.replace("WORD", "old"))
-        system.until(
-            lambda: running.ask("status", codes=check_0_1.SETTLED)["rollout"]["ready"], "c1 is ready"
-        )
-        for name in ("a1", "a2"):
-            token = running.ask("token", "create", "--server", name)
-            install(
-                running,
-                name,
-                earlier,
-                "join",
-                token["line"],
-                "--at",
-                token["at"][0],
-                "--local-address",
-                ADDRESSES[name],
-            )
-        running.converged()
+    with system.System(TIERCAST, root) as running:
+        set_up(running, earlier, DOCUMENT.replace("WORD", "old"), ("a1", "a2"))
         running.kill("a1", "a2")
 
         running.do("upgrade", archive, "--yes", "--stage-time", "1s", "--wait", "none")
@@ -124,3 +151,54 @@ def test_a_branch_that_cannot_read_the_document_upgrades_itself(release, archive
         words = ("server", "refresh", "--all", "--dir", running.directory("a1"))
         assert running.background("refresh", "a1", *words).wait() == 0
         running.converged()
+
+
+def window(opens_in_h):
+    """Return a window of four hours in UTC."""
+    opens = dt.datetime.now(dt.UTC) + dt.timedelta(hours=opens_in_h)
+    return f"{opens:%H:%M}-{opens + dt.timedelta(hours=4):%H:%M}"
+
+
+def wait_for_old_workers(running, server, expected):
+    def are_listed():
+        rows = running.ask("upgrade", "status", "--all", codes=check_0_1.SETTLED)["servers"]
+        row = next(one for one in rows if one["server"] == server)
+        if [name.partition("-")[0] for name in row["old_workers"]] != expected:
+            raise system.WrongError(f"{row}; {system.problems(running.root)}")
+        return True
+
+    system.until(are_listed, f"{server} has the old worker processes {expected}", 300)
+
+
+def wait_for_starts(running, server, expected):
+    """Wait until the shop and the signs of a server have started exactly this often."""
+    files = [running.directory(server) / f"state/{name}-{server}/lives" for name in ("shop", "signs")]
+    system.until(
+        lambda: [len(file.read_text(encoding="utf-8").split()) for file in files] == expected,
+        f"the programs of {server} have started {expected} times",
+    )
+
+
+def test_an_upgrade_replaces_all_old_workers_in_their_windows(archive, tmp_path_factory):
+    earlier, root = release_builds.released(releases.V0_6), tmp_path_factory.mktemp("s")
+    open_now, closed = window(-2), window(8)
+    document = APPLICATIONS.replace("SHOP_WINDOW", open_now)
+    with system.System(TIERCAST, root) as running:
+        set_up(running, earlier, document.replace("SITE_WINDOW", closed), ("a1", "b1"))
+        running.detach("b1")  # its programs keep running
+
+        words = ("upgrade", archive, "--refresh", "--now", "--yes")
+        running.do(*words, codes=(6,), within_s=900)  # the signs wait for their window
+        wait_for_old_workers(running, "a1", ["signs"])
+        running.start("b1", ADDRESSES["b1"])
+        wait_for_upgrade(running, "b1")
+        wait_for_old_workers(running, "b1", ["signs"])
+        for server in ("a1", "b1"):
+            wait_for_starts(running, server, [2, 1])
+
+        apply(running, document.replace("SITE_WINDOW", open_now))
+        for server in ("c1", "a1", "b1"):
+            wait_for_old_workers(running, server, [])
+        running.converged()
+        for server in ("a1", "b1"):
+            wait_for_starts(running, server, [2, 2])
