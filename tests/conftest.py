@@ -1,4 +1,4 @@
-"""What every suite shares: its order, its time-out, the table of seconds, and how chance is kept repeatable.
+"""What every suite shares: its order, its time-out, the table of seconds, and how randomness is kept repeatable.
 
 Law: in CI nothing is left out (a skipped test is a failure), and nothing is random unless a seed is requested
 (Hypothesis derives its examples from the test itself). Warnings are errors everywhere (pyproject.toml).
@@ -47,9 +47,11 @@ FREE = (
     "test_store_group",
     "test_store_nemesis",
 )
-"""Of its files those that may run beside the others in one network: they take free ports, or an address of their own."""
+"""Of its files those that may run concurrently with the others in one network: they take free ports, or an address of
+their own.
+"""
 OWN_NETWORKS = own_network.available()
-"""Whether each worker has a network of its own, so that all files may run beside one another."""
+"""Whether each worker has a network of its own, so that all files may run concurrently."""
 PROGRAMS_OF_MARKER = {
     "etcd": ("etcd",),
     "programs": ("nginx", "redis-server"),

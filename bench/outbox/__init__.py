@@ -1,1 +1,1 @@
-"""`tiercast bench outbox`: how fast returning branches deliver their backlogs, beside etcd and NATS."""
+"""`tiercast bench outbox`: how fast returning branches deliver their backlogs, compared with etcd and NATS."""

@@ -109,7 +109,7 @@ class System:
         return ran
 
     def apply(self, *north: str) -> None:
-        """Make the document active that names these beside c1, c2 and n1, each with a greeter."""
+        """Make the document active that names these in addition to c1, c2 and n1, each with a greeter."""
         text = DOCUMENT.format(
             servers="\n".join(f'  {one}: {{interfaces: {{lan: "{PLACES[one].address}"}}}}' for one in north),
             roles="\n".join(

@@ -1,4 +1,6 @@
-"""etcd's API as JSON at the port of gRPC, beside a real etcd: both get the same requests and must answer alike."""
+"""etcd's API as JSON at the port of gRPC, compared with a real etcd: both get the same requests and must
+answer alike.
+"""
 
 import base64
 import io

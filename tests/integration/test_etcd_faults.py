@@ -18,7 +18,7 @@ from tests.support import etcd_cluster, idle_time
 pytestmark = [pytest.mark.integration, pytest.mark.etcd, pytest.mark.anyio]
 
 QUORUM_S = 2.0
-"""Within which a store without a majority says so; beside it, what a busy machine needs."""
+"""Within which a store without a majority says so; in addition, what a busy machine needs."""
 SLACK_S = 3.0
 PATIENT = pytest.mark.usefixtures("patient_store")
 """For tests in which every member answers."""

@@ -110,7 +110,7 @@ def pair() -> Iterator[Pair]:
 
 
 class Watching:
-    """`tiercast kv watch` beside the test."""
+    """Runs `tiercast kv watch` concurrently with the test."""
 
     def __init__(self, pair: Pair, *words: str) -> None:
         self.process = pair.world.begin("kv", "watch", *words, "-o", "json")

@@ -48,7 +48,7 @@ class Server:
 
 @asynccontextmanager
 async def serving(directory: pathlib.Path, left: int = 0) -> AsyncIterator[Server]:
-    """`left` programs still look when it ends."""
+    """`left` programs still watch when it ends."""
     made = Server(str(directory / "view.sock"))
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(made.window.serve, made.path)

@@ -309,7 +309,7 @@ async def test_what_a_change_takes_away_is_confirmed_by_its_number_which_is_then
         assert person.wrong == []
 
 
-# The page hears of another address only after that has changed, and an answer may come in between.
+# The page learns of another address only after that has changed, and an answer may come in between.
 LATE_EVENT = """addEventListener("hashchange", (event) => {
   if (!window.holds) return;
   window.holds = false;

@@ -1,4 +1,4 @@
-"""When nobody gets in: real processes, a change that takes the only ws away, and the way back on the machine of MIC."""
+"""When nobody gets in: real processes, a change that takes the only ws away, and the rollback on the machine of MIC."""
 
 import datetime as dt
 import json

@@ -1,4 +1,4 @@
-"""The laws of `coordinator.config`, over documents bent at random places."""
+"""The laws of `coordinator.config`, over documents modified at random places."""
 
 import json
 import random

@@ -317,7 +317,7 @@ def test_a_listener_that_stops_does_not_wait_for_whoever_waits_for_mic() -> None
 
 
 def test_who_is_of_another_system_is_told_nothing() -> None:
-    """The machine looks before it speaks: what it would prove itself with never leaves it."""
+    """The machine verifies its peer before it sends: what it would prove itself with never leaves it."""
 
     def act(stage: Stage) -> None:
         with join_client.Knock(stage.place, ADDRESS) as knocked, pytest.raises(errors.IdentityError) as told:

@@ -55,7 +55,7 @@ class Rotation:
 
 
 class Told:
-    """What a tier hears of its links."""
+    """The events that a tier receives from its links."""
 
     def __init__(self) -> None:
         self.links: list[link.Link] = []

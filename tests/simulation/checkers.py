@@ -13,7 +13,7 @@ from coordinator.propagation import convergence
 from coordinator.propagation.protocol import effective, events, messages, objects
 
 READY_AGE_S = 12.0
-"""For so long `ready` may be shown of what has ended: every hop is silent for 5 s, and looks every second."""
+"""For so long `ready` may be shown of what has ended: every hop is silent for 5 s, and checks every second."""
 
 
 LATE_S = 40.0

@@ -1,4 +1,4 @@
-"""A document that changes: who exists and what runs where, bent by chance or by a story."""
+"""A document that changes: who exists and what runs where, modified at random or by a scenario."""
 
 import random
 from typing import Any
@@ -97,7 +97,7 @@ class Design(msgspec.Struct):
             params["mode"] = "hot"
 
     def bend(self, rng: random.Random, parked: list[str]) -> None:
-        """One more change by chance; `parked` servers may get a place."""
+        """One more random change; `parked` servers may get a place."""
         self.numbers += 1
         self.turn(self.numbers)
         for params in self.params.values():

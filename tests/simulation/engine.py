@@ -1,4 +1,4 @@
-"""Virtual time: a heap of things to do, one seeded source of chance, and a digest of all that happened.
+"""Virtual time: a heap of things to do, one seeded source of randomness, and a digest of all that happened.
 
 Law: the same seed gives the same digest, in any process (nothing depends on hashes of strings or on real time).
 """

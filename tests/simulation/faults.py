@@ -1,4 +1,4 @@
-"""What goes wrong in a world, drawn by chance; every fault ends by itself, and all have ended before the last phase."""
+"""What goes wrong in a world, drawn at random; every fault ends by itself, and all have ended before the last phase."""
 
 import random
 from collections.abc import Callable

@@ -39,7 +39,7 @@ class Ground:
         return WALL_AT_START + self.engine.now + self.clock_error_s
 
     def stands_still(self, duration_s: float) -> None:
-        """A process does nothing for so long; what it hears afterwards looks fresh to it."""
+        """A process does nothing for so long; what it receives afterwards appears fresh to it."""
         self.steady_from = max(self.steady_from, self.engine.now + duration_s + NOTICE_S)
 
 

@@ -1,7 +1,7 @@
 """Roles as their host would run them: how each takes its parameters stands in the parameters themselves.
 
 `mode`: hot (the default), restart, slow, refuse, fail (starts, then says that it has failed), crash (takes the whole
-node with it). Everything takes time, drawn from the world's chance.
+node with it). Everything takes time, drawn from the world's random generator.
 """
 
 import enum

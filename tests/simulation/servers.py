@@ -235,7 +235,7 @@ class Server:
         return any(one.name == name for one in topology.nodes(expanded, self.name))
 
     def _ended(self, node: nodes.NodeProcess, status: int) -> None:
-        """A node's process is gone; ServerShell, if there is one, hears of it in a moment."""
+        """A node's process is gone; ServerShell, if there is one, is notified in a moment."""
         pid = node.spec.pid
         if self.nodes.pop(pid, None) is None:
             return

@@ -172,7 +172,7 @@ class System:
         return ran.out + ran.talk
 
     def change(self, name: str, chance: random.Random) -> int:
-        """Do what the plan says, with a fault after each step, and look whether it is so. The number of faults."""
+        """Do what the plan says, with a fault after each step, and check the result. The number of faults."""
         before = self._migration().get("id")
         CHANGES[name](self.plain)
         self.file.write_text(json.dumps(self.plain))

@@ -130,7 +130,9 @@ def of_record(ctx: context.RequestContext, record: rollout_record.Record) -> con
 
 
 def for_change(ctx: context.RequestContext, applications: Collection[str]) -> context.RequestContext:
-    """Return the view in which to change these applications on the track of `ctx`, beside its rollout in progress."""
+    """Return the view in which to change these applications on the track of `ctx`, concurrently with its rollout in
+    progress.
+    """
     running = ctx.state.latest_rollout.in_progress
     is_everything = not applications or (running is not None and not running.applications)
     return view(

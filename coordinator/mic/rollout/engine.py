@@ -468,7 +468,7 @@ async def _revert_in_steps(
     refusals: tuple[transition.Refusal, ...],
     reason: str,
 ) -> Record:
-    """Undo a single revision through a migration, because the rules forbid the direct way back. Raises
+    """Undo a single revision through a migration, because the rules forbid the direct rollback. Raises
     `RefusedError` if no migration is possible either.
     """
     ctx = txn.ctx

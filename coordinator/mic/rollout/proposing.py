@@ -37,7 +37,7 @@ async def propose(
     change: request.ChangeRequest,
     requested: document_source.Prepared,
 ) -> request.Proposal:
-    """Plan the change to the document `requested`, beside the rollout in progress."""
+    """Plan the change to the document `requested`, concurrently with the rollout in progress."""
     # This is not a resolver: it applies to rollbacks too, and a rotation must not be committed after it.
     requested = change.adopted or await secret_pins.pinned(ctx, requested, change.rotations, caller.name)
     record = ctx.state.latest_rollout.in_progress

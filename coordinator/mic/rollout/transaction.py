@@ -513,7 +513,7 @@ class Transaction:
 
     async def for_whole_system(self) -> "Transaction":
         """Return a copy of this transaction whose state is that of the whole system. Raises `RefusedError` if the
-        releases of other applications cannot continue beside it.
+        releases of other applications cannot continue concurrently.
         """
         if not folding.is_needed(self.ctx, self.state):
             return self

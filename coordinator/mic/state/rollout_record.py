@@ -211,7 +211,7 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def is_system_wide(self) -> bool:
-        """Whether the rollout needs the target for itself, so that no application can be released beside it."""
+        """Whether the rollout needs the target for itself, so that no application can be released concurrently."""
         return self.migration is not None or self.awaits_confirmation
 
     @property

@@ -42,7 +42,9 @@ async def upgrade(
     current = release_labels.version(release_labels.current(ctx.state.document))
     if arguments.refresh and arguments.version in {"", current}:
         return await _refresh(ctx, caller, arguments, change, current or program.VERSION)
-    own = await releases.own(ctx, caller)  # the base of the deltas, and the way back from the first upgrade
+    own = await releases.own(
+        ctx, caller
+    )  # the base of the deltas, and the rollback path from the first upgrade
     base_revision, active = ctx.state.version.revision, await secret_pins.active_document(ctx)
     wanted = _wanted(ctx, arguments, release_labels.of(active.document), own)
     if wanted.current is not None:

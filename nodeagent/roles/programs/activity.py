@@ -36,7 +36,9 @@ LOOK_S = 0.2
 REST_LOOKS = 10
 """An instance whose mode is settled sleeps this many times as long, unless its grant or its program changes."""
 RENEWAL_LOOKS = 5
-"""An instance with a finite lease looks for a renewal after this many looks, because renewals arrive without a notification."""
+"""An instance with a finite lease checks for a renewal after this many polls, because renewals arrive without a
+notification.
+"""
 SYNCED_EVERY_S = 1.0
 COMMAND_S = 10.0
 FIRST_SYNC_S = 15.0

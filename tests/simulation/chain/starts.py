@@ -6,9 +6,9 @@ In a real chain, a change is nearly always waiting for a window somewhere, so mo
 from tests.simulation.chain import document, registry
 
 OVERLAP = 0.15
-"""The chance of each further state. Real chains are often in several at once."""
+"""The probability of each further state. Real chains are often in several at once."""
 JAMS = 0.4
-"""The chance that the printers fail while a change waits."""
+"""The probability that the printers fail while a change waits."""
 WINDOW = "--window 22:00-05:00"
 FIRST_STAGES = ("site:b1", "label:ring=pilot", "1")
 

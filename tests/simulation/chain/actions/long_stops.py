@@ -56,7 +56,7 @@ def _add_worker(world, server, role):
 
 @registry.action(weight=1, site=registry.site, cause=("restart", "change", "removal"), restarts_agent=(0, 1))
 def drain_worker(world, site, cause, restarts_agent):
-    """The job finishes, no second worker runs beside it, and the server reports the wait."""
+    """The job finishes, no second worker runs concurrently, and the server reports the wait."""
     names = list(world.document["structure"].get(site, ()))
     server, role = world.servers.get(names[-1]) if names else None, f"queue-{site}"
     if server is None or not _add_worker(world, server, role):

@@ -44,7 +44,7 @@ def asking(records, role, setting, old, new):
 
 def undoing(records, role, setting, old, new):
     """Return the requests that can have brought an earlier value back."""
-    # A role that an urgent change adds beside a staged release starts with a value that no request has given it.
+    # A role that an urgent change adds during a staged release starts with a value that no request has given it.
     first = next((run.settings.get(setting) for run in records.runs if run.role == role), None)
     # The abort of a release keeps a branch that was opened beside it, which then gets the earlier common value.
     was_common = any(one.document["variables"].get(setting) == str(new) for one in records.accepted())

@@ -1,4 +1,4 @@
-"""What every command prints, word for word: stdout is data, stderr is talk, and the exit code is part of it.
+"""What every command prints, word for word: stdout is data, stderr is for messages, and the exit code is part of it.
 
 After a change that is meant: `TIERCAST_REWRITE_GOLDEN=1 pytest tests/unit/coordinator/cli/test_cli_golden.py`, then read the difference.
 """

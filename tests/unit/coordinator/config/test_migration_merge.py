@@ -1,4 +1,4 @@
-"""An ordinary change beside a migration: both documents get it, and what the migration changes stays."""
+"""An ordinary change during a migration: both documents get it, and what the migration changes stays."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""What MIC tells those who look: pages, deviations, differences, and what happens, in the order in which it does."""
+"""What MIC reports to readers: pages, deviations, differences, and what happens, in the order in which it does."""
 
 from typing import Any
 

@@ -1,4 +1,6 @@
-"""MIC carries out a change in several steps, across its own death, beside ordinary changes, and back again."""
+"""MIC carries out a change in several steps, across its own death, concurrently with ordinary changes, and
+back again.
+"""
 
 import functools
 from collections.abc import Callable, Coroutine
@@ -446,7 +448,7 @@ async def test_a_fault_in_a_plan_leaves_mic_in_office_to_cancel_it(
 
 
 def test_a_step_follows_as_soon_as_the_servers_are_ready_also_on_a_slow_disk() -> None:
-    """No look comes by itself here, and none after one that took a while: each has its cause."""
+    """No periodic check runs here, not even after a slow check, so every check has an explicit cause."""
     world = mic_world.World()
 
     def delay(_txn: commands.Txn) -> None:

@@ -23,7 +23,7 @@ DECIDED = port.KeyValue(keys.MOVE, msgspec.msgpack.encode(moves.Move(NEXT, (), d
 
 
 class EndedElsewhere:
-    """A member that hears only at its next read that another one has ended the group."""
+    """A member that learns only at its next read that another one has ended the group."""
 
     group = ("t0/s1",)
     sealed: tuple[str, ...] = ()

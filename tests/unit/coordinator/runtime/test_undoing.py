@@ -1,4 +1,4 @@
-"""The way back on the machine of MIC: what it may, what it leaves in the audit, and who is answered at all."""
+"""The rollback on the machine of MIC: what it may, what it leaves in the audit, and who is answered at all."""
 
 import pathlib
 
