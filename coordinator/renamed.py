@@ -1,6 +1,8 @@
 """Keeps moved modules importable under their old names, with a `DeprecationWarning` that gives the new name.
 
 `MODULES` maps each old name to the current name. If a module moves again, update its line; never remove a line.
+`ATTRIBUTES` does the same for classes and functions that have moved to another module, and `former_names` lists the
+names that were changed within their module or class.
 
 The old and the new name refer to the same module object, so classes and state are shared. The old modules in
 `NAMES` are an exception: each is a separate module object.
@@ -12,7 +14,9 @@ import importlib.machinery
 import sys
 import types
 import warnings
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+
+from coordinator import former_names
 
 _ROOTS = ("coordinator.", "nodeagent.", "bench.")
 
@@ -591,7 +595,11 @@ class Finder(importlib.abc.MetaPathFinder, importlib.abc.Loader):
         current_module = importlib.import_module(current_name)
         if module.__name__ in NAMES:
             module.__dict__.update(
-                {name: one for name, one in vars(current_module).items() if not name.startswith("_")}
+                {
+                    name: value
+                    for name, value in vars(current_module).items()
+                    if not name.startswith("_") or name == "__getattr__"
+                }
             )
             for name, place in NAMES[module.__name__].items():
                 setattr(module, name, _imported(place))
@@ -600,12 +608,33 @@ class Finder(importlib.abc.MetaPathFinder, importlib.abc.Loader):
         warnings.warn(f"{module.__name__} is {current_name}", DeprecationWarning, stacklevel=2)
 
 
+class _FormerMember:
+    """Forwards the old name of a method or an attribute to its current name."""
+
+    __slots__ = ("_current", "_former")
+
+    def __init__(self, former: str, current: str) -> None:
+        self._former, self._current = former, current
+
+    def __get__(self, instance: object, owner: type) -> object:
+        self._warn(owner)
+        return getattr(owner if instance is None else instance, self._current)
+
+    def __set__(self, instance: object, value: object) -> None:
+        self._warn(type(instance))
+        setattr(instance, self._current, value)
+
+    def _warn(self, owner: type) -> None:
+        warnings.warn(f"{owner.__name__}.{self._former} is {self._current}", DeprecationWarning, stacklevel=3)
+
+
 class _AttributeLoader(importlib.machinery.SourceFileLoader):
     """Loads a module from its file, and makes its renamed or moved attributes available under their old names."""
 
     def exec_module(self, module: types.ModuleType) -> None:
         def former(name: str) -> object:
-            current = _FORMER[module.__name__].get(name)
+            in_place = {old: f"{module.__name__}:{new}" for old, new in _renamed_in(module.__name__)}
+            current = _FORMER.get(module.__name__, {}).get(name) or in_place.get(name)
             if current is None:
                 raise AttributeError(f"module {module.__name__!r} has no attribute {name!r}")
             warnings.warn(f"{module.__name__}:{name} is {current}", DeprecationWarning, stacklevel=2)
@@ -613,6 +642,10 @@ class _AttributeLoader(importlib.machinery.SourceFileLoader):
 
         vars(module)["__getattr__"] = former
         super().exec_module(module)
+        for old, new in _renamed_in(module.__name__):
+            class_name, _, member = old.rpartition(".")
+            if class_name:
+                setattr(vars(module)[class_name], member, _FormerMember(member, new))
 
 
 class _AttributeFinder(importlib.abc.MetaPathFinder):
@@ -623,13 +656,20 @@ class _AttributeFinder(importlib.abc.MetaPathFinder):
     def find_spec(
         self, fullname: str, path: Sequence[str] | None, target: types.ModuleType | None = None
     ) -> importlib.machinery.ModuleSpec | None:
-        spec = (
-            importlib.machinery.PathFinder.find_spec(fullname, path, target) if fullname in _FORMER else None
-        )
+        if fullname not in _FORMER and fullname not in former_names.BY_MODULE:
+            return None
+        spec = importlib.machinery.PathFinder.find_spec(fullname, path, target)
         if spec is None or not isinstance(spec.loader, importlib.machinery.SourceFileLoader):
             return None
         spec.loader = _AttributeLoader(fullname, spec.loader.path)
         return spec
+
+
+def _renamed_in(module: str) -> Iterator[tuple[str, str]]:
+    """Yield the old and the current name of everything that was renamed within a module."""
+    for entry in former_names.BY_MODULE.get(module, "").split():
+        old, _, new = entry.partition("=")
+        yield old, new
 
 
 def _imported(place: str) -> object:
