@@ -99,14 +99,14 @@ async def work(line: program.Line) -> None:
             if mode == roster.FULL
             else None
         )
-        driven = propagation_drivers.driven(
+        network_driver = propagation_drivers.create_driver(
             agent, participants, participants.agent(number), agent.perform, disk_cache
         )
-        driven.start()
+        network_driver.start()
         site = number % participants.sites
         parent = events.Parent(names.ServerName(f"relay{site}"), roster.ADDRESS, ports[site])
-        driven.act(agent.subscriber.follow((parent,), propagation_drivers.CLOCK.monotonic()))
-        drivers.append(driven)
+        network_driver.act(agent.subscriber.follow((parent,), propagation_drivers.CLOCK.monotonic()))
+        drivers.append(network_driver)
     line.say(agents=len(drivers))
     while (question := await line.next()) is not None:
         if "settle" in question:
@@ -119,8 +119,8 @@ async def work(line: program.Line) -> None:
             received.ups = []
         else:
             line.say(**received.report(question["report"]), traffic=_sum(drivers))
-    for driven in drivers:
-        await driven.close("the bench is over")
+    for network_driver in drivers:
+        await network_driver.close("the bench is over")
 
 
 def _sum(drivers: list[driver.Driver]) -> dict[str, int]:

@@ -14,7 +14,7 @@ CLOCK = clocks.SystemClock()
 RANDOM = clocks.SystemRandom()
 
 
-def driven(
+def create_driver(
     machine: driver.Machine,
     participants: roster.Roster,
     server: names.ServerId,

@@ -47,7 +47,9 @@ async def work(line: program.Line) -> None:
             case _:
                 pass
 
-    driver = drivers.driven(timed_relay.TimedRelay(machine), participants, me.server_id, perform, disk_cache)
+    driver = drivers.create_driver(
+        timed_relay.TimedRelay(machine), participants, me.server_id, perform, disk_cache
+    )
     server = await driver.listen(roster.ADDRESS, int(sys.argv[4]))
     driver.start()
     parent = events.Parent(roster.MIC, os.environ.get(model.ADDRESSES, roster.ADDRESS), port)

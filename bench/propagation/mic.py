@@ -246,10 +246,10 @@ async def work(line: program.Line) -> None:
     ctx = await opened(participants, directory / "mic")
     served = service.Mic(ctx)
     watched = Watched(served.machine, ctx)
-    driven = drivers.driven(watched, participants, roster.MIC_ID, served.perform)
-    served.attach(driven.act)
-    server = await driven.listen(roster.ADDRESS, 0)
-    driven.start()
+    network_driver = drivers.create_driver(watched, participants, roster.MIC_ID, served.perform)
+    served.attach(network_driver.act)
+    server = await network_driver.listen(roster.ADDRESS, 0)
+    network_driver.start()
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(served.run)
         line.say(port=server.port, loop=type(asyncio.get_running_loop()).__module__)
@@ -268,9 +268,9 @@ async def work(line: program.Line) -> None:
             elif "rested" in question:
                 line.say(commits=await rested(ctx))
             else:
-                line.say(traffic=drivers.traffic(driven.traffic))
+                line.say(traffic=drivers.traffic(network_driver.traffic))
         tasks.cancel_scope.cancel()
-    await driven.close("the bench is over")
+    await network_driver.close("the bench is over")
 
 
 if __name__ == "__main__":

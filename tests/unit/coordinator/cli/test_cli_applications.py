@@ -19,12 +19,12 @@ PARTS = tuple(
 
 
 @pytest.fixture
-def driven(tmp_path):
+def cli(tmp_path):
     return terminal.Terminal(tmp_path)
 
 
-def requests(driven, verb):
-    return [msgspec.structs.asdict(request) for asked, request in driven.system.asked if asked == verb]
+def requests(cli, verb):
+    return [msgspec.structs.asdict(request) for asked, request in cli.system.asked if asked == verb]
 
 
 @pytest.mark.parametrize(
@@ -40,57 +40,55 @@ def requests(driven, verb):
         ("status", Verb.STATUS),
     ],
 )
-def test_a_command_sends_the_application_and_rejects_an_empty_one(driven, words, verb):
-    assert driven.run(*words.split(), "--app", "").exit == 64
-    assert driven.system.asked == []
-    assert driven.run(*words.split(), "--app", "signs").exit == 0
-    assert requests(driven, verb)[-1]["application"] == "signs"
+def test_a_command_sends_the_application_and_rejects_an_empty_one(cli, words, verb):
+    assert cli.run(*words.split(), "--app", "").exit == 64
+    assert cli.system.asked == []
+    assert cli.run(*words.split(), "--app", "signs").exit == 0
+    assert requests(cli, verb)[-1]["application"] == "signs"
 
 
 @pytest.mark.parametrize("words", ["apply d-7f3a --yes --prepare", "history --drafts", "status ro-7"])
-def test_an_option_that_covers_the_whole_system_excludes_an_application(driven, words):
-    assert driven.run(*words.split(), "--app", "signs").exit == 64
+def test_an_option_that_covers_the_whole_system_excludes_an_application(cli, words):
+    assert cli.run(*words.split(), "--app", "signs").exit == 64
 
 
 @pytest.mark.parametrize(
     ("states", "code"),
     [(("converged", "converged"), 0), (("failed", "converged"), 5), (("superseded", "failed"), 5)],
 )
-def test_an_apply_waits_for_each_release_and_exits_with_the_worst_code(driven, states, code):
-    driven.system.answers[Verb.APPLY] = msgspec.structs.replace(PARTS[0], parts=PARTS)
-    driven.system.answers[Verb.ROLLOUT] = [*map(fake_mic.rollout, states * 2)]
-    done = driven.run("apply", "d-7f3a", "--yes")
+def test_an_apply_waits_for_each_release_and_exits_with_the_worst_code(cli, states, code):
+    cli.system.answers[Verb.APPLY] = msgspec.structs.replace(PARTS[0], parts=PARTS)
+    cli.system.answers[Verb.ROLLOUT] = [*map(fake_mic.rollout, states * 2)]
+    done = cli.run("apply", "d-7f3a", "--yes")
     closing = [(line.partition(":")[0], line.rpartition("; ")[2]) for line in done.out.splitlines()]
     assert (done.exit, closing) == (code, [(states[0], "shop"), (states[1], "signs")])
-    assert [one["rollout"] for one in requests(driven, Verb.ROLLOUT)] == ["ro-42", "ro-43"]
-    result = json.loads(driven.run("apply", "d-7f3a", "--yes", "-o", "json").out)
+    assert [one["rollout"] for one in requests(cli, Verb.ROLLOUT)] == ["ro-42", "ro-43"]
+    result = json.loads(cli.run("apply", "d-7f3a", "--yes", "-o", "json").out)
     assert [one["state"] for one in (result["rollout"], *result["rollouts"])] == [states[0], *states]
 
 
-def test_the_hints_of_a_release_name_its_application(driven):
-    driven.system.answers[Verb.APPLY] = PARTS[1]
-    driven.system.answers[Verb.ROLLOUT] = fake_mic.rollout("failed", blocking=(fake_mic.LATE,))
-    assert "`tiercast rollback --app signs`" in driven.run("apply", "d-7f3a", "--yes").talk
-    driven.system.answers[Verb.APPLY] = msgspec.structs.replace(PARTS[1], staged=True)
-    driven.system.answers[Verb.STAGES] = msgspec.structs.replace(
-        fake_mic_holds.STOPPED, applications=("signs",)
-    )
-    assert "`tiercast rollout abort --app signs`" in driven.run("apply", "d-7f3a", "--yes").talk
-    assert requests(driven, Verb.STAGES)[-1]["revision"] == 43
+def test_the_hints_of_a_release_name_its_application(cli):
+    cli.system.answers[Verb.APPLY] = PARTS[1]
+    cli.system.answers[Verb.ROLLOUT] = fake_mic.rollout("failed", blocking=(fake_mic.LATE,))
+    assert "`tiercast rollback --app signs`" in cli.run("apply", "d-7f3a", "--yes").talk
+    cli.system.answers[Verb.APPLY] = msgspec.structs.replace(PARTS[1], staged=True)
+    cli.system.answers[Verb.STAGES] = msgspec.structs.replace(fake_mic_holds.STOPPED, applications=("signs",))
+    assert "`tiercast rollout abort --app signs`" in cli.run("apply", "d-7f3a", "--yes").talk
+    assert requests(cli, Verb.STAGES)[-1]["revision"] == 43
 
 
-def test_a_saved_plan_keeps_its_application(driven, tmp_path):
+def test_a_saved_plan_keeps_its_application(cli, tmp_path):
     own, whole = str(tmp_path / "own.plan"), str(tmp_path / "whole.plan")
-    driven.run("plan", "d-7f3a", "--app", "signs", "--out", own)
-    driven.run("plan", "d-7f3a", "--out", whole)
+    cli.run("plan", "d-7f3a", "--app", "signs", "--out", own)
+    cli.run("plan", "d-7f3a", "--out", whole)
     for words in ((own, "--app", "shop"), (own, "--prepare"), (whole, "--app", "signs")):
-        assert driven.run("apply", "--yes", *words).exit == 64
-    assert driven.run("apply", "--yes", own).exit == 0
-    assert [one["application"] for one in requests(driven, Verb.APPLY)] == ["signs"]
+        assert cli.run("apply", "--yes", *words).exit == 64
+    assert cli.run("apply", "--yes", own).exit == 0
+    assert [one["application"] for one in requests(cli, Verb.APPLY)] == ["signs"]
 
 
-def test_the_status_of_an_application_lists_the_sites_by_version(driven):
-    *_, waiting, current = driven.run("status", "--app", "signs").out.splitlines()
+def test_the_status_of_an_application_lists_the_sites_by_version(cli):
+    *_, waiting, current = cli.run("status", "--app", "signs").out.splitlines()
     assert waiting.split()[:7] == ["40", "waiting", "signs/4", "north", "(offline)", "window,", "until"]
     assert current.split() == ["42", "current", "new", "banner", "central", "-"]
 
@@ -98,7 +96,7 @@ def test_the_status_of_an_application_lists_the_sites_by_version(driven):
 @pytest.mark.parametrize(
     ("application", "changed"), [("signs", {"b001-signs"}), ("default", {"b001-ic", "b002-ic"})]
 )
-def test_an_offline_plan_takes_only_the_section_of_the_application(driven, tmp_path, application, changed):
+def test_an_offline_plan_takes_only_the_section_of_the_application(cli, tmp_path, application, changed):
     change = """
     applications: {shop: {variables: {tax: "20"}}, signs: {variables: {banner: new}}}
     site_templates: {branch: {roles: {ic: {params: {port: 7999}}}}}
@@ -106,6 +104,6 @@ def test_an_offline_plan_takes_only_the_section_of_the_application(driven, tmp_p
     old, new = tmp_path / "old.json", tmp_path / "new.json"
     old.write_text(json.dumps(application_documents.data()))
     new.write_text(json.dumps(application_documents.data(change)))
-    done = driven.run("plan", str(new), "--offline", str(old), "--app", application, "-o", "json")
+    done = cli.run("plan", str(new), "--offline", str(old), "--app", application, "-o", "json")
     assert {one["role"] for one in json.loads(done.out)["difference"]["roles"]} == changed
-    assert driven.run("plan", str(new), "--offline", str(old), "--app", "sings").exit == 64
+    assert cli.run("plan", str(new), "--offline", str(old), "--app", "sings").exit == 64

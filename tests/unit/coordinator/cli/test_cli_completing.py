@@ -75,13 +75,13 @@ def test_a_system_that_is_slow_completes_nothing(
 
 
 def test_contexts_complete_without_asking_anybody(tmp_path: pathlib.Path) -> None:
-    driven = terminal.Terminal(tmp_path)
+    cli = terminal.Terminal(tmp_path)
     shown = session.Session.__new__(session.Session)
-    shown.environment = driven.environment
+    shown.environment = cli.environment
     context = click.Context(click.Command("x"), obj=shown)
     assert completion.known_contexts(context, click.Argument(["x"]), "") == ["demo"]
     assert completion.known_contexts(context, click.Argument(["x"]), "x") == []
-    assert driven.system.asks == []
+    assert cli.system.asks == []
 
 
 def test_outside_of_a_session_nothing_is_completed() -> None:

@@ -56,7 +56,7 @@ def shop() -> Iterator[Shop]:
 
 
 @pytest.fixture
-def driven(tmp_path: pathlib.Path) -> terminal.Terminal:
+def cli(tmp_path: pathlib.Path) -> terminal.Terminal:
     return terminal.Terminal(tmp_path)
 
 
@@ -73,19 +73,19 @@ def test_the_system_shows_a_certificate_of_its_newest_ca_to_old_and_new_contexts
 
 
 def test_a_context_takes_another_ca_only_once_its_system_has_shown_it(
-    shop: Shop, driven: terminal.Terminal, tmp_path: pathlib.Path
+    shop: Shop, cli: terminal.Terminal, tmp_path: pathlib.Path
 ) -> None:
-    place = contexts.path(driven.environment)
+    place = contexts.path(cli.environment)
     held = contexts.read(place)
     before = held.contexts[held.current]
     contexts.write_context(place, held.current, shop.url, shop.old.ca_pem, before.token)
     file = tmp_path / "ca.pem"
     file.write_bytes(authority.create_authority(CLUSTER, WALL).ca_pem)
-    done = driven.run("context", "ca", str(file))
+    done = cli.run("context", "ca", str(file))
     assert done.exit == 9, done
     assert contexts.read(place).contexts[held.current].ca == shop.old.ca_pem.decode()
     file.write_bytes(shop.new.ca_pem)
-    done = driven.run("context", "ca", str(file))
+    done = cli.run("context", "ca", str(file))
     assert (done.exit, done.out) == (0, ""), done
     after = contexts.read(place).contexts[held.current]
     assert (after.ca, after.token) == (shop.new.ca_pem.decode(), before.token)
@@ -93,10 +93,10 @@ def test_a_context_takes_another_ca_only_once_its_system_has_shown_it(
 
 @pytest.mark.parametrize("data", [b"\x90\x00\xff", "CA für uns".encode(), b"no PEM", b""])
 def test_a_file_that_is_no_ca_is_wrong_usage(
-    data: bytes, driven: terminal.Terminal, tmp_path: pathlib.Path
+    data: bytes, cli: terminal.Terminal, tmp_path: pathlib.Path
 ) -> None:
     file = tmp_path / "ca.pem"
     file.write_bytes(data)
-    done = driven.run("context", "ca", str(file))
+    done = cli.run("context", "ca", str(file))
     assert (done.exit, done.out) == (64, ""), done
     assert " CA " in done.talk

@@ -17,7 +17,7 @@ TEXT = "schema: tiercast/1  # ours\nstructure:\n  north:\n    n1: [web9]\n"
 
 
 @pytest.fixture
-def driven(tmp_path: pathlib.Path) -> terminal.Terminal:
+def cli(tmp_path: pathlib.Path) -> terminal.Terminal:
     made = terminal.Terminal(tmp_path)
     made.environment["TMPDIR"] = str(tmp_path)
     made.system.answers[Verb.SHOW] = base.Shown(
@@ -27,7 +27,7 @@ def driven(tmp_path: pathlib.Path) -> terminal.Terminal:
     return made
 
 
-def editor(driven: terminal.Terminal, tmp_path: pathlib.Path, *edits: str) -> pathlib.Path:
+def editor(cli: terminal.Terminal, tmp_path: pathlib.Path, *edits: str) -> pathlib.Path:
     """One statement for each time that it opens; `text` is the first file's. What it saw stands in the folder returned."""
     seen = tmp_path / "seen"
     seen.mkdir()
@@ -41,17 +41,17 @@ def editor(driven: terminal.Terminal, tmp_path: pathlib.Path, *edits: str) -> pa
         f"exec({list(edits)!r}[min(count, {len(edits) - 1})])\n"
         "path.write_text(text)\n"
     )
-    driven.environment["VISUAL"] = f"{sys.executable} '{script}'"
+    cli.environment["VISUAL"] = f"{sys.executable} '{script}'"
     return seen
 
 
 def test_a_text_is_applied_on_the_revision_that_was_fetched(
-    driven: terminal.Terminal, tmp_path: pathlib.Path
+    cli: terminal.Terminal, tmp_path: pathlib.Path
 ) -> None:
-    seen = editor(driven, tmp_path, "text = text.replace('web9', 'web1')")
-    done = driven.run("edit", "--yes", "-m", "why")
+    seen = editor(cli, tmp_path, "text = text.replace('web9', 'web1')")
+    done = cli.run("edit", "--yes", "-m", "why")
     assert done.exit == 0, done
-    sent = driven.system.request(Verb.APPLY)
+    sent = cli.system.request(Verb.APPLY)
     assert [(one.name, one.text) for one in sent.source.files] == [
         ("two-sites.yaml", TEXT.replace("web9", "web1")),
         ("sites/north.yaml", "a: 1\n"),
@@ -61,16 +61,16 @@ def test_a_text_is_applied_on_the_revision_that_was_fetched(
 
 
 def test_findings_stand_above_their_line_and_are_gone_from_what_is_applied(
-    driven: terminal.Terminal, tmp_path: pathlib.Path
+    cli: terminal.Terminal, tmp_path: pathlib.Path
 ) -> None:
     problem = base.Problem("invalid", "the document is invalid", "", (fake_mic.FINDING,))
-    driven.system.answers[Verb.PLAN] = [problem, driven.system.answers[Verb.PLAN]]
-    seen = editor(driven, tmp_path, "text += '# a\\n'", "text = text.replace('web9', 'web1')")
-    assert driven.run("edit", "--yes").exit == 0
+    cli.system.answers[Verb.PLAN] = [problem, cli.system.answers[Verb.PLAN]]
+    seen = editor(cli, tmp_path, "text += '# a\\n'", "text = text.replace('web9', 'web1')")
+    assert cli.run("edit", "--yes").exit == 0
     again = (seen / "1").read_text().split("\n")[1:]
     assert again[3].startswith("# tiercast edit: error S05: role 'web9' does not exist; did you mean")
     assert again[4] == "    n1: [web9]"
-    sent = driven.system.request(Verb.APPLY).source.files[0].text
+    sent = cli.system.request(Verb.APPLY).source.files[0].text
     assert sent == TEXT.replace("web9", "web1") + "# a\n"
 
 
@@ -85,14 +85,14 @@ def test_findings_stand_above_their_line_and_are_gone_from_what_is_applied(
     ],
 )
 def test_what_is_not_applied_is_never_lost(
-    driven: terminal.Terminal, tmp_path: pathlib.Path, edit: str, plan: object, exit_code: int, told: str
+    cli: terminal.Terminal, tmp_path: pathlib.Path, edit: str, plan: object, exit_code: int, told: str
 ) -> None:
     if plan is not None:
-        driven.system.answers[Verb.PLAN] = plan
-    editor(driven, tmp_path, edit, "pass")
-    done = driven.run("edit", "--yes")
+        cli.system.answers[Verb.PLAN] = plan
+    editor(cli, tmp_path, edit, "pass")
+    done = cli.run("edit", "--yes")
     assert (done.exit, told in done.talk) == (exit_code, True), done
-    assert Verb.APPLY not in [verb for verb, _ in driven.system.asked]
+    assert Verb.APPLY not in [verb for verb, _ in cli.system.asked]
     kept = re.search(r"your text is saved in (\S+)", done.talk)
     assert (kept is not None) == ("'#'" in edit)
     if kept is not None:
@@ -101,40 +101,38 @@ def test_what_is_not_applied_is_never_lost(
         assert stat.S_IMODE(folder.stat().st_mode) == 0o700
 
 
-def test_names_that_lead_out_of_the_folder_get_others(
-    driven: terminal.Terminal, tmp_path: pathlib.Path
-) -> None:
-    driven.system.answers[Verb.SHOW] = base.Shown(
+def test_names_that_lead_out_of_the_folder_get_others(cli: terminal.Terminal, tmp_path: pathlib.Path) -> None:
+    cli.system.answers[Verb.SHOW] = base.Shown(
         fake_mic.REVISION, (base.File("/etc/a.yaml", "a"), base.File("../a.yaml", "b"))
     )
-    editor(driven, tmp_path, "text = 'c'")
-    assert driven.run("edit", "--yes").exit == 0
-    sent = driven.system.request(Verb.APPLY).source.files
+    editor(cli, tmp_path, "text = 'c'")
+    assert cli.run("edit", "--yes").exit == 0
+    sent = cli.system.request(Verb.APPLY).source.files
     assert [(one.name, one.text) for one in sent] == [("/etc/a.yaml", "c"), ("../a.yaml", "b")]
 
 
-def test_without_an_editor_it_says_how_to_name_one(driven: terminal.Terminal) -> None:
-    driven.environment["EDITOR"] = "/nowhere/editor"
-    done = driven.run("edit", "--yes")
+def test_without_an_editor_it_says_how_to_name_one(cli: terminal.Terminal) -> None:
+    cli.environment["EDITOR"] = "/nowhere/editor"
+    done = cli.run("edit", "--yes")
     assert done.exit == 64
     assert "VISUAL=nano tiercast edit" in done.talk
 
 
-def test_ctrl_c_in_the_editor_does_not_end_the_command(driven, tmp_path):
-    editor(driven, tmp_path, "os.kill(os.getppid(), 2); text = text.replace('web9', 'web1')")
-    assert driven.run("edit", "--yes").exit == 0
-    assert "web1" in driven.system.request(Verb.APPLY).source.files[0].text
+def test_ctrl_c_in_the_editor_does_not_end_the_command(cli, tmp_path):
+    editor(cli, tmp_path, "os.kill(os.getppid(), 2); text = text.replace('web9', 'web1')")
+    assert cli.run("edit", "--yes").exit == 0
+    assert "web1" in cli.system.request(Verb.APPLY).source.files[0].text
 
 
-def test_a_saved_text_that_cannot_be_decoded_is_kept(driven, tmp_path):
-    editor(driven, tmp_path, "path.write_bytes(b'caf\\xe9: 1'); sys.exit()")
-    done = driven.run("edit", "--yes")
+def test_a_saved_text_that_cannot_be_decoded_is_kept(cli, tmp_path):
+    editor(cli, tmp_path, "path.write_bytes(b'caf\\xe9: 1'); sys.exit()")
+    done = cli.run("edit", "--yes")
     folder = pathlib.Path(re.search(r"is saved in (\S+)", done.talk)[1])
     assert (done.exit, (folder / "two-sites.yaml").read_bytes()) == (64, b"caf\xe9: 1")
     shutil.rmtree(folder)
 
 
-def test_an_edit_takes_rollout_options(driven, tmp_path):
-    editor(driven, tmp_path, "text = text.replace('web9', 'web1')")
-    assert driven.run("edit", "--yes", "--stages", "1,rest").exit == 0
-    assert [driven.system.request(verb).stages for verb in (Verb.PLAN, Verb.APPLY)] == [("1", "rest")] * 2
+def test_an_edit_takes_rollout_options(cli, tmp_path):
+    editor(cli, tmp_path, "text = text.replace('web9', 'web1')")
+    assert cli.run("edit", "--yes", "--stages", "1,rest").exit == 0
+    assert [cli.system.request(verb).stages for verb in (Verb.PLAN, Verb.APPLY)] == [("1", "rest")] * 2

@@ -17,7 +17,7 @@ WHOLE = "schema: tiercast/1\ngeneral: {master_domain: acme}\n"
 
 
 @pytest.fixture
-def driven(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> terminal.Terminal:
+def cli(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> terminal.Terminal:
     monkeypatch.chdir(tmp_path)
     for name, text in {
         "old.yaml": WHOLE,
@@ -41,10 +41,10 @@ def names_of(source: base.Source | None) -> list[str]:
     ],
 )
 def test_two_whole_documents_are_compared_and_parts_of_one_are_joined(
-    driven: terminal.Terminal, files: tuple[str, ...], old: list[str], new: list[str]
+    cli: terminal.Terminal, files: tuple[str, ...], old: list[str], new: list[str]
 ) -> None:
-    assert driven.run("diff", *files).exit == 0
-    asked = driven.system.request(Verb.DIFF)
+    assert cli.run("diff", *files).exit == 0
+    asked = cli.system.request(Verb.DIFF)
     assert (names_of(asked.old), names_of(asked.new)) == (old, new)
 
 
@@ -65,10 +65,10 @@ def test_two_whole_documents_are_compared_and_parts_of_one_are_joined(
     ],
 )
 def test_an_empty_list_says_that_the_site_does_not_exist(
-    driven: terminal.Terminal, words: str, verb: Verb, empty: object
+    cli: terminal.Terminal, words: str, verb: Verb, empty: object
 ) -> None:
-    driven.system.answers[verb] = [empty, fake_mic.GOOD[verb]]
-    done = driven.run(*words.split())
+    cli.system.answers[verb] = [empty, fake_mic.GOOD[verb]]
+    done = cli.run(*words.split())
     assert done.exit == 0
     assert done.talk.endswith("there is no site nrth\n  hint: did you mean 'north'?\n")
 
@@ -85,65 +85,63 @@ def test_a_name_in_place_of_an_address_is_told_what_to_write(monkeypatch: pytest
 
 
 def test_a_file_that_does_not_exist_is_told_before_the_missing_confirmation(
-    driven: terminal.Terminal,
+    cli: terminal.Terminal,
 ) -> None:
-    done = driven.run("apply", "other.yaml")
-    assert (done.exit, driven.system.asked) == (64, [])
+    done = cli.run("apply", "other.yaml")
+    assert (done.exit, cli.system.asked) == (64, [])
     assert done.talk.startswith("error: cannot read other.yaml: no such file or directory\n")
 
 
-def test_a_password_that_is_too_short_is_told_before_it_is_typed_again(driven: terminal.Terminal) -> None:
-    done = driven.run("admin", "add", "ci", typed="short\n")
-    assert (done.exit, driven.system.asked) == (64, [])
+def test_a_password_that_is_too_short_is_told_before_it_is_typed_again(cli: terminal.Terminal) -> None:
+    done = cli.run("admin", "add", "ci", typed="short\n")
+    assert (done.exit, cli.system.asked) == (64, [])
     assert "again" not in done.talk.partition("error: ")[0]
     assert "error: the password must have at least 10 characters\n" in done.talk
 
 
 @pytest.mark.parametrize("options", [("--once",), ("--document",), ()])
 def test_options_of_a_local_watch_mean_a_local_watch(
-    driven: terminal.Terminal, tmp_path: pathlib.Path, options: tuple[str, ...]
+    cli: terminal.Terminal, tmp_path: pathlib.Path, options: tuple[str, ...]
 ) -> None:
-    done = driven.run("watch", "--dir", str(tmp_path), *options)
+    done = cli.run("watch", "--dir", str(tmp_path), *options)
     assert (done.exit, done.talk.startswith("error: cannot reach the server agent at ")) == (8, True)
 
 
-def test_what_is_odd_in_a_document_is_told_before_the_question_and_once(driven: terminal.Terminal) -> None:
+def test_what_is_odd_in_a_document_is_told_before_the_question_and_once(cli: terminal.Terminal) -> None:
     said = "no role type 'Process' is known here"
     fault = base.Fault(
         "S18", "warning", ("roles", "web1", "type"), said, "did you mean 'process'?", "old.yaml", 2, 7,
         text="type: Process", caret=7,
     )  # fmt: skip
     planned, applied = fake_mic.GOOD[Verb.PLAN], fake_mic.GOOD[Verb.APPLY]
-    driven.system.answers[Verb.PLAN] = msgspec.structs.replace(planned, findings=(fault,))
-    driven.system.answers[Verb.APPLY] = msgspec.structs.replace(
-        applied, warnings=(f"S18: {said}", "D10: new")
-    )
-    before, _, after = driven.run("apply", "old.yaml", typed="y\n").talk.partition("[y/N] ")
+    cli.system.answers[Verb.PLAN] = msgspec.structs.replace(planned, findings=(fault,))
+    cli.system.answers[Verb.APPLY] = msgspec.structs.replace(applied, warnings=(f"S18: {said}", "D10: new"))
+    before, _, after = cli.run("apply", "old.yaml", typed="y\n").talk.partition("[y/N] ")
     assert f"old.yaml:2:7: warning S18: {said}\n" in before
     assert "hint: did you mean 'process'?" in before
     assert said not in after
     assert "warning: D10: new\n" in after
 
 
-def test_an_empty_list_names_the_type_that_was_meant(driven: terminal.Terminal) -> None:
+def test_an_empty_list_names_the_type_that_was_meant(cli: terminal.Terminal) -> None:
     there = views.RolesView(version=(1, 42), total=4, counts={"process": {"ready": 4}}, roles=(), next="")
-    driven.system.answers[Verb.ROLES] = [msgspec.structs.replace(there, total=0, counts={}), there]
-    done = driven.run("roles", "--type", "Proces")
+    cli.system.answers[Verb.ROLES] = [msgspec.structs.replace(there, total=0, counts={}), there]
+    done = cli.run("roles", "--type", "Proces")
     assert done.talk == "there is no role of the type Proces\n  hint: did you mean 'process'?\n"
 
 
-def test_logs_take_a_pattern_as_restart_does(driven: terminal.Terminal) -> None:
-    driven.run("logs", "*")
-    asked = [request.role for verb, request in driven.system.asked if verb is Verb.LOG]
+def test_logs_take_a_pattern_as_restart_does(cli: terminal.Terminal) -> None:
+    cli.run("logs", "*")
+    asked = [request.role for verb, request in cli.system.asked if verb is Verb.LOG]
     rows = fake_mic.GOOD[Verb.ROLES].roles
     assert asked == [row.role for row in rows if row.type not in {"mic", "ic", "dc", "ws"}] != []
-    done = driven.run("logs", "nothing*")
+    done = cli.run("logs", "nothing*")
     assert (done.exit, done.talk.splitlines()[0]) == (1, "error: no role matches 'nothing*'")
 
 
-def test_a_name_that_was_given_again_is_once_among_the_expelled(driven: terminal.Terminal) -> None:
+def test_a_name_that_was_given_again_is_once_among_the_expelled(cli: terminal.Terminal) -> None:
     one = fake_mic.GOOD[Verb.SERVERS].servers[0]
     gone = tuple(msgspec.structs.replace(one, server=name) for name in ("n7", "n8", "n7"))
     view = fake_mic.GOOD[Verb.STATUS]
-    driven.system.answers[Verb.STATUS] = msgspec.structs.replace(view, expelled=gone, expelled_count=5)
-    assert "expelled: n7, n8 and 2 more\n" in driven.run("status").out
+    cli.system.answers[Verb.STATUS] = msgspec.structs.replace(view, expelled=gone, expelled_count=5)
+    assert "expelled: n7, n8 and 2 more\n" in cli.run("status").out

@@ -80,11 +80,11 @@ def labelled_document():
 
 
 @pytest.fixture
-def driven(tmp_path):
+def cli(tmp_path):
     with anyio.from_thread.start_blocking_portal() as portal:
-        driven = terminal.Terminal(tmp_path)
-        driven.system = Fleet(portal)
-        yield driven
+        cli = terminal.Terminal(tmp_path)
+        cli.system = Fleet(portal)
+        yield cli
 
 
 @pytest.mark.parametrize(
@@ -113,12 +113,12 @@ def driven(tmp_path):
         ("status -o wide", 0, "c1", "n1"),
     ],
 )
-def test_a_command_acts_on_reachable_servers_and_lists_the_others(driven, command, code, reachable, offline):
-    done = driven.run(*command.split())
+def test_a_command_acts_on_reachable_servers_and_lists_the_others(cli, command, code, reachable, offline):
+    done = cli.run(*command.split())
     assert done.exit == code, done
     assert reachable in done.out + done.talk
     assert offline in done.out + done.talk
-    assert driven.system.restarted == (["shop-c"] if reachable.endswith("ready") else [])
+    assert cli.system.restarted == (["shop-c"] if reachable.endswith("ready") else [])
 
 
 @pytest.mark.parametrize(
@@ -136,7 +136,7 @@ def test_a_job_that_became_due_on_an_offline_server_may_have_run(online, next_ru
     assert ("due 10.0 s ago" in cells["DETAIL"]) == (result == "unknown")
 
 
-def test_selectors_narrow_each_other_and_listed_values_widen(driven):
+def test_selectors_narrow_each_other_and_listed_values_widen(cli):
     for selector, roles in {
         "--label region=west": ["shop-c"],
         "--label region=north": ["shop-n"],
@@ -145,12 +145,12 @@ def test_selectors_narrow_each_other_and_listed_values_widen(driven):
         "--on c1,n1": ["shop-c", "shop-n"],
         "--on c1 --site north": [],
     }.items():
-        listed = driven.run("roles", "--like", "shop", "-o", "json", *selector.split()).json()
+        listed = cli.run("roles", "--like", "shop", "-o", "json", *selector.split()).json()
         assert ([row["role"] for row in listed["roles"]], listed["total"]) == (roles, len(roles)), selector
-    assert driven.run("roles", "--like", "shop-c*", "-o", "name").out == "shop-c\n"
+    assert cli.run("roles", "--like", "shop-c*", "-o", "name").out == "shop-c\n"
 
 
-def test_a_selector_that_matches_nothing_suggests_a_close_name(driven):
+def test_a_selector_that_matches_nothing_suggests_a_close_name(cli):
     for selector, meant in {
         "--site nrth": "north",
         "--on c11": "c1",
@@ -159,36 +159,36 @@ def test_a_selector_that_matches_nothing_suggests_a_close_name(driven):
         "--like shpo": "shop",
     }.items():
         for command in ("restart", "logs", "run df*", "jobs df*", "maintenance --until 1h"):
-            done = driven.run(*command.split(), *selector.split())
+            done = cli.run(*command.split(), *selector.split())
             assert (done.exit, f"did you mean {meant!r}?" in done.talk) == (1, True), (command, done)
-    assert driven.system.restarted == []
+    assert cli.system.restarted == []
 
 
-def test_an_offline_server_is_described_by_the_revision_that_it_last_reported(driven):
-    document = driven.system.document
+def test_an_offline_server_is_described_by_the_revision_that_it_last_reported(cli):
+    document = cli.system.document
     north = {**document.structure["north"], "n1": document.structure["north"]["n1"][:-1]}
     roles = {name: role for name, role in document.roles.items() if name != "shop-n"}
-    driven.system.apply(replace(document, roles=roles, structure={**document.structure, "north": north}))
-    described = driven.run("describe", "n1", "-o", "json").json()
+    cli.system.apply(replace(document, roles=roles, structure={**document.structure, "north": north}))
+    described = cli.run("describe", "n1", "-o", "json").json()
     last = {role["role"]: (role["health"], role["revision"]) for role in described["last_roles"]}
     assert last["shop-n"] == ("healthy", described["server"]["revision"])
     assert "shop-n" not in described["server"]["roles"]
-    text = driven.run("describe", "n1").out
+    text = cli.run("describe", "n1").out
     assert "shop-n" in text
     assert " ago" in text
 
 
-def test_a_role_on_an_offline_server_points_to_its_last_known_state(driven):
-    assert "`tiercast describe n1`" in driven.run("describe", "shop-n").talk
+def test_a_role_on_an_offline_server_points_to_its_last_known_state(cli):
+    assert "`tiercast describe n1`" in cli.run("describe", "shop-n").talk
 
 
-def test_a_pattern_never_restarts_a_job(driven):
-    assert driven.run("restart", "df*").exit == 1
-    assert "df-c1" not in driven.run("restart", "--on", "c1", "--dry-run").out
-    assert "df-c1" in driven.run("restart", "df-c1", "--dry-run").out
+def test_a_pattern_never_restarts_a_job(cli):
+    assert cli.run("restart", "df*").exit == 1
+    assert "df-c1" not in cli.run("restart", "--on", "c1", "--dry-run").out
+    assert "df-c1" in cli.run("restart", "df-c1", "--dry-run").out
 
 
-def test_an_empty_selector_is_an_error(driven):
+def test_an_empty_selector_is_an_error(cli):
     commands = [
         *(f"run df* {option}" for option in ("--site", "--on", "--label", "--like")),
         *(
@@ -203,30 +203,30 @@ def test_an_empty_selector_is_an_error(driven):
         (command, "") for command in ("status", "status --context", "events --server", "admin token list")
     ]
     for command, value in attempts:
-        done = driven.run(*command.split(), value)
+        done = cli.run(*command.split(), value)
         assert (done.exit, "empty" in done.talk) == (64, True), (command, done)
 
 
 @pytest.mark.parametrize("sites", [("--site", "central", "--site", "north"), ("--site", "central, north")])
-def test_repeated_options_add_up_and_spaces_are_ignored(driven, sites):
+def test_repeated_options_add_up_and_spaces_are_ignored(cli, sites):
     for command in ("servers", "status", "run df* --dry-run"):
-        done = driven.run(*command.split(), *sites)
+        done = cli.run(*command.split(), *sites)
         assert (done.exit, "c1" in done.out, "n1" in done.out + done.talk) == (0, True, True), done
 
 
-def test_several_sites_are_frozen_and_thawed_together_or_not_at_all(driven):
+def test_several_sites_are_frozen_and_thawed_together_or_not_at_all(cli):
     def frozen():
-        return [hold["site"] for hold in driven.run("freeze", "-o", "json").json()["holds"]]
+        return [hold["site"] for hold in cli.run("freeze", "-o", "json").json()["holds"]]
 
-    assert driven.run("freeze", "--site", "north,nroth", "--until", "1h", "-m", "count").exit == 1
+    assert cli.run("freeze", "--site", "north,nroth", "--until", "1h", "-m", "count").exit == 1
     assert frozen() == []
-    driven.run("freeze", "--site", "north,central", "--until", "1h", "-m", "count")
+    cli.run("freeze", "--site", "north,central", "--until", "1h", "-m", "count")
     assert sorted(frozen()) == ["central", "north"]
-    driven.run("thaw", "--site", "north", "--site", "central")
+    cli.run("thaw", "--site", "north", "--site", "central")
     assert frozen() == []
 
 
-def test_a_name_that_matches_nothing_is_reported_among_names_that_match(driven):
+def test_a_name_that_matches_nothing_is_reported_among_names_that_match(cli):
     for command, code in [
         ("restart shop* --site central,nroth", 1),
         ("restart shop* nroth*", 1),
@@ -240,8 +240,8 @@ def test_a_name_that_matches_nothing_is_reported_among_names_that_match(driven):
         ("roles --type job,nroth", 0),
         ("jobs --on c1,nroth", 0),
     ]:
-        done = driven.run(*command.split())
-        assert (done.exit, "nroth" in done.talk, driven.system.restarted) == (code, True, []), (command, done)
+        done = cli.run(*command.split())
+        assert (done.exit, "nroth" in done.talk, cli.system.restarted) == (code, True, []), (command, done)
     for kind in ("servers", "nodes", "roles", "jobs", "past-events"):
-        answer = driven.system.call(api_client.Ask(path=f"{api_client.CFG}/{kind}?site=central,+nroth"))
+        answer = cli.system.call(api_client.Ask(path=f"{api_client.CFG}/{kind}?site=central,+nroth"))
         assert answer.as_(dict)["unmatched"] == ["site=nroth"]

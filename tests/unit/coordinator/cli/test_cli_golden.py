@@ -47,8 +47,8 @@ def invalid(_terminal: terminal.Terminal) -> None:
 
 
 def answer(verb: base.Verb, value: Any) -> Callable[[terminal.Terminal], None]:
-    def prepare(driven: terminal.Terminal) -> None:
-        driven.system.answers[verb] = value
+    def prepare(cli: terminal.Terminal) -> None:
+        cli.system.answers[verb] = value
 
     return prepare
 
@@ -99,7 +99,7 @@ DRAFT = base.Shown(
 )
 
 
-def streamed(driven: terminal.Terminal) -> None:
+def streamed(cli: terminal.Terminal) -> None:
     """The state, what happens, a coordinator that goes away, a stream that ends, a reset, and Ctrl-C."""
     state = msgspec.json.encode(fake_mic.STATUS)
     told = [
@@ -107,7 +107,7 @@ def streamed(driven: terminal.Terminal) -> None:
         for one in fake_mic.GOOD[Verb.EVENTS].events
     ]
     gone = errors.UnreachableError("no answer from https://127.0.0.1:8443: connection refused")
-    driven.system.streams = [
+    cli.system.streams = [
         [event_stream.encoded("state", "3.10", state), *told, b": keep-alive\n\n"],
         [gone],
         [gone],
@@ -119,17 +119,17 @@ def streamed(driven: terminal.Terminal) -> None:
     ]
 
 
-def strangers(driven: terminal.Terminal) -> None:
+def strangers(cli: terminal.Terminal) -> None:
     problem = api_client.Problem(
         code="unauthenticated", detail="nobody knows this token", hint="log in again"
     )
-    driven.system.streams = [[api_client.ProblemError(problem)]]
+    cli.system.streams = [[api_client.ProblemError(problem)]]
 
 
-def with_parents(driven: terminal.Terminal) -> None:
+def with_parents(cli: terminal.Terminal) -> None:
     history = fake_mic.GOOD[Verb.HISTORY]
     newest = msgspec.structs.replace(history.revisions[0], parent=41)
-    driven.system.answers[Verb.HISTORY] = msgspec.structs.replace(
+    cli.system.answers[Verb.HISTORY] = msgspec.structs.replace(
         history, revisions=(newest, *history.revisions[1:]), next=41
     )
 
@@ -137,8 +137,8 @@ def with_parents(driven: terminal.Terminal) -> None:
 def unchanged(view: base.RolloutView) -> Callable[[terminal.Terminal], None]:
     """The document is active already, and its rollout stands like this."""
 
-    def prepare(driven: terminal.Terminal) -> None:
-        driven.system.answers |= {
+    def prepare(cli: terminal.Terminal) -> None:
+        cli.system.answers |= {
             Verb.PLAN: msgspec.structs.replace(fake_mic.PLANNED, verdict="unchanged", text="unchanged"),
             Verb.APPLY: msgspec.structs.replace(UNCHANGED, rollout="ro-7"),
             Verb.ROLLOUT: view,
@@ -147,14 +147,14 @@ def unchanged(view: base.RolloutView) -> Callable[[terminal.Terminal], None]:
     return prepare
 
 
-def of_server(driven: terminal.Terminal) -> None:
+def of_server(cli: terminal.Terminal) -> None:
     history = fake_mic.GOOD[Verb.HISTORY]
     changed = msgspec.structs.replace(history.revisions[0], changed="start web2")
-    driven.system.answers[Verb.HISTORY] = msgspec.structs.replace(history, revisions=(changed,))
+    cli.system.answers[Verb.HISTORY] = msgspec.structs.replace(history, revisions=(changed,))
 
 
-def away(driven: terminal.Terminal) -> None:
-    driven.system.as_of = "1.42, 75.2"
+def away(cli: terminal.Terminal) -> None:
+    cli.system.as_of = "1.42, 75.2"
 
 
 CASES: dict[str, tuple[list[str], str, Callable[[terminal.Terminal], None]]] = {
@@ -397,7 +397,7 @@ CASES: dict[str, tuple[list[str], str, Callable[[terminal.Terminal], None]]] = {
 
 
 @pytest.fixture
-def driven(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> terminal.Terminal:
+def cli(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> terminal.Terminal:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("COLUMNS", "100")
     pathlib.Path("system.yaml").write_text(VALID)
@@ -425,10 +425,10 @@ def told(words: list[str], done: terminal.Done) -> str:
 
 
 @pytest.mark.parametrize("name", CASES)
-def test_a_command_prints_what_it_always_printed(name: str, driven: terminal.Terminal) -> None:
+def test_a_command_prints_what_it_always_printed(name: str, cli: terminal.Terminal) -> None:
     words, typed, prepare = CASES[name]
-    prepare(driven)
-    shown = told(words, driven.run(*words, typed=typed))
+    prepare(cli)
+    shown = told(words, cli.run(*words, typed=typed))
     golden = GOLDEN / f"{name}.txt"
     if REWRITE:
         golden.write_bytes(shown.encode())

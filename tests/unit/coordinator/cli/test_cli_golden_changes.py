@@ -34,8 +34,8 @@ PAUSED = fake_mic_holds.GOOD[Verb.STEER]
 
 
 def answer(verb: base.Verb, value: object) -> Callable[[terminal.Terminal], None]:
-    def prepare(driven: terminal.Terminal) -> None:
-        driven.system.answers[verb] = value
+    def prepare(cli: terminal.Terminal) -> None:
+        cli.system.answers[verb] = value
 
     return prepare
 
@@ -43,12 +43,12 @@ def answer(verb: base.Verb, value: object) -> Callable[[terminal.Terminal], None
 def staged(last: object) -> Callable[[terminal.Terminal], None]:
     """A system that takes it in stages, and says once how far it is."""
 
-    def prepare(driven: terminal.Terminal) -> None:
+    def prepare(cli: terminal.Terminal) -> None:
         taken = fake_mic.GOOD[Verb.APPLY]
         before = msgspec.structs.replace(
             STOPPED, version=names.Version(1, 42)
         )  # what a web role without MIC remembers
-        driven.system.answers |= {
+        cli.system.answers |= {
             Verb.APPLY: msgspec.structs.replace(taken, version=DONE.version, rollout="", staged=True),
             Verb.STAGES: [before, fake_mic_holds.STAGED, last],
         }
@@ -56,16 +56,16 @@ def staged(last: object) -> Callable[[terminal.Terminal], None]:
     return prepare
 
 
-def tried(driven: terminal.Terminal) -> None:
-    driven.system.answers[Verb.STATUS] = msgspec.structs.replace(fake_mic.STATUS, trial=fake_mic_holds.TRIAL)
+def tried(cli: terminal.Terminal) -> None:
+    cli.system.answers[Verb.STATUS] = msgspec.structs.replace(fake_mic.STATUS, trial=fake_mic_holds.TRIAL)
 
 
-def none_held(driven: terminal.Terminal) -> None:
-    driven.system.answers[Verb.HOLDS] = apitypes_holds.Holds(())
+def none_held(cli: terminal.Terminal) -> None:
+    cli.system.answers[Verb.HOLDS] = apitypes_holds.Holds(())
 
 
-def held(driven: terminal.Terminal) -> None:
-    driven.system.answers[Verb.STATUS] = msgspec.structs.replace(
+def held(cli: terminal.Terminal) -> None:
+    cli.system.answers[Verb.STATUS] = msgspec.structs.replace(
         fake_mic.STATUS, holds=fake_mic_holds.HELD.holds
     )
 
@@ -136,7 +136,7 @@ CASES: dict[str, tuple[list[str], str, Callable[[terminal.Terminal], None]]] = {
 
 
 @pytest.fixture
-def driven(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> terminal.Terminal:
+def cli(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> terminal.Terminal:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("COLUMNS", "100")
     pathlib.Path("system.yaml").write_text(test_cli_golden.VALID)
@@ -144,10 +144,10 @@ def driven(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> terminal.
 
 
 @pytest.mark.parametrize("name", CASES)
-def test_a_command_prints_what_it_always_printed(name: str, driven: terminal.Terminal) -> None:
+def test_a_command_prints_what_it_always_printed(name: str, cli: terminal.Terminal) -> None:
     words, typed, prepare = CASES[name]
-    prepare(driven)
-    done = driven.run(*words, typed=typed)
+    prepare(cli)
+    done = cli.run(*words, typed=typed)
     shown = f"$ tiercast {' '.join(words)}\n{done.out}--- talk\n{done.talk}--- exit {done.exit}\n"
     golden = GOLDEN / f"{name}.txt"
     if REWRITE:
@@ -156,9 +156,9 @@ def test_a_command_prints_what_it_always_printed(name: str, driven: terminal.Ter
     assert shown == golden.read_bytes().decode()
 
 
-def test_apply_does_not_describe_an_aborted_rollout_as_unfinished(driven: terminal.Terminal) -> None:
-    staged(msgspec.structs.replace(STOPPED, state="aborted"))(driven)
-    done = driven.run("apply", "system.yaml", "--stages", "1,rest", "--yes")
+def test_apply_does_not_describe_an_aborted_rollout_as_unfinished(cli: terminal.Terminal) -> None:
+    staged(msgspec.structs.replace(STOPPED, state="aborted"))(cli)
+    done = cli.run("apply", "system.yaml", "--stages", "1,rest", "--yes")
     assert (done.out, done.exit) == ("the rollout of revision 43 was aborted\n", 5)
 
 
@@ -176,17 +176,17 @@ def test_no_golden_file_is_left_over() -> None:
     ],
 )
 def test_stages_can_be_a_habit(
-    words: list[str], sent: object, driven: terminal.Terminal, monkeypatch: pytest.MonkeyPatch
+    words: list[str], sent: object, cli: terminal.Terminal, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("TIERCAST_STAGES", "1, rest")
-    assert driven.run("apply", "system.yaml", "--yes", *words).exit == 0
-    asked = driven.system.request(Verb.APPLY)
+    assert cli.run("apply", "system.yaml", "--yes", *words).exit == 0
+    asked = cli.system.request(Verb.APPLY)
     assert (asked.stages, asked.stages_default) == sent
 
 
-def test_a_duration_counts_by_the_clock_of_the_system(driven: terminal.Terminal) -> None:
-    assert driven.run("maintenance", "n7", "n8", "--until", "1h30m").exit == 0
-    asked = driven.system.request(Verb.MAINTAIN)
+def test_a_duration_counts_by_the_clock_of_the_system(cli: terminal.Terminal) -> None:
+    assert cli.run("maintenance", "n7", "n8", "--until", "1h30m").exit == 0
+    asked = cli.system.request(Verb.MAINTAIN)
     assert (asked.names, asked.seconds, asked.until) == (("n7", "n8"), 5400.0, 0.0)
 
 
@@ -217,25 +217,25 @@ def test_a_time_of_day_is_what_the_clock_shows_after_summer_time(monkeypatch: py
         time.tzset()
 
 
-def test_a_site_goes_only_with_a_number_also_with_yes(driven: terminal.Terminal) -> None:
-    assert driven.run("apply", "system.yaml", "--yes").exit == 0
-    assert driven.system.request(Verb.APPLY).allow_removals == removal_guard.NO_SITE
-    assert driven.run("rollback", "--yes", "--allow-removals", "3").exit == 0
-    assert driven.system.request(Verb.ROLLBACK).allow_removals == 3
+def test_a_site_goes_only_with_a_number_also_with_yes(cli: terminal.Terminal) -> None:
+    assert cli.run("apply", "system.yaml", "--yes").exit == 0
+    assert cli.system.request(Verb.APPLY).allow_removals == removal_guard.NO_SITE
+    assert cli.run("rollback", "--yes", "--allow-removals", "3").exit == 0
+    assert cli.system.request(Verb.ROLLBACK).allow_removals == 3
 
 
-def test_a_system_that_does_not_know_the_guard_is_asked_without_it(driven: terminal.Terminal) -> None:
+def test_a_system_that_does_not_know_the_guard_is_asked_without_it(cli: terminal.Terminal) -> None:
     older = base.Problem("syntax", "the body cannot be used: Object contains unknown field `allow_removals`")
-    good = driven.system.answers[Verb.APPLY]
-    driven.system.answers[Verb.APPLY] = [older, good]
-    assert driven.run("apply", "system.yaml", "--yes").exit == 0
-    assert driven.system.request(Verb.APPLY).allow_removals == removal_guard.UNSAID
-    driven.system.answers[Verb.APPLY] = [older, good]
-    assert driven.run("apply", "system.yaml", "--dry-run").exit == 0
-    assert driven.run("apply", "system.yaml", "--yes", "--now").exit == 0
-    assert driven.system.request(Verb.APPLY).at_once
-    driven.system.answers[Verb.APPLY] = older
-    assert driven.run("apply", "system.yaml", "--yes", "--allow-removals", "3").exit != 0
+    good = cli.system.answers[Verb.APPLY]
+    cli.system.answers[Verb.APPLY] = [older, good]
+    assert cli.run("apply", "system.yaml", "--yes").exit == 0
+    assert cli.system.request(Verb.APPLY).allow_removals == removal_guard.UNSAID
+    cli.system.answers[Verb.APPLY] = [older, good]
+    assert cli.run("apply", "system.yaml", "--dry-run").exit == 0
+    assert cli.run("apply", "system.yaml", "--yes", "--now").exit == 0
+    assert cli.system.request(Verb.APPLY).at_once
+    cli.system.answers[Verb.APPLY] = older
+    assert cli.run("apply", "system.yaml", "--yes", "--allow-removals", "3").exit != 0
 
 
 @pytest.mark.parametrize(
@@ -247,12 +247,12 @@ def test_what_is_no_moment_is_refused(text: str) -> None:
 
 
 def test_the_history_of_a_system_that_names_no_parents_is_compared_in_its_order(
-    driven: terminal.Terminal,
+    cli: terminal.Terminal,
 ) -> None:
     newest, first = fake_mic.GOOD[Verb.HISTORY].revisions
     waiting = msgspec.structs.replace(newest, version=names.Version(1, 43), state="prepared")
-    driven.system.answers[Verb.HISTORY] = base.HistoryView((waiting, newest, first), 0)
-    done = driven.run("history", "--diff")
+    cli.system.answers[Verb.HISTORY] = base.HistoryView((waiting, newest, first), 0)
+    done = cli.run("history", "--diff")
     assert done.out.count("no longer kept") == 1
-    asked = driven.system.request(Verb.DIFF)
+    asked = cli.system.request(Verb.DIFF)
     assert (asked.old.revision, asked.new.revision) == (41, 42)

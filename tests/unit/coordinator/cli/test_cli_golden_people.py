@@ -44,16 +44,16 @@ CONFLICTS = people.Imported("branch", ("ci",), (), 3, ("bea",), dry_run=True)
 
 
 def answer(verb: base.Verb, value: Any) -> Callable[[terminal.Terminal], None]:
-    def prepare(driven: terminal.Terminal) -> None:
-        driven.system.answers[verb] = value
+    def prepare(cli: terminal.Terminal) -> None:
+        cli.system.answers[verb] = value
 
     return prepare
 
 
 def both(*several: Callable[[terminal.Terminal], None]) -> Callable[[terminal.Terminal], None]:
-    def prepare(driven: terminal.Terminal) -> None:
+    def prepare(cli: terminal.Terminal) -> None:
         for one in several:
-            one(driven)
+            one(cli)
 
     return prepare
 
@@ -136,7 +136,7 @@ CASES: dict[str, tuple[list[str], str, Callable[[terminal.Terminal], None]]] = {
 
 
 @pytest.fixture
-def driven(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> terminal.Terminal:
+def cli(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> terminal.Terminal:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("COLUMNS", "100")
     pathlib.Path("carried.json").write_bytes(msgspec.json.encode(fake_mic_people.CARRIED))
@@ -156,18 +156,18 @@ def driven(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> terminal.
         ("domains", "detach", "users"),
     ],
 )
-def test_every_change_has_an_answer_for_programs(words: tuple[str, ...], driven: terminal.Terminal) -> None:
-    known(driven)
-    done = driven.run(*words, "-o", "json", stdin=f"{WORDS}\n".encode())
+def test_every_change_has_an_answer_for_programs(words: tuple[str, ...], cli: terminal.Terminal) -> None:
+    known(cli)
+    done = cli.run(*words, "-o", "json", stdin=f"{WORDS}\n".encode())
     assert (done.exit, sorted(done.json())) == (0, ["detail", "unchanged"])
     assert done.talk == f"{done.json()['detail']}\n"
 
 
 @pytest.mark.parametrize("name", CASES)
-def test_a_command_prints_what_it_always_printed(name: str, driven: terminal.Terminal) -> None:
+def test_a_command_prints_what_it_always_printed(name: str, cli: terminal.Terminal) -> None:
     words, typed, prepare = CASES[name]
-    prepare(driven)
-    done = driven.run(*words, typed=typed)
+    prepare(cli)
+    done = cli.run(*words, typed=typed)
     shown = f"$ tiercast {' '.join(words)}\n{done.out}--- talk\n{done.talk}--- exit {done.exit}\n"
     assert WORDS not in shown
     golden = GOLDEN / f"{name}.txt"
@@ -184,69 +184,65 @@ def test_no_golden_file_is_left_over() -> None:
 # --- what they send, and what they keep ---------------------------------------------------------------------------------
 
 
-def token_of(driven: terminal.Terminal, name: str = "demo") -> str:
-    return contexts.read(contexts.path(driven.environment)).contexts[name].token
+def token_of(cli: terminal.Terminal, name: str = "demo") -> str:
+    return contexts.read(contexts.path(cli.environment)).contexts[name].token
 
 
 def test_the_first_login_sends_the_secret_and_keeps_the_new_token_in_its_place(
-    driven: terminal.Terminal,
+    cli: terminal.Terminal,
 ) -> None:
-    first(driven)
-    assert driven.run("login", typed=f"ada\n{TWICE}").exit == 0
-    asked = driven.system.request(Verb.CLAIM)
+    first(cli)
+    assert cli.run("login", typed=f"ada\n{TWICE}").exit == 0
+    asked = cli.system.request(Verb.CLAIM)
     assert (asked.name, asked.password, asked.ttl_s) == ("ada", WORDS, 43_200.0)
-    assert driven.connected[-1].token == "secret-token"
-    assert token_of(driven) == fake_mic_people.ISSUED.token
-    place = contexts.path(driven.environment)
+    assert cli.connected[-1].token == "secret-token"
+    assert token_of(cli) == fake_mic_people.ISSUED.token
+    place = contexts.path(cli.environment)
     assert stat.S_IMODE(place.stat().st_mode) == 0o600
 
 
-def test_a_script_logs_in_by_stdin_alone(driven: terminal.Terminal) -> None:
-    known(driven)
+def test_a_script_logs_in_by_stdin_alone(cli: terminal.Terminal) -> None:
+    known(cli)
     assert (
-        driven.run(
-            "login", "bea@branch", "--password-stdin", "--ttl", "1h", stdin=WORDS.encode() + b"\n"
-        ).exit
+        cli.run("login", "bea@branch", "--password-stdin", "--ttl", "1h", stdin=WORDS.encode() + b"\n").exit
         == 0
     )
-    asked = driven.system.request(Verb.LOGIN)
+    asked = cli.system.request(Verb.LOGIN)
     assert (asked.name, asked.domain, asked.password, asked.ttl_s) == ("bea", "branch", WORDS, 3600.0)
-    first(driven)
-    assert driven.run("login", "--password-stdin", stdin=WORDS.encode()).exit == 0
-    assert driven.system.request(Verb.CLAIM).name == "admin"
+    first(cli)
+    assert cli.run("login", "--password-stdin", stdin=WORDS.encode()).exit == 0
+    assert cli.system.request(Verb.CLAIM).name == "admin"
 
 
 def test_a_system_that_was_named_by_its_address_becomes_a_context(
-    driven: terminal.Terminal, tmp_path: pathlib.Path
+    cli: terminal.Terminal, tmp_path: pathlib.Path
 ) -> None:
     (tmp_path / "ca.pem").write_text("PEM")
-    driven.environment |= {"TIERCAST_CA": str(tmp_path / "ca.pem")}
-    driven.system.answers[Verb.WHOAMI] = STRANGER
-    done = driven.run(
+    cli.environment |= {"TIERCAST_CA": str(tmp_path / "ca.pem")}
+    cli.system.answers[Verb.WHOAMI] = STRANGER
+    done = cli.run(
         "login", "ada", "--password-stdin", "--server", "https://10.1.0.11:8443", stdin=WORDS.encode()
     )
     assert done.exit == 0, done.talk
-    made = contexts.read(contexts.path(driven.environment)).contexts["10.1.0.11"]
+    made = contexts.read(contexts.path(cli.environment)).contexts["10.1.0.11"]
     assert (made.servers, made.ca, made.token) == (
         ("https://10.1.0.11:8443",),
         "PEM",
         fake_mic_people.ISSUED.token,
     )
-    assert token_of(driven) == "secret-token"
+    assert token_of(cli) == "secret-token"
 
 
-def test_logout_forgets_the_token_even_where_it_was_over(driven: terminal.Terminal) -> None:
-    driven.system.answers[Verb.LOGOUT] = STRANGER
-    assert driven.run("logout").exit == 0
-    assert token_of(driven) == ""
+def test_logout_forgets_the_token_even_where_it_was_over(cli: terminal.Terminal) -> None:
+    cli.system.answers[Verb.LOGOUT] = STRANGER
+    assert cli.run("logout").exit == 0
+    assert token_of(cli) == ""
 
 
-def test_ones_own_password_by_stdin_needs_the_present_one_first(driven: terminal.Terminal) -> None:
-    known(driven)
-    assert (
-        driven.run("admin", "passwd", "--password-stdin", stdin=b"old words here\nnew words here\n").exit == 0
-    )
-    asked = driven.system.request(Verb.PERSON_PASSWORD)
+def test_ones_own_password_by_stdin_needs_the_present_one_first(cli: terminal.Terminal) -> None:
+    known(cli)
+    assert cli.run("admin", "passwd", "--password-stdin", stdin=b"old words here\nnew words here\n").exit == 0
+    asked = cli.system.request(Verb.PERSON_PASSWORD)
     assert (asked.name, asked.domain, asked.present, asked.password) == (
         "ada",
         "acme",
@@ -256,12 +252,12 @@ def test_ones_own_password_by_stdin_needs_the_present_one_first(driven: terminal
 
 
 def test_an_export_is_private_and_an_import_sends_it_as_it_is(
-    driven: terminal.Terminal, tmp_path: pathlib.Path
+    cli: terminal.Terminal, tmp_path: pathlib.Path
 ) -> None:
-    assert driven.run("domains", "export", "branch", "-o", "out.json").exit == 0
+    assert cli.run("domains", "export", "branch", "-o", "out.json").exit == 0
     assert stat.S_IMODE((tmp_path / "out.json").stat().st_mode) == 0o600
-    assert driven.run("domains", "import", "out.json", "--replace", "--domain", "other").exit == 0
-    asked = driven.system.request(Verb.DOMAIN_IMPORT)
+    assert cli.run("domains", "import", "out.json", "--replace", "--domain", "other").exit == 0
+    asked = cli.system.request(Verb.DOMAIN_IMPORT)
     assert (asked.domain, asked.replace, asked.dry_run, asked.file) == (
         "other",
         True,
@@ -271,27 +267,27 @@ def test_an_export_is_private_and_an_import_sends_it_as_it_is(
 
 
 def test_an_export_of_the_audit_holds_every_page_oldest_first(
-    driven: terminal.Terminal, tmp_path: pathlib.Path
+    cli: terminal.Terminal, tmp_path: pathlib.Path
 ) -> None:
     pages = [
         people.AuditPage((fake_mic_people.audited(3), fake_mic_people.audited(4)), 3, 5, 4, True),
         people.AuditPage((fake_mic_people.audited(5),), 3, 5, 5, False),
     ]
-    driven.system.answers[Verb.AUDIT] = pages
-    done = driven.run("audit", "--export", "audit.jsonl")
+    cli.system.answers[Verb.AUDIT] = pages
+    done = cli.run("audit", "--export", "audit.jsonl")
     lines = (tmp_path / "audit.jsonl").read_bytes().splitlines()
     assert [msgspec.json.decode(line)["number"] for line in lines] == [3, 4, 5]
-    assert [request.after for verb, request in driven.system.asked if verb == Verb.AUDIT] == [-1, 4]
+    assert [request.after for verb, request in cli.system.asked if verb == Verb.AUDIT] == [-1, 4]
     assert "entries before number 3 have been deleted" in done.talk
     assert stat.S_IMODE((tmp_path / "audit.jsonl").stat().st_mode) == 0o600
 
 
-def test_following_goes_on_where_it_was_while_nobody_answers(driven: terminal.Terminal) -> None:
+def test_following_goes_on_where_it_was_while_nobody_answers(cli: terminal.Terminal) -> None:
     away = base.Problem("no_coordinator", "no coordinator (MIC) answers now", "try again")
     came = people.AuditPage((fake_mic_people.audited(10),), 3, 10, 10, False)
-    driven.system.answers[Verb.AUDIT] = [fake_mic_people.PAGE, away, came, KeyboardInterrupt()]
-    done = driven.run("audit", "-f", "-n", "3", "-o", "json")
+    cli.system.answers[Verb.AUDIT] = [fake_mic_people.PAGE, away, came, KeyboardInterrupt()]
+    done = cli.run("audit", "-f", "-n", "3", "-o", "json")
     assert [msgspec.json.decode(line)["number"] for line in done.out.splitlines()] == [7, 8, 9, 10]
-    afters = [request.after for verb, request in driven.system.asked if verb == Verb.AUDIT]
+    afters = [request.after for verb, request in cli.system.asked if verb == Verb.AUDIT]
     assert afters == [-1, 9, 9, 10]
     assert (done.exit, "retrying" in done.talk) == (130, True)

@@ -16,42 +16,42 @@ Item = kv.Item
 
 
 @pytest.fixture
-def driven(tmp_path: pathlib.Path) -> terminal.Terminal:
+def cli(tmp_path: pathlib.Path) -> terminal.Terminal:
     return terminal.Terminal(tmp_path)
 
 
-def test_one_key_prints_its_value_and_a_prefix_a_table(driven: terminal.Terminal) -> None:
-    assert driven.run("kv", "get", "app/leader").out == "n1\n"
-    assert driven.run("kv", "get", "app/", "--prefix").out == (
+def test_one_key_prints_its_value_and_a_prefix_a_table(cli: terminal.Terminal) -> None:
+    assert cli.run("kv", "get", "app/leader").out == "n1\n"
+    assert cli.run("kv", "get", "app/", "--prefix").out == (
         "KEY             VALUE  REVISION  VERSION  LEASE\n/kv/app/leader  n1     42        2        7\n"
     )
-    assert driven.run("kv", "get", "app/", "--prefix", "-o", "name").out == "/kv/app/leader\n"
+    assert cli.run("kv", "get", "app/", "--prefix", "-o", "name").out == "/kv/app/leader\n"
 
 
 @pytest.mark.parametrize("value", [b"n1", b"n1\n", b"", b"\xff\0\r\n"])
-def test_a_value_is_written_into_a_file_byte_for_byte(value: bytes, driven: terminal.Terminal) -> None:
+def test_a_value_is_written_into_a_file_byte_for_byte(value: bytes, cli: terminal.Terminal) -> None:
     coded = base64.b64encode(value).decode()
     item = Item(key=base64.b64encode(b"/kv/a").decode(), value=coded, encoding="base64")
-    driven.system.answers[Verb.KV_GET] = kv.Ranged(revision=9, items=(item,))
-    assert driven.written("kv", "get", "a", "-o", "value") == value
+    cli.system.answers[Verb.KV_GET] = kv.Ranged(revision=9, items=(item,))
+    assert cli.written("kv", "get", "a", "-o", "value") == value
     line = value if value.endswith(b"\n") else value + b"\n"
-    assert driven.written("kv", "get", "a") == line
-    assert driven.written("kv", "get", "a", "--prefix", "-o", "value") == line
+    assert cli.written("kv", "get", "a") == line
+    assert cli.written("kv", "get", "a", "--prefix", "-o", "value") == line
 
 
-def test_all_pages_of_one_revision_are_read(driven: terminal.Terminal) -> None:
+def test_all_pages_of_one_revision_are_read(cli: terminal.Terminal) -> None:
     pages = [
         kv.Ranged(revision=9, items=(Item(key="/kv/a", value="1"),), more=True),
         kv.Ranged(revision=9, items=(Item(key="/kv/b", value="2"),)),
     ]
-    driven.system.answers[Verb.KV_GET] = pages
-    done = driven.run("kv", "get", "--prefix", "-o", "json")
+    cli.system.answers[Verb.KV_GET] = pages
+    done = cli.run("kv", "get", "--prefix", "-o", "json")
     assert [one["key"] for one in done.json()["items"]] == ["/kv/a", "/kv/b"]
-    asked = driven.system.request(Verb.KV_GET)
+    asked = cli.system.request(Verb.KV_GET)
     assert (asked.after, asked.revision) == ("/kv/a", 9)
 
 
-def test_pages_go_on_after_keys_and_values_that_are_no_text(driven: terminal.Terminal) -> None:
+def test_pages_go_on_after_keys_and_values_that_are_no_text(cli: terminal.Terminal) -> None:
     binary = [
         Item(key=base64.b64encode(key).decode(), value="/w==", encoding="base64")
         for key in (b"/kv/a", b"/kv/b\xff")
@@ -62,10 +62,10 @@ def test_pages_go_on_after_keys_and_values_that_are_no_text(driven: terminal.Ter
         kv.Ranged(revision=9, items=(Item(key="L2t2L2M=", encoding="base64"),), more=True),
         kv.Ranged(revision=9, items=(Item(key="L2t2L2Q=", encoding="base64"),)),
     ]
-    driven.system.answers[Verb.KV_GET] = pages
-    done = driven.run("kv", "get", "/kv/", "--prefix", "-o", "name")
+    cli.system.answers[Verb.KV_GET] = pages
+    done = cli.run("kv", "get", "/kv/", "--prefix", "-o", "name")
     assert done.out == "/kv/a\n/kv/b\\xff\n/kv/c\n/kv/d\n"
-    asked = [(one.encoding, one.key, one.after) for verb, one in driven.system.asked if verb == Verb.KV_GET]
+    asked = [(one.encoding, one.key, one.after) for verb, one in cli.system.asked if verb == Verb.KV_GET]
     assert asked == [
         ("", "/kv/", ""),
         ("", "/kv/", "/kv/a"),
@@ -76,79 +76,77 @@ def test_pages_go_on_after_keys_and_values_that_are_no_text(driven: terminal.Ter
 
 @pytest.mark.parametrize("character", [b"\0", b"\n", b'"', "é".encode()])
 def test_the_largest_value_fits_into_a_request_whatever_it_has(
-    character: bytes, driven: terminal.Terminal
+    character: bytes, cli: terminal.Terminal
 ) -> None:
     value = character * (limits.STORE_VALUE_BYTES // len(character))
-    assert driven.run("kv", "put", "k", stdin=value).exit == 0
-    asked = driven.system.request(Verb.KV_PUT)
+    assert cli.run("kv", "put", "k", stdin=value).exit == 0
+    asked = cli.system.request(Verb.KV_PUT)
     assert (base64.b64decode(asked.value) if asked.encoding else asked.value.encode()) == value
     assert len(msgspec.json.encode(asked)) < 2 * limits.KV_TXN_BYTES  # what WS takes
-    refused = driven.run("kv", "put", "k", stdin=value + b"x")
+    refused = cli.run("kv", "put", "k", stdin=value + b"x")
     assert (refused.exit, "the value is too large" in refused.talk) == (3, True)
 
 
-def test_a_key_that_is_not_there_is_said_and_the_exit_tells(driven: terminal.Terminal) -> None:
-    driven.system.answers[Verb.KV_GET] = kv.Ranged(revision=9, items=())
-    done = driven.run("kv", "get", "none")
+def test_a_key_that_is_not_there_is_said_and_the_exit_tells(cli: terminal.Terminal) -> None:
+    cli.system.answers[Verb.KV_GET] = kv.Ranged(revision=9, items=())
+    done = cli.run("kv", "get", "none")
     assert (done.exit, done.out, done.talk) == (1, "", "no such key: none\n")
-    assert driven.run("kv", "get", "none", "--prefix").exit == 0
+    assert cli.run("kv", "get", "none", "--prefix").exit == 0
 
 
 def test_a_value_comes_from_the_line_or_from_stdin_even_where_it_is_no_text(
-    driven: terminal.Terminal,
+    cli: terminal.Terminal,
 ) -> None:
-    assert driven.run("kv", "put", "k", "v").out == "revision 43\n"
-    assert driven.system.request(Verb.KV_PUT).value == "v"
-    driven.run("kv", "put", "k", stdin=b"\xff\x00")
-    asked = driven.system.request(Verb.KV_PUT)
+    assert cli.run("kv", "put", "k", "v").out == "revision 43\n"
+    assert cli.system.request(Verb.KV_PUT).value == "v"
+    cli.run("kv", "put", "k", stdin=b"\xff\x00")
+    asked = cli.system.request(Verb.KV_PUT)
     assert (asked.encoding, base64.b64decode(asked.value)) == ("base64", b"\xff\x00")
-    driven.run("kv", "put", "k", "v\udce9")  # as Python gives a word in Latin-1
-    asked = driven.system.request(Verb.KV_PUT)
+    cli.run("kv", "put", "k", "v\udce9")  # as Python gives a word in Latin-1
+    asked = cli.system.request(Verb.KV_PUT)
     assert (asked.encoding, base64.b64decode(asked.value)) == ("base64", b"v\xe9")
 
 
-def test_deleting_a_prefix_is_asked_about_and_one_key_is_not(driven: terminal.Terminal) -> None:
-    assert driven.run("kv", "del", "k").out == "2\n"
-    nobody = driven.run("kv", "del", "app/", "--prefix")
+def test_deleting_a_prefix_is_asked_about_and_one_key_is_not(cli: terminal.Terminal) -> None:
+    assert cli.run("kv", "del", "k").out == "2\n"
+    nobody = cli.run("kv", "del", "app/", "--prefix")
     assert nobody.exit == 64
     assert "--yes" in nobody.talk
-    assert driven.run("kv", "del", "app/", "--prefix", "--yes").out == "2\n"
-    assert driven.system.request(Verb.KV_DELETE).prefix
+    assert cli.run("kv", "del", "app/", "--prefix", "--yes").out == "2\n"
+    assert cli.system.request(Verb.KV_DELETE).prefix
 
 
-def test_a_transaction_is_json_and_both_branches_exit_well(driven: terminal.Terminal) -> None:
+def test_a_transaction_is_json_and_both_branches_exit_well(cli: terminal.Terminal) -> None:
     text = b'{"compare": [{"key": "lock"}], "success": [{"op": "put", "key": "lock", "value": "me"}]}'
-    done = driven.run("kv", "txn", stdin=text)
+    done = cli.run("kv", "txn", stdin=text)
     assert done.exit == 0
     assert done.out == "failure, revision 45\nget: 1 key\n  /kv/app/leader = n1\nput: done\n"
-    wrong = driven.run("kv", "txn", stdin=b"[1]")
+    wrong = cli.run("kv", "txn", stdin=b"[1]")
     assert (wrong.exit, "is not a JSON object" in wrong.talk) == (64, True)
 
 
-def test_a_watch_goes_on_where_it_was_through_a_coordinator_that_restarts(driven: terminal.Terminal) -> None:
+def test_a_watch_goes_on_where_it_was_through_a_coordinator_that_restarts(cli: terminal.Terminal) -> None:
     gone = kv.Event(type="delete", item=Item(key="/kv/app/leader", mod_revision=44))
-    driven.system.answers[Verb.KV_WATCH] = [
+    cli.system.answers[Verb.KV_WATCH] = [
         fake_mic_kv.GOOD[Verb.KV_WATCH],
         errors.UnreachableError("no answer"),
         base.Problem("no_coordinator", "no coordinator (MIC) answers now"),
         kv.Watched(revision=44, events=(gone,)),
         KeyboardInterrupt(),
     ]
-    done = driven.run("kv", "watch", "app/", "--prefix")
+    done = cli.run("kv", "watch", "app/", "--prefix")
     assert done.exit == 130
     assert done.out == "42  put     /kv/app/leader  n1\n44  delete  /kv/app/leader\n"
-    revisions = [one.revision for verb, one in driven.system.asked if verb == Verb.KV_WATCH]
+    revisions = [one.revision for verb, one in cli.system.asked if verb == Verb.KV_WATCH]
     assert revisions == [0, 43, 43, 43, 45]
 
 
-def test_leases_are_granted_kept_listed_and_ended(driven: terminal.Terminal) -> None:
-    assert driven.run("kv", "lease", "grant", "10s").out == "7\n"
-    assert driven.run("kv", "lease", "keep-alive", "7", "--once").talk == "lease 7 renewed for 10 s\n"
-    assert driven.run("kv", "lease", "list").out == (
-        "LEASE  TTL   LEFT   HOLDER\n7      10 s  8.5 s  admin\n"
-    )
-    assert driven.run("kv", "lease", "revoke", "7").talk == "revoked lease 7 and deleted its keys\n"
-    assert driven.run("kv", "usage").out == "3 of 500000 keys, 2.0 KiB of 256.0 MiB, revision 42\n"
+def test_leases_are_granted_kept_listed_and_ended(cli: terminal.Terminal) -> None:
+    assert cli.run("kv", "lease", "grant", "10s").out == "7\n"
+    assert cli.run("kv", "lease", "keep-alive", "7", "--once").talk == "lease 7 renewed for 10 s\n"
+    assert cli.run("kv", "lease", "list").out == ("LEASE  TTL   LEFT   HOLDER\n7      10 s  8.5 s  admin\n")
+    assert cli.run("kv", "lease", "revoke", "7").talk == "revoked lease 7 and deleted its keys\n"
+    assert cli.run("kv", "usage").out == "3 of 500000 keys, 2.0 KiB of 256.0 MiB, revision 42\n"
 
 
 @pytest.mark.parametrize(
@@ -160,7 +158,7 @@ def test_leases_are_granted_kept_listed_and_ended(driven: terminal.Terminal) -> 
         (base.Problem("unknown_outcome", "the store did not say whether it was done"), 6),
     ],
 )
-def test_a_refusal_is_told_with_its_exit_code(driven: terminal.Terminal, problem: Any, code: int) -> None:
-    driven.system.answers[Verb.KV_PUT] = problem
-    done = driven.run("kv", "put", "k", "v")
+def test_a_refusal_is_told_with_its_exit_code(cli: terminal.Terminal, problem: Any, code: int) -> None:
+    cli.system.answers[Verb.KV_PUT] = problem
+    done = cli.run("kv", "put", "k", "v")
     assert (done.exit, done.talk.startswith(f"error: {problem.detail}")) == (code, True)

@@ -15,7 +15,7 @@ FORGING = kv.Item(key="/kv/a\n44  delete  /kv/b", value="1", mod_revision=43)
 
 
 @pytest.fixture
-def driven(tmp_path):
+def cli(tmp_path):
     return terminal.Terminal(tmp_path)
 
 
@@ -31,32 +31,32 @@ def pages(*sizes):
 
 
 @pytest.mark.parametrize("sizes", [(0,), (1,), (3,), (1, 1), (2, 3, 1), (2, 0)])
-def test_pages_are_printed_as_one_object(driven, sizes):
+def test_pages_are_printed_as_one_object(cli, sizes):
     whole = kv.Ranged(revision=9, items=tuple(item for page in pages(*sizes) for item in page.items))
     for form, text in (
         ("json", msgspec.json.format(msgspec.json.encode(whole), indent=2).decode() + "\n"),
         ("yaml", yaml.safe_dump(json.loads(msgspec.json.encode(whole)), sort_keys=False)),
     ):
-        driven.system.answers[Verb.KV_GET] = pages(*sizes)
-        assert driven.run("kv", "get", "--prefix", "-o", form).out == text
+        cli.system.answers[Verb.KV_GET] = pages(*sizes)
+        assert cli.run("kv", "get", "--prefix", "-o", form).out == text
 
 
-def test_a_page_is_printed_before_the_next_one_is_read(driven):
-    driven.system.answers[Verb.KV_GET] = [pages(2, 1)[0], errors.ConflictError("compacted")]
-    done = driven.run("kv", "get", "--prefix", "-o", "json")
+def test_a_page_is_printed_before_the_next_one_is_read(cli):
+    cli.system.answers[Verb.KV_GET] = [pages(2, 1)[0], errors.ConflictError("compacted")]
+    done = cli.run("kv", "get", "--prefix", "-o", "json")
     assert (done.exit, "/kv/0/0" in done.out) == (4, True)
 
 
-def test_a_line_break_in_a_key_is_escaped(driven):
-    driven.system.answers[Verb.KV_GET] = [kv.Ranged(revision=9, items=(FORGING,))]
-    assert driven.run("kv", "get", "--prefix", "-o", "name").out == "/kv/a\\n44  delete  /kv/b\n"
+def test_a_line_break_in_a_key_is_escaped(cli):
+    cli.system.answers[Verb.KV_GET] = [kv.Ranged(revision=9, items=(FORGING,))]
+    assert cli.run("kv", "get", "--prefix", "-o", "name").out == "/kv/a\\n44  delete  /kv/b\n"
     changed = kv.Watched(revision=43, events=(kv.Event(type="put", item=FORGING),))
-    driven.system.answers[Verb.KV_WATCH] = [kv.Watched(revision=42), changed, KeyboardInterrupt()]
-    assert driven.run("kv", "watch", "--prefix").out.count("\n") == 1
+    cli.system.answers[Verb.KV_WATCH] = [kv.Watched(revision=42), changed, KeyboardInterrupt()]
+    assert cli.run("kv", "watch", "--prefix").out.count("\n") == 1
 
 
-def test_an_import_skips_the_keys_that_only_servers_write_and_says_so(driven):
-    driven.system.answers[Verb.KV_USAGE] = kv.Usage(
+def test_an_import_skips_the_keys_that_only_servers_write_and_says_so(cli):
+    cli.system.answers[Verb.KV_USAGE] = kv.Usage(
         revision=1,
         keys=0,
         size_bytes=0,
@@ -65,9 +65,9 @@ def test_an_import_skips_the_keys_that_only_servers_write_and_says_so(driven):
         server_prefixes=("/kv/status/{server}/",),
         former_outboxes=("/kv/sales/{server}/",),
     )
-    driven.system.answers[Verb.KV_TXN] = [kv.Done(revision=9, responses=(kv.Response(op="get"),))]
+    cli.system.answers[Verb.KV_TXN] = [kv.Done(revision=9, responses=(kv.Response(op="get"),))]
     keys = ("status/a1/till", f"/kv/sales/a1/{'0' * 16}-{1:010d}", "/kv/sales/a1/notes")
-    done = driven.run(
+    done = cli.run(
         "kv", "import", "--dry-run", stdin="\n".join(json.dumps({"key": key}) for key in keys).encode()
     )
     assert (done.exit, "skipped 2 keys" in done.talk, "1 new" in done.talk) == (0, True, True)

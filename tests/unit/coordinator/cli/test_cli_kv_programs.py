@@ -24,7 +24,7 @@ PUT = kv.Done(revision=45, responses=(kv.Response(op="put"),))
 
 
 @pytest.fixture
-def driven(tmp_path: pathlib.Path) -> terminal.Terminal:
+def cli(tmp_path: pathlib.Path) -> terminal.Terminal:
     return terminal.Terminal(tmp_path)
 
 
@@ -41,12 +41,12 @@ def coded(data: bytes) -> str:
 
 @pytest.mark.parametrize("form", ["plain", "json"])
 def test_a_command_gets_each_change_as_data(
-    driven: terminal.Terminal, tmp_path: pathlib.Path, form: str
+    cli: terminal.Terminal, tmp_path: pathlib.Path, form: str
 ) -> None:
     value = b"$(touch never)\xff\0"
     item = Item(key=coded(b"/kv/`a`\xfe"), value=coded(value), encoding="base64", mod_revision=43)
     gone = Item(key="/kv/b", mod_revision=44)
-    driven.system.answers[Verb.KV_WATCH] = [
+    cli.system.answers[Verb.KV_WATCH] = [
         kv.Watched(revision=42),
         kv.Watched(revision=44, events=(kv.Event(type="put", item=item), kv.Event(type="delete", item=gone))),
         KeyboardInterrupt(),
@@ -56,7 +56,7 @@ def test_a_command_gets_each_change_as_data(
         "file.write(b'|'.join([e[b'TIERCAST_EVENT'], e[b'TIERCAST_KEY'], e[b'TIERCAST_REVISION'], sys.stdin.buffer.read()]) + b';')"
     )
     seen = tmp_path / "seen"
-    done = driven.run("kv", "watch", "--prefix", "-o", form, *script(code), str(seen))
+    done = cli.run("kv", "watch", "--prefix", "-o", form, *script(code), str(seen))
     assert done.exit == 130
     first, second = seen.read_bytes().split(b";")[:2]
     assert first.startswith(b"put|/kv/`a`\xfe|43|")
@@ -65,30 +65,30 @@ def test_a_command_gets_each_change_as_data(
     assert told == value if form == "plain" else json.loads(told)["item"]["value"] == coded(value)
 
 
-def test_a_command_that_fails_ends_the_watch_and_names_where_to_go_on(driven: terminal.Terminal) -> None:
-    driven.system.answers[Verb.KV_WATCH] = [
+def test_a_command_that_fails_ends_the_watch_and_names_where_to_go_on(cli: terminal.Terminal) -> None:
+    cli.system.answers[Verb.KV_WATCH] = [
         kv.Watched(revision=43, events=(kv.Event(type="put", item=Item(key="/kv/a", mod_revision=43)),))
     ]
-    done = driven.run("kv", "watch", "a", *script("raise SystemExit(7)"))
+    done = cli.run("kv", "watch", "a", *script("raise SystemExit(7)"))
     assert (done.exit, "--rev 43" in done.talk) == (7, True)
-    assert driven.run("kv", "watch", "a", "--").exit == 64
-    missing = driven.run("kv", "watch", "a", "--", "/no/such/program")
+    assert cli.run("kv", "watch", "a", "--").exit == 64
+    missing = cli.run("kv", "watch", "a", "--", "/no/such/program")
     assert (missing.exit, "cannot be run" in missing.talk) == (64, True)
 
 
-def test_a_command_gets_the_keys_as_they_are_where_changes_are_not_kept(driven: terminal.Terminal) -> None:
-    driven.system.answers[Verb.KV_WATCH] = [kv.Watched(revision=90, reset=True), KeyboardInterrupt()]
-    driven.system.answers[Verb.KV_GET] = kv.Ranged(revision=91, items=())
+def test_a_command_gets_the_keys_as_they_are_where_changes_are_not_kept(cli: terminal.Terminal) -> None:
+    cli.system.answers[Verb.KV_WATCH] = [kv.Watched(revision=90, reset=True), KeyboardInterrupt()]
+    cli.system.answers[Verb.KV_GET] = kv.Ranged(revision=91, items=())
     code = "import os; raise SystemExit(7 if os.environ['TIERCAST_EVENT'] == 'delete' else 1)"
-    assert driven.run("kv", "watch", "a", "--rev", "5", *script(code)).exit == 7
-    driven.system.answers[Verb.KV_WATCH] = [kv.Watched(revision=90, reset=True), KeyboardInterrupt()]
-    assert driven.run("kv", "watch", "a", "--prefix", "--rev", "5", *script(code)).exit == 130
+    assert cli.run("kv", "watch", "a", "--rev", "5", *script(code)).exit == 7
+    cli.system.answers[Verb.KV_WATCH] = [kv.Watched(revision=90, reset=True), KeyboardInterrupt()]
+    assert cli.run("kv", "watch", "a", "--prefix", "--rev", "5", *script(code)).exit == 130
 
 
 # --- lock -------------------------------------------------------------------------------------------------------------
 
 
-def test_a_command_runs_once_every_older_key_of_the_lock_is_gone(driven: terminal.Terminal) -> None:
+def test_a_command_runs_once_every_older_key_of_the_lock_is_gone(cli: terminal.Terminal) -> None:
     older = Item(key="/kv/job/3", create_revision=40, lease=3)
     younger = Item(key="/kv/job/9", create_revision=50)
     queue = [
@@ -97,36 +97,36 @@ def test_a_command_runs_once_every_older_key_of_the_lock_is_gone(driven: termina
         kv.Ranged(revision=51, items=(OWN, younger)),
         kv.Ranged(revision=51, items=(OWN,)),
     ]
-    driven.system.answers |= {Verb.KV_TXN: PUT, Verb.KV_GET: queue, Verb.KV_WATCH: kv.Watched(revision=51)}
+    cli.system.answers |= {Verb.KV_TXN: PUT, Verb.KV_GET: queue, Verb.KV_WATCH: kv.Watched(revision=51)}
     code = "import os; raise SystemExit(int(os.environ['TIERCAST_LOCK_REVISION']))"
-    done = driven.run("kv", "lock", "job", *script(code))
+    done = cli.run("kv", "lock", "job", *script(code))
     assert done.exit == 45
     assert "position 1" in done.talk
-    watched = driven.system.request(Verb.KV_WATCH)
+    watched = cli.system.request(Verb.KV_WATCH)
     assert (watched.key, watched.revision) == ("/kv/job/3", 51)
-    assert driven.system.asked[-1][0] == Verb.KV_REVOKE
+    assert cli.system.asked[-1][0] == Verb.KV_REVOKE
 
 
-def test_a_lock_that_is_not_had_in_time_is_given_up_with_its_lease(driven: terminal.Terminal) -> None:
+def test_a_lock_that_is_not_had_in_time_is_given_up_with_its_lease(cli: terminal.Terminal) -> None:
     older = Item(key="/kv/job/3", create_revision=40, lease=3)
-    driven.system.answers |= {Verb.KV_TXN: PUT, Verb.KV_GET: kv.Ranged(revision=50, items=(older, OWN))}
-    done = driven.run("kv", "lock", "job", "--timeout", "0s", *script("raise SystemExit(3)"))
+    cli.system.answers |= {Verb.KV_TXN: PUT, Verb.KV_GET: kv.Ranged(revision=50, items=(older, OWN))}
+    done = cli.run("kv", "lock", "job", "--timeout", "0s", *script("raise SystemExit(3)"))
     assert (done.exit, "still locked" in done.talk) == (6, True)
-    assert driven.system.asked[-1][0] == Verb.KV_REVOKE
+    assert cli.system.asked[-1][0] == Verb.KV_REVOKE
 
 
-def test_an_ordinary_key_that_blocks_a_lock_is_named(driven: terminal.Terminal) -> None:
+def test_an_ordinary_key_that_blocks_a_lock_is_named(cli: terminal.Terminal) -> None:
     data = Item(key="/kv/job/host", create_revision=40)
-    driven.system.answers |= {Verb.KV_TXN: PUT, Verb.KV_GET: kv.Ranged(revision=50, items=(data, OWN))}
-    done = driven.run("kv", "lock", "job", "--timeout", "0s", "--", "true")
+    cli.system.answers |= {Verb.KV_TXN: PUT, Verb.KV_GET: kv.Ranged(revision=50, items=(data, OWN))}
+    done = cli.run("kv", "lock", "job", "--timeout", "0s", "--", "true")
     assert (done.exit, "/kv/job/host" in done.talk) == (6, True)
 
 
 @pytest.mark.parametrize(("command", "signalled"), [("lock", True), ("watch", True), ("lock", False)])
-def test_the_processes_that_a_command_started_are_stopped_with_it(driven, tmp_path, command, signalled):
+def test_the_processes_that_a_command_started_are_stopped_with_it(cli, tmp_path, command, signalled):
     """A daemon in its own session survives only if the command exits on its own."""
     change = kv.Watched(revision=43, events=(kv.Event(type="put", item=OWN),))
-    driven.system.answers |= {
+    cli.system.answers |= {
         Verb.KV_TXN: PUT,
         Verb.KV_GET: kv.Ranged(revision=50, items=(OWN,)),
         Verb.KV_WATCH: change,
@@ -139,7 +139,7 @@ def test_the_processes_that_a_command_started_are_stopped_with_it(driven, tmp_pa
             os.kill(os.getppid(), 15)
             time.sleep(60)
     """
-    assert driven.run("kv", command, "job", *script(code)).exit == (143 if signalled else 0)
+    assert cli.run("kv", command, "job", *script(code)).exit == (143 if signalled else 0)
     job, daemon = json.loads((tmp_path / "pids").read_text())
     running = (procfs.stat(job) is not None, procfs.stat(daemon) is not None)
     if running[1]:
@@ -148,69 +148,69 @@ def test_the_processes_that_a_command_started_are_stopped_with_it(driven, tmp_pa
     assert running == (False, not signalled)
 
 
-def test_a_lock_whose_key_is_refused_leaves_no_lease(driven: terminal.Terminal) -> None:
-    driven.system.answers[Verb.KV_TXN] = base.Problem("not_allowed", "this token may not write that key")
-    assert driven.run("kv", "lock", "job", "--", "true").exit == 9
-    assert driven.system.asked[-1][0] == Verb.KV_REVOKE
+def test_a_lock_whose_key_is_refused_leaves_no_lease(cli: terminal.Terminal) -> None:
+    cli.system.answers[Verb.KV_TXN] = base.Problem("not_allowed", "this token may not write that key")
+    assert cli.run("kv", "lock", "job", "--", "true").exit == 9
+    assert cli.system.asked[-1][0] == Verb.KV_REVOKE
 
 
-def test_a_command_is_ended_once_its_lock_is_lost(driven: terminal.Terminal) -> None:
+def test_a_command_is_ended_once_its_lock_is_lost(cli: terminal.Terminal) -> None:
     held = kv.Ranged(revision=50, items=(OWN,))
-    driven.system.answers |= {
+    cli.system.answers |= {
         Verb.KV_TXN: PUT,
         Verb.KV_GET: [held, held, kv.Ranged(revision=60, items=())],
     }
     ended = "import time; time.sleep(60)"
-    done = driven.run("kv", "lock", "job", "--ttl", "5s", *script(ended))
+    done = cli.run("kv", "lock", "job", "--ttl", "5s", *script(ended))
     assert (done.exit, "the lock's key was deleted" in done.talk) == (4, True)
-    assert driven.run("kv", "lock", "job").exit == 64
-    assert driven.run("kv", "lock", "job", "--ttl", "2s", "--", "true").exit == 64
+    assert cli.run("kv", "lock", "job").exit == 64
+    assert cli.run("kv", "lock", "job", "--ttl", "2s", "--", "true").exit == 64
 
 
 # --- conditions -------------------------------------------------------------------------------------------------------
 
 
-def test_a_put_under_a_condition_changes_nothing_where_it_does_not_hold(driven: terminal.Terminal) -> None:
-    done = driven.run("kv", "put", "k", "v", "--if-absent")
+def test_a_put_under_a_condition_changes_nothing_where_it_does_not_hold(cli: terminal.Terminal) -> None:
+    done = cli.run("kv", "put", "k", "v", "--if-absent")
     assert (done.exit, "revision 42" in done.talk) == (4, True)
-    asked = driven.system.request(Verb.KV_TXN)
+    asked = cli.system.request(Verb.KV_TXN)
     assert (asked.compare[0].target, asked.compare[0].number) == ("mod", 0)
-    driven.system.answers[Verb.KV_TXN] = PUT
-    assert driven.run("kv", "put", "k", "--if-revision", "9", stdin=b"\xff").out == "revision 45\n"
-    asked = driven.system.request(Verb.KV_TXN)
+    cli.system.answers[Verb.KV_TXN] = PUT
+    assert cli.run("kv", "put", "k", "--if-revision", "9", stdin=b"\xff").out == "revision 45\n"
+    asked = cli.system.request(Verb.KV_TXN)
     assert (asked.encoding, asked.compare[0].number, asked.success[0].value) == ("base64", 9, "/w==")
-    assert driven.run("kv", "put", "k", "v", "--if-absent", "--if-revision", "9").exit == 64
+    assert cli.run("kv", "put", "k", "v", "--if-absent", "--if-revision", "9").exit == 64
 
 
 def test_the_exit_tells_the_branch_of_a_transaction_only_where_that_is_asked(
-    driven: terminal.Terminal,
+    cli: terminal.Terminal,
 ) -> None:
     asked = b'{"failure": [{"op": "get", "key": "a"}]}'
-    assert driven.run("kv", "txn", stdin=asked).exit == 0
-    assert driven.run("kv", "txn", "--detailed-exitcode", stdin=asked).exit == 2
-    driven.system.answers[Verb.KV_TXN] = PUT
-    assert driven.run("kv", "txn", "--detailed-exitcode", stdin=asked).exit == 0
+    assert cli.run("kv", "txn", stdin=asked).exit == 0
+    assert cli.run("kv", "txn", "--detailed-exitcode", stdin=asked).exit == 2
+    cli.system.answers[Verb.KV_TXN] = PUT
+    assert cli.run("kv", "txn", "--detailed-exitcode", stdin=asked).exit == 0
 
 
 # --- export and import ------------------------------------------------------------------------------------------------
 
 
-def test_exported_keys_are_imported_byte_for_byte(driven: terminal.Terminal, tmp_path: pathlib.Path) -> None:
+def test_exported_keys_are_imported_byte_for_byte(cli: terminal.Terminal, tmp_path: pathlib.Path) -> None:
     pairs = {b"/kv/a": b"1\r\n", b"/kv/\xff": b"\0\xfe", "/kv/é".encode(): "ü\u2028".encode()}
     items = [Item(key=coded(key), value=coded(value), encoding="base64") for key, value in pairs.items()]
     leased = Item(key=coded(b"/kv/l"), encoding="base64", lease=7)
-    driven.system.answers[Verb.KV_GET] = [
+    cli.system.answers[Verb.KV_GET] = [
         kv.Ranged(revision=9, items=(*items[:2], leased), more=True),
         kv.Ranged(revision=9, items=(items[2],)),
     ]
     file = tmp_path / "keys"
-    file.write_bytes(driven.written("kv", "export"))
-    assert driven.system.request(Verb.KV_GET).after == leased.key
+    file.write_bytes(cli.written("kv", "export"))
+    assert cli.system.request(Verb.KV_GET).after == leased.key
     absent = tuple(kv.Response(op="get") for _ in pairs)
-    driven.system.answers[Verb.KV_TXN] = [kv.Done(revision=9, responses=absent), PUT]
-    done = driven.run("kv", "import", str(file))
+    cli.system.answers[Verb.KV_TXN] = [kv.Done(revision=9, responses=absent), PUT]
+    done = cli.run("kv", "import", str(file))
     assert (done.exit, "3 new, 0 to be overwritten" in done.talk) == (0, True)
-    put = driven.system.request(Verb.KV_TXN)
+    put = cli.system.request(Verb.KV_TXN)
     assert {one.key: one.value for one in put.success} == {coded(key): coded(pairs[key]) for key in pairs}
     assert {one.number for one in put.compare} == {0}
 
@@ -220,32 +220,32 @@ def test_exported_keys_are_imported_byte_for_byte(driven: terminal.Terminal, tmp
     [("/config/a", 9, "line 2 is not below /kv/"), ("k" * 1021, 3, "line 2 is too long: 1025 bytes")],
 )
 def test_a_key_that_mic_would_refuse_is_refused_before_the_others_are_written(
-    driven: terminal.Terminal, key: str, code: int, told: str
+    cli: terminal.Terminal, key: str, code: int, told: str
 ) -> None:
-    done = driven.run(
+    done = cli.run(
         "kv",
         "import",
         "--yes",
         stdin=json.dumps({"key": "a"}).encode() + b"\n" + json.dumps({"key": key}).encode(),
     )
     assert (done.exit, told in done.talk) == (code, True), done.talk
-    assert not driven.system.asked
+    assert not cli.system.asked
 
 
-def test_an_import_names_what_it_would_overwrite_and_asks(driven: terminal.Terminal) -> None:
+def test_an_import_names_what_it_would_overwrite_and_asks(cli: terminal.Terminal) -> None:
     lines = b'\xef\xbb\xbf{"key": "a", "value": "1"}\r\n\r\n{"key": "b", "value": "2"}\r\n'
     found = [Item(key="/kv/a", value="1", mod_revision=3), Item(key="/kv/b", value="old", mod_revision=4)]
     looked = kv.Done(revision=9, responses=tuple(kv.Response(op="get", items=(one,)) for one in found))
     refused: Any = kv.Done(revision=9, succeeded=False)
-    driven.system.answers[Verb.KV_TXN] = [looked, looked, looked, PUT, looked, refused]
-    asked = driven.run("kv", "import", stdin=lines)
+    cli.system.answers[Verb.KV_TXN] = [looked, looked, looked, PUT, looked, refused]
+    asked = cli.run("kv", "import", stdin=lines)
     assert (asked.exit, "0 new, 1 to be overwritten, 1 unchanged\n  b\n" in asked.talk) == (64, True)
-    assert driven.run("kv", "import", "--dry-run", stdin=lines).exit == 0
-    assert not driven.system.request(Verb.KV_TXN).compare
-    assert driven.run("kv", "import", "--yes", stdin=lines).exit == 0
-    put = driven.system.request(Verb.KV_TXN)
+    assert cli.run("kv", "import", "--dry-run", stdin=lines).exit == 0
+    assert not cli.system.request(Verb.KV_TXN).compare
+    assert cli.run("kv", "import", "--yes", stdin=lines).exit == 0
+    put = cli.system.request(Verb.KV_TXN)
     assert [(one.key, one.number) for one in put.compare] == [(coded(b"b"), 4)]
-    changed = driven.run("kv", "import", "--yes", stdin=lines)
+    changed = cli.run("kv", "import", "--yes", stdin=lines)
     assert (changed.exit, "changed a key during the import" in changed.talk) == (4, True)
 
 
@@ -266,9 +266,9 @@ def test_an_import_names_what_it_would_overwrite_and_asks(driven: terminal.Termi
     ],
 )
 def test_a_file_is_checked_whole_before_anything_is_asked(
-    driven: terminal.Terminal, data: bytes, told: str
+    cli: terminal.Terminal, data: bytes, told: str
 ) -> None:
-    done = driven.run("kv", "import", stdin=data)
+    done = cli.run("kv", "import", stdin=data)
     assert done.exit == 64
     assert told in done.talk, done.talk
-    assert not driven.system.asked
+    assert not cli.system.asked

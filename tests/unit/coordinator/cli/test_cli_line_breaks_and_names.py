@@ -16,7 +16,7 @@ MISSING = base.Problem("not_found", "there is no role shop")
 
 
 @pytest.fixture
-def driven(tmp_path):
+def cli(tmp_path):
     return terminal.Terminal(tmp_path)
 
 
@@ -35,10 +35,10 @@ def test_source_lines_commands_and_long_words_stay_whole(line):
 
 
 @pytest.mark.parametrize("command", ["describe n2", "describe web1", "events", "status"])
-def test_only_a_terminal_gets_broken_lines(driven, command):
-    piped = driven.run(*command.split()).out
-    driven.environment["COLUMNS"] = "50"
-    fitted = session.uncoloured(driven.run(*command.split(), colour=True).out)
+def test_only_a_terminal_gets_broken_lines(cli, command):
+    piped = cli.run(*command.split()).out
+    cli.environment["COLUMNS"] = "50"
+    fitted = session.uncoloured(cli.run(*command.split(), colour=True).out)
     assert max(map(len, piped.splitlines())) > 50
     assert max(len(line) for line in fitted.splitlines() if "`" not in line) <= 50
 
@@ -69,20 +69,20 @@ def test_commands_that_act_accept_yes(path):
     assert any("--yes" in parameter.opts for parameter in command.params)
 
 
-def with_shops(driven):
+def with_shops(cli):
     rows = [
         views.RoleRow(name, "process", "", "n1", "north", "ready")
         for name in ("north-shop", "north-workshop", "shop-n1")
     ]
-    driven.system.answers[Verb.ROLES] = views.RolesView(fake_mic.STATUS.version, 3, {}, tuple(rows), "")
+    cli.system.answers[Verb.ROLES] = views.RolesView(fake_mic.STATUS.version, 3, {}, tuple(rows), "")
 
 
-def test_a_short_name_selects_its_copies_for_a_restart(driven):
-    with_shops(driven)
-    driven.system.answers[Verb.ROLE] = MISSING
-    done = driven.run("restart", "shop", "--site", "north", "--dry-run", "--yes")
+def test_a_short_name_selects_its_copies_for_a_restart(cli):
+    with_shops(cli)
+    cli.system.answers[Verb.ROLE] = MISSING
+    done = cli.run("restart", "shop", "--site", "north", "--dry-run", "--yes")
     assert [line.split()[1] for line in done.out.splitlines()[1:]] == ["north-shop", "shop-n1"]
-    assert driven.run("restart", "sho", "--dry-run").exit != 0
+    assert cli.run("restart", "sho", "--dry-run").exit != 0
 
 
 @pytest.mark.parametrize(
@@ -94,51 +94,51 @@ def test_a_short_name_selects_its_copies_for_a_restart(driven):
         ("work", []),
     ],
 )
-def test_the_name_of_a_role_with_a_count_selects_its_numbered_copies(driven, word, selected):
+def test_the_name_of_a_role_with_a_count_selects_its_numbered_copies(cli, word, selected):
     roles = ("north-worker-1", "north-worker-2", "worker-1", "worker-old", "north-shop", "north-shop-2")
     rows = tuple(views.RoleRow(name, "process", "", "n1", "north", "ready") for name in roles)
-    driven.system.answers[Verb.ROLES] = views.RolesView(fake_mic.STATUS.version, 3, {}, rows, "")
-    driven.system.answers[Verb.ROLE] = MISSING
-    done = driven.run("restart", word, "--dry-run")
+    cli.system.answers[Verb.ROLES] = views.RolesView(fake_mic.STATUS.version, 3, {}, rows, "")
+    cli.system.answers[Verb.ROLE] = MISSING
+    done = cli.run("restart", word, "--dry-run")
     assert [line.split()[1] for line in done.out.splitlines()[1:]] == selected
     assert (done.exit == 0) == bool(selected)
 
 
-def test_many_servers_that_are_not_installed_do_not_hide_an_offline_server(driven, monkeypatch):
+def test_many_servers_that_are_not_installed_do_not_hide_an_offline_server(cli, monkeypatch):
     servers = [
         fake_mic.server(f"b{n}", "north", "absent", linked=False, revision="r42" if n == 7 else "")
         for n in range(8)
     ]
     monkeypatch.setattr(fleet, "servers", lambda *_: servers)
     rows = tuple(views.RoleRow(f"b{n}-shop", "process", "", f"b{n}", "north", "ready") for n in range(8))
-    driven.system.answers[Verb.ROLES] = views.RolesView(fake_mic.STATUS.version, 3, {}, rows, "")
-    assert driven.run("restart", "*shop", "--dry-run").talk.splitlines() == [
+    cli.system.answers[Verb.ROLES] = views.RolesView(fake_mic.STATUS.version, 3, {}, rows, "")
+    assert cli.run("restart", "*shop", "--dry-run").talk.splitlines() == [
         "skipped 8 offline servers:",
         "  not installed: b0, b1, b2, b3, b4 and 2 more",
         "  b7 (offline): b7-shop",
     ]
 
 
-def test_a_short_name_selects_the_logs_of_its_copies(driven):
-    with_shops(driven)
-    driven.system.answers[Verb.LOG] = [MISSING, fake_mic_programs.GOOD[Verb.LOG]]
-    assert driven.run("logs", "shop").exit == 0
-    assert [request.role for verb, request in driven.system.asked if verb == Verb.LOG] == [
+def test_a_short_name_selects_the_logs_of_its_copies(cli):
+    with_shops(cli)
+    cli.system.answers[Verb.LOG] = [MISSING, fake_mic_programs.GOOD[Verb.LOG]]
+    assert cli.run("logs", "shop").exit == 0
+    assert [request.role for verb, request in cli.system.asked if verb == Verb.LOG] == [
         "shop",
         "north-shop",
         "shop-n1",
     ]
 
 
-def test_a_job_whose_last_run_failed_is_described_as_failed(driven):
+def test_a_job_whose_last_run_failed_is_described_as_failed(cli):
     run = job_messages.Run("0" * 16, "request", terminal.WALL_S, "failed", 2.0, 37, "exited with status 37")
     state = msgspec.structs.replace(fake_mic_programs.STATE, failed_run=run)
     job = jobs.JobRow("web1", "n1", "north", reported=True)
-    driven.system.answers |= {
+    cli.system.answers |= {
         Verb.DESCRIBE: base.Problem("not_found", "there is no server web1"),
         Verb.ROLE: msgspec.structs.replace(fake_mic_programs.DESCRIBED, state=state, job=job, runs=(run,)),
     }
-    first, *rest = driven.run("describe", "web1").out.splitlines()
+    first, *rest = cli.run("describe", "web1").out.splitlines()
     assert first == "web1  failed  its last run did not succeed: exited with status 37"
     assert "last runs:" in rest
 

@@ -22,18 +22,18 @@ structure: {central: {c1: [mic1, dc1, ws1]}}
 
 
 @pytest.fixture
-def driven(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> terminal.Terminal:
+def cli(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> terminal.Terminal:
     monkeypatch.chdir(tmp_path)
     pathlib.Path("system.yaml").write_text(DOCUMENT)
     return terminal.Terminal(tmp_path)
 
 
 def test_it_waits_until_all_who_can_be_reached_hold_it_and_names_the_absent(
-    driven: terminal.Terminal,
+    cli: terminal.Terminal,
 ) -> None:
     coming = fake_mic_prepare.view(fake_mic_prepare.HELD, fake_mic_prepare.COMING)
-    driven.system.answers[Verb.PREPARED] = [coming, fake_mic_prepare.GOOD[Verb.PREPARED]]
-    done = driven.run("apply", "--prepare", "system.yaml", "--yes")
+    cli.system.answers[Verb.PREPARED] = [coming, fake_mic_prepare.GOOD[Verb.PREPARED]]
+    done = cli.run("apply", "--prepare", "system.yaml", "--yes")
     assert done.exit == 0
     assert done.out == (
         "revision 43 is prepared on 1/2 servers; 1 offline\n  offline, and will check the revision when they reconnect: n3\n"
@@ -42,11 +42,9 @@ def test_it_waits_until_all_who_can_be_reached_hold_it_and_names_the_absent(
     assert done.talk.endswith("activate the prepared revision with `tiercast apply --prepared`\n")
 
 
-def test_what_cannot_work_is_named_by_server_and_role(driven: terminal.Terminal) -> None:
-    driven.system.answers[Verb.PREPARED] = fake_mic_prepare.view(
-        fake_mic_prepare.REFUSED, fake_mic_prepare.HELD
-    )
-    done = driven.run("apply", "--prepare", "system.yaml", "--yes")
+def test_what_cannot_work_is_named_by_server_and_role(cli: terminal.Terminal) -> None:
+    cli.system.answers[Verb.PREPARED] = fake_mic_prepare.view(fake_mic_prepare.REFUSED, fake_mic_prepare.HELD)
+    done = cli.run("apply", "--prepare", "system.yaml", "--yes")
     assert done.exit == 5
     assert done.out == (
         "revision 43 is prepared on 1/2 servers; 1 cannot run it\n"
@@ -54,70 +52,70 @@ def test_what_cannot_work_is_named_by_server_and_role(driven: terminal.Terminal)
     )
 
 
-def test_what_is_prepared_already_is_looked_at_as_if_it_were_new(driven: terminal.Terminal) -> None:
+def test_what_is_prepared_already_is_looked_at_as_if_it_were_new(cli: terminal.Terminal) -> None:
     made = fake_mic_prepare.GOOD[Verb.PREPARE]
-    driven.system.answers[Verb.PREPARE] = msgspec.structs.replace(made, unchanged=True)
-    driven.system.answers[Verb.PREPARED] = fake_mic_prepare.view(fake_mic_prepare.REFUSED)
-    done = driven.run("apply", "--prepare", "system.yaml", "--yes")
+    cli.system.answers[Verb.PREPARE] = msgspec.structs.replace(made, unchanged=True)
+    cli.system.answers[Verb.PREPARED] = fake_mic_prepare.view(fake_mic_prepare.REFUSED)
+    done = cli.run("apply", "--prepare", "system.yaml", "--yes")
     assert done.exit == 5
     assert "revision 43 is already prepared; no server runs it yet" in done.talk
-    driven.system.answers[Verb.PREPARE] = msgspec.structs.replace(made, unchanged=True, version=made.base)
-    done = driven.run("apply", "--prepare", "system.yaml", "--yes")
+    cli.system.answers[Verb.PREPARE] = msgspec.structs.replace(made, unchanged=True, version=made.base)
+    done = cli.run("apply", "--prepare", "system.yaml", "--yes")
     assert (done.exit, "unchanged: revision 42 already has this document" in done.talk) == (0, True)
 
 
-def test_it_does_not_wait_for_ever_and_all_means_all(driven: terminal.Terminal) -> None:
-    driven.system.answers[Verb.PREPARED] = fake_mic_prepare.view(fake_mic_prepare.COMING)
-    assert driven.run("apply", "--prepare", "system.yaml", "--yes", "--timeout", "3s").exit == 6
-    assert driven.run("apply", "--prepare", "system.yaml", "--yes", "--wait", "none").exit == 0
-    driven.system.answers[Verb.PREPARED] = fake_mic_prepare.GOOD[Verb.PREPARED]
-    assert driven.run("apply", "--prepare", "system.yaml", "--yes", "--wait", "all").exit == 7
+def test_it_does_not_wait_for_ever_and_all_means_all(cli: terminal.Terminal) -> None:
+    cli.system.answers[Verb.PREPARED] = fake_mic_prepare.view(fake_mic_prepare.COMING)
+    assert cli.run("apply", "--prepare", "system.yaml", "--yes", "--timeout", "3s").exit == 6
+    assert cli.run("apply", "--prepare", "system.yaml", "--yes", "--wait", "none").exit == 0
+    cli.system.answers[Verb.PREPARED] = fake_mic_prepare.GOOD[Verb.PREPARED]
+    assert cli.run("apply", "--prepare", "system.yaml", "--yes", "--wait", "all").exit == 7
 
 
-def test_ctrl_c_detaches(driven: terminal.Terminal) -> None:
-    driven.system.answers[Verb.PREPARED] = KeyboardInterrupt()
-    done = driven.run("apply", "--prepare", "system.yaml", "--yes")
+def test_ctrl_c_detaches(cli: terminal.Terminal) -> None:
+    cli.system.answers[Verb.PREPARED] = KeyboardInterrupt()
+    done = cli.run("apply", "--prepare", "system.yaml", "--yes")
     assert done.exit == 130
     assert "tiercast apply --prepared" in done.talk
 
 
-def test_what_is_prepared_is_activated_by_its_number(driven: terminal.Terminal) -> None:
-    assert driven.run("apply", "--prepared", "--yes").exit == 0
-    assert driven.system.request(Verb.APPLY).source == base.Source(revision=43)
+def test_what_is_prepared_is_activated_by_its_number(cli: terminal.Terminal) -> None:
+    assert cli.run("apply", "--prepared", "--yes").exit == 0
+    assert cli.system.request(Verb.APPLY).source == base.Source(revision=43)
 
 
-def test_it_is_taken_back(driven: terminal.Terminal) -> None:
-    done = driven.run("apply", "--withdraw", "--yes", "-o", "json")
+def test_it_is_taken_back(cli: terminal.Terminal) -> None:
+    done = cli.run("apply", "--withdraw", "--yes", "-o", "json")
     assert (done.exit, done.talk) == (0, "revision 43 was withdrawn; its number will not be used again\n")
     assert msgspec.json.decode(done.out) == {"revision": 43}
-    assert driven.system.request(Verb.WITHDRAW) == prepare.Withdraw(43), "no other one"
+    assert cli.system.request(Verb.WITHDRAW) == prepare.Withdraw(43), "no other one"
 
 
 def test_nothing_is_taken_back_in_a_rehearsal_nor_before_somebody_has_said_so(
-    driven: terminal.Terminal,
+    cli: terminal.Terminal,
 ) -> None:
-    done = driven.run("apply", "--withdraw", "--dry-run")
+    done = cli.run("apply", "--withdraw", "--dry-run")
     assert (done.exit, done.talk) == (0, "dry run: revision 43 would be withdrawn; nothing was changed\n")
-    done = driven.run("apply", "--withdraw", "--dry-run", "-o", "json")
+    done = cli.run("apply", "--withdraw", "--dry-run", "-o", "json")
     assert msgspec.json.decode(done.out) == {"revision": 43}
-    done = driven.run("apply", "--withdraw", typed="n\n")
+    done = cli.run("apply", "--withdraw", typed="n\n")
     assert (done.exit, "withdraw the prepared revision 43?" in done.talk) == (0, True)
     assert "nothing was changed" in done.talk
-    assert Verb.WITHDRAW not in [verb for verb, _request in driven.system.asked]
+    assert Verb.WITHDRAW not in [verb for verb, _request in cli.system.asked]
 
 
-def test_it_says_beforehand_that_nothing_runs_yet(driven: terminal.Terminal) -> None:
-    done = driven.run("apply", "--prepare", "system.yaml", typed="n\n")
+def test_it_says_beforehand_that_nothing_runs_yet(cli: terminal.Terminal) -> None:
+    done = cli.run("apply", "--prepare", "system.yaml", typed="n\n")
     assert "prepare (without running it yet) on top of revision 41?" in done.talk
-    assert (done.exit, Verb.PREPARE in [verb for verb, _request in driven.system.asked]) == (0, False)
+    assert (done.exit, Verb.PREPARE in [verb for verb, _request in cli.system.asked]) == (0, False)
 
 
-def test_an_ic_that_cannot_hold_it_is_named_with_those_behind_it(driven: terminal.Terminal) -> None:
+def test_an_ic_that_cannot_hold_it_is_named_with_those_behind_it(cli: terminal.Terminal) -> None:
     behind = prepare.Checked("n1", "north", "blocked", reason="its IC ic1 on n2 cannot hold it")
     view = fake_mic_prepare.view(fake_mic_prepare.HELD, behind)
     relay = prepare.Relayed("ic1", "n2", "north", "refused", "No space left on device")
-    driven.system.answers[Verb.PREPARED] = msgspec.structs.replace(view, relays=(relay,))
-    done = driven.run("apply", "--prepare", "system.yaml", "--yes")
+    cli.system.answers[Verb.PREPARED] = msgspec.structs.replace(view, relays=(relay,))
+    done = cli.run("apply", "--prepare", "system.yaml", "--yes")
     assert done.exit == 5
     assert done.out == (
         "revision 43 is prepared on 1/2 servers; 1 blocked\n"
@@ -126,33 +124,33 @@ def test_an_ic_that_cannot_hold_it_is_named_with_those_behind_it(driven: termina
     )
 
 
-def test_programs_get_one_answer_whatever_comes_of_it(driven: terminal.Terminal) -> None:
-    done = driven.run("apply", "--prepare", "system.yaml", "--yes", "-o", "json")
+def test_programs_get_one_answer_whatever_comes_of_it(cli: terminal.Terminal) -> None:
+    done = cli.run("apply", "--prepare", "system.yaml", "--yes", "-o", "json")
     told = msgspec.json.decode(done.out)
     assert (told["prepared"]["version"], told["view"]["counts"]["held"]) == ([1, 43], 1)
-    done = driven.run("apply", "--prepare", "system.yaml", "--dry-run", "-o", "json")
+    done = cli.run("apply", "--prepare", "system.yaml", "--dry-run", "-o", "json")
     assert msgspec.json.decode(done.out)["view"] is None
 
 
 def test_waiting_goes_on_over_another_mic_and_ends_where_another_is_prepared(
-    driven: terminal.Terminal,
+    cli: terminal.Terminal,
 ) -> None:
     away = base.Problem("no_coordinator", "there is no coordinator now")
     good = fake_mic_prepare.GOOD[Verb.PREPARED]
-    driven.system.answers[Verb.PREPARED] = [away, away, good]
-    assert driven.run("apply", "--prepare", "system.yaml", "--yes").exit == 0
-    driven.system.answers[Verb.PREPARED] = away
-    assert driven.run("apply", "--prepare", "system.yaml", "--yes", "--timeout", "5s").exit == 6
-    driven.system.answers[Verb.PREPARED] = msgspec.structs.replace(good, version=names.Version(1, 44))
-    done = driven.run("apply", "--prepare", "system.yaml", "--yes")
+    cli.system.answers[Verb.PREPARED] = [away, away, good]
+    assert cli.run("apply", "--prepare", "system.yaml", "--yes").exit == 0
+    cli.system.answers[Verb.PREPARED] = away
+    assert cli.run("apply", "--prepare", "system.yaml", "--yes", "--timeout", "5s").exit == 6
+    cli.system.answers[Verb.PREPARED] = msgspec.structs.replace(good, version=names.Version(1, 44))
+    done = cli.run("apply", "--prepare", "system.yaml", "--yes")
     assert (done.exit, "revision 43 is no longer prepared: revision 44" in done.talk) == (4, True)
-    driven.system.answers[Verb.PREPARED] = base.Problem("not_found", "no revision is prepared")
-    done = driven.run("apply", "--prepare", "system.yaml", "--yes")
+    cli.system.answers[Verb.PREPARED] = base.Problem("not_found", "no revision is prepared")
+    done = cli.run("apply", "--prepare", "system.yaml", "--yes")
     assert (done.exit, "revision 43 is no longer prepared" in done.talk) == (4, True)
 
 
 @pytest.mark.parametrize(
     "words", [("--prepare", "--prepared"), ("--prepared", "system.yaml"), ("--withdraw", "system.yaml")]
 )
-def test_what_makes_no_sense_together_is_refused(driven: terminal.Terminal, words: tuple[str, ...]) -> None:
-    assert driven.run("apply", *words, "--yes").exit == 64
+def test_what_makes_no_sense_together_is_refused(cli: terminal.Terminal, words: tuple[str, ...]) -> None:
+    assert cli.run("apply", *words, "--yes").exit == 64

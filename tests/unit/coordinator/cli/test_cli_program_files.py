@@ -13,7 +13,7 @@ CREATE, RENEW = base.Verb.TOKEN_CREATE, base.Verb.TOKEN_RENEW
 
 
 @pytest.fixture
-def driven(tmp_path: pathlib.Path) -> terminal.Terminal:
+def cli(tmp_path: pathlib.Path) -> terminal.Terminal:
     made = terminal.Terminal(tmp_path)
     issued = msgspec.structs.replace(fake_mic_people.ISSUED, certificate_pem="first\n", ca_pem="ca\n")
     made.system.answers[CREATE] = issued
@@ -21,10 +21,10 @@ def driven(tmp_path: pathlib.Path) -> terminal.Terminal:
 
 
 def test_a_directory_holds_all_that_a_program_needs_for_its_owner_alone(
-    driven: terminal.Terminal, tmp_path: pathlib.Path
+    cli: terminal.Terminal, tmp_path: pathlib.Path
 ) -> None:
     folder = tmp_path / "program"
-    done = driven.run("admin", "token", "create", "ci", "--certificate", str(folder))
+    done = cli.run("admin", "token", "create", "ci", "--certificate", str(folder))
     assert done.exit == 0, done.talk
     assert f"tiercast admin token renew {folder}" in done.talk
     modes = {path.name: path.stat().st_mode & 0o777 for path in folder.iterdir()}
@@ -37,20 +37,20 @@ def test_a_directory_holds_all_that_a_program_needs_for_its_owner_alone(
     assert set(modes.values()) == {0o600}
     known = contexts.read(folder / "contexts.yaml")
     assert known.contexts[known.current].token == fake_mic_people.ISSUED.token
-    again = driven.run("admin", "token", "create", "ci", "--certificate", str(folder))
+    again = cli.run("admin", "token", "create", "ci", "--certificate", str(folder))
     assert again.exit != 0
     assert "already exists" in again.talk
 
 
 def test_a_certificate_is_renewed_with_the_same_key_and_the_programs_own_token(
-    driven: terminal.Terminal, tmp_path: pathlib.Path
+    cli: terminal.Terminal, tmp_path: pathlib.Path
 ) -> None:
     folder = tmp_path / "program"
-    assert driven.run("admin", "token", "create", "ci", "--certificate", str(folder)).exit == 0
+    assert cli.run("admin", "token", "create", "ci", "--certificate", str(folder)).exit == 0
     key = (folder / "key.pem").read_bytes()
-    done = driven.run("admin", "token", "renew", str(folder))
+    done = cli.run("admin", "token", "renew", str(folder))
     assert done.exit == 0, done.talk
-    asked = driven.system.request(RENEW)
+    asked = cli.system.request(RENEW)
     assert isinstance(asked, people.RenewToken)
     assert asked.certificate_pem == "first\n"
     assert (folder / "key.pem").read_bytes() == key
@@ -58,8 +58,8 @@ def test_a_certificate_is_renewed_with_the_same_key_and_the_programs_own_token(
 
 
 def test_a_directory_without_a_certificate_is_told_how_to_get_one(
-    driven: terminal.Terminal, tmp_path: pathlib.Path
+    cli: terminal.Terminal, tmp_path: pathlib.Path
 ) -> None:
-    done = driven.run("admin", "token", "renew", str(tmp_path))
+    done = cli.run("admin", "token", "renew", str(tmp_path))
     assert done.exit != 0
     assert "tiercast admin token create NAME --certificate DIR" in done.talk

@@ -17,7 +17,7 @@ PAGE = fake_mic.GOOD[Verb.LOG]
 
 
 @pytest.fixture
-def driven(tmp_path: pathlib.Path) -> terminal.Terminal:
+def cli(tmp_path: pathlib.Path) -> terminal.Terminal:
     return terminal.Terminal(tmp_path)
 
 
@@ -36,31 +36,31 @@ def described(
     return msgspec.structs.replace(DESCRIBED, role=role, state=state, **changes)
 
 
-def test_pages_follow_one_another_and_a_terminal_gets_no_controls(driven: terminal.Terminal) -> None:
-    driven.system.answers[Verb.LOG] = [
+def test_pages_follow_one_another_and_a_terminal_gets_no_controls(cli: terminal.Terminal) -> None:
+    cli.system.answers[Verb.LOG] = [
         page("one", more=True, next="1.4"),
         page("tw\x1b[31mo\x1b[0m\x07", lost=True),
     ]
-    done = driven.run("logs", "web1", colour=True)
+    done = cli.run("logs", "web1", colour=True)
     assert done.out == "2023-11-14 22:13:20.000Z  one\n2023-11-14 22:13:20.000Z  two\ufffd\n"
     assert done.talk == "web1: earlier lines have been deleted from the log\n"
-    first, second = (request for _, request in driven.system.asked)
+    first, second = (request for _, request in cli.system.asked)
     assert (first.tail, first.after, second.after) == (programs.LAST_LINES, "", "1.4")
-    assert driven.run("logs", "web1", "-o", "plain").out == "tw\x1b[31mo\x1b[0m\x07\n"
-    assert msgspec.json.decode(driven.run("logs", "web1", "-o", "json").out) == {
+    assert cli.run("logs", "web1", "-o", "plain").out == "tw\x1b[31mo\x1b[0m\x07\n"
+    assert msgspec.json.decode(cli.run("logs", "web1", "-o", "json").out) == {
         "role": "web1", "server": "n1", "at": fake_mic_programs.WALL, "text": "tw\x1b[31mo\x1b[0m\x07",
     }  # fmt: skip
 
 
-def test_what_is_asked_follows_from_the_options(driven: terminal.Terminal) -> None:
-    driven.run("logs", "web1", "--since", "1h", "--on", "n2")
-    asked = driven.system.request(Verb.LOG)
+def test_what_is_asked_follows_from_the_options(cli: terminal.Terminal) -> None:
+    cli.run("logs", "web1", "--since", "1h", "--on", "n2")
+    asked = cli.system.request(Verb.LOG)
     assert (asked.since, asked.tail, asked.on) == (terminal.WALL_S - 3600, programs.ALL_LINES, "n2")
-    driven.run("logs", "web1", "--previous", "--tail", "3")
-    asked = driven.system.request(Verb.LOG)
+    cli.run("logs", "web1", "--previous", "--tail", "3")
+    asked = cli.system.request(Verb.LOG)
     assert (asked.previous, asked.tail, asked.follow) == (True, 3, False)
-    assert driven.run("logs", "web1", "-f", "--previous").exit == 64
-    assert driven.run("logs").exit == 64
+    assert cli.run("logs", "web1", "-f", "--previous").exit == 64
+    assert cli.run("logs").exit == 64
 
 
 @pytest.mark.parametrize(
@@ -73,81 +73,81 @@ def test_what_is_asked_follows_from_the_options(driven: terminal.Terminal) -> No
     ],
 )
 def test_a_program_without_lines_is_told_with_the_usual_cause(
-    driven: terminal.Terminal, options: str, told: str
+    cli: terminal.Terminal, options: str, told: str
 ) -> None:
-    driven.system.answers[Verb.LOG] = [page(), KeyboardInterrupt()]
-    talk = driven.run("logs", "web1", *options.split()).talk
+    cli.system.answers[Verb.LOG] = [page(), KeyboardInterrupt()]
+    talk = cli.run("logs", "web1", *options.split()).talk
     assert talk.startswith(told)
     assert ("hint" in talk) == ("hint" in told)
 
 
-def test_follow_waits_at_the_server_over_its_absence_and_a_move(driven: terminal.Terminal) -> None:
+def test_follow_waits_at_the_server_over_its_absence_and_a_move(cli: terminal.Terminal) -> None:
     away = errors.UnreachableError("n1 does not answer now")
-    driven.system.answers[Verb.LOG] = [
+    cli.system.answers[Verb.LOG] = [
         page("one"), page("two"), away, away, page("three", server="n2", lost=True), KeyboardInterrupt(),
     ]  # fmt: skip
-    done = driven.run("logs", "web1", "-f", "-o", "plain")
+    done = cli.run("logs", "web1", "-f", "-o", "plain")
     assert (done.exit, done.out) == (130, "one\ntwo\nthree\n")
     assert done.talk == "web1: n1 does not answer now; retrying\nweb1 has moved to n2\n"
-    assert [request.wait_s for _, request in driven.system.asked][:2] == [0.0, 6.0]
-    assert sum(driven.clock.slept) >= 3.0
+    assert [request.wait_s for _, request in cli.system.asked][:2] == [0.0, 6.0]
+    assert sum(cli.clock.slept) >= 3.0
 
 
-def test_a_restart_waits_for_each_role_and_then_takes_the_next(driven: terminal.Terminal) -> None:
+def test_a_restart_waits_for_each_role_and_then_takes_the_next(cli: terminal.Terminal) -> None:
     starting = described("web1", "progressing")
-    driven.system.answers[Verb.ROLE] = [
+    cli.system.answers[Verb.ROLE] = [
         described("web1", "healthy"), described("web2", "healthy"), described("web1", "healthy"), starting, described("web1", "healthy"),
         described("web2", "healthy"),
     ]  # fmt: skip
-    done = driven.run("restart", "web1", "web2", "web1")
+    done = cli.run("restart", "web1", "web2", "web1")
     assert done.exit == 0, done
     assert [line.partition(":")[0] for line in done.out.splitlines()] == ["web1 on n1", "web2 on n1"]
-    verbs = [verb for verb, _ in driven.system.asked]
+    verbs = [verb for verb, _ in cli.system.asked]
     assert verbs == [*[Verb.ROLE] * 3, Verb.RESTART, *[Verb.ROLE] * 3, Verb.RESTART, Verb.ROLE]
 
 
-def test_a_role_that_does_not_come_back_is_the_last_one(driven: terminal.Terminal) -> None:
+def test_a_role_that_does_not_come_back_is_the_last_one(cli: terminal.Terminal) -> None:
     healthy = [described(name, "healthy") for name in ("web1", "web2", "web3")]
-    driven.system.answers[Verb.ROLE] = [*healthy, described("web1", "failed", detail="exited with status 1")]
-    done = driven.run("restart", "web1", "web2", "web3")
+    cli.system.answers[Verb.ROLE] = [*healthy, described("web1", "failed", detail="exited with status 1")]
+    done = cli.run("restart", "web1", "web2", "web3")
     assert done.exit == 5
     assert "error: web1 on n1 failed after the restart: exited with status 1" in done.talk
     assert (
         "hint: run `tiercast describe web1`" in done.talk
     )  # it answers for a program that has never run too
     assert done.talk.endswith("not restarted: web2, web3\n")
-    assert [verb for verb, _ in driven.system.asked].count(Verb.RESTART) == 1
+    assert [verb for verb, _ in cli.system.asked].count(Verb.RESTART) == 1
 
 
-def test_ctrl_c_lets_the_present_turn_end(driven: terminal.Terminal) -> None:
-    driven.system.answers[Verb.ROLE] = [
+def test_ctrl_c_lets_the_present_turn_end(cli: terminal.Terminal) -> None:
+    cli.system.answers[Verb.ROLE] = [
         described("web1", "healthy"), described("web2", "healthy"), described("web1", "healthy"),
         KeyboardInterrupt(), described("web1", "healthy"),
     ]  # fmt: skip
-    done = driven.run("restart", "web1", "web2")
+    done = cli.run("restart", "web1", "web2")
     assert done.exit == 130
     assert done.out.startswith("web1 on n1: ready")
     assert done.talk.endswith("not restarted: web2\n")
 
 
-def test_a_pattern_and_a_site_choose_and_a_dry_run_tells_the_turns(driven: terminal.Terminal) -> None:
-    done = driven.run("restart", "web*", "--dry-run", "--at-once", "1")
+def test_a_pattern_and_a_site_choose_and_a_dry_run_tells_the_turns(cli: terminal.Terminal) -> None:
+    done = cli.run("restart", "web*", "--dry-run", "--at-once", "1")
     assert done.out.splitlines() == [
         "BATCH  ROLE  STATE   SERVER  SITE",
         "1      web1  ready   n1      north",
         "2      web2  failed  n2      north",
     ]
-    assert driven.system.request(Verb.ROLES) == views.Roles(limit=1000)
-    assert [verb for verb, _ in driven.system.asked] == [Verb.ROLES, Verb.SERVERS]
-    driven.system.answers[Verb.ROLES] = msgspec.structs.replace(fake_mic.GOOD[Verb.ROLES], roles=())
-    assert driven.run("restart", "web1", "--site", "south").exit == 1
+    assert cli.system.request(Verb.ROLES) == views.Roles(limit=1000)
+    assert [verb for verb, _ in cli.system.asked] == [Verb.ROLES, Verb.SERVERS]
+    cli.system.answers[Verb.ROLES] = msgspec.structs.replace(fake_mic.GOOD[Verb.ROLES], roles=())
+    assert cli.run("restart", "web1", "--site", "south").exit == 1
 
 
-def test_nothing_is_restarted_where_one_of_them_cannot_be(driven: terminal.Terminal) -> None:
-    driven.system.answers[Verb.ROLE] = [
+def test_nothing_is_restarted_where_one_of_them_cannot_be(cli: terminal.Terminal) -> None:
+    cli.system.answers[Verb.ROLE] = [
         described("web1", "healthy"),
         described("web2", "stopped", enabled=False),
     ]
-    done = driven.run("restart", "web1", "web2")
+    done = cli.run("restart", "web1", "web2")
     assert (done.exit, done.talk.splitlines()[0]) == (4, "error: web2 is disabled, so it cannot be restarted")
-    assert Verb.RESTART not in [verb for verb, _ in driven.system.asked]
+    assert Verb.RESTART not in [verb for verb, _ in cli.system.asked]

@@ -12,7 +12,7 @@ PUT = base.Verb.SECRET_PUT
 
 
 @pytest.fixture
-def driven(tmp_path):
+def cli(tmp_path):
     return terminal.Terminal(tmp_path)
 
 
@@ -31,26 +31,26 @@ def driven(tmp_path):
         (b"\0\n", b"\0\n"),
     ],
 )
-def test_only_the_ending_of_a_single_line_of_text_is_removed(driven, piped, stored):
-    assert driven.run("secret", "put", "db/b001", stdin=piped).exit == 0
-    assert driven.system.request(PUT).value == stored
+def test_only_the_ending_of_a_single_line_of_text_is_removed(cli, piped, stored):
+    assert cli.run("secret", "put", "db/b001", stdin=piped).exit == 0
+    assert cli.system.request(PUT).value == stored
 
 
 @pytest.mark.parametrize("piped", ["größe\n".encode("latin-1"), "word\r\n".encode("utf-16"), b"word\n\n"])
-def test_a_line_ending_that_is_kept_is_reported(driven, piped):
-    done = driven.run("secret", "put", "db/b001", stdin=piped)
-    assert (driven.system.request(PUT).value, "ends with a line break" in done.talk) == (piped, True)
+def test_a_line_ending_that_is_kept_is_reported(cli, piped):
+    done = cli.run("secret", "put", "db/b001", stdin=piped)
+    assert (cli.system.request(PUT).value, "ends with a line break" in done.talk) == (piped, True)
 
 
-def test_a_file_is_stored_unchanged(driven, tmp_path):
+def test_a_file_is_stored_unchanged(cli, tmp_path):
     (tmp_path / "value").write_bytes(b"\xef\xbb\xbfword\r\n")
-    assert driven.run("secret", "put", "db/b001", "--from-file", str(tmp_path / "value")).exit == 0
-    assert driven.system.request(PUT).value == b"\xef\xbb\xbfword\r\n"
+    assert cli.run("secret", "put", "db/b001", "--from-file", str(tmp_path / "value")).exit == 0
+    assert cli.system.request(PUT).value == b"\xef\xbb\xbfword\r\n"
 
 
-def test_a_generated_value_is_not_printed(driven):
-    done = driven.run("secret", "put", "db/b001", "--generate", "-o", "json")
-    value = driven.system.request(PUT).value
+def test_a_generated_value_is_not_printed(cli):
+    done = cli.run("secret", "put", "db/b001", "--generate", "-o", "json")
+    value = cli.system.request(PUT).value
     assert (len(value), value.isalnum(), done.json()["version"]) == (32, True, 1)
     assert value.decode() not in done.out + done.talk
 
@@ -66,28 +66,28 @@ def test_a_generated_value_is_not_printed(driven):
     ],
     ids=range(5),
 )
-def test_bad_input_is_rejected_before_anything_is_sent(driven, words, piped):
-    done = driven.run("secret", "put", *words, stdin=piped)
+def test_bad_input_is_rejected_before_anything_is_sent(cli, words, piped):
+    done = cli.run("secret", "put", *words, stdin=piped)
     assert done.exit != 0
-    assert not driven.system.asked
+    assert not cli.system.asked
     assert "hunter2" not in done.talk
 
 
-def test_the_status_groups_servers_by_version(driven):
-    rows = [line.split() for line in driven.run("secret", "status", "db/").out.splitlines()[1:]]
+def test_the_status_groups_servers_by_version(cli):
+    rows = [line.split() for line in cli.run("secret", "status", "db/").out.splitlines()[1:]]
     assert rows == [["db/b001", "2", "current", "n1"], ["db/b001", "1", "outdated,", "offline", "n2"]]
 
 
 @pytest.mark.parametrize("words", [("secret", "put", "db/b001", "--generate"), ("rollback", "--yes")])
-def test_a_failed_rotation_is_undone_by_an_abort_because_a_rollback_keeps_the_value(driven, words):
+def test_a_failed_rotation_is_undone_by_an_abort_because_a_rollback_keeps_the_value(cli, words):
     applied = fake_mic.GOOD[base.Verb.APPLY]
     failure = base.Blocking("n2", "north", "failed", "role web2 exited with 1", 1.5)
-    driven.system.answers |= {
+    cli.system.answers |= {
         PUT: secrets.Stored("db/b001", 2, False, applied, 1),
         base.Verb.ROLLBACK: msgspec.structs.replace(applied, unchanged=True, plan_text=""),
         base.Verb.ROLLOUT: fake_mic.rollout("failed", ready=5, blocking=(failure,)),
     }
-    done = driven.run(*words)
+    done = cli.run(*words)
     assert done.exit == exits.Exit.FAILED
     assert "`tiercast rollout abort`" in done.talk
     assert "tiercast rollback" not in done.talk

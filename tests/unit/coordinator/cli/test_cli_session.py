@@ -15,36 +15,36 @@ from tests.support import fake_mic, terminal
 
 
 @pytest.fixture
-def driven(tmp_path: pathlib.Path) -> terminal.Terminal:
+def cli(tmp_path: pathlib.Path) -> terminal.Terminal:
     return terminal.Terminal(tmp_path)
 
 
-def test_the_current_context_says_whom_to_ask_and_as_whom(driven: terminal.Terminal) -> None:
-    driven.run("whoami")
-    assert driven.connected == [contexts.Context("https://127.0.0.1:8443", "PEM", "secret-token")]
+def test_the_current_context_says_whom_to_ask_and_as_whom(cli: terminal.Terminal) -> None:
+    cli.run("whoami")
+    assert cli.connected == [contexts.Context("https://127.0.0.1:8443", "PEM", "secret-token")]
 
 
-def test_a_flag_goes_before_a_variable_and_a_variable_before_the_context(driven: terminal.Terminal) -> None:
-    driven.environment |= {"TIERCAST_SERVER": "https://variable:1", "TIERCAST_TOKEN": "other"}
-    driven.run("whoami")
-    driven.run("whoami", "--server", "https://flag:2")
-    assert [(one.server, one.token) for one in driven.connected] == [
+def test_a_flag_goes_before_a_variable_and_a_variable_before_the_context(cli: terminal.Terminal) -> None:
+    cli.environment |= {"TIERCAST_SERVER": "https://variable:1", "TIERCAST_TOKEN": "other"}
+    cli.run("whoami")
+    cli.run("whoami", "--server", "https://flag:2")
+    assert [(one.server, one.token) for one in cli.connected] == [
         ("https://variable:1", "other"),
         ("https://flag:2", "other"),
     ]
 
 
-def test_variables_alone_are_enough(driven: terminal.Terminal, tmp_path: pathlib.Path) -> None:
+def test_variables_alone_are_enough(cli: terminal.Terminal, tmp_path: pathlib.Path) -> None:
     ca = tmp_path / "ca.pem"
     ca.write_text("PEM of a file")
-    driven.environment = {"TIERCAST_SERVER": "https://x:1", "TIERCAST_CA": str(ca), "TIERCAST_TOKEN": "t"}
-    assert driven.run("whoami").exit == 0
-    assert driven.connected == [contexts.Context("https://x:1", "PEM of a file", "t")]
+    cli.environment = {"TIERCAST_SERVER": "https://x:1", "TIERCAST_CA": str(ca), "TIERCAST_TOKEN": "t"}
+    assert cli.run("whoami").exit == 0
+    assert cli.connected == [contexts.Context("https://x:1", "PEM of a file", "t")]
 
 
-def test_an_address_without_a_ca_says_where_to_get_one(driven: terminal.Terminal) -> None:
-    driven.environment = {"HOME": "/nowhere"}
-    done = driven.run("login", "ada", "--server", "https://x:1", "--password-stdin", stdin=b"a password\n")
+def test_an_address_without_a_ca_says_where_to_get_one(cli: terminal.Terminal) -> None:
+    cli.environment = {"HOME": "/nowhere"}
+    done = cli.run("login", "ada", "--server", "https://x:1", "--password-stdin", stdin=b"a password\n")
     assert done.exit == 64
     assert done.talk.startswith(
         "error: no CA certificate is configured for https://x:1\n  hint: set TIERCAST_CA="
@@ -52,27 +52,27 @@ def test_an_address_without_a_ca_says_where_to_get_one(driven: terminal.Terminal
 
 
 def test_another_context_can_be_named_and_made_the_current_one(
-    driven: terminal.Terminal, tmp_path: pathlib.Path
+    cli: terminal.Terminal, tmp_path: pathlib.Path
 ) -> None:
-    place = contexts.path(driven.environment)
+    place = contexts.path(cli.environment)
     contexts.write_context(place, "second", ["https://a:1", "https://b:2"], b"PEM", "t")
     assert contexts.read(place).current == "second"
-    driven.run("whoami", "--context", "demo")
-    assert driven.connected[-1].token == "secret-token"
-    driven.run("context", "use", "demo")
+    cli.run("whoami", "--context", "demo")
+    assert cli.connected[-1].token == "secret-token"
+    cli.run("context", "use", "demo")
     assert contexts.read(place).current == "demo"
     assert contexts.read(place).contexts["second"].servers == ("https://a:1", "https://b:2")
 
 
-def test_a_token_is_never_listed(driven: terminal.Terminal) -> None:
-    done = driven.run("context", "list", "-o", "json")
+def test_a_token_is_never_listed(cli: terminal.Terminal) -> None:
+    done = cli.run("context", "list", "-o", "json")
     assert done.json() == [{"name": "demo", "current": True, "servers": ["https://127.0.0.1:8443"]}]
 
 
 def test_where_no_system_is_known_it_is_said_what_to_do(tmp_path: pathlib.Path) -> None:
-    driven = terminal.Terminal(tmp_path)
-    driven.environment["HOME"] = str(tmp_path / "elsewhere")
-    done = driven.run("status")
+    cli = terminal.Terminal(tmp_path)
+    cli.environment["HOME"] = str(tmp_path / "elsewhere")
+    done = cli.run("status")
     assert done.exit == 64
     assert "no system is configured" in done.talk
     assert "server init" in done.talk
@@ -107,13 +107,13 @@ def test_a_context_file_that_is_off_is_said_to_be(tmp_path: pathlib.Path, text: 
         contexts.read(place, session.parsed)
 
 
-def test_colour_needs_a_terminal_and_nobody_who_objects(driven: terminal.Terminal) -> None:
-    assert "\x1b[" not in driven.run("status").out
-    assert "\x1b[31mfailed\x1b[0m" in driven.run("status", colour=True).out
-    driven.environment["NO_COLOR"] = ""
-    assert "\x1b[" in driven.run("status", colour=True).out
-    driven.environment["NO_COLOR"] = "0"
-    assert "\x1b[" not in driven.run("status", colour=True).out
+def test_colour_needs_a_terminal_and_nobody_who_objects(cli: terminal.Terminal) -> None:
+    assert "\x1b[" not in cli.run("status").out
+    assert "\x1b[31mfailed\x1b[0m" in cli.run("status", colour=True).out
+    cli.environment["NO_COLOR"] = ""
+    assert "\x1b[" in cli.run("status", colour=True).out
+    cli.environment["NO_COLOR"] = "0"
+    assert "\x1b[" not in cli.run("status", colour=True).out
 
 
 def test_xdg_config_home_is_used_unless_the_old_file_exists(tmp_path: pathlib.Path) -> None:
@@ -136,31 +136,31 @@ def test_a_streaming_command_exits_when_its_reader_closes_the_pipe() -> None:
         assert process.wait(30) == 141
 
 
-def test_what_comes_from_elsewhere_cannot_take_over_a_terminal(driven: terminal.Terminal) -> None:
+def test_what_comes_from_elsewhere_cannot_take_over_a_terminal(cli: terminal.Terminal) -> None:
     evil = "\x1b]0;title\x07\x1b[2J\u202eevil\r\n"
-    driven.system.answers[base.Verb.STATUS] = base.Problem("internal", evil, evil)
-    done = driven.run("status", colour=True)
+    cli.system.answers[base.Verb.STATUS] = base.Problem("internal", evil, evil)
+    done = cli.run("status", colour=True)
     assert "\x1b" not in done.talk
     assert "\u202e" not in done.talk
-    driven.system.answers[base.Verb.DESCRIBE] = base.Described(
+    cli.system.answers[base.Verb.DESCRIBE] = base.Described(
         fake_mic.server("n2", "north", reason=evil), evil, 1, "r1", evil, (), evil
     )
-    assert "\x1b" not in driven.run("describe", "n2").out
-    driven.system.answers[base.Verb.SHOW] = base.Shown(None, (base.File("a.yaml", f"a: 1 # {evil}"),))
-    assert "\x1b" not in driven.run("show", "active", "--document", colour=True).out
-    assert "\x1b" in driven.run("show", "active", "--document").out
+    assert "\x1b" not in cli.run("describe", "n2").out
+    cli.system.answers[base.Verb.SHOW] = base.Shown(None, (base.File("a.yaml", f"a: 1 # {evil}"),))
+    assert "\x1b" not in cli.run("show", "active", "--document", colour=True).out
+    assert "\x1b" in cli.run("show", "active", "--document").out
 
 
-def test_a_context_is_told_at_which_servers_its_system_is_asked(driven: terminal.Terminal) -> None:
-    done = driven.run("context", "servers", "https://10.1.0.11:8443", "https://10.2.0.11:8443")
+def test_a_context_is_told_at_which_servers_its_system_is_asked(cli: terminal.Terminal) -> None:
+    done = cli.run("context", "servers", "https://10.1.0.11:8443", "https://10.2.0.11:8443")
     assert (done.exit, done.talk) == (
         0,
         "context demo now connects to https://10.1.0.11:8443, https://10.2.0.11:8443\n",
     )
-    driven.run("whoami")
-    assert driven.connected[-1].servers == ("https://10.1.0.11:8443", "https://10.2.0.11:8443")
-    assert driven.connected[-1].token == "secret-token"
-    assert driven.run("context", "servers", "http://a").exit == 64
-    assert driven.run("context", "servers", "https://a", "--context", "nowhere").exit == 64
-    driven.run("whoami")
-    assert len(driven.connected[-1].servers) == 2
+    cli.run("whoami")
+    assert cli.connected[-1].servers == ("https://10.1.0.11:8443", "https://10.2.0.11:8443")
+    assert cli.connected[-1].token == "secret-token"
+    assert cli.run("context", "servers", "http://a").exit == 64
+    assert cli.run("context", "servers", "https://a", "--context", "nowhere").exit == 64
+    cli.run("whoami")
+    assert len(cli.connected[-1].servers) == 2

@@ -7,7 +7,7 @@ from tests.support import terminal
 
 
 @pytest.fixture
-def driven(tmp_path):
+def cli(tmp_path):
     made = terminal.Terminal(tmp_path)
     servers = (
         upgrades.ServerRelease("b001-a", "b001", upgrades.OFFLINE, "0.4.0"),
@@ -17,32 +17,32 @@ def driven(tmp_path):
     return made
 
 
-def test_status_only_counts_the_servers_that_have_not_joined(driven):
-    text = driven.run("upgrade", "status").out
+def test_status_only_counts_the_servers_that_have_not_joined(cli):
+    text = cli.run("upgrade", "status").out
     assert ("1 not installed" in text, "b001-a" in text, "b002-a" in text) == (True, True, False)
-    assert "b002-a" in driven.run("upgrade", "status", "--all").out
+    assert "b002-a" in cli.run("upgrade", "status", "--all").out
 
 
-def test_a_rollback_names_the_version_to_which_it_returns(driven):
-    assert "from Tiercast 0.4.1 to 0.4.0" in driven.run("upgrade", "rollback", "--dry-run").talk
+def test_a_rollback_names_the_version_to_which_it_returns(cli):
+    assert "from Tiercast 0.4.1 to 0.4.0" in cli.run("upgrade", "rollback", "--dry-run").talk
 
 
-def test_a_misspelt_subcommand_is_not_taken_for_an_archive(driven):
-    done = driven.run("upgrade", "stauts")
+def test_a_misspelt_subcommand_is_not_taken_for_an_archive(cli):
+    done = cli.run("upgrade", "stauts")
     assert (done.exit, "did you mean `tiercast upgrade status`?" in done.talk) == (64, True)
 
 
-def test_an_install_line_for_a_server_that_the_document_lacks_has_a_warning(driven):
-    done = driven.run("token", "create", "--install", "--server", "b02-a")
+def test_an_install_line_for_a_server_that_the_document_lacks_has_a_warning(cli):
+    done = cli.run("token", "create", "--install", "--server", "b02-a")
     assert (done.exit, "no server 'b02-a'; did you mean 'b002-a'?" in done.talk) == (0, True)
-    assert "warning" not in driven.run("token", "create", "--install", "--server", "b002-a").talk
+    assert "warning" not in cli.run("token", "create", "--install", "--server", "b002-a").talk
 
 
-def test_an_older_coordinator_cannot_refresh(driven):
-    done = driven.run("upgrade", "refresh", "--yes")
+def test_an_older_coordinator_cannot_refresh(cli):
+    done = cli.run("upgrade", "refresh", "--yes")
     assert (done.exit, "upgrade the coordinators first" in done.talk) == (4, True)
 
 
-def test_an_upgrade_fails_if_its_refresh_could_not_be_requested(driven):
-    done = driven.run("upgrade", "0.4.1", "--refresh", "--yes", "--wait", "none")
+def test_an_upgrade_fails_if_its_refresh_could_not_be_requested(cli):
+    done = cli.run("upgrade", "0.4.1", "--refresh", "--yes", "--wait", "none")
     assert (done.exit, "run `tiercast upgrade refresh`" in done.talk) == (6, True)

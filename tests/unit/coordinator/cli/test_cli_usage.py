@@ -118,9 +118,9 @@ def test_what_is_mistyped_is_told_in_our_voice(
 
 
 def test_a_file_of_somebody_elses_is_no_bug_of_ours(tmp_path: pathlib.Path) -> None:
-    driven = terminal.Terminal(tmp_path)
-    driven.system.answers[base.Verb.STATUS] = PermissionError(13, "Permission denied", "/etc/shadow")
-    done = driven.run("status")
+    cli = terminal.Terminal(tmp_path)
+    cli.system.answers[base.Verb.STATUS] = PermissionError(13, "Permission denied", "/etc/shadow")
+    done = cli.run("status")
     assert (
         done.talk
         == "error: /etc/shadow: permission denied\n  hint: run the command as a user who has access, or choose another path\n"

@@ -20,12 +20,12 @@ NO_MIC = base.Problem("no_coordinator", "no coordinator (MIC) answers now")
 
 
 @pytest.fixture
-def driven(tmp_path: pathlib.Path) -> terminal.Terminal:
+def cli(tmp_path: pathlib.Path) -> terminal.Terminal:
     return terminal.Terminal(tmp_path)
 
 
-def applied(driven: terminal.Terminal, *words: str) -> terminal.Done:
-    return driven.run("apply", "d-7f3a", "--yes", *words)
+def applied(cli: terminal.Terminal, *words: str) -> terminal.Done:
+    return cli.run("apply", "d-7f3a", "--yes", *words)
 
 
 @pytest.mark.parametrize(
@@ -47,59 +47,59 @@ def applied(driven: terminal.Terminal, *words: str) -> terminal.Done:
     ],
 )
 def test_the_closing_line_and_the_exit_code_say_how_it_ended(
-    driven: terminal.Terminal, views: list[Any], words: tuple[str, ...], code: int, closing: str
+    cli: terminal.Terminal, views: list[Any], words: tuple[str, ...], code: int, closing: str
 ) -> None:
-    driven.system.answers[ROLLOUT] = list(views)
-    done = applied(driven, *words)
+    cli.system.answers[ROLLOUT] = list(views)
+    done = applied(cli, *words)
     assert done.out.startswith(closing)
     assert done.out.count("\n") == 1
     assert done.exit == code
 
 
-def test_a_lost_connection_is_no_verdict(driven: terminal.Terminal) -> None:
-    driven.system.answers[ROLLOUT] = [RUNNING, LOST, NO_MIC, LOST, fake_mic.rollout()]
-    done = applied(driven)
+def test_a_lost_connection_is_no_verdict(cli: terminal.Terminal) -> None:
+    cli.system.answers[ROLLOUT] = [RUNNING, LOST, NO_MIC, LOST, fake_mic.rollout()]
+    done = applied(cli)
     assert done.exit == 0
     assert "no answer from https://127.0.0.1:8443: connection refused, retrying" in done.talk
     assert "no answer from https://127.0.0.1:8443, retrying: no coordinator (MIC) answers now" in done.talk
 
 
-def test_pauses_between_attempts_grow_and_stay_short(driven: terminal.Terminal) -> None:
-    driven.system.answers[ROLLOUT] = LOST
-    done = applied(driven, "--timeout", "20s")
+def test_pauses_between_attempts_grow_and_stay_short(cli: terminal.Terminal) -> None:
+    cli.system.answers[ROLLOUT] = LOST
+    done = applied(cli, "--timeout", "20s")
     assert done.exit == 6
     assert "timed out before the coordinator reported the state of rollout ro-7" in done.out
-    assert driven.clock.slept[:4] == [0.2, 0.4, 0.8, 1.0]
-    assert max(driven.clock.slept) == polling.PAUSE_MAX_S
+    assert cli.clock.slept[:4] == [0.2, 0.4, 0.8, 1.0]
+    assert max(cli.clock.slept) == polling.PAUSE_MAX_S
     assert done.talk.count("retrying") == 1, "one line for one trouble, where nobody watches"
 
 
-def test_what_waiting_cannot_mend_ends_it(driven: terminal.Terminal) -> None:
-    driven.system.answers[ROLLOUT] = base.Problem("unauthenticated", "the token has expired", "log in")
-    done = applied(driven)
+def test_what_waiting_cannot_mend_ends_it(cli: terminal.Terminal) -> None:
+    cli.system.answers[ROLLOUT] = base.Problem("unauthenticated", "the token has expired", "log in")
+    done = applied(cli)
     assert done.exit == 9
     assert "the token has expired" in done.talk
 
 
-def test_ctrl_c_detaches_and_says_how_to_come_back(driven: terminal.Terminal) -> None:
-    driven.system.answers[ROLLOUT] = [RUNNING, KeyboardInterrupt()]
-    done = applied(driven)
+def test_ctrl_c_detaches_and_says_how_to_come_back(cli: terminal.Terminal) -> None:
+    cli.system.answers[ROLLOUT] = [RUNNING, KeyboardInterrupt()]
+    done = applied(cli)
     assert done.exit == 130
     assert "detached; the rollout continues; follow it with `tiercast status ro-7 -w`" in done.talk
-    assert [verb for verb, _ in driven.system.asked if verb not in {ROLLOUT, base.Verb.APPLY}] == []
+    assert [verb for verb, _ in cli.system.asked if verb not in {ROLLOUT, base.Verb.APPLY}] == []
 
 
-def test_each_look_asks_for_what_is_newer(driven: terminal.Terminal) -> None:
-    driven.system.answers[ROLLOUT] = [RUNNING, REACHED]
-    applied(driven, "--timeout", "10s")
-    asked = [request for verb, request in driven.system.asked if verb == ROLLOUT]
+def test_each_look_asks_for_what_is_newer(cli: terminal.Terminal) -> None:
+    cli.system.answers[ROLLOUT] = [RUNNING, REACHED]
+    applied(cli, "--timeout", "10s")
+    asked = [request for verb, request in cli.system.asked if verb == ROLLOUT]
     assert [(one.rollout, one.index) for one in asked] == [("ro-7", 0), ("ro-7", 3)]
     assert asked[0].wait_s == 0
     assert asked[1].wait_s > 0
 
 
 def test_a_server_that_answers_at_once_without_news_is_not_asked_in_a_circle(
-    driven: terminal.Terminal,
+    cli: terminal.Terminal,
 ) -> None:
     class Hasty(terminal.System):
         def call(self, ask: Any) -> Any:
@@ -108,66 +108,66 @@ def test_a_server_that_answers_at_once_without_news_is_not_asked_in_a_circle(
             self._clock.now = now
             return answer
 
-    driven.system = Hasty(driven.clock)
-    driven.system.answers[ROLLOUT] = RUNNING
-    assert applied(driven, "--timeout", "20s").exit == 6
-    assert len(driven.system.asked) < 30
+    cli.system = Hasty(cli.clock)
+    cli.system.answers[ROLLOUT] = RUNNING
+    assert applied(cli, "--timeout", "20s").exit == 6
+    assert len(cli.system.asked) < 30
 
 
-def test_a_change_whose_answer_was_lost_is_sent_again_under_its_key(driven: terminal.Terminal) -> None:
+def test_a_change_whose_answer_was_lost_is_sent_again_under_its_key(cli: terminal.Terminal) -> None:
     unknown = errors.UnknownOutcomeError("https://127.0.0.1:8443 took the request and did not answer")
-    driven.system.answers[base.Verb.APPLY] = [unknown, LOST, fake_mic.GOOD[base.Verb.APPLY]]
-    assert applied(driven).exit == 0
-    keys = [ask.headers["Idempotency-Key"] for ask in driven.system.asks if ask.path.endswith("/apply")]
+    cli.system.answers[base.Verb.APPLY] = [unknown, LOST, fake_mic.GOOD[base.Verb.APPLY]]
+    assert applied(cli).exit == 0
+    keys = [ask.headers["Idempotency-Key"] for ask in cli.system.asks if ask.path.endswith("/apply")]
     assert keys == ["key-1"] * 3
 
 
-def test_a_change_that_never_left_is_not_repeated(driven: terminal.Terminal) -> None:
-    driven.system.answers[base.Verb.APPLY] = LOST
-    done = applied(driven)
+def test_a_change_that_never_left_is_not_repeated(cli: terminal.Terminal) -> None:
+    cli.system.answers[base.Verb.APPLY] = LOST
+    done = applied(cli)
     assert done.exit == 8
-    assert len(driven.system.asked) == 1
+    assert len(cli.system.asked) == 1
 
 
-def test_an_unknown_outcome_stays_unknown(driven: terminal.Terminal) -> None:
-    driven.system.answers[base.Verb.APPLY] = base.Problem(
+def test_an_unknown_outcome_stays_unknown(cli: terminal.Terminal) -> None:
+    cli.system.answers[base.Verb.APPLY] = base.Problem(
         "unknown_outcome", "it may or may not have been done", "look at the history"
     )
-    done = applied(driven)
+    done = applied(cli)
     assert done.exit == 6
     assert "it may or may not have been done" in done.talk
 
 
-def test_watching_a_rollout_goes_on_until_it_is_settled(driven: terminal.Terminal) -> None:
-    driven.system.answers[ROLLOUT] = [RUNNING, REACHED, LOST, fake_mic.rollout()]
-    done = driven.run("status", "ro-7", "-w", "--exit-code")
+def test_watching_a_rollout_goes_on_until_it_is_settled(cli: terminal.Terminal) -> None:
+    cli.system.answers[ROLLOUT] = [RUNNING, REACHED, LOST, fake_mic.rollout()]
+    done = cli.run("status", "ro-7", "-w", "--exit-code")
     assert (done.exit, done.out.partition(":")[0]) == (0, "converged")
 
 
-def test_watching_the_system_prints_what_changed_until_ctrl_c(driven: terminal.Terminal) -> None:
+def test_watching_the_system_prints_what_changed_until_ctrl_c(cli: terminal.Terminal) -> None:
     older = msgspec.structs.replace(fake_mic.STATUS, index=7, digest="a" * 64)
     aged = msgspec.structs.replace(fake_mic.STATUS, index=7, digest="b" * 64)
     newer = msgspec.structs.replace(fake_mic.STATUS, index=8, digest="c" * 64)
     away = base.Problem("no_coordinator", "no coordinator (MIC) answers now")
-    driven.system.answers[base.Verb.STATUS] = [older, aged, LOST, away, newer, KeyboardInterrupt()]
-    done = driven.run("status", "-w")
+    cli.system.answers[base.Verb.STATUS] = [older, aged, LOST, away, newer, KeyboardInterrupt()]
+    done = cli.run("status", "-w")
     assert done.exit == 130
     assert [line[20:32] for line in done.out.splitlines() if "revision 42" in line] == ["a" * 12, "c" * 12]
-    asked = [(one.index, one.wait_s > 0) for verb, one in driven.system.asked if verb == base.Verb.STATUS]
+    asked = [(one.index, one.wait_s > 0) for verb, one in cli.system.asked if verb == base.Verb.STATUS]
     assert asked == [(0, False), (7, True), (7, True), (7, True), (7, True), (8, True)]
     assert "no coordinator" in done.talk
 
 
-def test_what_was_seen_is_what_is_applied(driven: terminal.Terminal) -> None:
-    done = driven.run("apply", "d-7f3a", typed="y\n")
+def test_what_was_seen_is_what_is_applied(cli: terminal.Terminal) -> None:
+    done = cli.run("apply", "d-7f3a", typed="y\n")
     assert done.exit == 0
-    sent = driven.system.request(base.Verb.APPLY)
+    sent = cli.system.request(base.Verb.APPLY)
     assert (sent.if_generation, sent.if_revision) == (1, 41)
 
 
-def test_a_rollback_names_what_it_goes_back_to(driven: terminal.Terminal) -> None:
-    driven.run("rollback", "--yes")
-    sent = driven.system.request(base.Verb.ROLLBACK)
+def test_a_rollback_names_what_it_goes_back_to(cli: terminal.Terminal) -> None:
+    cli.run("rollback", "--yes")
+    sent = cli.system.request(base.Verb.ROLLBACK)
     assert (sent.to, sent.if_generation, sent.if_revision, sent.message) == (
         41,
         1,
@@ -176,29 +176,27 @@ def test_a_rollback_names_what_it_goes_back_to(driven: terminal.Terminal) -> Non
     )
 
 
-def test_a_rollback_passes_over_what_failed_and_says_so(driven: terminal.Terminal) -> None:
-    known = driven.system.answers[base.Verb.HISTORY]
+def test_a_rollback_passes_over_what_failed_and_says_so(cli: terminal.Terminal) -> None:
+    known = cli.system.answers[base.Verb.HISTORY]
     newest, older = known.revisions
     failed = msgspec.structs.replace(newest, version=names.Version(1, 43), outcome="failed")
     middle = msgspec.structs.replace(newest, state="superseded", outcome="failed")
-    driven.system.answers[base.Verb.HISTORY] = msgspec.structs.replace(
-        known, revisions=(failed, middle, older)
-    )
-    done = driven.run("rollback", "--yes")
+    cli.system.answers[base.Verb.HISTORY] = msgspec.structs.replace(known, revisions=(failed, middle, older))
+    done = cli.run("rollback", "--yes")
     assert "back to revision 41 (converged); skipped: 42 (failed)" in done.talk
-    assert driven.system.request(base.Verb.ROLLBACK).to == 41
-    done = driven.run("rollback", "--to", "42", "--yes")
+    assert cli.system.request(base.Verb.ROLLBACK).to == 41
+    done = cli.run("rollback", "--to", "42", "--yes")
     assert "back to revision 42 (failed)" in done.talk
     assert "skipped" not in done.talk
 
 
-def test_a_closed_window_ends_the_wait_unless_a_timeout_is_given(driven):
+def test_a_closed_window_ends_the_wait_unless_a_timeout_is_given(cli):
     waiting = msgspec.structs.replace(RUNNING, ready=5, waiting_for_window=1)
-    driven.system.answers[ROLLOUT] = [waiting, fake_mic.rollout()]
-    done = applied(driven)
+    cli.system.answers[ROLLOUT] = [waiting, fake_mic.rollout()]
+    done = applied(cli)
     assert (done.exit, "tiercast rollout resume --now" in done.talk) == (6, True)
-    driven.system.answers[ROLLOUT] = [waiting, fake_mic.rollout()]
-    assert applied(driven, "--timeout", "12h").exit == 0
+    cli.system.answers[ROLLOUT] = [waiting, fake_mic.rollout()]
+    assert applied(cli, "--timeout", "12h").exit == 0
 
 
 @pytest.mark.parametrize(
@@ -212,24 +210,24 @@ def test_a_closed_window_ends_the_wait_unless_a_timeout_is_given(driven):
     ids=["stored", "older coordinator", "waits with the previous revision", "failed"],
 )
 def test_wait_scheduled_succeeds_once_the_waiting_servers_have_stored_the_revision(
-    driven, numbers, code, closing
+    cli, numbers, code, closing
 ):
-    driven.system.answers[ROLLOUT] = [msgspec.structs.replace(RUNNING, waiting_for_window=2, **numbers)]
-    done = applied(driven, "--wait", "scheduled", "--timeout", "5s")
+    cli.system.answers[ROLLOUT] = [msgspec.structs.replace(RUNNING, waiting_for_window=2, **numbers)]
+    done = applied(cli, "--wait", "scheduled", "--timeout", "5s")
     assert (done.exit, done.out.startswith(closing)) == (code, True)
 
 
 @pytest.mark.parametrize(("state", "code"), [("running", 6), ("paused", 6), ("stopped", 5)])
-def test_an_unfinished_staged_rollout_is_not_converged(driven, state, code):
+def test_an_unfinished_staged_rollout_is_not_converged(cli, state, code):
     canaries = base.NextRevision(names.Version(1, 43), state, "converged", 1, 1, 1)
-    driven.system.answers |= {
+    cli.system.answers |= {
         base.Verb.STATUS: msgspec.structs.replace(
             fake_mic.STATUS, rollout=fake_mic.rollout(), next_revision=canaries
         ),
         base.Verb.STAGES: msgspec.structs.replace(fake_mic_holds.STAGED, state=state),
         ROLLOUT: fake_mic.rollout(),
     }
-    assert [driven.run(*words, "--exit-code").exit for words in (["status"], ["rollout", "status"])] == [
+    assert [cli.run(*words, "--exit-code").exit for words in (["status"], ["rollout", "status"])] == [
         code
     ] * 2
 
@@ -244,12 +242,12 @@ def test_an_unfinished_staged_rollout_is_not_converged(driven, state, code):
         (["failed", "pending"], 43, 5),
     ],
 )
-def test_the_exit_code_of_a_limited_account_reports_its_sites(driven, states, staged, code):
+def test_the_exit_code_of_a_limited_account_reports_its_sites(cli, states, staged, code):
     site = base.SiteView("north", states[0], dict.fromkeys(states, 1), ())
-    driven.system.answers[base.Verb.STATUS] = msgspec.structs.replace(
+    cli.system.answers[base.Verb.STATUS] = msgspec.structs.replace(
         fake_mic.STATUS, rollout=None, sites=(site,), staged=staged
     )
-    done = driven.run("status", "--exit-code")
+    done = cli.run("status", "--exit-code")
     assert done.exit == code
     assert "tiercast rollout" not in done.out, "the account may not run that command"
     if "failed" in states:

@@ -96,39 +96,39 @@ def folder(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> pathlib.P
 
 
 def test_a_word_is_a_file_before_it_is_anything_else(folder: pathlib.Path) -> None:
-    driven = terminal.Terminal(folder)
+    cli = terminal.Terminal(folder)
     (folder / "42").write_text("schema: tiercast/1\n")
-    driven.run("plan", "42")
-    assert driven.system.request(base.Verb.PLAN).source.files[0].name == "42"
-    driven.run("plan", "43")
-    assert driven.system.request(base.Verb.PLAN).source.revision == 43
-    driven.run("plan", "r44")
-    assert driven.system.request(base.Verb.PLAN).source.revision == 44
+    cli.run("plan", "42")
+    assert cli.system.request(base.Verb.PLAN).source.files[0].name == "42"
+    cli.run("plan", "43")
+    assert cli.system.request(base.Verb.PLAN).source.revision == 43
+    cli.run("plan", "r44")
+    assert cli.system.request(base.Verb.PLAN).source.revision == 44
 
 
 def test_a_folder_is_all_its_yaml_in_order(folder: pathlib.Path) -> None:
-    driven = terminal.Terminal(folder)
+    cli = terminal.Terminal(folder)
     (folder / "doc" / "sites").mkdir(parents=True)
     for name in ("b.yaml", "a.yaml", "sites/north.yaml", "notes.txt"):
         (folder / "doc" / name).write_text("schema: tiercast/1\n")
-    driven.run("upload", "doc")
-    sent = driven.system.request(base.Verb.UPLOAD)
+    cli.run("upload", "doc")
+    sent = cli.system.request(base.Verb.UPLOAD)
     assert [file.name for file in sent.files] == ["doc/a.yaml", "doc/b.yaml", "doc/sites/north.yaml"]
 
 
 def test_a_dash_is_standard_input(folder: pathlib.Path) -> None:
-    driven = terminal.Terminal(folder)
-    driven.run("upload", "-", stdin=b"schema: tiercast/1\n")
-    assert driven.system.request(base.Verb.UPLOAD).files == (base.File("<stdin>", "schema: tiercast/1\n"),)
+    cli = terminal.Terminal(folder)
+    cli.run("upload", "-", stdin=b"schema: tiercast/1\n")
+    assert cli.system.request(base.Verb.UPLOAD).files == (base.File("<stdin>", "schema: tiercast/1\n"),)
 
 
 def test_a_file_that_is_not_utf8_is_shown_where(folder: pathlib.Path) -> None:
-    driven = terminal.Terminal(folder)
+    cli = terminal.Terminal(folder)
     (folder / "bad.yaml").write_bytes(b"schema: tiercast/1\nx: \xff\n")
-    done = driven.run("upload", "bad.yaml")
+    done = cli.run("upload", "bad.yaml")
     assert done.exit == 3
     assert "bad.yaml:2:4: error S00: the file is not UTF-8" in done.talk
-    assert driven.system.asked == []
+    assert cli.system.asked == []
 
 
 @pytest.mark.parametrize(
@@ -160,24 +160,22 @@ def test_a_group_without_its_command_is_its_help_and_no_error(folder: pathlib.Pa
 
 
 def test_an_exception_of_ours_is_one_line_and_no_trace(folder: pathlib.Path) -> None:
-    driven = terminal.Terminal(folder)
-    driven.system.answers[base.Verb.STATUS] = ZeroDivisionError("a bug")
-    done = driven.run("status")
+    cli = terminal.Terminal(folder)
+    cli.system.answers[base.Verb.STATUS] = ZeroDivisionError("a bug")
+    done = cli.run("status")
     assert done.exit == 1
     assert "an unexpected error occurred: ZeroDivisionError: a bug" in done.talk
     assert "Traceback" not in done.talk
 
 
 def test_tasks_that_end_with_a_failing_disk_name_it(folder: pathlib.Path) -> None:
-    driven = terminal.Terminal(folder)
+    cli = terminal.Terminal(folder)
     failed = OSError(errno.EIO, os.strerror(errno.EIO), "/srv/ledger/newest")
-    driven.system.answers[base.Verb.STATUS] = ExceptionGroup(
-        "tasks", [ExceptionGroup("more", [failed]), failed]
-    )
-    done = driven.run("status")
+    cli.system.answers[base.Verb.STATUS] = ExceptionGroup("tasks", [ExceptionGroup("more", [failed]), failed])
+    done = cli.run("status")
     assert "error: /srv/ledger/newest: input/output error" in done.talk
-    driven.system.answers[base.Verb.STATUS] = ExceptionGroup("tasks", [failed, ZeroDivisionError("a bug")])
-    assert "an unexpected error occurred" in driven.run("status").talk
+    cli.system.answers[base.Verb.STATUS] = ExceptionGroup("tasks", [failed, ZeroDivisionError("a bug")])
+    assert "an unexpected error occurred" in cli.run("status").talk
 
 
 def test_a_document_is_written_so_that_it_reads_the_same() -> None:
@@ -273,7 +271,7 @@ def test_findings_are_counted() -> None:
 
 
 @pytest.fixture
-def driven(tmp_path: pathlib.Path) -> terminal.Terminal:
+def cli(tmp_path: pathlib.Path) -> terminal.Terminal:
     return terminal.Terminal(tmp_path)
 
 
@@ -288,27 +286,27 @@ def test_no_two_options_of_a_command_have_one_name() -> None:
 
 @pytest.mark.parametrize("command", ["nodes", "roles"])
 def test_the_system_that_is_asked_is_not_the_server_that_is_asked_about(
-    command: str, driven: terminal.Terminal
+    command: str, cli: terminal.Terminal
 ) -> None:
-    driven.run(command, "--server", "https://a:1,https://b:2", "--on", "n1")
-    assert driven.connected[-1].servers == ("https://a:1", "https://b:2")
-    assert driven.system.asked[-1][1].server == "n1"
-    driven.run(command, "--server", "https://a:1")
-    assert driven.system.asked[-1][1].server == ""
+    cli.run(command, "--server", "https://a:1,https://b:2", "--on", "n1")
+    assert cli.connected[-1].servers == ("https://a:1", "https://b:2")
+    assert cli.system.asked[-1][1].server == "n1"
+    cli.run(command, "--server", "https://a:1")
+    assert cli.system.asked[-1][1].server == ""
 
 
-def test_a_list_is_read_page_by_page_and_printed_as_one(driven: terminal.Terminal) -> None:
-    whole = driven.system.answers[base.Verb.SERVERS]
+def test_a_list_is_read_page_by_page_and_printed_as_one(cli: terminal.Terminal) -> None:
+    whole = cli.system.answers[base.Verb.SERVERS]
     first = msgspec.structs.replace(whole, servers=whole.servers[:1], next="north/n1")
     rest = msgspec.structs.replace(whole, servers=whole.servers[1:], next="")
-    driven.system.answers[base.Verb.SERVERS] = [first, rest]
-    done = driven.run("servers", "-o", "json")
+    cli.system.answers[base.Verb.SERVERS] = [first, rest]
+    done = cli.run("servers", "-o", "json")
     assert [one["server"] for one in done.json()] == [one.server for one in whole.servers]
-    assert [asked.after for _, asked in driven.system.asked] == ["", "north/n1"]
+    assert [asked.after for _, asked in cli.system.asked] == ["", "north/n1"]
 
 
 @pytest.mark.parametrize("columns", [68, 80])
-def test_tables_fit_the_terminal_without_breaking_or_losing_words(driven, columns):
+def test_tables_fit_the_terminal_without_breaking_or_losing_words(cli, columns):
     for command in (
         "audit",
         "servers -o wide",
@@ -317,27 +315,27 @@ def test_tables_fit_the_terminal_without_breaking_or_losing_words(driven, column
         "admin token list -o wide",
         "token list",
     ):
-        driven.environment.pop("COLUMNS", None)
-        piped = driven.run(*command.split()).out.splitlines()
-        driven.environment["COLUMNS"] = str(columns)
-        fitted = driven.run(*command.split()).out
+        cli.environment.pop("COLUMNS", None)
+        piped = cli.run(*command.split()).out.splitlines()
+        cli.environment["COLUMNS"] = str(columns)
+        fitted = cli.run(*command.split()).out
         assert max(map(len, fitted.splitlines())) <= columns, fitted
         words = {word.rstrip(";") for word in fitted.split()}
         assert {word.rstrip(";") for line in piped[1:] for word in line.split()} - {"-"} <= words, fitted
 
 
 @pytest.mark.parametrize("noun", ["servers", "roles", "nodes", "sites", "events"])
-def test_list_after_a_list_command_is_not_taken_for_a_name(driven, noun):
-    assert f"did you mean `tiercast {noun}`?" in driven.run(noun, "list").talk
+def test_list_after_a_list_command_is_not_taken_for_a_name(cli, noun):
+    assert f"did you mean `tiercast {noun}`?" in cli.run(noun, "list").talk
 
 
-def test_an_alias_runs_its_command_and_appears_in_the_help(driven):
-    listing = driven.run("--help-all").out
+def test_an_alias_runs_its_command_and_appears_in_the_help(cli):
+    listing = cli.run("--help-all").out
     for alias, name, words in (
         ("unfreeze", "thaw", ()),
         ("user", "admin", ("list",)),
         ("join-token", "token", ("list",)),
     ):
-        done = driven.run(alias, *words)
-        assert (done.exit, done) == (0, driven.run(name, *words))
+        done = cli.run(alias, *words)
+        assert (done.exit, done) == (0, cli.run(name, *words))
         assert f"(alias: {alias})" in listing

@@ -99,12 +99,12 @@ def test_what_fmt_prints_is_readable_and_reads_the_same() -> None:
 
 def test_a_revision_of_several_files_is_shown_as_one_document(tmp_path: pathlib.Path) -> None:
     """`tiercast show active --document | tiercast fmt -`."""
-    driven = terminal.Terminal(tmp_path)
+    cli = terminal.Terminal(tmp_path)
     files = tuple(base.File(f"{key}.yaml", as_yaml({key: value}).rstrip()) for key, value in system().items())
-    driven.system.answers[base.Verb.SHOW] = base.Shown(None, files)
-    shown = driven.run("show", "active", "--document").out
+    cli.system.answers[base.Verb.SHOW] = base.Shown(None, files)
+    shown = cli.run("show", "active", "--document").out
     assert shown.count("# all of it") == len(files)
-    again = driven.run("fmt", "-", "-o", "json", stdin=shown.encode())
+    again = cli.run("fmt", "-", "-o", "json", stdin=shown.encode())
     assert (again.exit, json.loads(again.out)) == (0, system())
 
 

@@ -92,7 +92,7 @@ class FullDisk(disk.MemoryDisk):
         raise OSError(self._number, "no space left")
 
 
-def driven(machine: Machine, book: ledger.Ledger | None = None) -> driver.Driver:
+def cli(machine: Machine, book: ledger.Ledger | None = None) -> driver.Driver:
     return driver.Driver(
         machine,
         driver.DriverEnv(clock.SystemClock(), clock.SystemRandom(), Own()),
@@ -109,7 +109,7 @@ def test_a_body_is_judged_while_the_loop_goes_on() -> None:
             assert waits.wait(10.0), "the loop stood still"
             return events.Refusal("invalid_document", "not here")
 
-        one = driven(machine)
+        one = cli(machine)
         one.act((events.Judge(names.Digest("d"), BODY, check),))
         for _ in range(3):
             await anyio.lowlevel.checkpoint()
@@ -128,7 +128,7 @@ def test_a_check_that_raises_stops_the_tier() -> None:
         def check(_body: bytes) -> events.Refusal | None:
             raise ValueError("broken")
 
-        one = driven(Machine())
+        one = cli(Machine())
         one.act((events.Judge(names.Digest("d"), BODY, check),))
         with anyio.fail_after(10.0):
             problem = await one.failed
@@ -154,7 +154,7 @@ def test_a_full_disk_is_tolerated_only_for_a_body_that_is_not_to_run_yet(
 ) -> None:
     async def store() -> tuple[list[object], bool]:
         machine = Machine()
-        one = driven(machine, ledger.Ledger(FullDisk(number)))
+        one = cli(machine, ledger.Ledger(FullDisk(number)))
         body = (names.Digest(hashlib.sha256(BODY).hexdigest()), BODY)
         one.act((events.Store(1, {}, body, (), spare=spare),))
         told = list(machine.heard), one.failed.done()

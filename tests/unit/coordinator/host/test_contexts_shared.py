@@ -71,8 +71,8 @@ def test_a_command_that_writes_for_ever_is_not_waited_for(
 
 @pytest.mark.parametrize("way", ["beside", "elsewhere", "twice", "to nothing"])
 def test_a_link_stays_one_and_what_it_leads_to_is_written(way: str, tmp_path: pathlib.Path) -> None:
-    driven = terminal.Terminal(tmp_path)
-    link = contexts.path(driven.environment)
+    cli = terminal.Terminal(tmp_path)
+    link = contexts.path(cli.environment)
     real = (tmp_path / "dotfiles" if way != "beside" else link.parent) / "mine.yaml"
     real.parent.mkdir(exist_ok=True)
     link.rename(real)
@@ -84,18 +84,18 @@ def test_a_link_stays_one_and_what_it_leads_to_is_written(way: str, tmp_path: pa
     if way == "to nothing":
         real.unlink()
         contexts.write_context(link, "demo", "https://a:1", b"PEM", "t")
-    assert driven.run("context", "servers", "https://10.1.0.11:8443").exit == 0
+    assert cli.run("context", "servers", "https://10.1.0.11:8443").exit == 0
     assert link.is_symlink()
     assert stat.S_IMODE(real.stat().st_mode) == 0o600
     assert contexts.read(real).contexts["demo"].servers == ("https://10.1.0.11:8443",)
 
 
 def test_what_was_written_by_hand_keeps_its_comments(tmp_path: pathlib.Path) -> None:
-    driven = terminal.Terminal(tmp_path)
-    place = private(contexts.path(driven.environment), BY_HAND)
-    assert driven.run("context", "use", "home").exit == 0
+    cli = terminal.Terminal(tmp_path)
+    place = private(contexts.path(cli.environment), BY_HAND)
+    assert cli.run("context", "use", "home").exit == 0
     assert place.read_text() == BY_HAND.replace("current: demo", "current: home")
-    driven.run("context", "servers", "https://d:1")
+    cli.run("context", "servers", "https://d:1")
     contexts.write_context(place, "new", "https://e:1", b"one\ntwo\n", "t")
     text = place.read_text()
     comments = [line.partition("#")[2] for line in BY_HAND.splitlines() if "#" in line]
@@ -168,18 +168,18 @@ def test_a_broken_file_is_told_without_what_stands_in_it(text: str, tmp_path: pa
 
 def test_the_token_goes_to_the_system_that_was_asked(tmp_path: pathlib.Path) -> None:
     """Whatever another command makes the current context meanwhile."""
-    driven = terminal.Terminal(tmp_path)
-    place = contexts.path(driven.environment)
+    cli = terminal.Terminal(tmp_path)
+    place = contexts.path(cli.environment)
     contexts.write_context(place, "other", "https://b:1", b"PEM", "theirs")
-    driven.run("context", "use", "demo")
-    call = driven.system.call
+    cli.run("context", "use", "demo")
+    call = cli.system.call
 
     def meanwhile(ask: api_client.Ask) -> api_client.Answer:
         contexts.change(place, lambda known: msgspec.structs.replace(known, current="other"))
         return call(ask)
 
-    driven.system.call = meanwhile  # type: ignore[method-assign]
-    assert driven.run("login", "bob@branch", "--password-stdin", stdin=b"some words here").exit == 0
+    cli.system.call = meanwhile  # type: ignore[method-assign]
+    assert cli.run("login", "bob@branch", "--password-stdin", stdin=b"some words here").exit == 0
     known = contexts.read(place)
     assert (known.current, known.contexts["other"].token) == ("other", "theirs")
     assert known.contexts["demo"].token not in {"secret-token", ""}

@@ -24,13 +24,13 @@ def test_the_printed_chmod_closes_the_context_file(tmp_path: pathlib.Path) -> No
 
 
 def test_the_printed_renewal_names_the_directory_of_the_certificate(tmp_path: pathlib.Path) -> None:
-    driven = terminal.Terminal(tmp_path)
+    cli = terminal.Terminal(tmp_path)
     issued = msgspec.structs.replace(fake_mic_people.ISSUED, certificate_pem="first\n", ca_pem="ca\n")
-    driven.system.answers |= {base.Verb.TOKEN_CREATE: issued, base.Verb.TOKEN_RENEW: issued}
+    cli.system.answers |= {base.Verb.TOKEN_CREATE: issued, base.Verb.TOKEN_RENEW: issued}
     folder = tmp_path / "my program"
     create = ("admin", "token", "create", "ci", "--certificate", str(folder))
     renewal = f"tiercast admin token renew {shlex.quote(str(folder))}"
-    assert renewal in driven.run(*create).talk
-    assert renewal in driven.run(*create).talk  # the second is refused, and names it too
-    done = driven.run(*shlex.split(renewal)[1:])
+    assert renewal in cli.run(*create).talk
+    assert renewal in cli.run(*create).talk  # the second is refused, and names it too
+    done = cli.run(*shlex.split(renewal)[1:])
     assert done.exit == 0, done.talk

@@ -50,7 +50,7 @@ class Given(NamedTuple):
     """Where a kind of input is tried."""
 
     file: pathlib.Path
-    driven: terminal.Terminal
+    cli: terminal.Terminal
     patched: pytest.MonkeyPatch
 
     @property
@@ -92,10 +92,10 @@ def password_of_reset_admin(given: Given) -> Any:
 
 def asked_for(verb: Verb, field: str, *words: str) -> Callable[[Given], Any]:
     def run(given: Given) -> Any:
-        done = given.driven.run(*words, stdin=given.data)
+        done = given.cli.run(*words, stdin=given.data)
         if done.exit:
             raise errors.UsageError(done.talk)
-        return (getattr(given.driven.system.request(verb), field),)
+        return (getattr(given.cli.system.request(verb), field),)
 
     return run
 
@@ -118,7 +118,7 @@ def test_a_secret_is_what_was_meant(kind: str, form: str, given: Given) -> None:
 
 @pytest.mark.parametrize("text", [f"{PASSWORD} ", f" {PASSWORD}", PASSWORD.replace(" ", "\xa0")])
 def test_a_blank_that_nobody_sees_is_told_of(text: str, given: Given) -> None:
-    done = given.driven.run("admin", "add", "bob", "--password-stdin", stdin=text.encode())
+    done = given.cli.run("admin", "add", "bob", "--password-stdin", stdin=text.encode())
     assert done.exit == 0
     assert "have to type that whitespace too" in done.talk
     assert not secret_input.oddity(PASSWORD)
@@ -153,10 +153,10 @@ def test_a_secret_that_is_no_text_is_refused_and_not_shown(kind: str, data: byte
 
 @pytest.mark.parametrize("form", FORMS)
 def test_two_passwords_stand_on_two_lines(form: str, given: Given) -> None:
-    given.driven.system.answers[Verb.WHOAMI] = base.Who("ada", "operator", "cluster", "acme")
+    given.cli.system.answers[Verb.WHOAMI] = base.Who("ada", "operator", "cluster", "acme")
     stdin = FORMS[form](f"{PASSWORD}\nanother one {PASSWORD}\n")
-    assert given.driven.run("admin", "passwd", "--password-stdin", stdin=stdin).exit == 0
-    asked = given.driven.system.request(Verb.PERSON_PASSWORD)
+    assert given.cli.run("admin", "passwd", "--password-stdin", stdin=stdin).exit == 0
+    asked = given.cli.system.request(Verb.PERSON_PASSWORD)
     assert (asked.present, asked.password) == (PASSWORD, f"another one {PASSWORD}")
 
 
@@ -179,9 +179,9 @@ def test_a_join_line_is_what_was_meant(form: str, given: Given) -> None:
 
 @pytest.mark.parametrize("around", ["{}", "{}\n", "{}\r", "{}\r\n", " {} "])
 def test_a_token_of_a_variable_is_what_was_meant(around: str, given: Given) -> None:
-    given.driven.environment["TIERCAST_TOKEN"] = around.format("tca_1_2")
-    assert given.driven.run("whoami").exit == 0
-    assert given.driven.connected[-1].token == "tca_1_2"
+    given.cli.environment["TIERCAST_TOKEN"] = around.format("tca_1_2")
+    assert given.cli.run("whoami").exit == 0
+    assert given.cli.connected[-1].token == "tca_1_2"
 
 
 # --- certificates -----------------------------------------------------------------------------------------------------
@@ -203,11 +203,11 @@ def certificate_of_etcd(given: Given) -> str:
 
 
 def certificate_of_a_variable(given: Given) -> str:
-    given.driven.environment |= {"TIERCAST_CA": f"{given.file}\r", "TIERCAST_SERVER": "https://x:1\r\n"}
-    done = given.driven.run("whoami")
+    given.cli.environment |= {"TIERCAST_CA": f"{given.file}\r", "TIERCAST_SERVER": "https://x:1\r\n"}
+    done = given.cli.run("whoami")
     assert done.exit == 0, done.talk
-    assert given.driven.connected[-1].server == "https://x:1"
-    return given.driven.connected[-1].ca
+    assert given.cli.connected[-1].server == "https://x:1"
+    return given.cli.connected[-1].ca
 
 
 @pytest.mark.parametrize("form", PEM_FORMS)
@@ -231,16 +231,16 @@ def a_plan(given: Given) -> Any:
 
 
 def a_transaction(given: Given) -> Any:
-    assert given.driven.run("kv", "txn", str(given.file)).exit == 0
-    assert given.driven.run("kv", "txn", stdin=given.data).exit == 0
-    by_file, by_stdin = [asked for verb, asked in given.driven.system.asked if verb == Verb.KV_TXN]
+    assert given.cli.run("kv", "txn", str(given.file)).exit == 0
+    assert given.cli.run("kv", "txn", stdin=given.data).exit == 0
+    by_file, by_stdin = [asked for verb, asked in given.cli.system.asked if verb == Verb.KV_TXN]
     assert by_file == by_stdin
     return by_file.success[0].value
 
 
 def a_domain(given: Given) -> Any:
-    assert given.driven.run("domains", "import", str(given.file), "--domain", "branch").exit == 0
-    return given.driven.system.request(Verb.DOMAIN_IMPORT).file.people[0].note
+    assert given.cli.run("domains", "import", str(given.file), "--domain", "branch").exit == 0
+    return given.cli.system.request(Verb.DOMAIN_IMPORT).file.people[0].note
 
 
 def results(given: Given) -> Any:
@@ -315,19 +315,17 @@ def test_what_was_sealed_by_a_file_with_a_mark_is_opened_by_typing(form: str, gi
 
 def test_a_password_that_was_set_with_a_mark_still_logs_in_by_its_file(given: Given) -> None:
     wrong = base.Problem("unauthenticated", "wrong name or password")
-    given.driven.system.answers[Verb.LOGIN] = [wrong, fake_mic_people.ISSUED]
-    done = given.driven.run(
-        "login", "bob@branch", "--password-stdin", stdin=FORMS["Notepad"](PASSWORD + "\n")
-    )
-    assert (done.exit, contexts.read(contexts.path(given.driven.environment)).contexts["demo"].token) == (
+    given.cli.system.answers[Verb.LOGIN] = [wrong, fake_mic_people.ISSUED]
+    done = given.cli.run("login", "bob@branch", "--password-stdin", stdin=FORMS["Notepad"](PASSWORD + "\n"))
+    assert (done.exit, contexts.read(contexts.path(given.cli.environment)).contexts["demo"].token) == (
         0,
         fake_mic_people.ISSUED.token,
     )
-    asked = [one.password for verb, one in given.driven.system.asked if verb == Verb.LOGIN]
+    asked = [one.password for verb, one in given.cli.system.asked if verb == Verb.LOGIN]
     assert asked == [PASSWORD, f"\ufeff{PASSWORD}"]
-    given.driven.system.answers[Verb.LOGIN] = wrong
-    assert given.driven.run("login", "bob@branch", "--password-stdin", stdin=PASSWORD.encode()).exit == 9
-    assert [verb for verb, _ in given.driven.system.asked].count(Verb.LOGIN) == 3, (
+    given.cli.system.answers[Verb.LOGIN] = wrong
+    assert given.cli.run("login", "bob@branch", "--password-stdin", stdin=PASSWORD.encode()).exit == 9
+    assert [verb for verb, _ in given.cli.system.asked].count(Verb.LOGIN) == 3, (
         "one try where nothing differs"
     )
 

@@ -74,14 +74,14 @@ def test_what_holds_no_input_is_told() -> None:
 
 
 def test_a_crash_of_a_command_names_type_and_place_alone(tmp_path: pathlib.Path) -> None:
-    driven = terminal.Terminal(tmp_path)
-    driven.system.answers[base.Verb.STATUS] = ValueError(f"Invalid header value b'Bearer {SECRET}'")
-    done = driven.run("status")
+    cli = terminal.Terminal(tmp_path)
+    cli.system.answers[base.Verb.STATUS] = ValueError(f"Invalid header value b'Bearer {SECRET}'")
+    done = cli.run("status")
     assert (done.exit, done.out) == (1, "")
     assert done.talk.startswith("error: an unexpected error occurred: ValueError (at coordinator.cli.")
     assert "set TIERCAST_TRACE=1" in done.talk
-    driven.environment["TIERCAST_TRACE"] = "1"
-    traced = driven.run("status")
+    cli.environment["TIERCAST_TRACE"] = "1"
+    traced = cli.run("status")
     assert (traced.exit, "Traceback" in traced.talk, "commands/status.py" in traced.talk) == (1, True, True)
     assert SECRET not in done.talk + traced.talk
 
@@ -140,10 +140,10 @@ TOKEN, LINE = f"tca_{'0' * 11}2_{'a' * 64}", f"tc1.{'b' * 64}.{'0' * 12}.{'c' * 
 
 
 def test_whoever_names_a_whole_token_to_revoke_it_sends_its_id_alone(tmp_path: pathlib.Path) -> None:
-    driven = terminal.Terminal(tmp_path)
-    assert driven.run("admin", "token", "revoke", TOKEN).exit == 0
-    assert driven.run("token", "revoke", LINE).exit == 0
-    paths = [ask.path for ask in driven.system.asks]
+    cli = terminal.Terminal(tmp_path)
+    assert cli.run("admin", "token", "revoke", TOKEN).exit == 0
+    assert cli.run("token", "revoke", LINE).exit == 0
+    paths = [ask.path for ask in cli.system.asks]
     assert [path.rpartition("tokens/")[2] for path in paths] == ["000000000002", "000000000000/revoke"]
 
 

@@ -251,15 +251,15 @@ def test_explain_tells_defaults_from_written_values():
 
 
 def test_compile_asks_the_system_for_defaults_and_says_so_if_it_cannot(tmp_path):
-    driven = terminal.Terminal(tmp_path)
-    driven.system.answers[base.Verb.BASIS] = base.Basis(model.canonical(NEW).decode())
-    online = driven.run("compile", "-", "-o", "json", stdin=SHORT.encode())
+    cli = terminal.Terminal(tmp_path)
+    cli.system.answers[base.Verb.BASIS] = base.Basis(model.canonical(NEW).decode())
+    online = cli.run("compile", "-", "-o", "json", stdin=SHORT.encode())
     assert (model.decode(online.out.encode()), online.talk) == (compiled(), "")
-    driven.system.answers[base.Verb.BASIS] = errors.NoCoordinatorError("there is no coordinator")
-    offline = driven.run("compile", "-", "-o", "json", stdin=SHORT.encode())
+    cli.system.answers[base.Verb.BASIS] = errors.NoCoordinatorError("there is no coordinator")
+    offline = cli.run("compile", "-", "-o", "json", stdin=SHORT.encode())
     assert model.decode(offline.out.encode()) == compiled(on=None)
     assert "new system" in offline.talk
-    assert driven.run("compile", "-", stdin=source_documents.TEXT.encode()).talk == ""
+    assert cli.run("compile", "-", stdin=source_documents.TEXT.encode()).talk == ""
 
 
 LAYOUTS = st.dictionaries(
