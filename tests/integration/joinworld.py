@@ -15,7 +15,7 @@ from coordinator.hop import streams
 from coordinator.host import contexts, disk, settings
 from coordinator.trust import authority
 from nodeagent.main import control_client
-from tests.integration import town
+from tests.integration import two_site_cluster
 
 GREETER = 9000
 PLACES = {
@@ -70,7 +70,7 @@ class System:
         words = ["--name", "c1", "--address", PLACES["c1"].address, "--site", "central"]
         self.run("server", "init", *words, "--master-domain", "acme", "--dir", self.dir("c1"))
         self.world.start("c1")
-        town.until(lambda: self.world.run("status").code == 0, "the API answers")
+        two_site_cluster.until(lambda: self.world.run("status").code == 0, "the API answers")
 
     def dir(self, name: str) -> str:
         return str(self.world.directory(name))
@@ -94,7 +94,7 @@ class System:
                 ran.append(self.world.run(*words))
             return ran[-1].code == 0
 
-        town.until(good, lambda: f"{words}: {ran[-1]}")
+        two_site_cluster.until(good, lambda: f"{words}: {ran[-1]}")
         return ran[-1]
 
     def join_words(self, name: str, line: str, at: str = "", *more: str) -> list[str]:

@@ -7,7 +7,7 @@ import urllib.request
 
 from bench.demo import addresses, cleanup, cluster
 from nodeagent.supervision import memory_directory
-from tests.integration import town
+from tests.integration import two_site_cluster
 from tests.integration.test_example_chain_runs import run
 
 PLACES = {
@@ -27,7 +27,7 @@ def servers():
                 world, f"server init --name c1 --address {PLACES['c1'].address} --dir {world.directory('c1')}"
             )
             world.start("c1")
-            town.until(lambda: world.run("status").code == 0, "the API responds")
+            two_site_cluster.until(lambda: world.run("status").code == 0, "the API responds")
             run(world, "server enroll n1 -o n1.identity")
             world.start("n1", world.root / "n1.identity")
             yield world

@@ -12,7 +12,7 @@ from coordinator import errors, limits
 from coordinator.cli import exits
 from coordinator.host import settings
 from coordinator.runtime.store import control_socket
-from tests.integration import town as towns
+from tests.integration import two_site_cluster as clusters
 from tests.support import conditions, etcd_cluster, etcd_releases, files_in_use, loaded_commands
 
 pytestmark = [
@@ -84,7 +84,7 @@ class System:
     def apply(self, word: str, *mics: str, wait: str = "all") -> demo_cluster.Ran:
         file = self.world.root / f"{word}.yaml"
         file.write_text(document(word, mics or ("c1",)), encoding="utf-8")
-        towns.until(lambda: towns.mic_answers(self.world), "MIC answers")
+        clusters.until(lambda: clusters.mic_answers(self.world), "MIC answers")
         return self.world.run("apply", str(file), "--yes", "--wait", wait, "--timeout", "60s")
 
     def settle(self, word: str, *mics: str) -> None:
@@ -101,7 +101,7 @@ class System:
 
     def up(self) -> None:
         self.world.start("c1")
-        towns.until(lambda: self.world.run("status").code == 0, "the API answers")
+        clusters.until(lambda: self.world.run("status").code == 0, "the API answers")
 
     def down(self) -> None:
         self.run("server", "stop", "--dir", self.dir("c1"))
@@ -214,12 +214,14 @@ def _stranger(system: System) -> pathlib.Path:
 def test_mic_goes_on_by_itself_after_etcd_was_frozen_and_killed(system: System) -> None:
     mic = observe.holder((PLACES["c1"].address, limits.PORT_MIC)).pid
     system.etcd.freeze("e0")
-    towns.until(lambda: not system.active(), lambda: f"no MIC is active without its store: {system.mics()}")
+    clusters.until(
+        lambda: not system.active(), lambda: f"no MIC is active without its store: {system.mics()}"
+    )
     assert system.said() == f"first from greet revision {system.revision}"
     system.etcd.kill("e0")
     system.etcd.start("e0")
     system.etcd.ready()
-    towns.until(lambda: system.active() == ["c1"], lambda: f"active again: {system.mics()}")
+    clusters.until(lambda: system.active() == ["c1"], lambda: f"active again: {system.mics()}")
     system.settle("again")
     assert observe.holder((PLACES["c1"].address, limits.PORT_MIC)).pid == mic
 
@@ -228,7 +230,7 @@ def test_mic_goes_on_by_itself_while_etcd_is_upgraded(system: System) -> None:
     mic = observe.holder((PLACES["c1"].address, limits.PORT_MIC)).pid
     system.etcd.become(etcd_releases.program("sid"))
     system.etcd.ready()
-    towns.until(lambda: system.active() == ["c1"], lambda: f"active again: {system.mics()}")
+    clusters.until(lambda: system.active() == ["c1"], lambda: f"active again: {system.mics()}")
     system.settle("upgraded")
     assert observe.holder((PLACES["c1"].address, limits.PORT_MIC)).pid == mic
     shown = system.run("store", "status", "--dir", system.dir("c1")).out
@@ -259,7 +261,7 @@ def test_the_engine_is_changed_by_a_recovery_there_and_back(system: System) -> N
     assert ", as g3.r" in back
     assert "lost      history" not in back
     system.up()
-    towns.until(lambda: towns.mic_says(system.world, " converged: "), "converged")
+    clusters.until(lambda: clusters.mic_says(system.world, " converged: "), "converged")
     assert "needs recovery" not in system.world.run("status").out
     assert observe.holder((PLACES["c2"].address, 9000)) == greeter
     assert "\nr2 " in system.run("history").out
@@ -278,23 +280,27 @@ def test_a_standby_on_another_server_takes_over(system: System) -> None:
         joined = system.run("store", "join", str(file), "--dir", system.dir(name))
         assert system.address in joined.out
     system.settle("several", "c1", "c2", "c3")
-    towns.until(
+    clusters.until(
         lambda: sorted(system.mics().values()) == ["active", "standby", "standby"],
         lambda: f"one is active, two stand by: {system.mics()}",
     )
-    towns.until(lambda: len(system.active()) == 1, lambda: f"one is active: {system.mics()}")
+    clusters.until(lambda: len(system.active()) == 1, lambda: f"one is active: {system.mics()}")
     (old,) = system.active()
     pid = observe.holder((PLACES[old].address, limits.PORT_MIC)).pid
     with conditions.frozen(pid):
-        towns.until(lambda: [n for n in system.active() if n != old], lambda: f"another one: {system.mics()}")
-    towns.until(lambda: system.mics().get(old) == "standby", lambda: f"{old} stands by: {system.mics()}")
-    towns.until(lambda: len(system.active()) == 1, lambda: f"one is active: {system.mics()}")
+        clusters.until(
+            lambda: [n for n in system.active() if n != old], lambda: f"another one: {system.mics()}"
+        )
+    clusters.until(lambda: system.mics().get(old) == "standby", lambda: f"{old} stands by: {system.mics()}")
+    clusters.until(lambda: len(system.active()) == 1, lambda: f"one is active: {system.mics()}")
 
 
 def test_the_office_moves_to_another_server_by_applying_a_document(system: System) -> None:
     applied = system.apply("alone", "c2", wait="none")
     assert applied.code == 0, applied
-    towns.until(lambda: system.mics() == {"c2": "active"}, lambda: f"c2 alone: {system.mics()}")
-    towns.until(lambda: system.world.run("kv", "get", "app/leader").out.strip() == "n1", "the keys are there")
+    clusters.until(lambda: system.mics() == {"c2": "active"}, lambda: f"c2 alone: {system.mics()}")
+    clusters.until(
+        lambda: system.world.run("kv", "get", "app/leader").out.strip() == "n1", "the keys are there"
+    )
     access = [system.world.directory(name) / "store.json" for name in ("c1", "c3")]
-    towns.until(lambda: not any(one.exists() for one in access), "no password of etcd is left there")
+    clusters.until(lambda: not any(one.exists() for one in access), "no password of etcd is left there")

@@ -6,7 +6,7 @@ import subprocess
 
 import pytest
 
-from tests.integration import printed_examples, town
+from tests.integration import printed_examples, two_site_cluster
 from tests.integration.test_example_chain_runs import run
 
 pytestmark = [pytest.mark.root, pytest.mark.rsyslog, pytest.mark.system]
@@ -25,19 +25,19 @@ def test_lines_from_an_outage_arrive_after_a_power_cut_although_their_log_is_gon
             return {line.partition(" ")[2] for line in found} >= set(lines)
 
         log.write_text("sale 1\n")
-        town.until(lambda: has_arrived("sale 1"), "the first line is at the head office")
+        two_site_cluster.until(lambda: has_arrived("sale 1"), "the first line is at the head office")
 
         own_log = log.with_name("n1-shipper.log")
         before = len(own_log.read_text())
         world.cut_power(["c1"])
         with log.with_name("other.log").open("ab", buffering=0) as other:
-            town.until(
+            two_site_cluster.until(
                 lambda: other.write(b"tick\n") and "suspending" in own_log.read_text()[before:],
                 "the shipper has noticed the outage",
             )
         log.rename(log.with_suffix(".log.1"))
         log.write_text("sale 2\n")
-        town.until(
+        two_site_cluster.until(
             lambda: any(b"sale 2" in path.read_bytes() for path in buffer.glob("buffer.0*")),
             "the line is on disk",
         )
@@ -45,4 +45,6 @@ def test_lines_from_an_outage_arrive_after_a_power_cut_although_their_log_is_gon
         log.unlink()
         world.start("c1")
         world.start("n1")
-        town.until(lambda: has_arrived("sale 1", "sale 2"), "the buffered line is at the head office")
+        two_site_cluster.until(
+            lambda: has_arrived("sale 1", "sale 2"), "the buffered line is at the head office"
+        )

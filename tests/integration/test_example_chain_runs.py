@@ -12,7 +12,7 @@ import pytest
 
 from bench.demo import addresses, cleanup, cluster
 from nodeagent.supervision import memory_directory
-from tests.integration import town
+from tests.integration import two_site_cluster
 
 pytestmark = [
     pytest.mark.root,
@@ -67,7 +67,7 @@ def visit():
 
 def served():
     visits = []
-    town.until(lambda: visits.append(visit()) or visits[-1], "the shop responds")
+    two_site_cluster.until(lambda: visits.append(visit()) or visits[-1], "the shop responds")
     return visits[-1]
 
 
@@ -81,7 +81,7 @@ def test_the_chain_serves_visitors_backs_up_switches_over_and_waits_for_its_wind
     text = text.replace("22:00-05:00", f"{(hour + 6) % 24:02}:00-{(hour + 7) % 24:02}:00")
     text = text.replace("[python3,", "[/usr/bin/python3,")  # www-data may have no access to the checkout
     (world.root / "chain.yaml").write_text(text)
-    town.until(lambda: world.run("status").code == 0, "the API responds")
+    two_site_cluster.until(lambda: world.run("status").code == 0, "the API responds")
     for name in ("b001-a", "b001-b"):
         run(world, f"server enroll {name} -o {name}.identity")
         world.start(name, world.root / f"{name}.identity")
@@ -95,7 +95,9 @@ def test_the_chain_serves_visitors_backs_up_switches_over_and_waits_for_its_wind
     with contextlib.closing(http.client.HTTPConnection(PLACES["b001-a"].address, 8080, timeout=20)) as till:
         till.request("POST", "/tea")
         receipt = till.getresponse().read().decode().split()[1]
-    town.until(lambda: receipt in run(world, "kv get sales/b001/ --prefix"), "the receipt arrives")
+    two_site_cluster.until(
+        lambda: receipt in run(world, "kv get sales/b001/ --prefix"), "the receipt arrives"
+    )
     assert run(world, "kv take sales/ -- cat") == '{"article": "tea", "tax": "19"}'
 
     run(world, "run backup")

@@ -13,7 +13,7 @@ import pytest
 
 from bench.demo import cleanup
 from nodeagent.supervision import memory_directory
-from tests.integration import printed_examples, town
+from tests.integration import printed_examples, two_site_cluster
 from tests.integration.printed_examples import page
 from tests.integration.test_example_chain_runs import run
 
@@ -160,6 +160,8 @@ def test_three_containers_share_a_private_network_and_survive_a_restart_and_an_o
     assert page(8000) == "1 32\n2 32\n"
 
     reboot_offline(world)
-    town.until(lambda: page(8000) == "1 32\n2 32\n3 32\n", "the containers serve without the head office")
+    two_site_cluster.until(
+        lambda: page(8000) == "1 32\n2 32\n3 32\n", "the containers serve without the head office"
+    )
     log = world.directory("n1") / "logs/worker.log"
-    town.until(lambda: "working for 3" in log.read_text(), "the worker reaches the broker")
+    two_site_cluster.until(lambda: "working for 3" in log.read_text(), "the worker reaches the broker")

@@ -10,7 +10,7 @@ import pytest
 
 from bench.demo import addresses
 from nodeagent.supervision import memory_directory
-from tests.integration import town
+from tests.integration import two_site_cluster
 from tests.support import loaded_commands
 
 pytestmark = [pytest.mark.integration, pytest.mark.story, pytest.mark.system]
@@ -85,16 +85,16 @@ def fleet():
         fleet = Fleet(world)
         fleet.on("c1", "init --name c1 --site central --master-domain acme --address", PLACES["c1"].address)
         world.start("c1")
-        town.until(lambda: world.run("status").code == 0, "the API responds")
+        two_site_cluster.until(lambda: world.run("status").code == 0, "the API responds")
         for name in list(PLACES)[1:]:
             fleet.run(f"server enroll {name} -o", world.root / f"{name}.identity")
         for name in ("s1", "s2"):
             world.start(name, world.root / f"{name}.identity")
-        town.until(
+        two_site_cluster.until(
             lambda: all(world.run("describe", name).out.count("parked") for name in ("s1", "s2")), "enrolled"
         )
         fleet.run("apply --yes --wait none", fleet.document("first"))
-        town.until(
+        two_site_cluster.until(
             lambda: world.run("roles", "--type", "job").out.count(" ready ") == 2, "the jobs are ready"
         )
         yield fleet
@@ -115,7 +115,7 @@ def test_run_prints_each_result_and_a_failure_shows_everywhere_but_in_the_rollou
     status = json.loads(fleet.world.run("status", "-o", "json").out)
     assert status["failed_jobs"] == ["check-s2"]
     assert {site["site"]: site["sync"] for site in status["sites"]}["b2"] == "converged"
-    town.until(lambda: "job check-s2" in fleet.run("events").out, "the failure is an event")
+    two_site_cluster.until(lambda: "job check-s2" in fleet.run("events").out, "the failure is an event")
     assert "programs.run" in fleet.run("audit").out
 
 
@@ -138,13 +138,17 @@ def test_an_operator_of_one_site_sees_and_runs_only_its_jobs(fleet):
 
 def test_a_queued_run_happens_once_with_the_newest_revision_when_the_branch_returns(fleet):
     fleet.world.cut_power(["s2"])
-    town.until(lambda: not fleet.jobs()["s2"]["online"], "s2 is offline")
+    two_site_cluster.until(lambda: not fleet.jobs()["s2"]["online"], "s2 is offline")
     fleet.run("apply --yes --wait none", fleet.document("second"))
     assert "1 queued" in fleet.run("run check-s2 --when-back 1h", code=7).talk
     fleet.world.start("s2")
-    town.until(lambda: fleet.jobs()["s2"]["last_run"]["trigger"] == "request", "the queued run has started")
+    two_site_cluster.until(
+        lambda: fleet.jobs()["s2"]["last_run"]["trigger"] == "request", "the queued run has started"
+    )
     # The server is out of reach for a moment when it moves from the coordinator to its own relay.
-    town.until(lambda: "second" in fleet.world.run("logs", "check-s2").out, "its output has arrived")
+    two_site_cluster.until(
+        lambda: "second" in fleet.world.run("logs", "check-s2").out, "its output has arrived"
+    )
     assert (fleet.state("s2") / "runs").read_text().split() == ["s2"] * 3
 
 
@@ -174,7 +178,7 @@ def test_a_site_without_a_line_gets_revisions_secrets_and_artifacts_by_file(flee
     for name in ("s3", "s4"):
         world.start(name, root / f"{name}.identity")
     for name in ("s3", "s4"):
-        town.until(
+        two_site_cluster.until(
             lambda name=name: world.run("server", "status", "--dir", str(world.directory(name))).code == 0,
             name,
         )
@@ -195,7 +199,7 @@ def test_a_site_without_a_line_gets_revisions_secrets_and_artifacts_by_file(flee
 
     world.cut_power(["s3", "s4"])
     world.start("c1")
-    town.until(lambda: town.mic_answers(world), "the head office is back")
+    two_site_cluster.until(lambda: two_site_cluster.mic_answers(world), "the head office is back")
     receipt = root / "b3.bundle.receipt"
     (root / "altered.receipt").write_bytes(receipt.read_bytes()[:-1] + bytes([receipt.read_bytes()[-1] ^ 1]))
     fleet.run("bundle receipt", root / "altered.receipt", code=4)

@@ -14,7 +14,7 @@ from coordinator import effects
 from coordinator.host import procfs
 from nodeagent.main import preload
 from nodeagent.supervision import fork_client, fork_protocol, launcher, orphans
-from tests.integration import town
+from tests.integration import two_site_cluster
 
 USAGE_ERROR = 64
 
@@ -70,7 +70,7 @@ def test_a_forked_worker_has_its_own_identity_and_outlives_the_fork_server(forks
         stat = procfs.stat(worker.pid)
         assert (stat.parent, stat.session) == (os.getpid(), worker.pid)
         expected = {"0": os.devnull, "1": first.log_path, "2": first.log_path}
-        town.until(lambda: descriptors(worker.pid) == expected, "only its log is open")
+        two_site_cluster.until(lambda: descriptors(worker.pid) == expected, "only its log is open")
         assert orphans.find(pathlib.Path(first.directory)) == (worker,)
 
         os.kill(server, signal.SIGKILL)

@@ -12,7 +12,7 @@ import pytest
 
 from bench.demo import cluster
 from coordinator import limits
-from tests.integration import joinworld, town
+from tests.integration import joinworld, two_site_cluster
 from tests.support import files_in_use, loaded_commands
 
 pytestmark = pytest.mark.story
@@ -37,7 +37,9 @@ def test_a_machine_joins_by_one_line_and_waits_parked(system: joinworld.System) 
     ran = system.joined("c2")
     assert re.fullmatch(r"joined  c2  id [0-9a-f]{16}  parked", ran.last)
     print(f"joined after {ran.took_s * 1000:.0f} ms")
-    town.until(lambda: system.known("c2").get("linked"), lambda: f"c2 is linked: {system.known('c2')}")
+    two_site_cluster.until(
+        lambda: system.known("c2").get("linked"), lambda: f"c2 is linked: {system.known('c2')}"
+    )
     assert system.known("c2")["sync"] == "parked"
     assert system.known("c2")["id"] == ran.last.split()[3]
     said = system.own("c2")
@@ -109,60 +111,70 @@ def test_who_is_named_starts_fully_and_a_machine_that_joins_through_its_ic_goes_
 ) -> None:
     system.world.start("n1")
     system.apply("n2")
-    town.until(lambda: system.greets("c2"), "c2 runs what the revision names")
-    town.until(lambda: system.own("n1").get("level") == "ready", "the IC of the north runs")
+    two_site_cluster.until(lambda: system.greets("c2"), "c2 runs what the revision names")
+    two_site_cluster.until(lambda: system.own("n1").get("level") == "ready", "the IC of the north runs")
     ran = system.joined("n2", at=IC_NORTH)
     assert ran.last.endswith("  placed")
     print(f"joined through an IC after {ran.took_s * 1000:.0f} ms")
-    town.until(lambda: system.greets("n2"), "n2 runs what the revision names")
+    two_site_cluster.until(lambda: system.greets("n2"), "n2 runs what the revision names")
     for name in ("c2", "n2"):
         server = "n1" if name == "n2" else "c1"
         parent = f"{server} {PLACES[server].address}:{limits.PORT_IC}"
-        town.until(lambda: system.own(name).get("parent") == parent, f"{name} is at its site's IC")  # noqa: B023 waited for at once
-    town.until(lambda: system.known("n2").get("sync") == "converged", "status says so")
+        two_site_cluster.until(
+            lambda: system.own(name).get("parent") == parent, f"{name} is at its site's IC"
+        )  # noqa: B023 waited for at once
+    two_site_cluster.until(lambda: system.known("n2").get("sync") == "converged", "status says so")
 
 
 def test_a_machine_joins_through_any_server_and_gets_its_name_later(system: joinworld.System) -> None:
     ran = system.joined("n3", server="", at=SHELL_C2)
     server_id = ran.last.split()[3]
     assert f"tiercast server accept {server_id} NAME" in ran.talk
-    town.until(lambda: system.known(f"unnamed:{server_id}"), "it waits without a name")
+    two_site_cluster.until(lambda: system.known(f"unnamed:{server_id}"), "it waits without a name")
     told = system.told("server", "accept", server_id, "n3")
     assert "unassigned until the document lists it" in told.talk
-    town.until(lambda: system.own("n3").get("server") == "n3", "it has heard its name")
+    two_site_cluster.until(lambda: system.own("n3").get("server") == "n3", "it has heard its name")
     system.apply("n2", "n3")
-    town.until(lambda: system.greets("n3"), "n3 runs what the revision names")
+    two_site_cluster.until(lambda: system.greets("n3"), "n3 runs what the revision names")
 
 
 def test_who_is_removed_stops_everything_and_is_parked_again(system: joinworld.System) -> None:
     system.apply("n3")
-    town.until(lambda: system.known("n2").get("sync") == "parked", lambda: f"parked: {system.known('n2')}")
+    two_site_cluster.until(
+        lambda: system.known("n2").get("sync") == "parked", lambda: f"parked: {system.known('n2')}"
+    )
     assert not system.greets("n2")
-    town.until(lambda: system.own("n2").get("state") == "parked", "it knows it itself")
-    town.until(lambda: system.own("n2").get("nodes") == [], "no node is left")
+    two_site_cluster.until(lambda: system.own("n2").get("state") == "parked", "it knows it itself")
+    two_site_cluster.until(lambda: system.own("n2").get("nodes") == [], "no node is left")
     system.apply("n2", "n3")
-    town.until(lambda: system.greets("n2"), "and back again")
+    two_site_cluster.until(lambda: system.greets("n2"), "and back again")
 
 
 def test_who_is_expelled_is_out_at_once_everywhere_and_its_name_is_free(system: joinworld.System) -> None:
-    town.until(lambda: system.own("n2").get("parent"), "it has a parent")
+    two_site_cluster.until(lambda: system.own("n2").get("parent"), "it has a parent")
     ran = system.told("server", "expel", "n2", "--yes", "-m", "stolen")
     assert "expelled" in ran.talk
-    town.until(lambda: system.own("n2").get("parent") == "", "its link has ended")
-    town.until(lambda: refusers(system) >= {"c1", "c2", "n1"}, lambda: f"all refuse it: {refusers(system)}")
+    two_site_cluster.until(lambda: system.own("n2").get("parent") == "", "its link has ended")
+    two_site_cluster.until(
+        lambda: refusers(system) >= {"c1", "c2", "n1"}, lambda: f"all refuse it: {refusers(system)}"
+    )
     told = ": this identity is revoked"
-    town.until(lambda: system.own("n2").get("turned_away", "").endswith(told), lambda: system.own("n2"))
+    two_site_cluster.until(
+        lambda: system.own("n2").get("turned_away", "").endswith(told), lambda: system.own("n2")
+    )
     assert system.own("n2")["parent"] == ""
-    town.until(lambda: system.known("n2").get("reason") == "not installed", lambda: system.known("n2"))
-    town.until(lambda: system.expelled() == ["n2"], system.expelled)
+    two_site_cluster.until(
+        lambda: system.known("n2").get("reason") == "not installed", lambda: system.known("n2")
+    )
+    two_site_cluster.until(lambda: system.expelled() == ["n2"], system.expelled)
     assert "expelled: n2" in system.run("status").out
     stopped = system.world.run("server", "stop", "--dir", system.dir("n2"))
     assert stopped.code == 0, stopped
-    system.world.shells.pop("n2").wait(town.WAIT_S)
+    system.world.shells.pop("n2").wait(two_site_cluster.WAIT_S)
     system.world.directory("n2").rename(system.world.root / "old-n2")
     again = system.joined("n2", at=IC_NORTH)
     assert again.last.endswith("  placed")
-    town.until(lambda: system.greets("n2"), "the new machine runs what the old one did")
+    two_site_cluster.until(lambda: system.greets("n2"), "the new machine runs what the old one did")
 
 
 def refusers(system: joinworld.System) -> set[str]:
@@ -177,7 +189,7 @@ def refusers(system: joinworld.System) -> set[str]:
 
 
 def test_a_server_leaves_by_itself_and_its_directory_can_be_used_again(system: joinworld.System) -> None:
-    town.until(lambda: system.own("n3").get("parent"), "it has a parent")
+    two_site_cluster.until(lambda: system.own("n3").get("parent"), "it has a parent")
     asked = system.world.run("server", "leave", "--dir", system.dir("n3"))
     assert asked.code == 64, asked
     assert "its roles will stop" in asked.talk
@@ -185,12 +197,14 @@ def test_a_server_leaves_by_itself_and_its_directory_can_be_used_again(system: j
     ran = system.run("server", "leave", "--dir", system.dir("n3"), "--yes")
     assert ran.last == "left  n3"
     assert not system.greets("n3")
-    system.world.shells.pop("n3").wait(town.WAIT_S)
+    system.world.shells.pop("n3").wait(two_site_cluster.WAIT_S)
     left = {one.name for one in system.world.directory("n3").iterdir()}
     assert left <= {"lock", "logs", "state"}
-    town.until(lambda: "n3" in system.expelled(), system.expelled)
+    two_site_cluster.until(lambda: "n3" in system.expelled(), system.expelled)
     system.joined("n3", at=IC_NORTH)
-    town.until(lambda: system.greets("n3"), "the same directory is a server again, of a new identity")
+    two_site_cluster.until(
+        lambda: system.greets("n3"), "the same directory is a server again, of a new identity"
+    )
 
 
 def test_the_server_of_mic_is_neither_expelled_nor_leaves(system: joinworld.System) -> None:
@@ -203,7 +217,7 @@ def test_the_server_of_mic_is_neither_expelled_nor_leaves(system: joinworld.Syst
 def test_without_mic_a_machine_waits_at_an_ic_and_joins_when_mic_is_back(system: joinworld.System) -> None:
     line = system.line("n4")
     system.run("server", "stop", "--dir", system.dir("c1"))
-    system.world.shells.pop("c1").wait(town.WAIT_S)
+    system.world.shells.pop("c1").wait(two_site_cluster.WAIT_S)
     tries: list[cluster.Ran] = []
 
     def nobody() -> bool:
@@ -211,7 +225,7 @@ def test_without_mic_a_machine_waits_at_an_ic_and_joins_when_mic_is_back(system:
         tries.append(system.world.run(*system.join_words("n4", line, IC_NORTH, "--timeout", "1s")))
         return "no coordinator is available; retrying" in tries[-1].talk
 
-    town.until(nobody, lambda: tries[-1])
+    two_site_cluster.until(nobody, lambda: tries[-1])
     assert {one.code for one in tries} == {8}, tries
     waiting = system.world.begin(*system.join_words("n4", line, IC_NORTH, "--timeout", "60s"))
     system.world.start("c1")
@@ -228,13 +242,13 @@ def test_the_sealed_copy_of_the_keys_brings_the_system_back_after_its_first_mach
     passphrase = ["--passphrase-file", str(words)]
     system.run("server", "export-keys", "--dir", system.dir("c1"), "-o", str(kept), *passphrase)
     system.run("server", "stop", "--dir", system.dir("c1"))
-    system.world.shells.pop("c1").wait(town.WAIT_S)
+    system.world.shells.pop("c1").wait(two_site_cluster.WAIT_S)
     system.world.directory("c1").rename(system.world.root / "gone-c1")
     system.run("server", "import-keys", str(kept), "--dir", system.dir("c1"), *passphrase)
     asked = ["--ask", PLACES["c2"].address, "--ask", PLACES["n1"].address]
     system.run("store", "recover", "--dir", system.dir("c1"), *asked, "--yes")
     system.world.start("c1")
-    town.until(lambda: system.known("n2").get("sync") == "converged", "everything is as it was")
+    two_site_cluster.until(lambda: system.known("n2").get("sync") == "converged", "everything is as it was")
     assert system.status()["version"][0] == 2
     assert all(system.greets(name) for name in ("c2", "n2", "n3"))
     assert system.line("n9").startswith("tc1.")

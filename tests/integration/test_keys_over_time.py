@@ -14,7 +14,7 @@ import pytest
 from bench.demo import addresses, cleanup, cluster, observe
 from coordinator.host import disk
 from coordinator.trust import authority, certificates, signing
-from tests.integration import town as towns
+from tests.integration import two_site_cluster as clusters
 from tests.support import loaded_commands
 
 pytestmark = pytest.mark.story
@@ -81,7 +81,7 @@ class Field:
         ]
         self.run("server", "init", *at, "--dir", str(self.world.directory("c1")))
         self.world.start("c1")
-        towns.until(lambda: self.world.run("status").code == 0, "the API answers")
+        clusters.until(lambda: self.world.run("status").code == 0, "the API answers")
         for name in ("n1", "n2"):
             file = self.world.root / f"{name}.identity"
             self.run("server", "enroll", name, "-o", str(file))
@@ -99,15 +99,15 @@ class Field:
             self.says(word, *(servers or ("n1", "n2")))
 
     def says(self, word: str, *servers: str) -> None:
-        towns.until(
+        clusters.until(
             lambda: all(word in self.said(name) for name in servers),
             lambda: f"all say {word}: {[self.said(name) for name in servers]}",
         )
 
     def settled(self) -> None:
         """The last revision runs everywhere, the API answers, and every node is one that will stay."""
-        towns.until(lambda: self.state() == "converged", lambda: f"converged: {self.world.run('status')}")
-        towns.until(lambda: self.counts() == PROCESSES, lambda: f"no process too many: {self.counts()}")
+        clusters.until(lambda: self.state() == "converged", lambda: f"converged: {self.world.run('status')}")
+        clusters.until(lambda: self.counts() == PROCESSES, lambda: f"no process too many: {self.counts()}")
 
     def state(self) -> str:
         """Of the rollout of the last revision; empty where nobody says."""
@@ -116,7 +116,7 @@ class Field:
         return str(told["rollout"]["state"]) if told and told["version"][1] == self.revision else ""
 
     def counts(self) -> Mapping[str, int]:
-        return {name: towns.count_processes(self.world.directory(name)) for name in PLACES}
+        return {name: clusters.count_processes(self.world.directory(name)) for name in PLACES}
 
     def said(self, name: str) -> str:
         try:
@@ -171,7 +171,7 @@ def logs_of_a_failure(field: Field) -> Iterator[None]:
 def test_a_server_renews_its_certificate_with_another_key_and_nothing_restarts(field: Field) -> None:
     before, pids = field.identity("n1"), field.pids()
     field.run("server", "renew", "--new-key", "--dir", str(field.world.directory("n1")))
-    towns.until(lambda: field.identity("n1").key_pem != before.key_pem, "n1 has another key")
+    clusters.until(lambda: field.identity("n1").key_pem != before.key_pem, "n1 has another key")
     field.apply("renewed")  # through the IC on n1, whose node took the new certificate meanwhile
     assert field.pids() == pids
 
@@ -188,8 +188,8 @@ def test_who_was_away_for_400_days_and_three_rotations_comes_back_by_itself(fiel
     newest = authority.Authority.load(disk.DirectoryDisk(field.world.directory("c1")))
     root = signing.root_id(newest.ca_pem)
     assert newest.number == 4
-    towns.until(lambda: field.roots("c1") == {root}, "c1 has a certificate of the newest CA")
-    towns.until(
+    clusters.until(lambda: field.roots("c1") == {root}, "c1 has a certificate of the newest CA")
+    clusters.until(
         lambda: re.search(r"waiting for +n1, n2$", field.rotation(), re.MULTILINE),
         lambda: f"north alone is missing: {field.rotation()}",
     )
@@ -199,11 +199,11 @@ def test_who_was_away_for_400_days_and_three_rotations_comes_back_by_itself(fiel
     for name in ("n1", "n2"):
         field.world.start(name)
     field.says("meanwhile", "n1", "n2")
-    towns.until(lambda: field.roots("n1", "n2") == {root}, "they have certificates of the newest CA")
-    towns.until(
+    clusters.until(lambda: field.roots("n1", "n2") == {root}, "they have certificates of the newest CA")
+    clusters.until(
         lambda: field.state() == "converged", lambda: f"their acks come through their IC: {field.state()}"
     )
-    towns.until(
+    clusters.until(
         lambda: "no rotation is in progress" in field.rotation(),
         lambda: f"old keys are gone: {field.rotation()}",
     )
@@ -217,7 +217,7 @@ def test_who_was_away_for_400_days_and_three_rotations_comes_back_by_itself(fiel
 def test_who_is_expelled_loses_its_link_at_once_and_gets_nothing(field: Field) -> None:
     field.run("server", "expel", "n2", "--yes")
     shell = field.world.shells["n2"]
-    towns.until(
+    clusters.until(
         lambda: "not connected" in field.run("server", "status", "--dir", str(field.world.directory("n2"))),
         "n2 has no parent",
     )

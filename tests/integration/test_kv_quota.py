@@ -10,7 +10,7 @@ from coordinator import limits
 from coordinator.apitypes import base, kv
 from coordinator.config import core_params, model
 from coordinator.runtime.roles import mic, ws
-from tests.integration import test_mic_roles as town
+from tests.integration import test_mic_roles as mic_roles
 from tests.support import builders, mic_world
 
 pytestmark = pytest.mark.integration
@@ -20,7 +20,9 @@ WRITERS = 8
 
 def labelled(word: str) -> model.Document:
     """The system, with a word that makes it another document."""
-    return builders.bent(lambda plain: plain["servers"]["c1"].update(labels={"word": word}), town.two_sites())
+    return builders.bent(
+        lambda plain: plain["servers"]["c1"].update(labels={"word": word}), mic_roles.two_sites()
+    )
 
 
 def test_whoever_fills_the_quota_delays_no_apply(
@@ -46,20 +48,20 @@ def test_whoever_fills_the_quota_delays_no_apply(
 
     async def main() -> None:
         async with (
-            town.first_server(tmp_path) as (c1, token),
+            mic_roles.first_server(tmp_path) as (c1, token),
             c1.running("mic1", mic.MicRole(), core_params.MicParams()),
             c1.running("ws1", ws.WsRole(), core_params.WsParams()) as served,
             anyio.create_task_group() as tasks,
         ):
-            await town.enrolled(served, token, tmp_path / "n1")
+            await mic_roles.enrolled(served, token, tmp_path / "n1")
             for number in range(WRITERS):
                 tasks.start_soon(writing, served, token, number)
             await mic_world.until(lambda: codes.get("no_space", 0) > WRITERS)
             for word in ("one", "two", "three"):
                 source = base.Source(files=(mic_world.file(labelled(word)),))
-                await town.ask(served, token, base.Verb.APPLY, base.Apply(source=source))
+                await mic_roles.ask(served, token, base.Verb.APPLY, base.Apply(source=source))
                 await refused_again()
-            used = await town.ask(served, token, base.Verb.KV_USAGE, kv.Nothing())
+            used = await mic_roles.ask(served, token, base.Verb.KV_USAGE, kv.Nothing())
             assert used["size_bytes"] <= QUOTA_BYTES
             tasks.cancel_scope.cancel()
 

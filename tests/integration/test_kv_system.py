@@ -18,7 +18,7 @@ from bench.demo import addresses, cleanup, cluster, observe
 from coordinator import errors, limits
 from coordinator.client import api_client, https
 from coordinator.host import contexts
-from tests.integration import town as towns
+from tests.integration import two_site_cluster as clusters
 from tests.support import files_in_use, loaded_commands
 
 pytestmark = [pytest.mark.integration, pytest.mark.etcd]
@@ -78,7 +78,7 @@ class Pair:
                 return False
             return True
 
-        towns.until(done, f"{key} is put")
+        clusters.until(done, f"{key} is put")
         self.acked[key] = value
         return found[-1]
 
@@ -98,7 +98,7 @@ def pair() -> Iterator[Pair]:
         words = ("--name", "c1", "--address", C1.address, "--site", "central", "--master-domain", "acme")
         made.good("server", "init", *words, "--dir", str(running.directory("c1")))
         running.start("c1")
-        towns.until(lambda: running.run("status").code == 0, "the API answers")
+        clusters.until(lambda: running.run("status").code == 0, "the API answers")
         identity = running.root / "n1.identity"
         made.good("server", "enroll", "n1", "-o", str(identity))
         running.start("n1", identity)
@@ -128,7 +128,7 @@ class Watching:
 
     def end(self) -> str:
         self.process.send_signal(signal.SIGINT)
-        self.process.wait(towns.WAIT_S)
+        self.process.wait(clusters.WAIT_S)
         self._reader.join()
         with self.process:  # which closes its pipes
             assert self.process.stderr is not None
@@ -173,7 +173,7 @@ def test_keys_are_exported_and_imported_and_a_lock_is_held_by_one_at_a_time(pair
     holders = [pair.world.begin("kv", "lock", "copy/lock", "--", "sh", "-c", appends) for _ in range(3)]
     for holder in holders:
         with holder:
-            assert holder.wait(towns.WAIT_S) == 3
+            assert holder.wait(clusters.WAIT_S) == 3
     assert order.read_text().split() == ["begin", "end"] * 3
     pair.good("kv", "del", "copy/", "--prefix", "--yes")
 
@@ -186,14 +186,14 @@ def test_a_killed_mic_loses_no_acknowledged_put_and_its_watch_goes_on(pair: Pair
         pair.put("run/begin", str(next(counted)))
         return bool(watching.lines)
 
-    towns.until(begun, "the watch has begun")
+    clusters.until(begun, "the watch has begun")
     before = observe.holder(MIC).pid
     for number in range(40):
         if number == 15:
             os.kill(before, signal.SIGKILL)
         pair.put(f"run/{number}", str(number))
     assert observe.holder(MIC).pid != before
-    towns.until(lambda: watching.saw("/kv/run/39", "39"), "the watch has gone on")
+    clusters.until(lambda: watching.saw("/kv/run/39", "39"), "the watch has gone on")
     talk = watching.end()
     told = {one["item"]["key"]: one["item"]["value"] for one in watching.lines}
     revisions = [one["item"]["mod_revision"] for one in watching.lines]
@@ -224,7 +224,7 @@ def test_etcdctl_speaks_with_the_mic_of_the_document(pair: Pair) -> None:
     def puts() -> bool:
         return etcdctl("put", "tool/a", "1").stdout == "OK\n"
 
-    towns.until(puts, lambda: f"it is let in: {etcdctl('put', 'tool/a', '1')}")
+    clusters.until(puts, lambda: f"it is let in: {etcdctl('put', 'tool/a', '1')}")
     assert pair.good("kv", "get", "tool/a") == "1\n"
     refused = etcdctl("put", "other", "1")
     assert (refused.returncode, "permission denied" in refused.stderr) == (1, True)
@@ -250,33 +250,35 @@ def test_the_example_follows_keys_by_http_from_their_present_values_on(
         log.open("w", encoding="utf-8") as out,
         subprocess.Popen(words, env=os.environ | {"TIERCAST_TOKEN": context.token}, stdout=out) as program,
     ):
-        towns.until(lambda: "/kv/app/rate 5\n" in log.read_text(encoding="utf-8"), "it has read the key")
+        clusters.until(lambda: "/kv/app/rate 5\n" in log.read_text(encoding="utf-8"), "it has read the key")
         pair.put("app/rate", "6")
         pair.good("kv", "del", "app/rate")
         end = "/kv/app/rate 5\n/kv/app/rate 6\n/kv/app/rate deleted\n"
-        towns.until(lambda: log.read_text(encoding="utf-8").endswith(end), "it has seen both changes")
+        clusters.until(lambda: log.read_text(encoding="utf-8").endswith(end), "it has seen both changes")
         program.kill()
 
 
 def test_programs_see_their_servers_view_with_every_parent_away(pair: Pair) -> None:
     here = ("watch", "--local", "--once", "--dir", str(pair.world.directory("n1")))
     seen = "revision 2: icn1, follow"
-    towns.until(lambda: seen in pair.log("follow"), lambda: f"the program has looked: {pair.log('follow')}")
+    clusters.until(
+        lambda: seen in pair.log("follow"), lambda: f"the program has looked: {pair.log('follow')}"
+    )
     pair.world.cut_power(["c1"])
     assert pair.good(*here).startswith("revision 2 ")
     told = pair.log("follow").count(seen)
     shell = pair.world.shells.pop("n1")
     shell.kill()
-    shell.wait(towns.WAIT_S)
+    shell.wait(clusters.WAIT_S)
     pair.world.start("n1")
-    towns.until(lambda: pair.world.run(*here).code == 0, "the server looks again, alone")
+    clusters.until(lambda: pair.world.run(*here).code == 0, "the server looks again, alone")
     (program,) = (
         one.pid
         for one in cleanup.belonging(pair.world.directory("n1"))
         if str(FOLLOWS).encode() in _command(pathlib.Path(f"/proc/{one.pid}"))
     )
     os.kill(program, signal.SIGKILL)
-    towns.until(lambda: pair.log("follow").count(seen) > told, "the program is back and looks again")
+    clusters.until(lambda: pair.log("follow").count(seen) > told, "the program is back and looks again")
     assert "follow" in pair.good(*here)
 
 

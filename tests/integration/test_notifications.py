@@ -8,7 +8,7 @@ import threading
 import pytest
 
 from bench.demo import addresses
-from tests.integration import town as towns
+from tests.integration import two_site_cluster as clusters
 from tests.support import loaded_commands
 
 pytestmark = [pytest.mark.integration, pytest.mark.system]
@@ -58,7 +58,7 @@ def test_one_crash_makes_one_message_and_its_end_one_more(webhook):
         words = ("--name", "c1", "--address", C1.address, "--site", "central", "--master-domain", "acme")
         assert world.run("server", "init", *words, "--dir", str(world.directory("c1"))).code == 0
         world.start("c1")
-        towns.until(lambda: world.run("status").code == 0, "the API responds")
+        clusters.until(lambda: world.run("status").code == 0, "the API responds")
         first = world.run("apply", document(world, "one"), "--yes", "--now")
         assert (first.code, "tiercast secret put hook" in first.out + first.talk) == (0, True), first
         assert world.run("notify", "test", "ops").code == 5
@@ -70,16 +70,16 @@ def test_one_crash_makes_one_message_and_its_end_one_more(webhook):
         webhook.messages.clear()
 
         assert world.run("apply", document(world, "two"), "--yes", "--wait", "none").code == 0
-        towns.until(
-            lambda: towns.mic_says(world, "scheduled: 1/98 servers ready, 97 not installed"), "it waits"
+        clusters.until(
+            lambda: clusters.mic_says(world, "scheduled: 1/98 servers ready, 97 not installed"), "it waits"
         )
         (world.root / "broken").touch()
-        towns.until(lambda: webhook.messages, "the crash is reported")
+        clusters.until(lambda: webhook.messages, "the crash is reported")
         status = world.run("status", "--exit-code")
         assert (status.code, status.out.splitlines()[1].split()[:2]) == (5, ["critical", "central"])
         (world.root / "broken").unlink()
         assert world.run("restart", "shop").code == 0
-        towns.until(lambda: len(webhook.messages) > 1, "the end of the crash is reported")
+        clusters.until(lambda: len(webhook.messages) > 1, "the end of the crash is reported")
 
     assert [(one["status"], len(one["alerts"])) for one in webhook.messages] == [
         ("firing", 1),

@@ -16,7 +16,7 @@ from coordinator.cli import exits
 from coordinator.client import local_socket
 from coordinator.client.portable import agent
 from coordinator.host import procfs
-from tests.integration import town
+from tests.integration import two_site_cluster
 from tests.support import loaded_commands
 
 pytestmark = [pytest.mark.integration, pytest.mark.story, pytest.mark.system]
@@ -72,7 +72,7 @@ def is_running(pid):
 def restart(world, server):
     world.cut_power([server])
     world.start(server)
-    town.until(
+    two_site_cluster.until(
         lambda: (
             world.run("kv", "del", f"status/north/{server}/x", "--dir", str(world.directory(server))).code
             == 0
@@ -103,7 +103,7 @@ def world():
             run(world, "server", "enroll", name, "-o", str(world.root / f"{name}.identity"))
             world.start(name, world.root / f"{name}.identity")
         run(world, "apply", write_document(world), "--yes", "--wait", "none")
-        town.until(
+        two_site_cluster.until(
             lambda: world.run("status", "-o", "json").out.count('"converged"') and _has_outbox(world),
             "the start",
             120,
@@ -155,7 +155,7 @@ def test_a_batch_arrives_once_and_in_order_although_it_is_repeated(world, client
             till.send_many("logs/", invalid)
     first, again = till.send_many("logs/", entries), till.send_many("logs/", entries)
     assert [(one.id, one.repeated) for one in again] == [(one.id, not one.repeated) for one in first]
-    town.until(lambda: client.get(first[-1].key), "the delivery", 120)
+    two_site_cluster.until(lambda: client.get(first[-1].key), "the delivery", 120)
     client.take("logs/", taken.append, batch=1000)
     assert [(one.id, one.data) for one in taken] == [
         (one.id, value) for one, value in zip(first, entries.values(), strict=True)
@@ -184,7 +184,7 @@ def test_entries_from_an_outage_and_a_power_cut_are_each_taken_once_and_in_order
     )
     sent["a2"].append(unconfirmed.last)
     world.start("hq")
-    town.until(lambda: len(client.get_prefix("sales/")) == 9, "the delivery", 120)
+    two_site_cluster.until(lambda: len(client.get_prefix("sales/")) == 9, "the delivery", 120)
     run(world, "kv", "take", "sales/", "--", "sh", "-c", "exit 3", code=3)
     book = world.root / "book"
     commands = [
@@ -214,7 +214,7 @@ def test_a_killed_consumer_leaves_no_process_and_does_not_keep_its_entry(world, 
         "-c",
         f"exec >&- 2>&-; (env -i setsid sleep 600 & echo $$ $! > {file}); sleep 600",
     )
-    town.until(lambda: file.exists() and file.read_text(), "the command", 120)
+    two_site_cluster.until(lambda: file.exists() and file.read_text(), "the command", 120)
     pids = list(map(int, file.read_text().split()))
     consumer.kill()
     world.ended(consumer, (), 0)
@@ -256,7 +256,7 @@ def test_a_sender_waits_for_a_stopped_server_only_on_request(world, client):
     world.shells["a2"].terminate()
     assert (world.shells["a2"].wait(120), notice.exists()) == (0, True)
     world.start("a2")
-    town.until(lambda: _has_outbox(world), "the restart", 120)
+    two_site_cluster.until(lambda: _has_outbox(world), "the restart", 120)
     assert client.take("logs/", lambda _entry: None) == 1
 
 
@@ -294,7 +294,7 @@ def test_an_offline_backlog_is_unknown_and_is_delivered_although_its_prefix_was_
             "none",
         )
     )
-    town.until(
+    two_site_cluster.until(
         lambda: "may hold more: a2" in run(world, "kv", "take", "sales/", "--", "true").talk,
         "the return of a1, which leaves only a2 offline",
         120,
@@ -304,8 +304,8 @@ def test_an_offline_backlog_is_unknown_and_is_delivered_although_its_prefix_was_
     assert "a2 is offline, and may hold" in str(world.run("plan", write_document(world, servers=["a1"])))
     assert "a2 is offline, and may hold" in world.run("server", "expel", "a2").talk
     world.start("a2")
-    town.until(lambda: client.get(sent.key), "the delivery", 120)
-    town.until(lambda: not backlog(world, "a2").get("entries"), "the end of the backlog", 120)
+    two_site_cluster.until(lambda: client.get(sent.key), "the delivery", 120)
+    two_site_cluster.until(lambda: not backlog(world, "a2").get("entries"), "the end of the backlog", 120)
     assert "1 entry (4 B) in the store" in run(world, "describe", "a2").out
     assert client.take("logs/", lambda _entry: None) == 1
 
@@ -326,7 +326,7 @@ def test_a_server_that_was_removed_while_offline_tells_its_backlog_before_it_lea
     removal = ("--yes", "--wait", "none", "--allow-removals", "1")
     run(world, "apply", write_document(world, servers=["a1"]), *removal)
     world.start("a2")
-    town.until(
+    two_site_cluster.until(
         lambda: "parked" in world.run("server", "status", "--dir", str(world.directory("a2"))).out,
         "a2 is parked",
         120,

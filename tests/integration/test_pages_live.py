@@ -10,7 +10,7 @@ import pytest
 from playwright.sync_api import expect, sync_playwright
 
 from bench.demo import addresses
-from tests.integration import town
+from tests.integration import two_site_cluster
 from tests.support import browser, loaded_commands
 
 C1 = addresses.Place("c1", "central", "127.0.33.1")
@@ -29,7 +29,7 @@ def test_a_page_says_that_the_coordinator_is_away_and_goes_on_when_it_is_back():
         words = ("--name", "c1", "--address", C1.address, "--site", "central", "--master-domain", "acme")
         assert running.run("server", "init", *words, "--dir", str(running.directory("c1"))).code == 0
         running.start("c1")
-        town.until(lambda: running.run("status").code == 0, "the API answers")
+        two_site_cluster.until(lambda: running.run("status").code == 0, "the API answers")
         link = running.run("web", "--print").out.strip()
         opened = player.chromium.launch(executable_path=browser.CHROMIUM, args=browser.ARGUMENTS)
         page = opened.new_page(ignore_https_errors=True)  # the CA of this system is known to no browser
@@ -52,7 +52,7 @@ def test_a_page_says_that_the_coordinator_is_away_and_goes_on_when_it_is_back():
                     os.kill(pid, signal.SIGKILL)
             return re.search("no coordinator|reconnecting", state.inner_text())
 
-        town.until(says_so, "the page says that the coordinator is away")
+        two_site_cluster.until(says_so, "the page says that the coordinator is away")
         expect(state).to_contain_text("live")
         page.goto(link)
         expect(page.get_by_text("this login link has expired")).to_be_visible()

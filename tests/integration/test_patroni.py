@@ -21,7 +21,7 @@ from bench import ports
 from bench.demo import cleanup
 from tests.integration import test_etcd_api as shops
 from tests.integration import test_etcd_api_programs as programs
-from tests.integration import town
+from tests.integration import two_site_cluster
 from tests.support import conditions, mic_world
 
 pytestmark = [pytest.mark.anyio, pytest.mark.integration, pytest.mark.root, pytest.mark.patroni]
@@ -120,7 +120,9 @@ def base() -> Iterator[pathlib.Path]:
     """A directory that `USER` may enter, unlike those of pytest."""
     made = pathlib.Path(tempfile.mkdtemp(prefix="tc-patroni-"))
     yield made
-    town.until(lambda: not cleanup.belonging(made), lambda: f"all have ended: {cleanup.belonging(made)}")
+    two_site_cluster.until(
+        lambda: not cleanup.belonging(made), lambda: f"all have ended: {cleanup.belonging(made)}"
+    )
     shutil.rmtree(made)  # PostgreSQL removes files of its own until it has ended
 
 

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import pytest
 
 from bench.demo import addresses
-from tests.integration import town as towns
+from tests.integration import two_site_cluster as clusters
 from tests.support import files_in_use, identity_provider, loaded_commands
 
 pytestmark = pytest.mark.integration
@@ -26,7 +26,7 @@ class House:
         words = ("--name", "c1", "--address", C1.address, "--site", "central", "--master-domain", "acme")
         assert running.run("server", "init", *words, "--dir", str(self.directory)).code == 0
         running.start("c1")
-        towns.until(lambda: running.run("status").code == 0, "the API answers")
+        clusters.until(lambda: running.run("status").code == 0, "the API answers")
 
     def typed(self, *words: str, stdin: str = "", **variables: str) -> "subprocess.CompletedProcess[str]":
         ran = self.world.run(*words, given=stdin, **variables)
@@ -51,7 +51,7 @@ def house() -> Iterator[House]:
 def with_mic_away(house: House) -> None:
     """Nobody is let back in, and the domain centre still knows the domains."""
     copies = house.directory / "state"
-    towns.until(lambda: list(copies.glob("*/roster.json")), "the domain centre has its copy")
+    clusters.until(lambda: list(copies.glob("*/roster.json")), "the domain centre has its copy")
     assert [one.stat().st_mode & 0o777 for one in copies.glob("*/roster.json")] == [0o600]
     house.world.run("server", "stop", "--dir", str(house.directory))
     house.world.shells.pop("c1").wait(60)

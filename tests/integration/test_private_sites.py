@@ -8,7 +8,7 @@ import subprocess
 import pytest
 
 from bench.demo import addresses, cluster
-from tests.integration import town
+from tests.integration import two_site_cluster
 
 pytestmark = [pytest.mark.root, pytest.mark.skipif(shutil.which("nft") is None, reason="needs nftables")]
 
@@ -113,7 +113,7 @@ def test_branches_behind_nat_run_their_own_roles_and_follow_a_change(network):
         place = ("--name", "hq1", "--address", HEAD_OFFICE, "--site", "hq")
         run("server", "init", *place, "--master-domain", "acme", "--dir", str(world.directory("hq1")))
         world.start("hq1")
-        town.until(lambda: world.run("status").code == 0, "the API responds")
+        two_site_cluster.until(lambda: world.run("status").code == 0, "the API responds")
         for name in ("b1-a", "b1-b", "b2-a"):
             run("server", "enroll", name, "-o", f"{name}.identity")
             world.start(name, world.root / f"{name}.identity")

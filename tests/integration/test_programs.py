@@ -12,7 +12,7 @@ import pytest
 
 from bench.demo import addresses, cluster, observe
 from coordinator.host import procfs
-from tests.integration import redis_writer, town
+from tests.integration import redis_writer, two_site_cluster
 from tests.support import loaded_commands
 
 pytestmark = [pytest.mark.integration, pytest.mark.programs]
@@ -93,7 +93,7 @@ class Servers:
         words = ["--name", "c1", "--address", at, "--site", "central", "--master-domain", "acme"]
         self.run("server", "init", *words, "--dir", str(self.world.directory("c1")))
         self.world.start("c1")
-        town.until(lambda: self.world.run("status").code == 0, "the API answers")
+        two_site_cluster.until(lambda: self.world.run("status").code == 0, "the API answers")
         identity = self.world.root / "c2.identity"
         self.run("server", "enroll", "c2", "-o", str(identity))
         self.world.start("c2", identity)
@@ -151,7 +151,9 @@ class Visitors:
 
     def see(self, word: str) -> None:
         """Return once one of them has seen this page."""
-        town.until(lambda: word in self.seen, lambda: f"{word} is seen: {self.seen} {self.failed[:3]}")
+        two_site_cluster.until(
+            lambda: word in self.seen, lambda: f"{word} is seen: {self.seen} {self.failed[:3]}"
+        )
 
     def _run(self) -> None:
         while not self._over.is_set():
@@ -164,7 +166,7 @@ class Visitors:
 
 
 def redis_says(server: str, *words: str) -> str:
-    with socket.create_connection((PLACES[server].address, REDIS), town.WAIT_S) as connected:
+    with socket.create_connection((PLACES[server].address, REDIS), two_site_cluster.WAIT_S) as connected:
         connected.sendall(" ".join(words).encode() + b"\r\n")
         lines = connected.makefile(encoding="utf-8", newline="\r\n")
         first = lines.readline().strip()
@@ -216,9 +218,9 @@ def test_redis_keeps_its_keys_whatever_becomes_of_its_role(servers: Servers) -> 
     servers.run("rollback", "--to", before, "--yes")
     assert redis_says("c2", "get", "key") == "value"
     servers.run("server", "stop", "--dir", str(servers.world.directory("c2")))
-    servers.world.shells.pop("c2").wait(town.WAIT_S)
+    servers.world.shells.pop("c2").wait(two_site_cluster.WAIT_S)
     servers.world.start("c2")
-    town.until(lambda: _answers("c2"), "redis is back")
+    two_site_cluster.until(lambda: _answers("c2"), "redis is back")
     assert redis_says("c2", "get", "key") == "value"
 
 
@@ -236,18 +238,18 @@ def test_a_program_is_read_and_restarted_from_afar_and_writes_on_while_its_serve
     ticks = {"type": "process", "params": {"command": ["sh", "-c", script], "ready": {"after": "20ms"}}}
     servers.applied(c2={"ticks": ticks})
     log = servers.world.directory("c2") / "logs" / "ticks.log"
-    town.until(log.exists, "it runs")
+    two_site_cluster.until(log.exists, "it runs")
     shell = servers.world.shells.pop("c2")
     shell.terminate()
-    shell.wait(town.WAIT_S)
+    shell.wait(two_site_cluster.WAIT_S)
     before = log.stat().st_size
-    town.until(lambda: log.stat().st_size > before + 100, "it writes on")
+    two_site_cluster.until(lambda: log.stat().st_size > before + 100, "it writes on")
     servers.world.start("c2")
-    town.until(lambda: servers.world.run("logs", "ticks").code == 0, "its server answers")
+    two_site_cluster.until(lambda: servers.world.run("logs", "ticks").code == 0, "its server answers")
     everything = ("logs", "ticks", "-o", "plain", "--tail", "1000")
     lines = servers.run(*everything).out.splitlines()
     assert lines == [f"tick {number}" for number in range(1, len(lines) + 1)]
-    town.until(
+    two_site_cluster.until(
         lambda: "(ready)" in servers.run("describe", "ticks").out, "the new ServerShell knows that it runs"
     )
     assert "ticks on c2: ready after" in servers.run("restart", "ticks").out
@@ -262,7 +264,9 @@ def test_a_tree_that_forks_ignores_signals_and_goes_into_the_background_ends(ser
     unruly = {"command": ["sh", "{files}/unruly.sh"], "files": {"unruly.sh": UNRULY}, "stop": stop}
     servers.applied(c2={"unruly": {"type": "process", "params": unruly}})
     pids = servers.world.directory("c2") / "state" / "unruly" / "pids"
-    town.until(lambda: pids.exists() and len(pids.read_text().split()) == 4, "all four have begun")
+    two_site_cluster.until(
+        lambda: pids.exists() and len(pids.read_text().split()) == 4, "all four have begun"
+    )
     servers.applied()
     left = [
         one for pid in pids.read_text(encoding="utf-8").split() if (one := procfs.stat(int(pid))) is not None
@@ -274,8 +278,8 @@ def test_nothing_acknowledged_is_lost_while_redis_moves_to_its_standby(servers: 
     old, new = (PLACES[name].address for name in ("c1", "c2"))
     servers.applied(c1={"moving1": redis_with_standby()})
     with redis_writer.Writer((old, new)) as writer:
-        town.until(lambda: old in writer.by, "redis takes what is written")
+        two_site_cluster.until(lambda: old in writer.by, "redis takes what is written")
         assert "in 3 steps" in servers.applied(c2={"moving1": redis_with_standby()})
-        town.until(lambda: new in writer.by, "the other redis takes what is written")
+        two_site_cluster.until(lambda: new in writer.by, "the other redis takes what is written")
     assert redis_says("c2", "DBSIZE") == f":{writer.acknowledged}"
     assert redis_writer.ask(old, "PING") == "", "it has left"

@@ -20,7 +20,7 @@ from coordinator.cli import exits
 from coordinator.client import portable
 from coordinator.host import settings
 from coordinator.runtime.store import inspect
-from tests.integration import town
+from tests.integration import two_site_cluster
 from tests.support import loaded_commands, manual
 from tiercast import aio, transport
 
@@ -152,7 +152,7 @@ def system():
                 str(world.root / account),
             )
         applied = client.apply(document_for(system), message="publish keys")
-        town.until(
+        two_site_cluster.until(
             lambda: client.wait(applied).state == "converged",
             lambda: (client.wait(applied), world.log_ends(10)),
         )
@@ -175,7 +175,9 @@ def test_put_with_wait_returns_once_every_server_has_the_value(system):
 
 def test_a_role_with_its_own_user_reads_only_the_prefixes_that_it_lists(system):
     path = system.world.directory("north-b") / "state" / "north-reader" / "responses"
-    town.until(lambda: path.exists() and path.read_text().count("\n") == 3, "the role has its responses")
+    two_site_cluster.until(
+        lambda: path.exists() and path.read_text().count("\n") == 3, "the role has its responses"
+    )
     view, unlisted, keys = map(json.loads, path.read_text().splitlines())
     assert (view["code"], unlisted["code"]) == ("not_allowed", "not_allowed")
     assert [event["item"]["key"] for event in keys["events"]] == ["/kv/flags/x"]
@@ -203,7 +205,9 @@ def test_the_relay_enforces_the_scopes_and_the_revocation_of_a_listed_token(syst
     system.run(
         "admin", "token", "revoke", system.run("admin", "token", "list", "narrow", "-o", "name").strip()
     )
-    town.until(lambda: "permission denied" in get("flags/x").stderr, "the relay knows of the revocation")
+    two_site_cluster.until(
+        lambda: "permission denied" in get("flags/x").stderr, "the relay knows of the revocation"
+    )
     assert get("sites/north/tax", account="app").returncode == 0
 
 
@@ -314,7 +318,7 @@ def test_a_watch_notices_that_the_machine_of_its_web_role_is_silent(system, monk
     with concurrent.futures.ThreadPoolExecutor() as threads:
         poll = threads.submit(client.poll, "quiet", revision=revision)
         sockets = ["ss", "-Hto", "state", "established", "dport", "8443"]
-        town.until(lambda: "keepalive" in finished(sockets).stdout, "the poll has been sent")
+        two_site_cluster.until(lambda: "keepalive" in finished(sockets).stdout, "the poll has been sent")
         with line_cut(WEB_CUT):
             assert poll.result(20) is None  # the poll itself lasts 25 s
 
@@ -357,7 +361,7 @@ def test_a_branch_keeps_its_keys_and_its_own_locks_through_a_line_cut_and_a_rebo
     world.launch("consumer", system.etcdctl("watch", "flags/x"))
     world.launch("command", [cluster.command(), "kv", "watch", "flags/x", "--dir", str(alias)])
     logs = world.log("consumer"), world.log("command")
-    town.until(
+    two_site_cluster.until(
         lambda: client.put("flags/x", "on") and all("flags/x" in log.read_text() for log in logs),
         "both watch",
     )
@@ -370,21 +374,23 @@ def test_a_branch_keeps_its_keys_and_its_own_locks_through_a_line_cut_and_a_rebo
         client.delete("flags/y")
         delivery = json.loads(system.run("kv", "put", "flags/x", "off", "--wait", "-o", "json"))["delivery"]
         assert (delivery["confirmed"], delivery["offline"]) == (1, BRANCH)
-        town.until(lambda: system.value("north-b", "flags/x") == "on", "the stored copy is served")
+        two_site_cluster.until(
+            lambda: system.value("north-b", "flags/x") == "on", "the stored copy is served"
+        )
         rebooted = next(watch)
         assert (rebooted.reset, rebooted.revision, rebooted.events) == (True, before.revision, before.events)
         assert rebooted.age_s > before.age_s
         read = system.etcdctl("get", "flags/x", "--print-value-only")
-        town.until(lambda: finished(read).stdout == "on\n", "the relay serves its stored copy")
+        two_site_cluster.until(lambda: finished(read).stdout == "on\n", "the relay serves its stored copy")
         assert "read-only; nothing was written" in finished(system.etcdctl("put", "flags/x", "lost")).stderr
         lock = ["etcdctl", f"--endpoints={NORTH}12:2379", "lock", "till", "echo", "locked"]
-        town.until(lambda: finished(lock).stdout == "locked\n", "the branch's etcd grants a lock")
+        two_site_cluster.until(lambda: finished(lock).stdout == "locked\n", "the branch's etcd grants a lock")
         assert lease.alive
     caught_up = next(watch)
     assert [(event.type, event.item.key) for event in caught_up.events] == [
         ("put", "/kv/flags/x"),
         ("delete", "/kv/flags/y"),
     ]
-    town.until(lambda: "PUT\nflags/x\noff\n" in logs[0].read_text(), logs[0].read_text, 30)
-    town.until(lambda: logs[1].read_text().endswith("/kv/flags/x  off\n"), logs[1].read_text, 30)
+    two_site_cluster.until(lambda: "PUT\nflags/x\noff\n" in logs[0].read_text(), logs[0].read_text, 30)
+    two_site_cluster.until(lambda: logs[1].read_text().endswith("/kv/flags/x  off\n"), logs[1].read_text, 30)
     world.end_beside()

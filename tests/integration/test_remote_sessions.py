@@ -12,7 +12,7 @@ import pytest
 
 from bench.demo import cluster
 from tests.integration import test_private_sites as nat
-from tests.integration import town
+from tests.integration import two_site_cluster
 
 pytestmark = [
     pytest.mark.root,
@@ -86,7 +86,7 @@ def test_bytes_pass_exactly_through_commands_copies_and_a_forward(network):
         place = ("--name", "hq1", "--address", nat.HEAD_OFFICE, "--site", "hq")
         run("server", "init", *place, "--master-domain", "acme", "--dir", str(world.directory("hq1")))
         world.start("hq1")
-        town.until(lambda: world.run("status").code == 0, "the API responds")
+        two_site_cluster.until(lambda: world.run("status").code == 0, "the API responds")
         run("server", "enroll", "b2-a", "-o", "b2-a.identity")
         world.start("b2-a", world.root / "b2-a.identity")
         (world.root / "system.yaml").write_text(DOCUMENT)
@@ -105,7 +105,9 @@ def test_bytes_pass_exactly_through_commands_copies_and_a_forward(network):
         sender = [*world.inside[""], sys.executable, "-c", LATE_SENDER, sink, world.root / "data"]
         subprocess.run(sender, check=True, timeout=240)
         received = world.directory("b2-a") / "state/b2-sink/received"
-        town.until(lambda: received.exists() and received.read_bytes() == DATA, "the late input has arrived")
+        two_site_cluster.until(
+            lambda: received.exists() and received.read_bytes() == DATA, "the late input has arrived"
+        )
         digest = subprocess.check_output(
             [*world.inside[""], sys.executable, "-c", DOWNLOAD, local], text=True, timeout=240
         )

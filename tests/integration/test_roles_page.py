@@ -13,7 +13,7 @@ import pytest
 from bench.demo import addresses, cluster, observe
 from coordinator import role
 from nodeagent import testing
-from tests.integration import town as towns
+from tests.integration import two_site_cluster as clusters
 from tests.support import loaded_commands, manual
 
 pytestmark = pytest.mark.integration
@@ -97,7 +97,7 @@ def test_the_role_type_of_the_page_runs_and_takes_new_parameters_hot(
         words = ("--name", "c1", "--address", C1.address, "--site", "central", "--master-domain", "acme")
         assert running.run("server", "init", *words, "--dir", str(running.directory("c1"))).code == 0
         running.start("c1")
-        towns.until(lambda: running.run("status").code == 0, "the API answers")
+        clusters.until(lambda: running.run("status").code == 0, "the API answers")
 
         document.write_text(text.replace("every_s: 0.2", "every: 0.2"))
         refused = running.run("validate", str(document))
@@ -106,7 +106,7 @@ def test_the_role_type_of_the_page_runs_and_takes_new_parameters_hot(
         document.write_text(text)
         applied = running.run("apply", str(document), "--yes")
         assert applied.code == 0, applied
-        towns.until(lambda: ticks.exists() and len(ticks.read_text().splitlines()) > 2, "the role ticks")
+        clusters.until(lambda: ticks.exists() and len(ticks.read_text().splitlines()) > 2, "the role ticks")
         assert observe.page(C1.address, 8090) == "closed"
 
         document.write_text(text.replace("every_s: 0.2", "every_s: 0.1"))

@@ -17,7 +17,7 @@ from coordinator.client import api_client, https
 from coordinator.host import contexts
 from coordinator.support import zstd
 from nodeagent.supervision import memory_directory
-from tests.integration import town
+from tests.integration import two_site_cluster
 from tests.support import conditions, loaded_commands
 
 BINARIES = max(pathlib.Path("/usr/lib/postgresql").glob("*/bin"), default=pathlib.Path())
@@ -184,7 +184,7 @@ def test_a_missing_secret_fails_the_apply_and_a_stored_one_reaches_both_branches
         ]
         run(world, "server", "init", *words, "--dir", str(world.directory("c1")))
         world.start("c1")
-        town.until(lambda: world.run("status").code == 0, "the API responds")
+        two_site_cluster.until(lambda: world.run("status").code == 0, "the API responds")
     for unused in ("1", "4"):  # template1 and template0, which are two thirds of the files
         shutil.rmtree(template / "data" / "base" / unused, ignore_errors=True)
     with (template / "data" / "pg_hba.conf").open("a") as rules:
@@ -219,11 +219,11 @@ def test_a_branch_that_missed_three_rotations_reboots_without_its_line_and_then_
     coordinator = observe.holder((PLACES["c1"].address, limits.PORT_MIC)).pid
     with conditions.frozen(coordinator):
         world.start("s1")
-        town.until(
+        two_site_cluster.until(
             lambda: accepts("s1", 1),
             lambda: f"the branch starts with its old password: {logs_of(world, 's1')}",
         )
-    town.until(lambda: accepts("s1", 4), "the branch has the newest password")
+    two_site_cluster.until(lambda: accepts("s1", 4), "the branch has the newest password")
     assert not accepts("s1", 1)
 
 
@@ -306,6 +306,8 @@ def test_a_role_that_moves_takes_its_secret_along_and_the_old_server_deletes_it(
     assert apply(world, moved).code == 0
     file = memory_directory.find(world.directory("n1")) / "client" / "files" / "current" / "db"
     assert (file.read_text(), file.owner(), file.stat().st_mode & 0o777) == (password(4), "nobody", 0o400)
-    town.until(lambda: not any((world.directory("n2") / "secrets").iterdir()), "the old server has no copy")
+    two_site_cluster.until(
+        lambda: not any((world.directory("n2") / "secrets").iterdir()), "the old server has no copy"
+    )
     assert not memory_directory.roles(world.directory("n2"))
     assert "tiercast secret put db/shop" in run(world, "server", "expel", "n2", "--yes").talk

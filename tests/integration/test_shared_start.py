@@ -14,7 +14,7 @@ from bench.chain import counters
 from bench.demo import cleanup, cluster
 from coordinator.host import procfs
 from nodeagent.main import immortal
-from tests.integration import test_fork_server, town
+from tests.integration import test_fork_server, two_site_cluster
 from tests.support import release_builds
 
 ADDRESS = "127.0.58.1"
@@ -47,7 +47,7 @@ def running(directory, inherited=(), **variables):
     with log.open("wb") as output:
         agent = subprocess.Popen(words, stdout=output, stderr=output, env=variables, pass_fds=inherited)
     try:
-        town.until(lambda: log.read_text().count("node started") == 2, log.read_text)
+        two_site_cluster.until(lambda: log.read_text().count("node started") == 2, log.read_text)
         children = [stat.pid for stat in procfs.processes() if stat.parent == agent.pid]
         workers = [pid for pid in children if "node" in test_fork_server.words(pid, "cmdline")]
         (fork_server,) = filter(cleanup.is_fork_server, children)
@@ -83,8 +83,8 @@ def test_the_agent_keeps_its_identity_and_passes_nothing_on(directory):
         assert sorted(opened) == [os.devnull] * 3 + ["socket"]
 
         agent.send_signal(signal.SIGTERM)
-        assert agent.wait(town.WAIT_S) == 0
-        town.until(lambda: not cleanup.belonging(directory), "all processes have exited")
+        assert agent.wait(two_site_cluster.WAIT_S) == 0
+        two_site_cluster.until(lambda: not cleanup.belonging(directory), "all processes have exited")
 
 
 def test_the_agent_replaces_a_fork_server_that_was_killed(directory):
@@ -92,7 +92,7 @@ def test_the_agent_replaces_a_fork_server_that_was_killed(directory):
         for pid in (fork_server, workers[0]):
             os.kill(pid, signal.SIGKILL)
         log = directory.with_name("agent.log")
-        town.until(lambda: log.read_text().count("node started") == 3, log.read_text)
+        two_site_cluster.until(lambda: log.read_text().count("node started") == 3, log.read_text)
         assert "the fork server failed" not in log.read_text()
         assert workers[1] in counters.descendants(agent.pid)
 

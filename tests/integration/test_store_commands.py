@@ -10,7 +10,7 @@ from collections.abc import Iterator
 import pytest
 
 from bench.demo import addresses, cluster, observe
-from tests.integration import town as towns
+from tests.integration import two_site_cluster as clusters
 from tests.support import loaded_commands
 
 pytestmark = pytest.mark.integration
@@ -44,7 +44,7 @@ class House:
 
     def up(self) -> None:
         self.world.start("c1")
-        towns.until(lambda: self.world.run("status").code == 0, "the API answers")
+        clusters.until(lambda: self.world.run("status").code == 0, "the API answers")
 
     def down(self) -> None:
         assert self.world.run("server", "stop", "--dir", str(self.directory)).code == 0
@@ -119,7 +119,7 @@ def test_a_snapshot_older_than_what_was_issued_is_served_read_only(house: House)
     document.write_text(DOCUMENT)
     applied = house.world.run("apply", str(document), "--yes", "--wait", "none")
     assert applied.code == 0, applied
-    towns.until(lambda: observe.answers((C1.address, 9000)), "the server has taken what was issued")
+    clusters.until(lambda: observe.answers((C1.address, 9000)), "the server has taken what was issued")
     house.down()
     shutil.rmtree(house.directory / "store")
     restored = house.store("restore", str(old))

@@ -16,7 +16,7 @@ from bench.demo import addresses, cluster, observe
 from coordinator import errors, limits
 from coordinator.host import settings
 from coordinator.runtime.store import control_socket
-from tests.integration import town as towns
+from tests.integration import two_site_cluster as clusters
 from tests.support import conditions, loaded_commands, store_page
 
 pytestmark = [pytest.mark.story, pytest.mark.integration, pytest.mark.timeout(480)]
@@ -102,7 +102,7 @@ class Trio:
         self.document(f"{word}.yaml", word, *mics)
         if not gate:
             self.gate(word).unlink()
-        towns.until(lambda: towns.mic_answers(self.world), "MIC answers")
+        clusters.until(lambda: clusters.mic_answers(self.world), "MIC answers")
         return self.world.run("apply", f"{word}.yaml", "--yes", "--wait", "none")
 
     def to_three(self, word: str) -> None:
@@ -111,9 +111,9 @@ class Trio:
         (self.world.root / "members.file").unlink(missing_ok=True)
         self.operator.types(
             store_page.block("c3$ tiercast store join members.file     # likewise"),
-            lambda: self.active() == ["c1"] and towns.mic_answers(self.world),
+            lambda: self.active() == ["c1"] and clusters.mic_answers(self.world),
         )
-        towns.until(
+        clusters.until(
             lambda: sorted(self.mics().values()) == ["active", "standby", "standby"],
             lambda: f"one is active, two stand by: {self.mics()}",
         )
@@ -122,7 +122,7 @@ class Trio:
         words = ["--name", "c1", "--address", PLACES["c1"].address, "--site", "central"]
         self.run("server", "init", *words, "--master-domain", "acme", "--dir", self.dir("c1"))
         self.world.start("c1")
-        towns.until(lambda: self.world.run("status").code == 0, "the API answers")
+        clusters.until(lambda: self.world.run("status").code == 0, "the API answers")
         for name in ("c2", "c3"):
             identity = self.world.root / f"{name}.identity"
             self.run("server", "enroll", name, "-o", str(identity))
@@ -159,7 +159,7 @@ class Trio:
             found[:] = self.active()
             return len(found) == 1 and len(self.mics()) == len(PLACES)
 
-        towns.until(one, lambda: f"one is active: {self.mics()}")
+        clusters.until(one, lambda: f"one is active: {self.mics()}")
         return found[0]
 
     def said(self) -> str:
@@ -169,7 +169,7 @@ class Trio:
             return str(wrong)
 
     def converged(self) -> bool:
-        return towns.mic_says(self.world, " converged: 3/3 servers ready")
+        return clusters.mic_says(self.world, " converged: 3/3 servers ready")
 
 
 @pytest.fixture(scope="module")
@@ -195,7 +195,7 @@ def test_store_is_handed_over_to_three_members_and_a_document_moves_the_coordina
     trio.to_three("first")
     assert trio.operator.said["store members"].count("member ") == 3
     assert (trio.world.root / "members.file").stat().st_mode & 0o777 == 0o600
-    towns.until(trio.converged, lambda: f"converged: {trio.world.run('status')}")
+    clusters.until(trio.converged, lambda: f"converged: {trio.world.run('status')}")
     assert trio.said() == "first from greet revision 2"
     active = trio.the_active()
     other = next(name for name in PLACES if name != active)
@@ -231,7 +231,7 @@ def test_every_coordinator_serves_etcd_clients(trio: Trio) -> None:
         return ran.stdout + ran.stderr
 
     for name, place in PLACES.items():
-        towns.until(
+        clusters.until(
             lambda at=place: etcdctl(at, "put", "a", "1") == "OK\n",
             lambda at=place: etcdctl(at, "put", "a", "1"),
         )
@@ -245,33 +245,33 @@ def test_standby_takes_over_from_a_frozen_coordinator_during_a_rollout(trio: Tri
     applied = trio.apply("second", "c1", "c2", "c3", gate=False)
     assert applied.code == 0, applied
     with conditions.frozen(pid):
-        towns.until(lambda: [n for n in trio.active() if n != old], lambda: f"another one: {trio.mics()}")
+        clusters.until(lambda: [n for n in trio.active() if n != old], lambda: f"another one: {trio.mics()}")
         trio.gate("second").touch()
         # The roles on the frozen coordinator's server cannot be ready. All others are ready, and are reported as ready.
-        towns.until(
-            lambda: towns.mic_says(trio.world, "2/3 servers ready"),
+        clusters.until(
+            lambda: clusters.mic_says(trio.world, "2/3 servers ready"),
             lambda: f"goes on: {trio.world.run('status')}",
         )
-        towns.until(lambda: trio.said() == "second from greet revision 3", trio.said)
+        clusters.until(lambda: trio.said() == "second from greet revision 3", trio.said)
         applied = trio.apply("third", "c1", "c2", "c3")
         assert applied.code == 0, applied
-    towns.until(lambda: trio.mics().get(old) == "standby", lambda: f"{old} stands by: {trio.mics()}")
+    clusters.until(lambda: trio.mics().get(old) == "standby", lambda: f"{old} stands by: {trio.mics()}")
     trio.the_active()
     assert mic_pid(old) == pid  # the process did not exit because of that
-    towns.until(trio.converged, lambda: f"converged: {trio.world.run('status')}")
+    clusters.until(trio.converged, lambda: f"converged: {trio.world.run('status')}")
     assert trio.said() == "third from greet revision 4"
 
 
 def test_servers_that_know_only_a_standby_find_the_active_mic(trio: Trio) -> None:
     if trio.the_active() == "c1":
         with conditions.frozen(mic_pid("c1")):
-            towns.until(lambda: set(trio.active()) - {"c1"}, lambda: f"another one: {trio.mics()}")
-    towns.until(lambda: trio.mics().get("c1") == "standby", lambda: f"c1 stands by: {trio.mics()}")
+            clusters.until(lambda: set(trio.active()) - {"c1"}, lambda: f"another one: {trio.mics()}")
+    clusters.until(lambda: trio.mics().get("c1") == "standby", lambda: f"c1 stands by: {trio.mics()}")
     active = f"{PLACES[trio.the_active()].address}:{limits.PORT_MIC}"
     assert trio.join_line[-2:] == ["--at", f"{PLACES['c1'].address}:{limits.PORT_MIC}"]
     trio.run(*trio.join_line, "--dir", trio.dir("p2"), "--timeout", "30s")
     trio.world.start("p1", trio.world.root / "p1.identity")
-    towns.until(
+    clusters.until(
         lambda: active in trio.world.run("server", "status", "--dir", trio.dir("p1")).out,
         lambda: f"p1 is linked to {active}: {trio.world.run('server', 'status', '--dir', trio.dir('p1'))}",
     )
@@ -281,45 +281,45 @@ def test_servers_that_know_only_a_standby_find_the_active_mic(trio: Trio) -> Non
 def test_standby_takes_over_when_the_active_coordinators_machine_dies(trio: Trio) -> None:
     old = trio.the_active()
     trio.world.cut_power([old])
-    towns.until(trio.active, lambda: f"another one: {trio.mics()}")
+    clusters.until(trio.active, lambda: f"another one: {trio.mics()}")
     trio.world.start(old)
-    towns.until(
+    clusters.until(
         lambda: sorted(trio.mics().values()) == ["active", "standby", "standby"],
         lambda: f"one is active, two stand by: {trio.mics()}",
     )
-    towns.until(trio.converged, lambda: f"converged: {trio.world.run('status')}")
+    clusters.until(trio.converged, lambda: f"converged: {trio.world.run('status')}")
     shown = trio.run("store", "status", "--dir", trio.dir(old))
     assert shown.out.count("member ") == 3
 
 
 def test_one_command_rebuilds_a_member_from_the_others(trio: Trio) -> None:
     trio.operator.types(store_page.block("tiercast store rejoin"))
-    towns.until(
+    clusters.until(
         lambda: sorted(trio.mics().values()) == ["active", "standby", "standby"],
         lambda: f"one is active, two stand by: {trio.mics()}",
     )
-    towns.until(
+    clusters.until(
         lambda: "no vote" not in trio.run("store", "status", "--dir", trio.dir("c3")).out,
         "the member has caught up, and votes again",
     )
-    towns.until(trio.converged, lambda: f"converged: {trio.world.run('status')}")
+    clusters.until(trio.converged, lambda: f"converged: {trio.world.run('status')}")
 
 
 def test_recovery_from_a_lost_majority_gives_one_member_with_every_acknowledged_write(trio: Trio) -> None:
     trio.world.cut_power(["c2", "c3"])
     for name in ("c2", "c3"):
         shutil.rmtree(trio.world.directory(name))
-    towns.until(lambda: trio.mics().get("c1") != "active", lambda: f"no majority: {trio.mics()}")
+    clusters.until(lambda: trio.mics().get("c1") != "active", lambda: f"no majority: {trio.mics()}")
     trio.document("one-mic.yaml", "alone", "c1")
     trio.operator.types(
         store_page.block("reports that c2 and c3 did not respond"),
-        lambda: trio.mics().get("c1") == "active" and towns.mic_answers(trio.world),
+        lambda: trio.mics().get("c1") == "active" and clusters.mic_answers(trio.world),
     )
     found = trio.operator.said["store recover"]
     assert "offline   c2, c3" in found
     assert "as g2.r4" in found
-    towns.until(
-        lambda: towns.mic_says(trio.world, "1/3 servers ready, 2 offline"),
+    clusters.until(
+        lambda: clusters.mic_says(trio.world, "1/3 servers ready, 2 offline"),
         lambda: f"c1 goes on by itself: {trio.world.run('status')}",
     )
     shown = trio.run("store", "status", "--dir", trio.dir("c1"))

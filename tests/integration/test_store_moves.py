@@ -11,7 +11,7 @@ from bench.demo import addresses, cluster
 from coordinator import errors, limits
 from coordinator.host import settings
 from coordinator.runtime.store import control_socket
-from tests.integration import town as towns
+from tests.integration import two_site_cluster as clusters
 from tests.support import loaded_commands
 
 pytestmark = [pytest.mark.story, pytest.mark.integration, pytest.mark.system, pytest.mark.timeout(480)]
@@ -63,14 +63,14 @@ class Moving:
         made = self.world.run("server", "init", *words, "--master-domain", "acme", "--dir", directory)
         assert made.code == 0, made
         self.world.start("c1")
-        towns.until(lambda: self.world.run("status").code == 0, "the API answers")
+        clusters.until(lambda: self.world.run("status").code == 0, "the API answers")
         for name in ("c2", "c3"):
             identity = self.world.root / f"{name}.identity"
             assert self.world.run("server", "enroll", name, "-o", str(identity)).code == 0
             self.world.start(name, identity)
         applied = self.apply("zero", "c1")
         assert applied.code == 0, applied
-        towns.until(self.converged, lambda: f"every server is there: {self.world.run('status')}")
+        clusters.until(self.converged, lambda: f"every server is there: {self.world.run('status')}")
 
     def apply(self, word: str, *mics: str, more: tuple[str, ...] = ()) -> cluster.Ran:
         (self.world.root / f"{word}.yaml").write_text(document(word, mics), encoding="utf-8")
@@ -83,16 +83,16 @@ class Moving:
         wanted = ["active", *["standby"] * (len(mics) - 1)]
         written, last, gap_s, begun = [], time.monotonic(), 0.0, time.monotonic()
         while self.mics(*mics) != wanted or any(self.mics(*(PLACES.keys() - set(mics)))):
-            assert time.monotonic() < begun + towns.WAIT_S, self.world.run("migration")
+            assert time.monotonic() < begun + clusters.WAIT_S, self.world.run("migration")
             key = f"{word}{len(written)}"
             if self.world.run("kv", "put", key, word).code == 0:
                 written.append(key)
                 gap_s, last = max(gap_s, time.monotonic() - last), time.monotonic()
-        towns.until(lambda: self.world.run("kv", "put", word, word).code == 0, "it can be changed again")
+        clusters.until(lambda: self.world.run("kv", "put", word, word).code == 0, "it can be changed again")
         print(f"{word}: longest time between two writes {max(gap_s, time.monotonic() - last):.1f} s")
         there = self.world.run("kv", "get", "--prefix", word).out
         assert all(key in there for key in written), (written, there)
-        towns.until(self.converged, lambda: f"converged: {self.world.run('status')}")
+        clusters.until(self.converged, lambda: f"converged: {self.world.run('status')}")
 
     def said(self) -> dict[str, str]:
         """Return the status that each coordinator reports."""
@@ -116,7 +116,7 @@ class Moving:
             found[:] = [name for name, told in self.said().items() if told == "active"]
             return len(found) == 1
 
-        towns.until(one, lambda: f"one is active: {self.said()}")
+        clusters.until(one, lambda: f"one is active: {self.said()}")
         return found[0]
 
     def left(self, name: str) -> list[str]:
@@ -130,7 +130,7 @@ class Moving:
         return sorted(str(one.relative_to(directory)) for one in found)
 
     def converged(self) -> bool:
-        return towns.mic_says(self.world, " converged: 3/3 servers ready")
+        return clusters.mic_says(self.world, " converged: 3/3 servers ready")
 
 
 @pytest.fixture(scope="module")
@@ -153,14 +153,14 @@ def test_coordinator_moves_to_another_server_with_all_its_data(moving: Moving) -
     assert moving.world.run("server", "enroll", LATE.name, "-o", "late.identity").code == 0
     moving.move("one", "c2")
     assert moving.world.run("kv", "get", "before").out.strip().endswith("kept")
-    towns.until(lambda: not moving.left("c1"), lambda: f"nothing is left on c1: {moving.left('c1')}")
+    clusters.until(lambda: not moving.left("c1"), lambda: f"nothing is left on c1: {moving.left('c1')}")
     assert "identity/authority" in moving.left("c2")
 
 
 def test_a_server_that_was_enrolled_before_the_move_finds_mic(moving: Moving) -> None:
     moving.world.start(LATE.name, moving.world.root / "late.identity")
     status = ("server", "status", "--dir", str(moving.world.directory(LATE.name)))
-    towns.until(
+    clusters.until(
         lambda: f"{PLACES['c2'].address}:{limits.PORT_MIC}" in moving.world.run(*status).out,
         lambda: f"it is linked to MIC: {moving.world.run(*status)}",
     )
@@ -172,7 +172,7 @@ def test_group_grows_to_three_although_a_new_member_dies_and_loses_its_copy(movi
     log = next(moving.world.directory(active).glob("logs/mic*.log"))
     before = log.read_text().count("sealed the store for a move")
     assert moving.apply("late", *PLACES).code == 0
-    towns.until(
+    clusters.until(
         lambda: log.read_text().count("sealed the store for a move") > before,
         lambda: f"{moving.world.run('migration')}",
     )
@@ -180,20 +180,20 @@ def test_group_grows_to_three_although_a_new_member_dies_and_loses_its_copy(movi
     for left in moving.left(dies):
         shutil.rmtree(moving.world.directory(dies) / left, ignore_errors=True)
     others = sorted(PLACES.keys() - {dies})
-    towns.until(lambda: moving.mics(*others) == ["active", "standby"], lambda: f"{moving.said()}")
+    clusters.until(lambda: moving.mics(*others) == ["active", "standby"], lambda: f"{moving.said()}")
     moving.world.start(dies)
-    towns.until(
+    clusters.until(
         lambda: moving.mics(*PLACES) == ["active", "standby", "standby"],
         lambda: f"{dies} follows: {moving.said()}",
     )
     assert moving.world.run("kv", "get", "before").out.strip().endswith("kept")
-    towns.until(moving.converged, lambda: f"converged: {moving.world.run('status')}")
+    clusters.until(moving.converged, lambda: f"converged: {moving.world.run('status')}")
 
 
 def test_group_shrinks_from_three_members_to_one(moving: Moving) -> None:
     moving.move("last", "c3")
     assert moving.world.run("kv", "get", "before").out.strip().endswith("kept")
-    towns.until(
+    clusters.until(
         lambda: not moving.left("c1") + moving.left("c2"),
         lambda: f"left: {moving.left('c1')} {moving.left('c2')}",
     )

@@ -16,7 +16,7 @@ from coordinator.host import disk
 from coordinator.propagation import mirror
 from coordinator.propagation.protocol import objects
 from coordinator.trust import signing
-from tests.integration import town as towns
+from tests.integration import two_site_cluster as clusters
 from tests.support import loaded_commands, store_page
 
 pytestmark = [pytest.mark.story, pytest.mark.integration, pytest.mark.timeout(480)]
@@ -65,7 +65,9 @@ class Pair:
         file = self.world.root / f"{word}.yaml"
         file.write_text(DOCUMENT.format(word=word), encoding="utf-8")
         self.run("apply", str(file), "--yes", "--wait", "none")
-        towns.until(lambda: towns.mic_says(self.world, f": {READY}"), lambda: f"converged: {self.status()}")
+        clusters.until(
+            lambda: clusters.mic_says(self.world, f": {READY}"), lambda: f"converged: {self.status()}"
+        )
 
     def status(self) -> str:
         return self.world.run("status").out
@@ -74,7 +76,7 @@ class Pair:
         words = ["--name", "c1", "--address", PLACES["c1"].address, "--site", "central"]
         self.run("server", "init", *words, "--master-domain", "acme", "--dir", self.dir("c1"))
         self.world.start("c1")
-        towns.until(lambda: self.world.run("status").code == 0, "the API answers")
+        clusters.until(lambda: self.world.run("status").code == 0, "the API answers")
         identity = self.world.root / "n1.identity"
         self.run("server", "enroll", "n1", "-o", str(identity))
         self.world.start("n1", identity)
@@ -102,7 +104,7 @@ def test_outdated_store_is_recovered_from_the_servers_and_nothing_restarts(pair:
     pair.run("store", "snapshot", "-o", str(old), "--dir", pair.dir("c1"))
     pair.apply("second")
     greeter, port = observe.holder(GREETER), (PLACES["n1"].address, limits.PORT_SHELL)
-    towns.until(lambda: observe.answers(port), "n1's ServerShell listens after its first revision")
+    clusters.until(lambda: observe.answers(port), "n1's ServerShell listens after its first revision")
     shell = observe.holder(port)
 
     # The coordinator's machine restarts with an old copy of all its data.
@@ -124,7 +126,7 @@ def test_outdated_store_is_recovered_from_the_servers_and_nothing_restarts(pair:
     target = objects.decode_target(signing.opened(held[mirror.TARGET_KEY]).payload)
     assert target.record == hashlib.sha256(held[mirror.RECORD_KEY]).digest()
     pair.world.start("c1")
-    towns.until(lambda: towns.mic_says(pair.world, READY), lambda: f"converged: {pair.status()}")
+    clusters.until(lambda: clusters.mic_says(pair.world, READY), lambda: f"converged: {pair.status()}")
     assert "needs recovery" not in pair.status()
     assert observe.holder(GREETER) == greeter
     assert observe.holder(port) == shell
@@ -146,7 +148,7 @@ def test_store_is_recovered_from_the_servers_on_a_new_machine_that_has_only_the_
     shown = operator.said["store recover"]
     assert "as g3.r4" in shown
     assert "lost      history" in shown
-    towns.until(lambda: towns.mic_says(pair.world, READY), lambda: f"converged: {pair.status()}")
+    clusters.until(lambda: clusters.mic_says(pair.world, READY), lambda: f"converged: {pair.status()}")
     assert observe.line(*GREETER) == "third from greet revision 4"
     assert observe.holder(GREETER) == greeter
     pair.apply("fourth")

@@ -13,14 +13,14 @@ import msgspec
 import pytest
 
 from bench.demo import observe
-from tests.integration import town as towns
+from tests.integration import two_site_cluster as clusters
 from tests.support import loaded_commands, prometheus_server
 
 
 @pytest.fixture(scope="module")
-def town() -> Iterator[towns.Town]:
-    with loaded_commands.World(towns.PLACES) as running:
-        made = towns.Town(running)
+def cluster() -> Iterator[clusters.Cluster]:
+    with loaded_commands.World(clusters.PLACES) as running:
+        made = clusters.Cluster(running)
         try:
             made.begin()
         except AssertionError as wrong:
@@ -29,17 +29,17 @@ def town() -> Iterator[towns.Town]:
 
 
 @pytest.fixture(autouse=True)
-def logs_of_a_failure(town: towns.Town, request: pytest.FixtureRequest) -> Iterator[None]:
+def logs_of_a_failure(cluster: clusters.Cluster, request: pytest.FixtureRequest) -> Iterator[None]:
     """Shown by pytest where the test fails."""
     yield
-    print(town.log())
+    print(cluster.log())
 
 
-def restarted(town: towns.Town, before: Mapping[str, object]) -> set[str]:
+def restarted(cluster: clusters.Cluster, before: Mapping[str, object]) -> set[str]:
     """Who is another process now, apart from those that the change itself restarts."""
-    after = town.holders()
+    after = cluster.holders()
     assert after.keys() == before.keys()
-    return {name for name, process in before.items() if after[name] != process} - towns.BY_CHANGE
+    return {name for name, process in before.items() if after[name] != process} - clusters.BY_CHANGE
 
 
 @pytest.mark.parametrize(
@@ -53,159 +53,161 @@ def restarted(town: towns.Town, before: Mapping[str, object]) -> set[str]:
     ],
 )
 def test_killed_during_an_apply_it_comes_back_and_the_apply_arrives(
-    town: towns.Town, name: str, victim: str, together: set[str]
+    cluster: clusters.Cluster, name: str, victim: str, together: set[str]
 ) -> None:
-    before = town.holders()
-    with towns.Truth(town) as truth:
-        town.apply(f"word-{victim}".replace(" ", "-"))
-        assert town.state() == "running"
-        town.kill(towns.EVERYBODY[victim])
-        town.settled()
+    before = cluster.holders()
+    with clusters.Truth(cluster) as truth:
+        cluster.apply(f"word-{victim}".replace(" ", "-"))
+        assert cluster.state() == "running"
+        cluster.kill(clusters.EVERYBODY[victim])
+        cluster.settled()
     assert truth.lies == []
     assert truth.asked > 0
-    assert restarted(town, before) == together, name
+    assert restarted(cluster, before) == together, name
 
 
-def test_a_killed_shell_comes_back_to_its_running_nodes(town: towns.Town) -> None:
-    before = town.holders()
-    with towns.Truth(town) as truth:
-        town.apply("word-shell")
-        assert town.state() == "running"
-        town.world.shells["n2"].kill()
-        town.world.shells["n2"].wait()
-        towns.until(
-            lambda: town.sync("n2") in {"lost", "pending"}, lambda: f"n2 is told lost: {town.status()}"
+def test_a_killed_shell_comes_back_to_its_running_nodes(cluster: clusters.Cluster) -> None:
+    before = cluster.holders()
+    with clusters.Truth(cluster) as truth:
+        cluster.apply("word-shell")
+        assert cluster.state() == "running"
+        cluster.world.shells["n2"].kill()
+        cluster.world.shells["n2"].wait()
+        clusters.until(
+            lambda: cluster.sync("n2") in {"lost", "pending"}, lambda: f"n2 is told lost: {cluster.status()}"
         )
-        assert town.state() in {"running", "failed"}
-        town.world.start("n2")
-        town.settled()
+        assert cluster.state() in {"running", "failed"}
+        cluster.world.start("n2")
+        cluster.settled()
     assert truth.lies == []
-    assert restarted(town, before) == {"n2"}
+    assert restarted(cluster, before) == {"n2"}
 
 
 def test_a_prepared_revision_is_checked_where_it_will_run_and_activated_by_its_number(
-    town: towns.Town,
+    cluster: clusters.Cluster,
 ) -> None:
-    before, held = town.holders(), town.revision
-    file = town.world.root / "broken.yaml"
-    file.write_text(town.document("broken").replace("[python3, -m", "[no-such-program, -m"))
-    refused = town.world.run("apply", "--prepare", str(file), "--yes", "--timeout", "60s")
+    before, held = cluster.holders(), cluster.revision
+    file = cluster.world.root / "broken.yaml"
+    file.write_text(cluster.document("broken").replace("[python3, -m", "[no-such-program, -m"))
+    refused = cluster.world.run("apply", "--prepare", str(file), "--yes", "--timeout", "60s")
     assert refused.code == 5, refused
     assert "n2 (north): staysn2: the command 'no-such-program' was not found" in refused.out
-    assert town.holders() == before, "nothing of it runs"
-    file.write_text(town.document("prepared"))
-    good = town.run("apply", "--prepare", str(file), "--yes", "--timeout", "60s")
+    assert cluster.holders() == before, "nothing of it runs"
+    file.write_text(cluster.document("prepared"))
+    good = cluster.run("apply", "--prepare", str(file), "--yes", "--timeout", "60s")
     assert f"revision {held + 2} is prepared on 4/4 servers" in good.out
-    assert town.wrong() == []
-    town.kill(towns.IC_NORTH)
-    town.world.shells["n2"].kill()
-    town.world.shells["n2"].wait()
-    town.world.start("n2")
-    town.run("apply", "--prepared", "--yes", "--wait", "none")
-    town.revision, town.word = held + 2, "prepared"
-    town.settled()
+    assert cluster.wrong() == []
+    cluster.kill(clusters.IC_NORTH)
+    cluster.world.shells["n2"].kill()
+    cluster.world.shells["n2"].wait()
+    cluster.world.start("n2")
+    cluster.run("apply", "--prepared", "--yes", "--wait", "none")
+    cluster.revision, cluster.word = held + 2, "prepared"
+    cluster.settled()
 
 
-def test_a_trace_shows_each_tier_and_the_role_that_all_waited_for(town: towns.Town) -> None:
-    told = msgspec.json.decode(town.run("rollout", "trace", "-o", "json").out)
-    assert (told["state"], told["version"][1]) == ("converged", town.revision)
+def test_a_trace_shows_each_tier_and_the_role_that_all_waited_for(cluster: clusters.Cluster) -> None:
+    told = msgspec.json.decode(cluster.run("rollout", "trace", "-o", "json").out)
+    assert (told["state"], told["version"][1]) == ("converged", cluster.revision)
     steps = [(step["tier"], step["what"]) for step in told["critical"]]
     assert steps[:2] == [("mic", "plan"), ("mic", "commit")]
     assert steps[-3:] == [("server", "link"), ("server", "store"), ("role", "start")]
     last = told["sites"][0]["slowest"]
-    assert f" {told['critical'][-1]['name']} " in town.run("describe", last).out, (
+    assert f" {told['critical'][-1]['name']} " in cluster.run("describe", last).out, (
         "a role of the slowest server"
     )
     assert {site["site"]: site["ready"] for site in told["sites"]} == {"central": 2, "north": 2}
 
 
-def begun(town: towns.Town, word: str, *options: str, document: str = "") -> int:
+def begun(cluster: clusters.Cluster, word: str, *options: str, document: str = "") -> int:
     """Apply a word with these options, without waiting; the number of its revision."""
-    file = town.world.root / f"{word}.yaml"
-    file.write_text(document or town.document(word), encoding="utf-8")
-    ran = town.run("apply", str(file), "--yes", "--wait", "none", "-o", "json", *options)
+    file = cluster.world.root / f"{word}.yaml"
+    file.write_text(document or cluster.document(word), encoding="utf-8")
+    ran = cluster.run("apply", str(file), "--yes", "--wait", "none", "-o", "json", *options)
     return int(msgspec.json.decode(ran.out)["applied"]["version"][1])
 
 
-def greeting(town: towns.Town, server: str) -> str:
+def greeting(cluster: clusters.Cluster, server: str) -> str:
     """The word that runs there."""
-    return dict(town.answers())[f"greet{server}"].partition(" ")[0]
+    return dict(cluster.answers())[f"greet{server}"].partition(" ")[0]
 
 
 @pytest.mark.system
-def test_killed_between_two_stages_mic_goes_on_with_the_rollout(town: towns.Town) -> None:
-    old = town.word
-    number = begun(town, "staged", "--stages", "server:n2,rest", "--stage-time", "2s")
-    towns.until(lambda: greeting(town, "n2") == "staged", lambda: town.run("rollout").out)
-    assert greeting(town, "c2") == greeting(town, "c1") == old
-    other = town.world.root / "other.yaml"
-    other.write_text(town.document("other"), encoding="utf-8")
-    assert town.world.run("apply", str(other), "--yes").code == 4
-    town.kill(towns.MIC)
-    town.revision, town.word = number, "staged"
-    town.settled()
-    assert town.run("rollout").out.startswith("done: ")
+def test_killed_between_two_stages_mic_goes_on_with_the_rollout(cluster: clusters.Cluster) -> None:
+    old = cluster.word
+    number = begun(cluster, "staged", "--stages", "server:n2,rest", "--stage-time", "2s")
+    clusters.until(lambda: greeting(cluster, "n2") == "staged", lambda: cluster.run("rollout").out)
+    assert greeting(cluster, "c2") == greeting(cluster, "c1") == old
+    other = cluster.world.root / "other.yaml"
+    other.write_text(cluster.document("other"), encoding="utf-8")
+    assert cluster.world.run("apply", str(other), "--yes").code == 4
+    cluster.kill(clusters.MIC)
+    cluster.revision, cluster.word = number, "staged"
+    cluster.settled()
+    assert cluster.run("rollout").out.startswith("done: ")
 
 
 @pytest.mark.system
-def test_a_server_waits_for_its_window_although_its_agent_is_killed(town: towns.Town) -> None:
-    old, hour = town.word, dt.datetime.now(dt.UTC).hour
+def test_a_server_waits_for_its_window_although_its_agent_is_killed(cluster: clusters.Cluster) -> None:
+    old, hour = cluster.word, dt.datetime.now(dt.UTC).hour
     window = f"{(hour + 6) % 24}:00-{(hour + 7) % 24}:00"
-    number = begun(town, "nightly", "--window", window, "--keep", "0")
-    towns.until(lambda: town.sync("n2") == "held", lambda: town.run("status").out)
-    town.world.shells["n2"].kill()
-    town.world.shells["n2"].wait()
-    towns.until(lambda: town.sync("n2") == "pending", lambda: town.run("status").out)
-    town.world.start("n2")
-    towns.until(lambda: town.sync("n2") == "held", lambda: town.run("status").out)
-    assert greeting(town, "n2") == old
-    town.run("rollout", "resume", "--now")
-    town.revision, town.word = number, "nightly"
-    town.settled()
-    towns.until(lambda: town.run("rollout").out.startswith("done: "), lambda: town.run("rollout").out)
+    number = begun(cluster, "nightly", "--window", window, "--keep", "0")
+    clusters.until(lambda: cluster.sync("n2") == "held", lambda: cluster.run("status").out)
+    cluster.world.shells["n2"].kill()
+    cluster.world.shells["n2"].wait()
+    clusters.until(lambda: cluster.sync("n2") == "pending", lambda: cluster.run("status").out)
+    cluster.world.start("n2")
+    clusters.until(lambda: cluster.sync("n2") == "held", lambda: cluster.run("status").out)
+    assert greeting(cluster, "n2") == old
+    cluster.run("rollout", "resume", "--now")
+    cluster.revision, cluster.word = number, "nightly"
+    cluster.settled()
+    clusters.until(
+        lambda: cluster.run("rollout").out.startswith("done: "), lambda: cluster.run("rollout").out
+    )
 
 
 @pytest.mark.system
-def test_a_failing_stage_stops_and_an_abort_brings_the_old_word_back(town: towns.Town) -> None:
-    broken = town.document("sick").replace("until test -e", "exit 3; until test -e")
-    file = town.world.root / "sick.yaml"
+def test_a_failing_stage_stops_and_an_abort_brings_the_old_word_back(cluster: clusters.Cluster) -> None:
+    broken = cluster.document("sick").replace("until test -e", "exit 3; until test -e")
+    file = cluster.world.root / "sick.yaml"
     file.write_text(broken, encoding="utf-8")
-    ran = town.world.run("apply", str(file), "--yes", "--stages", "server:n2,rest", "--stage-time", "1s")
+    ran = cluster.world.run("apply", str(file), "--yes", "--stages", "server:n2,rest", "--stage-time", "1s")
     assert ran.code == 5, ran
     assert "n2 (north): failed" in ran.talk
-    assert greeting(town, "n2") == "sick"
-    assert greeting(town, "c2") == town.word
-    assert town.run("rollout", "abort").out.startswith("aborted: ")
-    town.settled()
+    assert greeting(cluster, "n2") == "sick"
+    assert greeting(cluster, "c2") == cluster.word
+    assert cluster.run("rollout", "abort").out.startswith("aborted: ")
+    cluster.settled()
 
 
 @pytest.mark.system
-def test_a_failing_canary_is_reverted_without_an_operator(town: towns.Town) -> None:
-    file = town.world.root / "canary.yaml"
+def test_a_failing_canary_is_reverted_without_an_operator(cluster: clusters.Cluster) -> None:
+    file = cluster.world.root / "canary.yaml"
     file.write_text(
-        town.document("canary").replace("until test -e", "exit 3; until test -e"), encoding="utf-8"
+        cluster.document("canary").replace("until test -e", "exit 3; until test -e"), encoding="utf-8"
     )
-    untouched = town.holders()["restartsc2"]
-    ran = town.world.run("apply", str(file), "--yes", "--stages", "server:n2,rest", "--auto-revert")
+    untouched = cluster.holders()["restartsc2"]
+    ran = cluster.world.run("apply", str(file), "--yes", "--stages", "server:n2,rest", "--auto-revert")
     assert (ran.code, "reverted automatically: n2 (north): failed" in ran.talk) == (5, True), ran
-    town.settled()
-    assert town.holders()["restartsc2"] == untouched
-    history = msgspec.json.decode(town.run("history", "-o", "json").out)["revisions"]
+    cluster.settled()
+    assert cluster.holders()["restartsc2"] == untouched
+    history = msgspec.json.decode(cluster.run("history", "-o", "json").out)["revisions"]
     assert [entry["outcome"] for entry in history[:2]] == ["aborted", "aborted"]
 
 
 @pytest.mark.system
-def test_without_a_confirmation_the_old_word_comes_back(town: towns.Town) -> None:
-    old = town.word
-    number = begun(town, "tried", "--confirm", "8s")
-    (town.world.root / "tried.gate").touch()
-    towns.until(lambda: greeting(town, "n2") == "tried", "the new word runs")
-    towns.until(lambda: greeting(town, "n2") == old, lambda: f"the old one is back: {town.status()}")
-    town.revision = number + 1
-    town.settled()
-    late = town.world.run("confirm")
+def test_without_a_confirmation_the_old_word_comes_back(cluster: clusters.Cluster) -> None:
+    old = cluster.word
+    number = begun(cluster, "tried", "--confirm", "8s")
+    (cluster.world.root / "tried.gate").touch()
+    clusters.until(lambda: greeting(cluster, "n2") == "tried", "the new word runs")
+    clusters.until(lambda: greeting(cluster, "n2") == old, lambda: f"the old one is back: {cluster.status()}")
+    cluster.revision = number + 1
+    cluster.settled()
+    late = cluster.world.run("confirm")
     assert late.code == 4, late
-    assert "was not confirmed within" in town.run("history", "--limit", "1").out
+    assert "was not confirmed within" in cluster.run("history", "--limit", "1").out
 
 
 MEMBERS_ONLY = {"tiercast_store_lag_entries"}
@@ -220,30 +222,32 @@ def empty(scraper: prometheus_server.Prometheus, panels: Mapping[str, list[str]]
 
 
 @pytest.mark.prometheus
-def test_prometheus_reads_all_that_the_example_alerts_and_the_dashboard_ask_for(town: towns.Town) -> None:
-    folder = town.world.root
-    town.run("admin", "add", "prometheus", "--no-password", "--role", "viewer")
+def test_prometheus_reads_all_that_the_example_alerts_and_the_dashboard_ask_for(
+    cluster: clusters.Cluster,
+) -> None:
+    folder = cluster.world.root
+    cluster.run("admin", "add", "prometheus", "--no-password", "--role", "viewer")
     scopes = ("--scope", "system:r", "--scope", "cfg:r")
-    token = town.run("admin", "token", "create", "prometheus", *scopes, "-o", "name").out
+    token = cluster.run("admin", "token", "create", "prometheus", *scopes, "-o", "name").out
     (folder / "tiercast.token").write_text(token, encoding="utf-8")
-    town.run("web", "--ca", str(folder / "tiercast-ca.pem"))
-    address, port = towns.CORE
+    cluster.run("web", "--ca", str(folder / "tiercast-ca.pem"))
+    address, port = clusters.CORE
     with prometheus_server.Prometheus(folder, f"{address}:{port}") as scraper:
-        towns.until(scraper.ready, scraper.log)
-        expected = dict.fromkeys((f"{address}:{port}", *towns.PLACES), "up")
-        towns.until(lambda: scraper.targets() == expected, lambda: f"all are up: {scraper.targets()}")
+        clusters.until(scraper.ready, scraper.log)
+        expected = dict.fromkeys((f"{address}:{port}", *clusters.PLACES), "up")
+        clusters.until(lambda: scraper.targets() == expected, lambda: f"all are up: {scraper.targets()}")
         asked = prometheus_server.expressions()
         for expression in asked:
             scraper.ask("query", query=expression)
         known = set(scraper.ask("label/__name__/values"))
         assert prometheus_server.metrics(asked) - known == MEMBERS_ONLY | JOBS_ONLY
         panels = prometheus_server.panels()
-        towns.until(
+        clusters.until(
             lambda: not empty(scraper, panels),
             lambda: f"each panel shows something: {empty(scraper, panels)}",
         )
-        assert scraper.value("tiercast_revision_running") == town.revision
-        assert scraper.value('tiercast_servers{state="converged"}') == len(towns.PLACES)
+        assert scraper.value("tiercast_revision_running") == cluster.revision
+        assert scraper.value('tiercast_servers{state="converged"}') == len(clusters.PLACES)
         killed = 'tiercast_role_restarts_total{role="staysn2",reason="crash"}'
         assert (scraper.value(killed) or 0) >= 1
 
@@ -251,9 +255,9 @@ def test_prometheus_reads_all_that_the_example_alerts_and_the_dashboard_ask_for(
 WRONG_PORT = 7999
 
 
-def acked(town: towns.Town, server: str) -> list[str]:
+def acked(cluster: clusters.Cluster, server: str) -> list[str]:
     """The revisions that a ServerShell has acked, in order."""
-    whole, _, _being_written = town.world.log(server).read_text(errors="replace").rpartition("\n")
+    whole, _, _being_written = cluster.world.log(server).read_text(errors="replace").rpartition("\n")
     lines = whole.splitlines()
     told = [msgspec.json.decode(line) for line in lines if '"server acks"' in line]
     return [revision for revision, _ in itertools.groupby(one["revision"] for one in told)]
@@ -261,40 +265,40 @@ def acked(town: towns.Town, server: str) -> list[str]:
 
 @pytest.mark.system
 def test_a_change_that_cuts_off_its_own_sites_is_taken_back_there_without_a_parent(
-    town: towns.Town,
+    cluster: clusters.Cluster,
 ) -> None:
     """ICs and the API look for MIC at a port that another program holds."""
-    held, before = town.revision, len(acked(town, "n1"))
-    document = town.document(town.word)
-    file = town.world.root / "cut.yaml"
+    held, before = cluster.revision, len(acked(cluster, "n1"))
+    document = cluster.document(cluster.word)
+    file = cluster.world.root / "cut.yaml"
     file.write_text(document.replace("type: mic,", f"type: mic, params: {{port: {WRONG_PORT}}},"))
-    with socket.create_server((towns.MIC[0], WRONG_PORT)):
-        told = town.run("apply", str(file), "--yes", "--confirm", "5s", "--wait", "none")
+    with socket.create_server((clusters.MIC[0], WRONG_PORT)):
+        told = cluster.run("apply", str(file), "--yes", "--confirm", "5s", "--wait", "none")
         assert "tiercast rollout confirm" in told.talk
-        town.revision = held + 2
-        town.settled()
-    assert acked(town, "n1")[before:] == [f"r{held + 1}", f"r{held}", f"r{held + 2}"]
+        cluster.revision = held + 2
+        cluster.settled()
+    assert acked(cluster, "n1")[before:] == [f"r{held + 1}", f"r{held}", f"r{held + 2}"]
 
 
 @pytest.mark.system
-def test_an_address_changes_in_steps_although_mic_is_killed(town: towns.Town) -> None:
+def test_an_address_changes_in_steps_although_mic_is_killed(cluster: clusters.Cluster) -> None:
     """It is last, because other tests know the servers by their first addresses."""
-    old, new = towns.PLACES["n2"].address, "127.0.41.12"
-    file = town.world.root / "moved.yaml"
-    file.write_text(town.document(town.word).replace(old, new), encoding="utf-8")
-    assert "in 2 steps:" in town.run("plan", str(file)).out
-    town.run("apply", str(file), "--yes", "--wait", "none")
-    town.kill(towns.MIC)
-    towns.until(
-        lambda: "done: 2 steps" in town.world.run("migration").out,
-        lambda: f"both steps are taken: {town.world.run('migration')}",
+    old, new = clusters.PLACES["n2"].address, "127.0.41.12"
+    file = cluster.world.root / "moved.yaml"
+    file.write_text(cluster.document(cluster.word).replace(old, new), encoding="utf-8")
+    assert "in 2 steps:" in cluster.run("plan", str(file)).out
+    cluster.run("apply", str(file), "--yes", "--wait", "none")
+    cluster.kill(clusters.MIC)
+    clusters.until(
+        lambda: "done: 2 steps" in cluster.world.run("migration").out,
+        lambda: f"both steps are taken: {cluster.world.run('migration')}",
     )
-    towns.until(lambda: _answers(new), "the program answers at the new address")
-    towns.until(lambda: not _answers(old), "nothing answers at the old one")
+    clusters.until(lambda: _answers(new), "the program answers at the new address")
+    clusters.until(lambda: not _answers(old), "nothing answers at the old one")
 
 
 def _answers(address: str) -> bool:
     try:
-        return "greetn2" in observe.line(address, towns.GREETER)
+        return "greetn2" in observe.line(address, clusters.GREETER)
     except OSError:
         return False

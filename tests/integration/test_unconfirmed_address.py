@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from bench.demo import addresses, cluster
-from tests.integration import town
+from tests.integration import two_site_cluster
 from tests.support import store_network
 
 pytestmark = [pytest.mark.integration, pytest.mark.root]
@@ -69,7 +69,7 @@ def test_a_branch_that_cannot_reach_the_new_address_returns_without_an_operator(
         first = ["--name", "c1", "--address", hosts["c1"], "--site", "central", "--master-domain", "acme"]
         run("server", "init", *first, "--dir", str(world.directory("c1")))
         world.start("c1")
-        town.until(lambda: ask("status"), "the API responds")
+        two_site_cluster.until(lambda: ask("status"), "the API responds")
         run("server", "enroll", "n1", "-o", str(world.root / "n1.identity"))
         world.start("n1", world.root / "n1.identity")
         apply(hosts["c1"], "--wait", "all")
@@ -78,10 +78,14 @@ def test_a_branch_that_cannot_reach_the_new_address_returns_without_an_operator(
         apply(
             NEW_ADDRESS, "--confirm", "35s", "--wait", "none"
         )  # both steps take up to 25 s on a busy machine
-        town.until(lambda: ask("migration", "show").get("done") == 2, lambda: world.run("rollout"))
-        town.until(lambda: branch() in {"lost", "pending"}, lambda: world.run("status"))
-        town.until(lambda: ask("rollout", "show").get("state") == "aborted", lambda: world.run("rollout"))
-        town.until(lambda: branch() == "converged", lambda: world.run("status"))
+        two_site_cluster.until(
+            lambda: ask("migration", "show").get("done") == 2, lambda: world.run("rollout")
+        )
+        two_site_cluster.until(lambda: branch() in {"lost", "pending"}, lambda: world.run("status"))
+        two_site_cluster.until(
+            lambda: ask("rollout", "show").get("state") == "aborted", lambda: world.run("rollout")
+        )
+        two_site_cluster.until(lambda: branch() == "converged", lambda: world.run("status"))
         assert ask("status")["digest"] == before
         assert "was not confirmed" in ask("rollout", "show")["reason"]
         assert world.run("rollout", "confirm").code == 4

@@ -8,7 +8,7 @@ import pytest
 
 from bench.demo import addresses, cluster, observe
 from coordinator import limits
-from tests.integration import town as towns
+from tests.integration import two_site_cluster as clusters
 from tests.support import loaded_commands
 
 pytestmark = pytest.mark.integration
@@ -36,7 +36,7 @@ def running() -> Iterator[cluster.World]:
         words = ("--name", "c1", "--address", C1.address, "--site", "central", "--master-domain", "acme")
         assert made.run("server", "init", *words, "--dir", str(made.directory("c1"))).code == 0
         made.start("c1")
-        towns.until(lambda: made.run("status").code == 0, "the API answers")
+        clusters.until(lambda: made.run("status").code == 0, "the API answers")
         yield made
 
 
@@ -61,7 +61,7 @@ def test_whoever_has_taken_the_last_way_in_comes_back_on_the_machine_of_mic(runn
 
     gone = written(running, "gone", ws="", placed="mic1, dc1", rest=OVERRIDE % in_a_week())
     assert running.run("apply", gone, "--yes", "--wait", "none").code == 0
-    towns.until(lambda: not observe.answers((C1.address, limits.PORT_WS)), "nobody gets in any more")
+    clusters.until(lambda: not observe.answers((C1.address, limits.PORT_WS)), "nobody gets in any more")
 
     here = ("server", "rollback", "--local", "--dir", str(running.directory("c1")))
     asked = running.run(*here)
@@ -75,7 +75,7 @@ def test_whoever_has_taken_the_last_way_in_comes_back_on_the_machine_of_mic(runn
     assert "converged" not in done.talk, "the closing line comes once"
     assert "revision 3 is active and restores revision 1" in done.talk
 
-    towns.until(lambda: running.run("status").code == 0, "the API answers again")
+    clusters.until(lambda: running.run("status").code == 0, "the API answers again")
     history = json.loads(running.run("history", "-o", "json").out)["revisions"]
     assert (history[0]["author"], history[0]["message"]) == ("local root", "nobody got in")
     audit = running.run("audit", "-o", "json").out

@@ -20,7 +20,7 @@ from coordinator.mic.servers import ws_certificate as servers_ws_certificate
 from coordinator.propagation import operations
 from coordinator.runtime.roles import mic, ws, ws_certificate
 from coordinator.trust import certificates, tls
-from tests.integration import test_mic_roles as town
+from tests.integration import test_mic_roles as mic_roles
 from tests.support import builders, mic_world
 
 pytestmark = pytest.mark.integration
@@ -36,7 +36,7 @@ def with_web_role(*, admin: bool = True) -> model.Document:
             plain["roles"].update(wsn1={"type": "ws", "params": params}),
             plain["structure"]["north"].update(n1=["icn1", "wsn1"]),
         ),
-        town.two_sites(),
+        mic_roles.two_sites(),
     )
 
 
@@ -47,13 +47,13 @@ class Later:
         self.ahead_s = 0.0
 
     def monotonic(self) -> float:
-        return town.CLOCK.monotonic()
+        return mic_roles.CLOCK.monotonic()
 
     def wall(self) -> float:
-        return town.CLOCK.wall() + self.ahead_s
+        return mic_roles.CLOCK.wall() + self.ahead_s
 
 
-class Elsewhere(town.House):
+class Elsewhere(mic_roles.House):
     """A server whose document is the active one."""
 
     def __init__(self, *given: Any) -> None:
@@ -73,29 +73,29 @@ class Elsewhere(town.House):
 @contextlib.asynccontextmanager
 async def two_servers(
     tmp_path: pathlib.Path, document: model.Document
-) -> AsyncIterator[tuple[town.House, Elsewhere, str]]:
+) -> AsyncIterator[tuple[mic_roles.House, Elsewhere, str]]:
     """MIC on c1 with that document active; n1 enrolled, nothing of it running yet."""
     async with (
-        town.first_server(tmp_path) as (c1, token),
+        mic_roles.first_server(tmp_path) as (c1, token),
         c1.running("mic1", mic.MicRole(), MASTER),
         c1.running("ws1", ws.WsRole(), core_params.WsParams()) as first,
     ):
-        await town.enrolled(first, token, tmp_path / "n1")
+        await mic_roles.enrolled(first, token, tmp_path / "n1")
         source = base.Source(files=(mic_world.file(document),))
-        await town.ask(first, token, base.Verb.APPLY, base.Apply(source=source))
-        n1 = Elsewhere(tmp_path / "n1", "n1", town.N1, c1._tasks)
+        await mic_roles.ask(first, token, base.Verb.APPLY, base.Apply(source=source))
+        n1 = Elsewhere(tmp_path / "n1", "n1", mic_roles.N1, c1._tasks)
         n1.body = model.canonical(document)
         yield c1, n1, token
 
 
-async def get(c1: town.House, token: str, path: str) -> int:
+async def get(c1: mic_roles.House, token: str, path: str) -> int:
     """By the CA that the context pins, at the other server's address."""
     ca = (c1.directory / "identity" / "ca.pem").read_bytes()
     headers = {"Authorization": f"Bearer {token}"}
     async with (
         aiohttp.ClientSession() as session,
         session.get(
-            f"https://{town.N1}:8443{path}", headers=headers, ssl=tls.pinned_client_context(ca)
+            f"https://{mic_roles.N1}:8443{path}", headers=headers, ssl=tls.pinned_client_context(ca)
         ) as response,
     ):
         return response.status
@@ -127,15 +127,15 @@ def test_a_web_role_elsewhere_is_certified_by_mic_and_serves_clients_of_the_same
 
 def test_what_it_was_given_is_used_again_when_mic_is_away(tmp_path: pathlib.Path) -> None:
     async def main() -> None:
-        async with town.first_server(tmp_path) as (c1, token):
+        async with mic_roles.first_server(tmp_path) as (c1, token):
             async with (
                 c1.running("mic1", mic.MicRole(), MASTER),
                 c1.running("ws1", ws.WsRole(), core_params.WsParams()) as first,
             ):
-                await town.enrolled(first, token, tmp_path / "n1")
+                await mic_roles.enrolled(first, token, tmp_path / "n1")
                 source = base.Source(files=(mic_world.file(with_web_role()),))
-                await town.ask(first, token, base.Verb.APPLY, base.Apply(source=source))
-                n1 = Elsewhere(tmp_path / "n1", "n1", town.N1, c1._tasks)
+                await mic_roles.ask(first, token, base.Verb.APPLY, base.Apply(source=source))
+                n1 = Elsewhere(tmp_path / "n1", "n1", mic_roles.N1, c1._tasks)
                 n1.body = model.canonical(with_web_role())
                 async with n1.running("wsn1", ws.WsRole(), core_params.WsParams(admin=True)) as served:
                     await mic_world.until(lambda: healthy(served))
@@ -154,7 +154,7 @@ def test_without_mic_and_without_a_certificate_it_waits_and_says_for_what(
     monkeypatch.setattr("coordinator.hop.mic_client.LINK_WAIT_S", 0.05)
 
     async def main() -> None:
-        async with town.first_server(tmp_path) as (c1, _):
+        async with mic_roles.first_server(tmp_path) as (c1, _):
             (c1.directory / "identity" / "authority" / "cluster").unlink()
             async with c1.running("ws1", ws.WsRole(), core_params.WsParams()) as served:
                 await mic_world.until(lambda: served.report().code == "no_certificate")
@@ -208,7 +208,7 @@ def test_what_happens_is_told_over_the_link_of_any_web_role(tmp_path: pathlib.Pa
             assert link is not None
             ca = (c1.directory / "identity" / "ca.pem").read_bytes()
             headers = {"Authorization": f"Bearer {token}"}
-            url = f"https://{town.N1}:8443/api/admin/v1/cfg/events"
+            url = f"https://{mic_roles.N1}:8443/api/admin/v1/cfg/events"
             async with (
                 aiohttp.ClientSession() as session,
                 session.get(url, headers=headers, ssl=tls.pinned_client_context(ca)) as response,
@@ -220,7 +220,7 @@ def test_what_happens_is_told_over_the_link_of_any_web_role(tmp_path: pathlib.Pa
                         lambda plain: plain["sites"]["north"].update(description="told of"), with_web_role()
                     )
                     source = base.Source(files=(mic_world.file(change),))
-                    await town.ask(served, token, base.Verb.APPLY, base.Apply(source=source))
+                    await mic_roles.ask(served, token, base.Verb.APPLY, base.Apply(source=source))
                     while await response.content.readline() != b"event: revision\n":
                         pass
 
@@ -250,7 +250,7 @@ def test_mic_certifies_the_addresses_of_the_document_and_nothing_that_is_asked_f
                 msgspec.json.decode(data, type=servers_ws_certificate.Issued).certificate_pem.encode()
             )
             named = issued.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-            assert named.get_values_for_type(x509.IPAddress) == [ipaddress.ip_address(town.N1)]
+            assert named.get_values_for_type(x509.IPAddress) == [ipaddress.ip_address(mic_roles.N1)]
             assert named.get_values_for_type(x509.DNSName) == ["n1", "localhost"]
             for wrong in (b"", b"{}", b'{"request_pem": "x"}', b'{"request_pem": "x", "addresses": []}'):
                 assert (await link.ask(operations.WS_CERTIFICATE.name, wrong))[0] == "usage"

@@ -76,27 +76,27 @@ def _listed(found: dict[str, set[str]]) -> dict[str, list[str]]:
 
 def running(checked: fixture.Check) -> dict[str, Any]:
     """What it says while a system runs."""
-    town = checked.system
-    return {"answers": answers(town, checked.manifest), "metrics": metrics(town), "view": view(town)}
+    cluster = checked.system
+    return {"answers": answers(cluster, checked.manifest), "metrics": metrics(cluster), "view": view(cluster)}
 
 
-def answers(town: system.System, manifest: dict[str, Any]) -> dict[str, Any]:
+def answers(cluster: system.System, manifest: dict[str, Any]) -> dict[str, Any]:
     """Exit code and keys of every command."""
-    (town.root / "first.yaml").write_text(town.do("show", "3", "--document").out, encoding="utf-8")
-    text = town.do("show", "active", "--document").out
-    (town.root / "changed.yaml").write_text(text.replace(*manifest["replace"]), encoding="utf-8")
+    (cluster.root / "first.yaml").write_text(cluster.do("show", "3", "--document").out, encoding="utf-8")
+    text = cluster.do("show", "active", "--document").out
+    (cluster.root / "changed.yaml").write_text(text.replace(*manifest["replace"]), encoding="utf-8")
     get, put = {"op": "get", "key": "app/leader"}, {"op": "put", "key": "x", "value": "1"}
     txn = {"compare": [{"key": "x", "number": 0}], "success": [put, get]}
-    (town.root / "txn.json").write_text(json.dumps(txn), encoding="utf-8")
-    used, other = (town.ask("token", "create") for _ in range(2))
-    town.do("server", "join", used["line"], "--at", used["at"][0], "--dir", town.directory("name1"))
-    parked = town.ask("status")["parked"]
+    (cluster.root / "txn.json").write_text(json.dumps(txn), encoding="utf-8")
+    used, other = (cluster.ask("token", "create") for _ in range(2))
+    cluster.do("server", "join", used["line"], "--at", used["at"][0], "--dir", cluster.directory("name1"))
+    parked = cluster.ask("status")["parked"]
     meant = {
         "ID": lambda: next(one["id"] for one in parked if one["server"].startswith("unnamed")),
         "LINE": lambda: other["line"],
         "PLACE": lambda: other["at"][0],
         "TOKEN": lambda: next(
-            one["id"] for one in town.ask("admin", "token", "list")["tokens"] if one["name"] == "zoe"
+            one["id"] for one in cluster.ask("admin", "token", "list")["tokens"] if one["name"] == "zoe"
         ),
     }
     given = {"login": manifest["logins"]["ada"][3], "admin passwd": "another password"}
@@ -104,7 +104,7 @@ def answers(town: system.System, manifest: dict[str, Any]) -> dict[str, Any]:
     for line in " | ".join(COMMANDS.strip().splitlines()).split(" | "):
         words = [meant[word]() if word in meant else word for word in line.split()]
         typed = next((text for start, text in given.items() if line.startswith(start)), "")
-        ran = town.run(*words, "-o", "json", given=typed + "\n")
+        ran = cluster.run(*words, "-o", "json", given=typed + "\n")
         made[line] = {"exit": ran.code, "keys": _listed(_printed(ran.out))}
     return made
 
@@ -123,9 +123,9 @@ def _printed(text: str) -> dict[str, set[str]]:
     return found
 
 
-def metrics(town: system.System) -> dict[str, list[str]]:
+def metrics(cluster: system.System) -> dict[str, list[str]]:
     """Labels of every metric of `/metrics`."""
-    context = json.loads((town.root / "contexts.yaml").read_text(encoding="utf-8"))
+    context = json.loads((cluster.root / "contexts.yaml").read_text(encoding="utf-8"))
     own = context["contexts"][context["current"]]
     server = own["server"] if isinstance(own["server"], str) else own["server"][0]
     trusted = ssl.create_default_context(cadata=own["ca"])
@@ -140,9 +140,9 @@ def metrics(town: system.System) -> dict[str, list[str]]:
     return found
 
 
-def view(town: system.System) -> dict[str, list[str]]:
+def view(cluster: system.System) -> dict[str, list[str]]:
     """Keys of `TIERCAST_SOCKET`."""
-    whole = json.loads(check_0_1.ask_view(town.directory("c2"), "view"))
+    whole = json.loads(check_0_1.ask_view(cluster.directory("c2"), "view"))
     whole["roles"] = list(whole["roles"].values())
     return _listed(keys(whole))
 

@@ -15,7 +15,7 @@ import time
 from bench import ports
 from bench.demo import addresses, cluster
 from coordinator.trust import certificates
-from tests.integration import town
+from tests.integration import two_site_cluster
 from tests.soak import rounds
 
 SECRETS = "/api/v1/namespaces/default/secrets"
@@ -31,7 +31,7 @@ def start_tiercast(world: cluster.World) -> pathlib.Path:
     names = ["--name", SERVER.name, "--site", "central", "--master-domain", "acme"]
     assert world.run("server", "init", "--dir", directory, "--address", SERVER.address, *names).code == 0
     world.start(SERVER.name)
-    town.until(lambda: world.run("status").code == 0, "the coordinator responds")
+    two_site_cluster.until(lambda: world.run("status").code == 0, "the coordinator responds")
     roles = {name: {"type": name[:-1], "order": 1} for name in ("mic1", "dc1", "ws1")}
     roles["mic1"]["params"] = {"etcd_port": 2379}
     document = {
@@ -82,7 +82,9 @@ class ApiServer:
     def start(self) -> None:
         self._world.launch("kube-apiserver", self._argv)
         log = self._world.log("kube-apiserver")
-        town.until(self._ready, lambda: f"kube-apiserver is ready: {log.read_text()[-1500:]}", within_s=120)
+        two_site_cluster.until(
+            self._ready, lambda: f"kube-apiserver is ready: {log.read_text()[-1500:]}", within_s=120
+        )
 
     @contextlib.contextmanager
     def request(self, method, path, body=None):
@@ -139,7 +141,9 @@ def play(seed: int, _base: pathlib.Path) -> rounds.Round:
             watched = json.loads(watch.readline())["object"]["metadata"]["name"]
         listed = server.names()
         log = world.log("kube-apiserver")
-        town.until(lambda: "compacted rev" in log.read_text().lower(), "kube-apiserver compacts", within_s=60)
+        two_site_cluster.until(
+            lambda: "compacted rev" in log.read_text().lower(), "kube-apiserver compacts", within_s=60
+        )
         world.end_beside()
         started = time.monotonic()
         server.start()

@@ -17,7 +17,7 @@ from collections.abc import Iterator
 
 from bench.demo import addresses, cluster
 from coordinator.artifacts import store
-from tests.integration import town
+from tests.integration import two_site_cluster
 from tests.soak import rounds
 
 NAME = "hq.acme.example"
@@ -151,7 +151,7 @@ class _Chain:
 
     def start_head_office(self) -> None:
         self.start("hq1", self._head_office, SITES[self._head_office][1])
-        town.until(lambda: self._attempt("status").code == 0, "the API responds", WITHIN_S)
+        two_site_cluster.until(lambda: self._attempt("status").code == 0, "the API responds", WITHIN_S)
 
     def is_head_office_ready(self) -> bool:
         result = self._attempt("servers", "-o", "json")
@@ -193,7 +193,7 @@ class _Chain:
         return path.read_text(encoding="utf-8").splitlines() if path.exists() else []
 
     def await_start(self, line: str, *roles: str) -> None:
-        town.until(
+        two_site_cluster.until(
             lambda: all(self.starts(role)[-1:] == [line] for role in roles),
             lambda: f"{roles} run {line}\n{self.run('status')}\n{self.world.log_ends(12)}",
             WITHIN_S,
@@ -207,7 +207,7 @@ class _Chain:
             status["state"] = status["rollout"]["state"]
             return all(status[key] == value for key, value in wanted.items())
 
-        town.until(is_reached, lambda: f"{wanted}\n{self.run('status')}", WITHIN_S)
+        two_site_cluster.until(is_reached, lambda: f"{wanted}\n{self.run('status')}", WITHIN_S)
 
 
 def _found(chain: _Chain) -> None:
@@ -222,8 +222,8 @@ def _found(chain: _Chain) -> None:
     chain.run("secret", "put", "backup/passphrase", "--from-file", chain.passphrase)
     chain.put_secret("password", "first")
     chain.release(1)
-    town.until(chain.has_branches, "the document is active", WITHIN_S)
-    town.until(chain.is_head_office_ready, "the web role has restarted", WITHIN_S)
+    two_site_cluster.until(chain.has_branches, "the document is active", WITHIN_S)
+    two_site_cluster.until(chain.is_head_office_ready, "the web role has restarted", WITHIN_S)
     for server, address in (("b1-a", "192.168.1.11"), ("b1-b", "192.168.1.12"), ("b2-a", "192.168.1.11")):
         chain.join(server, address)
     chain.await_start("1 first", "b1-shop", "b1-till", "b2-shop")
@@ -253,7 +253,7 @@ def _live(chain: _Chain) -> dict[str, float]:
     chain.local("hq1", "restore", "hq.tcb", "--passphrase-file", chain.passphrase, "--listen", "40s", "--yes")
     chain.run("context", "servers", f"https://{SITES['new'][1]}:8443")
     chain.start_head_office()
-    town.until(chain.is_head_office_ready, "the head office is ready", WITHIN_S)
+    two_site_cluster.until(chain.is_head_office_ready, "the head office is ready", WITHIN_S)
     chain.await_status(lost_secrets=["password"], missing_artifacts=[])
     restored = time.monotonic()
     chain.put_secret("password", "second", "--yes", "--wait", "none")

@@ -7,7 +7,7 @@ from bench.demo import addresses, cluster
 from coordinator import errors
 from coordinator.host import settings
 from coordinator.runtime.store import control_socket
-from tests.integration import town as towns
+from tests.integration import two_site_cluster as clusters
 from tests.soak import rounds
 from tests.support import store_page
 
@@ -48,7 +48,7 @@ class Five:
             "server", "init", *words, "--master-domain", "acme", "--dir", str(self.world.directory("c1"))
         )
         self.world.start("c1")
-        towns.until(self.answers, "the API answers")
+        clusters.until(self.answers, "the API answers")
         for name in list(PLACES)[1:]:
             identity = self.world.root / f"{name}.identity"
             self._run("server", "enroll", name, "-o", str(identity))
@@ -90,9 +90,9 @@ class Five:
     def settled(self, mics: int) -> None:
         """So many MICs, one of them active, and all servers ready."""
         wanted = ["active"] + ["standby"] * (mics - 1)
-        towns.until(lambda: sorted(self.mics().values()) == wanted, lambda: f"{mics} MICs: {self.mics()}")
+        clusters.until(lambda: sorted(self.mics().values()) == wanted, lambda: f"{mics} MICs: {self.mics()}")
         ready = "converged: 5/5 servers ready"
-        towns.until(
+        clusters.until(
             lambda: ready in self.world.run("status").out, lambda: f"converged: {self.world.run('status')}"
         )
 

@@ -20,7 +20,7 @@ from typing import Any
 from bench.demo import addresses, cluster, observe
 from coordinator import errors, limits
 from coordinator.cli import exits
-from tests.integration import town as towns
+from tests.integration import two_site_cluster as clusters
 from tests.soak import rounds
 from tests.support import own_network
 
@@ -136,7 +136,7 @@ FAULTS = ("mic", "old machine", "new machine", "line")
 INTERRUPTED = (exits.Exit.FAILED, exits.Exit.TIMED_OUT, exits.Exit.NO_COORDINATOR)
 """An apply may end so while a machine is away; the migration goes on."""
 CHANGE_S = 120.0
-DONE_S = limits.STALE_S + towns.WAIT_S
+DONE_S = limits.STALE_S + clusters.WAIT_S
 """A site that has missed where mic went asks others after a while; the last servers once they are stale."""
 
 
@@ -154,7 +154,7 @@ class System:
             "server", "init", *first, "--master-domain", "acme", "--dir", str(self.world.directory("c1"))
         )
         self.world.start("c1")
-        towns.until(lambda: self.world.run("status").code == 0, "the API answers")
+        clusters.until(lambda: self.world.run("status").code == 0, "the API answers")
         for name in ("c2", "n1", "n2"):
             identity = self.world.root / f"{name}.identity"
             self.run("server", "enroll", name, "-o", str(identity))
@@ -185,7 +185,7 @@ class System:
         suffered = self._suffered(name, chance, before, lambda: started.poll() is not None)
         ended = self.world.ended(started, words, begun)
         assert ended.code in (exits.Exit.OK, *INTERRUPTED), f"{name}: {ended}"
-        towns.until(
+        clusters.until(
             lambda: self._is_done(before),
             lambda: (
                 f"{name} is done after {suffered}: {self.world.run('migration')}\n{self.world.run('status')}"
@@ -195,7 +195,7 @@ class System:
         active = json.loads(self.run("show", "active", "--document").partition("\n---")[0])
         assert active == self.plain, name
         server = self.plain["servers"]["n2"]["interfaces"]["lan"]
-        towns.until(
+        clusters.until(
             lambda: "greet" in observe.line(server, GREETER), f"the program answers after {name}, {suffered}"
         )
         return len(suffered)

@@ -17,7 +17,7 @@ import tiercast
 from bench.demo import addresses, cluster
 from coordinator import limits
 from coordinator.host import contexts
-from tests.integration import town
+from tests.integration import two_site_cluster
 from tests.soak import rounds
 from tests.support import etcd_cluster
 
@@ -77,7 +77,7 @@ class Drill:
         return ran.out
 
     def until(self, condition, what: str) -> None:
-        town.until(condition, lambda: f"{what}\n{self.world.log_ends(6)}", within_s=WITHIN_S)
+        two_site_cluster.until(condition, lambda: f"{what}\n{self.world.log_ends(6)}", within_s=WITHIN_S)
 
     def connect(self, servers: list[str]) -> None:
         known = contexts.read(self.world.context_file)

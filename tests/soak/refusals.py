@@ -17,7 +17,7 @@ import msgspec
 from bench.demo import cluster
 from coordinator import errors
 from coordinator.host import clock
-from tests.integration import town as towns
+from tests.integration import two_site_cluster as clusters
 from tests.soak import migrations, rounds
 
 _COMMAND = re.compile(r"tiercast ([a-z][^,;:`]*)")
@@ -285,7 +285,7 @@ class _Refusals:
                 self.system.run(*words)
             if case.away:
                 self.system.world.cut_power([case.away])
-                towns.until(
+                clusters.until(
                     lambda: "ready 4 of" not in self.system.world.run("status").out, f"{case.away} is absent"
                 )
             self._refused(case, act)

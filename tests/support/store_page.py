@@ -13,7 +13,7 @@ from collections.abc import Callable, Mapping, Sequence
 import msgspec
 
 from bench.demo import cluster
-from tests.integration import town as towns
+from tests.integration import two_site_cluster as clusters
 
 PAGES = pathlib.Path(__file__).resolve().parents[2] / "docs" / "how-to"
 _BLOCK = re.compile(r"^```\w*\n(.*?)^```", re.MULTILINE | re.DOTALL)
@@ -55,7 +55,7 @@ class Operator:
         for line in lines:
             words = tuple(self._meant(word) for word in line.words)
             if words[0] == "apply":
-                towns.until(before_apply, lambda words=words: f"time for {words}")  # type: ignore[misc]
+                clusters.until(before_apply, lambda words=words: f"time for {words}")  # type: ignore[misc]
                 ran = self.world.run(*words, "--yes", "--wait", "none")
                 assert ran.code == 0, ran
             elif words == ("server", "run"):

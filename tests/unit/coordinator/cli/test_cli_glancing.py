@@ -15,7 +15,7 @@ def late(server: str, site: str, sync: str = "applying", reason: str = "") -> ba
     return base.Blocking(server, site, sync, reason, 30.0)
 
 
-def town(
+def status_view(
     counts: list[dict[str, int]],
     blocking: tuple[base.Blocking, ...] = (),
     absent: tuple[base.Blocking, ...] = (),
@@ -38,7 +38,7 @@ def town(
 
 def test_a_hundred_sites_fit_on_a_screen_and_the_bad_ones_come_first() -> None:
     counts = [{"converged": 10}] * 97 + [{"converged": 9, "applying": 1}, {"failed": 2, "converged": 8}]
-    view = town([*counts, {"pending": 10}], blocking=(late("a", "s98", "failed"), late("b", "s97")))
+    view = status_view([*counts, {"pending": 10}], blocking=(late("a", "s98", "failed"), late("b", "s97")))
     assert [row[0] for row in status_summary.site_rows(view, every=False)] == ["s98", "s97"]
     assert list(status_summary.remarks(view, every=False)) == [
         "converged: 97 sites, 970 servers",
@@ -49,7 +49,7 @@ def test_a_hundred_sites_fit_on_a_screen_and_the_bad_ones_come_first() -> None:
 
 
 def test_whoever_is_behind_is_named_with_how_long_and_why() -> None:
-    view = town(
+    view = status_view(
         [{"converged": 1, "applying": 1, "pending": 1}, {"unknown": 1}],
         blocking=(late("a", "s0", reason="role web1 is not ready yet"),),
         absent=(late("b", "s0", "pending", "no link"), late("c", "s1", "unknown", "not enrolled")),
@@ -65,7 +65,7 @@ def test_whoever_is_behind_is_named_with_how_long_and_why() -> None:
 
 
 def test_sites_that_are_away_stay_one_line_however_many_they_are() -> None:
-    view = town([{"pending": 1}] * 40)
+    view = status_view([{"pending": 1}] * 40)
     assert list(status_summary.remarks(view, every=False)) == [
         "offline: s0 (1 server), s1 (1 server), s2 (1 server), s3 (1 server), s4 (1 server) and 35 more"
     ]
@@ -75,7 +75,7 @@ def test_sites_that_are_away_stay_one_line_however_many_they_are() -> None:
 
 def test_an_offline_site_is_named_before_the_sites_that_have_not_joined() -> None:
     absent = (late("a", "s9", "pending", "not connected"), late("b", "s0", "unknown", "not enrolled"))
-    view = town([{"unknown": 1}] * 9 + [{"pending": 1}], absent=absent)
+    view = status_view([{"unknown": 1}] * 9 + [{"pending": 1}], absent=absent)
     assert next(status_summary.remarks(view, every=False)).startswith("offline: s9 (1 server, for 30.0 s")
 
 
@@ -96,7 +96,7 @@ def test_everybody_is_told_of_or_counted(counts: list[dict[str, int]]) -> None:
     ]
     gone = [one for one in named if one.sync in {"pending", "unknown"}]
     here = [one for one in named if one not in gone]
-    view = town(counts, tuple(here[:50]), tuple(gone[:50]))
+    view = status_view(counts, tuple(here[:50]), tuple(gone[:50]))
     shown = len(status_summary.server_rows(view))
     assert shown <= status_summary.NAMED
     more = status_summary.unnamed(view)
@@ -108,7 +108,7 @@ def test_everybody_is_told_of_or_counted(counts: list[dict[str, int]]) -> None:
 
 def test_whoever_runs_what_it_should_under_an_identity_that_is_off_is_named_too() -> None:
     odd = base.ServerView("c3", "s0", "converged", "ready", "r2", True, "certificate expired", None)
-    view = msgspec.structs.replace(town([{"converged": 3}]), remarked=(odd,) * 12, remarked_count=15)
+    view = msgspec.structs.replace(status_view([{"converged": 3}]), remarked=(odd,) * 12, remarked_count=15)
     rows = status_summary.server_rows(view)
     assert rows == [("c3", "converged", "s0", "", "certificate expired")] * status_summary.NAMED
     assert status_summary.unnamed(view) == "and 5 more; see `tiercast status --not-converged`"
@@ -117,13 +117,13 @@ def test_whoever_runs_what_it_should_under_an_identity_that_is_off_is_named_too(
 def test_a_rollout_that_has_reached_no_server_says_what_it_waits_for() -> None:
     reason = "waiting for the maintenance window of north (opens at 22:00 UTC)"
     following = base.NextRevision(names.Version(1, 43), "running", "converged", 0, 0, 0, reason)
-    view = msgspec.structs.replace(town([{"converged": 2}]), staged=43, next_revision=following)
+    view = msgspec.structs.replace(status_view([{"converged": 2}]), staged=43, next_revision=following)
     line = f"staged rollout of revision 43: running, {reason}; see `tiercast rollout`"
     assert line in status_summary.remarks(view, every=False)
 
 
 def test_the_headline_counts_canaries_and_is_not_converged_while_two_revisions_run() -> None:
-    view = town([{"converged": 2}])
+    view = status_view([{"converged": 2}])
     view = msgspec.structs.replace(view, rollout=msgspec.structs.replace(view.rollout, state="converged"))
     following = base.NextRevision(names.Version(1, 43), "paused", "converged", 1, 1, 2, "")
     assert status_summary.overall(view) == ("converged", "2/2 servers ready")

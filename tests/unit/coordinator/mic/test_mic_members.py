@@ -13,7 +13,7 @@ pytestmark = pytest.mark.anyio
 N1, N2 = names.ServerName("n1"), names.ServerName("n2")
 
 
-class Town:
+class Cluster:
     """MIC on c1, and two servers to which it may move."""
 
     def __init__(self, served: service.Mic, tree: mic_world.Tree, servers: dict[str, names.ServerId]) -> None:
@@ -27,7 +27,7 @@ class Town:
         return [by_id[names.ServerId(one.server)] for one in frames if one.verb == operations.STORE.name]
 
 
-async def town() -> Town:
+async def cluster() -> Cluster:
     world = mic_world.World()
     served, tree = await world.open()
     servers = {name: await world.enroll(served, name) for name in (N1, N2)}
@@ -40,11 +40,11 @@ async def town() -> Town:
     for server in (mic_world.FIRST, *servers.values()):
         tree.connect(server)
         tree.ack(server)
-    return Town(served, tree, servers)
+    return Cluster(served, tree, servers)
 
 
 async def test_a_server_that_is_away_drops_its_copy_when_it_is_back() -> None:
-    one = await town()
+    one = await cluster()
     await prepare.prepare(one.ctx, {N1: "10.2.0.11"})
     assert one.asked() == ["n1"]
     one.tree.leave(one.servers["n1"])
@@ -59,7 +59,7 @@ async def test_a_server_that_is_away_drops_its_copy_when_it_is_back() -> None:
 
 
 async def test_who_has_copied_for_another_goal_drops_that_in_the_end() -> None:
-    one = await town()
+    one = await cluster()
     await prepare.prepare(one.ctx, {N1: "10.2.0.11"})
     await prepare.prepare(one.ctx, {N2: "10.2.0.12"})
     move = await prepare.record(one.ctx)

@@ -22,7 +22,7 @@ from coordinator.store import commands
 from tests.support import builders, mic_world, released_office
 
 
-class Town:
+class Cluster:
     """A MIC with the servers c1 and n1, each linked and converged unless a test says otherwise."""
 
     def __init__(self) -> None:
@@ -75,15 +75,15 @@ class Town:
         return self.served.ctx.state.document
 
 
-def town_of(test: Callable[[Town], Coroutine[Any, Any, None]]) -> Callable[[], None]:
+def with_cluster(test: Callable[[Cluster], Coroutine[Any, Any, None]]) -> Callable[[], None]:
     """Run a coroutine test with a fresh cluster."""
 
     @functools.wraps(test)
     def run() -> None:
         async def whole() -> None:
-            town = Town()
-            await town.begin()
-            await test(town)
+            cluster = Cluster()
+            await cluster.begin()
+            await test(cluster)
 
         anyio.run(whole)
 
@@ -104,130 +104,130 @@ N1 = names.ServerName("n1")
 GOAL = system("10.2.0.99")
 
 
-@town_of
-async def test_a_change_of_an_address_is_refused_in_one_step_and_made_in_two(town: Town) -> None:
-    code, answer = await town.world.apply(town.served, GOAL)
+@with_cluster
+async def test_a_change_of_an_address_is_refused_in_one_step_and_made_in_two(cluster: Cluster) -> None:
+    code, answer = await cluster.world.apply(cluster.served, GOAL)
     assert (code, answer["detail"].partition(":")[0]) == ("refused", "refused by D3")
-    code, answer = await town.world.apply(town.served, GOAL, steps=-1, message="new network")
+    code, answer = await cluster.world.apply(cluster.served, GOAL, steps=-1, message="new network")
     assert code == "", answer
     assert answer["migration"]
-    assert town.active.servers[N1].former == {"lan": ("10.2.0.11",)}
-    waiting = await town.look()
+    assert cluster.active.servers[N1].former == {"lan": ("10.2.0.11",)}
+    waiting = await cluster.look()
     assert [item.server for item in waiting.waits_for] == ["c1", "n1"]
-    town.ack()
-    assert (await town.look()).state == "done"
-    assert town.active == GOAL
-    last = max(town.served.ctx.state.records.values(), key=lambda record: record.revision)
+    cluster.ack()
+    assert (await cluster.look()).state == "done"
+    assert cluster.active == GOAL
+    last = max(cluster.served.ctx.state.records.values(), key=lambda record: record.revision)
     assert last.message == "step 2 of 2: new network (admin)"
 
 
-@town_of
-async def test_the_coordinator_does_not_move_to_an_address_that_its_machine_lacks(town: Town) -> None:
-    ctx, configured = town.served.ctx, {"10.1.0.11"}
+@with_cluster
+async def test_the_coordinator_does_not_move_to_an_address_that_its_machine_lacks(cluster: Cluster) -> None:
+    ctx, configured = cluster.served.ctx, {"10.1.0.11"}
     ctx.deps = msgspec.structs.replace(ctx.deps, can_listen_on=configured.__contains__)
     moved = builders.bent(lambda plain: plain["servers"]["c1"]["interfaces"].update(lan="10.1.0.99"))
     before = ctx.state.version
-    code, answer = await town.world.apply(town.served, moved, steps=-1)
+    code, answer = await cluster.world.apply(cluster.served, moved, steps=-1)
     assert (code, ctx.state.version) == ("refused", before)
     assert "c1 the address 10.1.0.99, which its machine does not have" in answer["detail"]
     configured.add("10.1.0.99")
-    code, answer = await town.world.apply(town.served, moved, steps=-1)
+    code, answer = await cluster.world.apply(cluster.served, moved, steps=-1)
     assert code == "", answer
 
 
-@town_of
-async def test_the_next_mic_goes_on_after_every_step(town: Town) -> None:
-    await town.world.apply(town.served, GOAL, steps=-1)
+@with_cluster
+async def test_the_next_mic_goes_on_after_every_step(cluster: Cluster) -> None:
+    await cluster.world.apply(cluster.served, GOAL, steps=-1)
     for _ in range(9):
-        await town.open()
-        await town.look()
-        town.ack()
-    assert town.active == GOAL
-    assert (await town.view()).state == "done"
-    assert (await town.view()).done == 2
+        await cluster.open()
+        await cluster.look()
+        cluster.ack()
+    assert cluster.active == GOAL
+    assert (await cluster.view()).state == "done"
+    assert (await cluster.view()).done == 2
 
 
-async def changed_by_released(town: Town, change: Callable[[Any], object]) -> None:
+async def changed_by_released(cluster: Cluster, change: Callable[[Any], object]) -> None:
     """A MIC of 0.1.0 becomes the leader, applies this change of the active document, and leaves again."""
-    async with released_office.released(town.world):
-        await town.open()
-        code, answer = await town.world.apply(town.served, builders.bent(change, town.active))
+    async with released_office.released(cluster.world):
+        await cluster.open()
+        code, answer = await cluster.world.apply(cluster.served, builders.bent(change, cluster.active))
         assert (code, answer.get("unchanged")) == ("", False), answer
-    await town.open()
+    await cluster.open()
 
 
-@town_of
-async def test_what_a_mic_of_0_1_0_changes_meanwhile_holds_at_the_end(town: Town) -> None:
-    await town.world.apply(town.served, GOAL, steps=-1)
-    await changed_by_released(town, lambda plain: plain["servers"]["c1"].update(labels={"rack": "a"}))
+@with_cluster
+async def test_what_a_mic_of_0_1_0_changes_meanwhile_holds_at_the_end(cluster: Cluster) -> None:
+    await cluster.world.apply(cluster.served, GOAL, steps=-1)
+    await changed_by_released(cluster, lambda plain: plain["servers"]["c1"].update(labels={"rack": "a"}))
     for _ in range(4):
-        await town.open()
-        await town.look()
-        town.ack()
-    assert (await town.view()).state == "done"
-    assert town.active == builders.bent(
+        await cluster.open()
+        await cluster.look()
+        cluster.ack()
+    assert (await cluster.view()).state == "done"
+    assert cluster.active == builders.bent(
         lambda plain: plain["servers"]["c1"].update(labels={"rack": "a"}), GOAL
     )
 
 
-@town_of
-async def test_it_pauses_where_a_mic_of_0_1_0_has_changed_the_same(town: Town) -> None:
-    await town.world.apply(town.served, GOAL, steps=-1)
+@with_cluster
+async def test_it_pauses_where_a_mic_of_0_1_0_has_changed_the_same(cluster: Cluster) -> None:
+    await cluster.world.apply(cluster.served, GOAL, steps=-1)
     both = ["10.2.0.11", "10.2.0.12"]
-    await changed_by_released(town, lambda plain: plain["servers"]["n1"]["former"].update(lan=both))
+    await changed_by_released(cluster, lambda plain: plain["servers"]["n1"]["former"].update(lan=both))
     for _ in range(2):
-        view = await town.look()
+        view = await cluster.look()
         assert (view.state, "changes servers.n1.former" in view.problem) == ("paused", True)
-        await town.open()
-    await town.act("resume")
+        await cluster.open()
+    await cluster.act("resume")
     for _ in range(3):
-        await town.look()
-        town.ack()
-    assert town.active == GOAL
+        await cluster.look()
+        cluster.ack()
+    assert cluster.active == GOAL
 
 
-@town_of
-async def test_it_waits_for_a_server_that_is_away_unless_that_may_be_stranded(town: Town) -> None:
-    town.away.add("n1")
-    town.tree.leave(town.servers["n1"])
-    await town.world.apply(town.served, system("10.2.0.99"), steps=-1)
-    town.ack()
-    assert [item.server for item in (await town.look()).waits_for] == ["n1"]
-    assert (await town.act("cancel"))[0] == ""
-    await town.look()
-    assert town.active.servers[N1].interfaces == {"lan": "10.2.0.11"}
-    town.away.clear()
-    town.link()
+@with_cluster
+async def test_it_waits_for_a_server_that_is_away_unless_that_may_be_stranded(cluster: Cluster) -> None:
+    cluster.away.add("n1")
+    cluster.tree.leave(cluster.servers["n1"])
+    await cluster.world.apply(cluster.served, system("10.2.0.99"), steps=-1)
+    cluster.ack()
+    assert [item.server for item in (await cluster.look()).waits_for] == ["n1"]
+    assert (await cluster.act("cancel"))[0] == ""
+    await cluster.look()
+    assert cluster.active.servers[N1].interfaces == {"lan": "10.2.0.11"}
+    cluster.away.clear()
+    cluster.link()
     for _ in range(3):
-        await town.look()
-        town.ack()
-    assert town.active == system()
-    assert (await town.view()).state == "cancelled"
+        await cluster.look()
+        cluster.ack()
+    assert cluster.active == system()
+    assert (await cluster.view()).state == "cancelled"
 
 
-@town_of
-async def test_no_step_waits_for_a_server_that_may_have_to_join_again(town: Town) -> None:
-    town.away.add("n1")
-    town.tree.leave(town.servers["n1"])
-    code, answer = await town.world.apply(town.served, GOAL, steps=-1, strand=("n7",))
+@with_cluster
+async def test_no_step_waits_for_a_server_that_may_have_to_join_again(cluster: Cluster) -> None:
+    cluster.away.add("n1")
+    cluster.tree.leave(cluster.servers["n1"])
+    code, answer = await cluster.world.apply(cluster.served, GOAL, steps=-1, strand=("n7",))
     assert (code, answer["detail"]) == ("usage", "there is no server 'n7'")
-    _, answer = await town.world.apply(town.served, GOAL, steps=-1, strand=("n1",))
+    _, answer = await cluster.world.apply(cluster.served, GOAL, steps=-1, strand=("n1",))
     assert answer["plan_text"].count("offline n1: will catch up") == 2, "c1 answers where it did"
-    town.ack()
-    await town.look()
-    assert town.active == GOAL
-    assert (await town.view()).stranded == ("n1",)
-    town.away.clear()
-    town.link()
-    assert (await town.view()).stranded == (), "it has come back by itself"
+    cluster.ack()
+    await cluster.look()
+    assert cluster.active == GOAL
+    assert (await cluster.view()).stranded == ("n1",)
+    cluster.away.clear()
+    cluster.link()
+    assert (await cluster.view()).stranded == (), "it has come back by itself"
 
 
-@town_of
-async def test_a_plan_says_who_will_not_find_back(town: Town) -> None:
+@with_cluster
+async def test_a_plan_says_who_will_not_find_back(cluster: Cluster) -> None:
     """n1 holds the first document, also where the step before has both addresses."""
-    town.away.add("n1")
-    town.tree.leave(town.servers["n1"])
-    _, answer = await town.world.apply(town.served, other_ways_in(), steps=-1, strand=("n1",))
+    cluster.away.add("n1")
+    cluster.tree.leave(cluster.servers["n1"])
+    _, answer = await cluster.world.apply(cluster.served, other_ways_in(), steps=-1, strand=("n1",))
     first, _, second = answer["plan_text"].partition("step 2:")
     assert "offline n1: will catch up" in first
     assert "offline n1: would be stranded" in second
@@ -242,12 +242,12 @@ def other_ways_in() -> model.Document:
     return builders.bent(change)
 
 
-@town_of
-async def test_a_migration_names_join_lines_and_contexts_that_hold_an_old_address(town: Town) -> None:
+@with_cluster
+async def test_a_migration_names_join_lines_and_contexts_that_hold_an_old_address(cluster: Cluster) -> None:
     line = servers.CreateLine(server="n5", ttl_s=3600.0)
-    _, made = await town.world.ask(town.served, base.Verb.LINE_CREATE, line)
-    town.world.clock.now += 1
-    _, answer = await town.world.apply(town.served, other_ways_in(), steps=-1)
+    _, made = await cluster.world.ask(cluster.served, base.Verb.LINE_CREATE, line)
+    cluster.world.clock.now += 1
+    _, answer = await cluster.world.apply(cluster.served, other_ways_in(), steps=-1)
     told = (
         f"join token {made['id']} for n5 (valid for 59 m 59 s): use --at 10.1.0.99:7401 on that machine",
         (
@@ -257,58 +257,60 @@ async def test_a_migration_names_join_lines_and_contexts_that_hold_an_old_addres
     )
     assert all(one in answer["plan_text"] for one in told)
     for _ in range(3):
-        assert (await town.view()).outdated == told
-        town.ack()
-        await town.look()
-    assert (await town.view()).state == "done"
-    _, later = await town.world.ask(town.served, base.Verb.LINE_CREATE, servers.CreateLine(server="n6"))
+        assert (await cluster.view()).outdated == told
+        cluster.ack()
+        await cluster.look()
+    assert (await cluster.view()).state == "done"
+    _, later = await cluster.world.ask(cluster.served, base.Verb.LINE_CREATE, servers.CreateLine(server="n6"))
     assert later["at"] == ["10.1.0.99:7401"]
-    assert (await town.view()).outdated == told, "a line that was made since has the new address"
+    assert (await cluster.view()).outdated == told, "a line that was made since has the new address"
 
 
-@town_of
-async def test_a_server_that_dies_meanwhile_is_given_up_by_the_same_document(town: Town) -> None:
-    await town.world.apply(town.served, GOAL, steps=-1)
-    town.away.add("n1")
-    town.tree.leave(town.servers["n1"])
-    town.ack()
-    assert (await town.look()).state == "running"
-    code, answer = await town.world.apply(town.served, GOAL, steps=-1, strand=("n1",))
+@with_cluster
+async def test_a_server_that_dies_meanwhile_is_given_up_by_the_same_document(cluster: Cluster) -> None:
+    await cluster.world.apply(cluster.served, GOAL, steps=-1)
+    cluster.away.add("n1")
+    cluster.tree.leave(cluster.servers["n1"])
+    cluster.ack()
+    assert (await cluster.look()).state == "running"
+    code, answer = await cluster.world.apply(cluster.served, GOAL, steps=-1, strand=("n1",))
     assert (code, bool(answer["migration"])) == ("", True)
-    assert (await town.look()).stranded == ("n1",)
-    assert town.active == GOAL
+    assert (await cluster.look()).stranded == ("n1",)
+    assert cluster.active == GOAL
 
 
-@town_of
-async def test_an_ordinary_change_meanwhile_is_made_on_the_way_and_at_the_goal(town: Town) -> None:
-    await town.world.apply(town.served, GOAL, steps=-1)
+@with_cluster
+async def test_an_ordinary_change_meanwhile_is_made_on_the_way_and_at_the_goal(cluster: Cluster) -> None:
+    await cluster.world.apply(cluster.served, GOAL, steps=-1)
     asked = base.Plan(source=base.Source(files=(mic_world.file(system("10.2.0.99", "hello")),)))
-    code, planned = await town.world.ask(town.served, base.Verb.PLAN, asked)
+    code, planned = await cluster.world.ask(cluster.served, base.Verb.PLAN, asked)
     assert (code, planned["verdict"], "former" in planned["text"]) == ("", "direct", False)
-    code, answer = await town.world.apply(town.served, system("10.2.0.99", "hello"))
+    code, answer = await cluster.world.apply(cluster.served, system("10.2.0.99", "hello"))
     assert code == "", answer
-    assert town.active.servers[N1].former == {"lan": ("10.2.0.11",)}
-    code, answer = await town.world.apply(town.served, system("10.2.0.77", "hello"))
+    assert cluster.active.servers[N1].former == {"lan": ("10.2.0.11",)}
+    code, answer = await cluster.world.apply(cluster.served, system("10.2.0.77", "hello"))
     assert code == "conflict"
     assert "would need a separate migration" in answer["detail"]
     for _ in range(3):
-        town.ack()
-        await town.look()
-    assert town.active == system("10.2.0.99", "hello")
+        cluster.ack()
+        await cluster.look()
+    assert cluster.active == system("10.2.0.99", "hello")
 
 
-@town_of
-async def test_a_rollback_meanwhile_goes_back_to_where_it_began(town: Town) -> None:
-    base_revision = town.served.ctx.state.version.revision
-    await town.world.apply(town.served, GOAL, steps=-1)
-    code, _ = await town.world.ask(town.served, base.Verb.ROLLBACK, base.Rollback(to=1))
+@with_cluster
+async def test_a_rollback_meanwhile_goes_back_to_where_it_began(cluster: Cluster) -> None:
+    base_revision = cluster.served.ctx.state.version.revision
+    await cluster.world.apply(cluster.served, GOAL, steps=-1)
+    code, _ = await cluster.world.ask(cluster.served, base.Verb.ROLLBACK, base.Rollback(to=1))
     assert code == "conflict"
-    code, answer = await town.world.ask(town.served, base.Verb.ROLLBACK, base.Rollback(to=base_revision))
+    code, answer = await cluster.world.ask(
+        cluster.served, base.Verb.ROLLBACK, base.Rollback(to=base_revision)
+    )
     assert code == "", answer
     for _ in range(3):
-        town.ack()
-        await town.look()
-    assert town.active == system()
+        cluster.ack()
+        await cluster.look()
+    assert cluster.active == system()
 
 
 def with_c2(mic: str) -> model.Document:
@@ -323,50 +325,50 @@ def with_c2(mic: str) -> model.Document:
     return builders.bent(change)
 
 
-@town_of
-async def test_mic_waits_for_a_server_that_is_not_enrolled_and_a_rollback_ends_that(town: Town) -> None:
-    assert (await town.world.apply(town.served, with_c2("c1")))[0] == ""
-    town.ack()
-    _, answer = await town.world.apply(town.served, with_c2("c2"), steps=-1)
+@with_cluster
+async def test_mic_waits_for_a_server_that_is_not_enrolled_and_a_rollback_ends_that(cluster: Cluster) -> None:
+    assert (await cluster.world.apply(cluster.served, with_c2("c1")))[0] == ""
+    cluster.ack()
+    _, answer = await cluster.world.apply(cluster.served, with_c2("c2"), steps=-1)
     assert "waits until each new member of the store is connected (waits for c2)" in answer["plan_text"]
-    seen = await town.look()
+    seen = await cluster.look()
     assert [(one.server, one.reason) for one in seen.waits_for] == [("c2", "not installed")]
-    assert (await town.world.ask(town.served, base.Verb.ROLLBACK, base.Rollback()))[0] == ""
-    assert (await town.view()).state == "cancelled"
+    assert (await cluster.world.ask(cluster.served, base.Verb.ROLLBACK, base.Rollback()))[0] == ""
+    assert (await cluster.view()).state == "cancelled"
 
 
-@town_of
-async def test_a_rollback_afterwards_goes_to_the_revision_before_the_first_step(town: Town) -> None:
-    code, _ = await town.world.apply(town.served, system(greeting="before"))
+@with_cluster
+async def test_a_rollback_afterwards_goes_to_the_revision_before_the_first_step(cluster: Cluster) -> None:
+    code, _ = await cluster.world.apply(cluster.served, system(greeting="before"))
     assert code == ""
-    town.ack()
-    before = town.active
-    await town.world.apply(town.served, GOAL, steps=-1)
+    cluster.ack()
+    before = cluster.active
+    await cluster.world.apply(cluster.served, GOAL, steps=-1)
     for _ in range(3):
-        town.ack()
-        await town.look()
-    assert (await town.view()).state == "done"
-    code, _ = await town.world.ask(town.served, base.Verb.ROLLBACK, base.Rollback(steps=-1))
+        cluster.ack()
+        await cluster.look()
+    assert (await cluster.view()).state == "done"
+    code, _ = await cluster.world.ask(cluster.served, base.Verb.ROLLBACK, base.Rollback(steps=-1))
     assert code == ""
     for _ in range(3):
-        town.ack()
-        await town.look()
-    assert town.active == before
+        cluster.ack()
+        await cluster.look()
+    assert cluster.active == before
 
 
-@town_of
-async def test_it_pauses_after_the_first_step_where_only_that_was_asked_for(town: Town) -> None:
-    await town.world.apply(town.served, GOAL, steps=1)
-    town.ack()
-    assert (await town.look()).state == "paused"
-    assert town.active != GOAL
-    assert (await town.act("resume"))[0] == ""
-    await town.look()
-    assert town.active == GOAL
+@with_cluster
+async def test_it_pauses_after_the_first_step_where_only_that_was_asked_for(cluster: Cluster) -> None:
+    await cluster.world.apply(cluster.served, GOAL, steps=1)
+    cluster.ack()
+    assert (await cluster.look()).state == "paused"
+    assert cluster.active != GOAL
+    assert (await cluster.act("resume"))[0] == ""
+    await cluster.look()
+    assert cluster.active == GOAL
 
 
-@town_of
-async def test_an_action_counts_as_a_step_and_says_what_it_waits_for(town: Town) -> None:
+@with_cluster
+async def test_an_action_counts_as_a_step_and_says_what_it_waits_for(cluster: Cluster) -> None:
     waits = [("n1 copies the store",), ()]
 
     async def act(_ctx: Any, _arguments: Any) -> tuple[str, ...]:
@@ -380,71 +382,71 @@ async def test_an_action_counts_as_a_step_and_says_what_it_waits_for(town: Town)
     with pytest.MonkeyPatch.context() as patched:
         patched.setitem(actions.ACTIONS, "copy", act)
         patched.setattr(steps, "next_step", functools.partial(steps.next_step, table={"copy": propose}))
-        await town.world.apply(town.served, GOAL, steps=-1)
-        town.ack()
+        await cluster.world.apply(cluster.served, GOAL, steps=-1)
+        cluster.ack()
         while waits[0]:
-            seen = await town.look()
+            seen = await cluster.look()
         assert (seen.done, seen.waits) == (1, ("the store is copied: n1 copies the store",))
-        await town.look()
-        seen = await town.look()
-    assert (seen.done, town.active) == (3, GOAL)
+        await cluster.look()
+        seen = await cluster.look()
+    assert (seen.done, cluster.active) == (3, GOAL)
 
 
-@town_of
-async def test_the_last_of_the_steps_that_were_asked_for_ends_it(town: Town) -> None:
-    await town.world.apply(town.served, GOAL, steps=2)
+@with_cluster
+async def test_the_last_of_the_steps_that_were_asked_for_ends_it(cluster: Cluster) -> None:
+    await cluster.world.apply(cluster.served, GOAL, steps=2)
     for _ in range(2):
-        town.ack()
-        await town.look()
-    assert town.active == GOAL
-    assert (await town.look()).state == "done"
+        cluster.ack()
+        await cluster.look()
+    assert cluster.active == GOAL
+    assert (await cluster.look()).state == "done"
 
 
-@town_of
-async def test_one_whose_goal_is_active_is_in_the_way_of_no_other_change(town: Town) -> None:
+@with_cluster
+async def test_one_whose_goal_is_active_is_in_the_way_of_no_other_change(cluster: Cluster) -> None:
     """A MIC of an older version ends it one check after its last step, and may end itself before that."""
-    await town.world.apply(town.served, GOAL, steps=-1)
-    town.ack()
+    await cluster.world.apply(cluster.served, GOAL, steps=-1)
+    cluster.ack()
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(rollout_record, "finished_if_complete", lambda record, _active: record)
-        assert (await town.look()).state == "running"
-    assert town.active == GOAL
-    await town.open()
-    code, answer = await town.world.apply(town.served, system("10.2.0.77"), steps=-1)
+        assert (await cluster.look()).state == "running"
+    assert cluster.active == GOAL
+    await cluster.open()
+    code, answer = await cluster.world.apply(cluster.served, system("10.2.0.77"), steps=-1)
     assert code == "", answer
-    assert town.active.servers[N1].former == {"lan": ("10.2.0.99",)}
+    assert cluster.active.servers[N1].former == {"lan": ("10.2.0.99",)}
 
 
-@town_of
-async def test_nor_of_a_change_that_needs_a_confirmation(town: Town) -> None:
-    await town.world.apply(town.served, GOAL, steps=-1)
-    code, answer = await town.world.apply(town.served, system("10.2.0.99", "hello"), confirm_s=60.0)
+@with_cluster
+async def test_nor_of_a_change_that_needs_a_confirmation(cluster: Cluster) -> None:
+    await cluster.world.apply(cluster.served, GOAL, steps=-1)
+    code, answer = await cluster.world.apply(cluster.served, system("10.2.0.99", "hello"), confirm_s=60.0)
     assert (code, "migration m" in answer["detail"]) == ("conflict", True)
-    town.ack()
-    await town.look()
-    code, answer = await town.world.apply(town.served, system("10.2.0.99", "hello"), confirm_s=60.0)
+    cluster.ack()
+    await cluster.look()
+    code, answer = await cluster.world.apply(cluster.served, system("10.2.0.99", "hello"), confirm_s=60.0)
     assert code != "conflict", answer
 
 
-@town_of
-async def test_nothing_can_be_prepared_beside_it(town: Town) -> None:
-    await town.world.apply(town.served, GOAL, steps=-1)
+@with_cluster
+async def test_nothing_can_be_prepared_beside_it(cluster: Cluster) -> None:
+    await cluster.world.apply(cluster.served, GOAL, steps=-1)
     asked = base.Apply(source=base.Source(files=(mic_world.file(GOAL),)))
-    code, answer = await town.world.ask(town.served, base.Verb.PREPARE, asked)
+    code, answer = await cluster.world.ask(cluster.served, base.Verb.PREPARE, asked)
     assert (code, "migration m" in answer["detail"]) == ("conflict", True)
 
 
-@town_of
+@with_cluster
 async def test_a_fault_in_a_plan_leaves_mic_in_office_to_cancel_it(
-    town: Town,
+    cluster: Cluster,
 ) -> None:
-    await town.world.apply(town.served, GOAL, steps=-1)
-    town.ack()
+    await cluster.world.apply(cluster.served, GOAL, steps=-1)
+    cluster.ack()
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(steps, "next_step", lambda *_: 1 // 0)
-        await mic_world.reconcile(town.served)
-    assert (await town.view()).problem == "an internal error occurred; see the coordinator's log"
-    assert (await town.act("cancel"))[0] == ""
+        await mic_world.reconcile(cluster.served)
+    assert (await cluster.view()).problem == "an internal error occurred; see the coordinator's log"
+    assert (await cluster.act("cancel"))[0] == ""
 
 
 def test_a_step_follows_as_soon_as_the_servers_are_ready_also_on_a_slow_disk() -> None:

@@ -114,7 +114,7 @@ def count_processes(directory: pathlib.Path) -> int:
     return sum(not cleanup.is_fork_server(process.pid) for process in cleanup.belonging(directory))
 
 
-class Town:
+class Cluster:
     """See the module."""
 
     def __init__(self, running: cluster.World) -> None:
@@ -225,8 +225,8 @@ class Town:
 class Truth:
     """Asks for status all the time: whenever it says that everything has converged, every program must say so too."""
 
-    def __init__(self, town: Town) -> None:
-        self._town = town
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
         self._over = threading.Event()
         self._thread = threading.Thread(target=self._run, daemon=True)
         self.lies: list[str] = []
@@ -247,10 +247,10 @@ class Truth:
 
     def _lies(self) -> list[str]:
         """Reported before and after the programs were queried, so a change in between is not a false status."""
-        revision = self._town.revision
-        if self._town.state() != "converged" or not (wrong := self._town.wrong()):
+        revision = self._cluster.revision
+        if self._cluster.state() != "converged" or not (wrong := self._cluster.wrong()):
             return []
-        still = self._town.state() == "converged" and self._town.revision == revision
+        still = self._cluster.state() == "converged" and self._cluster.revision == revision
         return wrong if still else []
 
 
