@@ -164,7 +164,7 @@ class _System:
     def _run(self, *words: str) -> None:
         if (result := self._world.run(*words)).code:
             raise observe.UnseenError(
-                f"`tiercast {' '.join(words)}` exited with code {result.code}: {result.talk}"
+                f"`tiercast {' '.join(words)}` exited with code {result.code}: {result.stderr}"
             )
 
 

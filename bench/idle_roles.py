@@ -62,7 +62,7 @@ def _run(world: cluster.World, *words: str) -> None:
     """Run a `tiercast` command. Raises `UnseenError` if the command fails."""
     ran = world.run(*words)
     if ran.code:
-        raise observe.UnseenError(f"`tiercast {words[0]}` failed: {ran.talk or ran.out}")
+        raise observe.UnseenError(f"`tiercast {words[0]}` failed: {ran.stderr or ran.out}")
 
 
 def _begin(world: cluster.World) -> None:

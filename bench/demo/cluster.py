@@ -35,7 +35,7 @@ class Ran(msgspec.Struct, frozen=True):
     words: tuple[str, ...]
     code: int
     out: str
-    talk: str
+    stderr: str
     took_s: float
 
     @property
@@ -124,13 +124,13 @@ class World:
         time.
         """
         try:
-            out, talk = running.communicate(timeout=self._command_s)
+            out, stderr = running.communicate(timeout=self._command_s)
         except subprocess.TimeoutExpired:
             raise observe.UnseenError(
                 f"`tiercast {' '.join(words)}` did not finish within {self._command_s:g} s"
             ) from None
         self._waiting.remove(running)
-        return Ran(words, running.returncode, out, talk, time.monotonic() - begun)
+        return Ran(words, running.returncode, out, stderr, time.monotonic() - begun)
 
     # --- servers ----------------------------------------------------------------------------------------------------
 

@@ -85,7 +85,7 @@ def example(position: story.Story) -> None:
         if len(pids) != 2:
             raise UnseenError(f"the web role should have restarted once, but had the pids {pids}")
         # A client that was delayed while WS was unavailable reports nothing about it.
-        client = "reconnected and kept waiting" if "retrying" in ran.talk else "was not affected"
+        client = "reconnected and kept waiting" if "retrying" in ran.stderr else "was not affected"
         position.hold(
             addresses.WS, *((server.address, limits.PORT_SHELL) for server in addresses.PLACES.values())
         )

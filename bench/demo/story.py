@@ -119,7 +119,7 @@ class Story:
 def good(ran: cluster.Ran) -> cluster.Ran:
     """Return the result of a command. Raises `UnseenError` if the command failed."""
     if ran.code:
-        text = f"{ran.out}\n{ran.talk}".strip()
+        text = f"{ran.out}\n{ran.stderr}".strip()
         raise UnseenError(f"`tiercast {' '.join(ran.words)}` failed with exit code {ran.code}: {text}")
     return ran
 

@@ -106,7 +106,9 @@ def _start_three(world: cluster.World) -> None:
     deadline = time.monotonic() + LIMIT_S
     while (applied := world.run("apply", str(document), "--yes", "--timeout", f"{LIMIT_S:.0f}s")).code:
         if time.monotonic() > deadline:  # until then, the new servers may still be connecting
-            raise observe.UnseenError(f"the three coordinators did not start: {applied.talk.strip()[-500:]}")
+            raise observe.UnseenError(
+                f"the three coordinators did not start: {applied.stderr.strip()[-500:]}"
+            )
 
 
 class EtcdMembers:

@@ -101,7 +101,7 @@ def begin(running: cluster.World) -> None:
 def succeed(running: cluster.World, *words: str) -> None:
     ran = running.run(*words)
     if ran.code:
-        raise observe.UnseenError(f"`tiercast {' '.join(words)}` failed: {ran.talk.strip()[-500:]}")
+        raise observe.UnseenError(f"`tiercast {' '.join(words)}` failed: {ran.stderr.strip()[-500:]}")
 
 
 class Http:

@@ -77,7 +77,7 @@ class Session:
         self.mode = compatibility.OFF
         """The compatibility mode, which the environment or a response turns on."""
         self._out = out
-        self._talk = talk
+        self._stderr = talk
         self._connect = connect
         self._catalogue = catalogue
         self._line = 0
@@ -151,11 +151,13 @@ class Session:
     def error_output(self, value: bytes) -> None:
         """Write a program's standard error to stderr, exactly unless stderr is a terminal."""
         self._clear()
-        if self._talk.isatty():
-            self._talk.write(clean(value.decode(errors="replace").replace("\r\n", "\n").replace("\r", "\n")))
+        if self._stderr.isatty():
+            self._stderr.write(
+                clean(value.decode(errors="replace").replace("\r\n", "\n").replace("\r", "\n"))
+            )
         else:
-            self._talk.buffer.write(value)
-        self._talk.flush()
+            self._stderr.buffer.write(value)
+        self._stderr.flush()
 
     def data(self, value: bytes, *, alone: bool = False) -> None:
         """Write a binary value to stdout, and add a newline if the value does not end with one.
@@ -174,7 +176,7 @@ class Session:
     def message(self, text: str, *, paint: Paint | None = None) -> None:
         """Print a message to stderr."""
         self._clear()
-        self._write(self._talk, text, paint, is_prose=True)
+        self._write(self._stderr, text, paint, is_prose=True)
 
     def tell(self, text: str) -> None:
         """Print a message to stderr. `tell` is the name that the method `message` had in release 0.1.0, and is kept
@@ -184,18 +186,18 @@ class Session:
 
     def progress(self, text: str) -> None:
         """Print a progress message to stderr. On a terminal, each progress message overwrites the previous one."""
-        if not self._talk.isatty():
+        if not self._stderr.isatty():
             self.message(text)
             return
         line = clean(text).replace("\n", " ")[: _columns(self.environment, 2) - 1]
-        self._talk.write(f"\r{line.ljust(self._line)}")
-        self._talk.flush()
+        self._stderr.write(f"\r{line.ljust(self._line)}")
+        self._stderr.flush()
         self._line = len(line)
 
     def _clear(self) -> None:
         if self._line:
-            self._talk.write("\r" + " " * self._line + "\r")
-            self._talk.flush()
+            self._stderr.write("\r" + " " * self._line + "\r")
+            self._stderr.flush()
             self._line = 0
 
     def coloured(self, word: str) -> str:
@@ -217,8 +219,8 @@ class Session:
     def ask(self, question: str) -> None:
         """Print a question and leave the cursor after it."""
         self._clear()
-        self._talk.write(clean(question))
-        self._talk.flush()
+        self._stderr.write(clean(question))
+        self._stderr.flush()
 
     def confirmed(self, question: str) -> bool:
         """Ask the user for confirmation. Raises `UsageError` if there is no terminal, so that a script never
@@ -229,8 +231,8 @@ class Session:
                 "this command needs confirmation, but there is no terminal to ask on",
                 hint="confirm with --yes",
             )
-        self._talk.write(f"{clean(question)} [y/N] ")
-        self._talk.flush()
+        self._stderr.write(f"{clean(question)} [y/N] ")
+        self._stderr.flush()
         return self.stdin.readline(64).strip().lower() in {b"y", b"yes"}
 
     def catalogue(self) -> role.Catalogue:

@@ -125,8 +125,8 @@ class Knock:
                 self._plain = opened.enter_context(_connect(place, local_address, proxy))
                 self._plain.settimeout(limits.HELLO_S)
                 self._plain.sendall(streams.JOIN.preface)
-                self._talk = _TlsSession(self._plain, tls.stranger_context())
-                self._talk.handshake()
+                self._session = _TlsSession(self._plain, tls.stranger_context())
+                self._session.handshake()
                 self.greeting = join_messages.greeting(self._receive_frame())
             except (OSError, EOFError, ValueError) as error:
                 raise errors.UnreachableError(
@@ -147,7 +147,7 @@ class Knock:
         server does not match `pin`, the CA fingerprint in the join token.
         """
         try:
-            return join_lines.vouched(pin, self.greeting.roots, self._talk.certificate())
+            return join_lines.vouched(pin, self.greeting.roots, self._session.certificate())
         except errors.IdentityError as error:
             hint = "check that the join token was created by this system after its last CA rotation, and that no other program listens at this address"
             raise errors.IdentityError(f"{self.place}: {error.message}", hint=hint) from error
@@ -158,7 +158,7 @@ class Knock:
         """
         try:
             self._plain.settimeout(ANSWER_S)
-            self._talk.send(join_messages.framed(request))
+            self._session.send(join_messages.framed(request))
             return join_messages.answer(self._receive_frame())
         except (OSError, EOFError) as error:
             raise errors.UnreachableError(
@@ -166,12 +166,12 @@ class Knock:
             ) from error
 
     def _receive_frame(self) -> bytes:
-        size = int.from_bytes(self._talk.receive(join_messages.HEADER_BYTES), "big")
+        size = int.from_bytes(self._session.receive(join_messages.HEADER_BYTES), "big")
         if size > join_messages.ANSWER_BYTES:
             raise errors.ProtocolError(
                 f"the response from {self.place} is too large: {size} bytes (limit {join_messages.ANSWER_BYTES})"
             )
-        return self._talk.receive(size)
+        return self._session.receive(size)
 
 
 def _describe_error(error: Exception) -> str:

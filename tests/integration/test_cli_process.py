@@ -84,8 +84,8 @@ class System:
 
     async def run(self, *words: str) -> tuple[int, str, str]:
         with ended(self.popen(*words)) as process:
-            out, talk = await anyio.to_thread.run_sync(lambda: process.communicate(timeout=WITHIN_S))
-        return process.returncode, out, talk
+            out, stderr = await anyio.to_thread.run_sync(lambda: process.communicate(timeout=WITHIN_S))
+        return process.returncode, out, stderr
 
 
 @contextlib.asynccontextmanager
@@ -121,8 +121,8 @@ def ended(process: subprocess.Popen[str]) -> Iterator[subprocess.Popen[str]]:
 
 async def test_a_context_is_enough_to_ask_a_system(tmp_path: pathlib.Path) -> None:
     async with system(tmp_path) as asked:
-        code, out, talk = await asked.run("status")
-    assert (code, talk) == (0, "")
+        code, out, stderr = await asked.run("status")
+    assert (code, stderr) == (0, "")
     assert out.startswith("revision 42")
     assert asked.mic.calls[0][1].token == "token"
 
@@ -131,9 +131,9 @@ async def test_a_system_that_cannot_prove_itself_is_not_told_the_token(tmp_path:
     stranger = authority.create_authority(names.ClusterId("other"), clock.SystemClock().wall())
     async with system(tmp_path) as asked:
         asked.known_as(asked.url, ca_pem=stranger.ca_pem)
-        code, _, talk = await asked.run("status")
+        code, _, stderr = await asked.run("status")
     assert code == 9
-    assert "could not be verified for this context" in talk
+    assert "could not be verified for this context" in stderr
     assert asked.mic.calls == []
 
 
@@ -143,9 +143,9 @@ async def test_the_next_server_is_asked_where_the_first_is_away(tmp_path: pathli
         code, out, _ = await asked.run("whoami")
         assert (code, out) == (0, "admin, administrator, cluster cluster\n")
         asked.known_as("https://127.0.0.1:1")
-        code, _, talk = await asked.run("whoami")
+        code, _, stderr = await asked.run("whoami")
     assert code == 8
-    assert "no answer from https://127.0.0.1:1: connection refused, tried for" in talk
+    assert "no answer from https://127.0.0.1:1: connection refused, tried for" in stderr
 
 
 @pytest.mark.parametrize(
@@ -219,13 +219,13 @@ async def test_waiting_outlives_the_restart_of_whoever_answers(tmp_path: pathlib
             asked.mic.answers[ROLLOUT] = fake_mic.rollout()
             runner = await asked.start()
             try:
-                out, talk = await anyio.to_thread.run_sync(lambda: process.communicate(timeout=WITHIN_S))
+                out, stderr = await anyio.to_thread.run_sync(lambda: process.communicate(timeout=WITHIN_S))
             finally:
                 await runner.cleanup()
     assert process.returncode == 0
     assert out == "converged: revision 42, 2 sites, 6 servers, 14 roles, 412 ms (6/6 servers ready)\n"
-    assert f"no answer from {asked.url}: " in told + talk
-    assert ", retrying" in told + talk
+    assert f"no answer from {asked.url}: " in told + stderr
+    assert ", retrying" in told + stderr
 
 
 def _until_told(process: subprocess.Popen[str], word: str) -> str:

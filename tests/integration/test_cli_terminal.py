@@ -125,8 +125,8 @@ async def test_a_server_without_a_coordinator_is_passed_over_for_one_that_has_on
             code, out, _ = await asked.run("apply", "d-7f3a", "--yes", "--wait", "none")
             assert (code, out) == (0, "started: rollout ro-7\n")
             asked.known_as(url)
-            code, _, talk = await asked.run("status")
-            assert (code, "no coordinator (MIC) answers now" in talk) == (8, True)
+            code, _, stderr = await asked.run("status")
+            assert (code, "no coordinator (MIC) answers now" in stderr) == (8, True)
         finally:
             await runner.cleanup()
     assert len(lonely.calls) >= 3

@@ -178,12 +178,12 @@ def test_a_first_server_is_made_only_where_its_store_can_be(system: System) -> N
     }
     for told, ran in refused.items():
         assert ran.code != 0
-        assert told in ran.talk, ran
-        assert "Traceback" not in ran.talk
+        assert told in ran.stderr, ran
+        assert "Traceback" not in ran.stderr
     assert not system.world.directory("c1").exists()
     made = init(system, address, *engine)
     assert made.code == 0, made
-    assert address in made.talk
+    assert address in made.stderr
     kept = system.world.directory("c1") / "store.json"
     assert kept.stat().st_mode & 0o777 == 0o600
     system.up()

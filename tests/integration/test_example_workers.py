@@ -18,7 +18,7 @@ def test_the_job_of_a_worker_survives_a_release():
         document.write_text(document.read_text().replace('release: "1"', 'release: "2"'))
         applied = world.run("apply", "workers.yaml", "--yes", "--wait", "all")
         assert applied.code == 0, applied
-        assert "may wait up to 30m for worker-1, worker-2 to stop" in applied.out + applied.talk
+        assert "may wait up to 30m for worker-1, worker-2 to stop" in applied.out + applied.stderr
         assert page(8080, f"/{job}") in {f"built by worker {index} of release 1" for index in (1, 2)}
         later = page(8080, "/0", b"")
         two_site_cluster.until(

@@ -124,7 +124,7 @@ def test_a_technician_reads_logs_restarts_a_role_and_runs_a_job(fleet):
     assert fleet.on("s2", "run-job check-s2").out == "first"
     assert fleet.on("s2", "logs check-s2").out.count("first") == 2
     assert "ready after" in fleet.on("s2", "restart check-s2").out
-    assert "check-s2" in fleet.on("s2", "run-job chek-s2", code=1).talk
+    assert "check-s2" in fleet.on("s2", "run-job chek-s2", code=1).stderr
     assert fleet.jobs()["s2"]["last_run"]["trigger"] == "local"
 
 
@@ -132,7 +132,7 @@ def test_an_operator_of_one_site_sees_and_runs_only_its_jobs(fleet):
     fleet.run("admin add local --role operator --site b1 --no-password")
     token = json.loads(fleet.run("admin token create local -o json").out)["token"]
     ran = fleet.world.run("run", "check*", TIERCAST_TOKEN=token)
-    assert (ran.code, "check-s1" in ran.out, "s2" in ran.out + ran.talk) == (0, True, False)
+    assert (ran.code, "check-s1" in ran.out, "s2" in ran.out + ran.stderr) == (0, True, False)
     assert fleet.world.run("history", TIERCAST_TOKEN=token).code == 9
 
 
@@ -140,7 +140,7 @@ def test_a_queued_run_happens_once_with_the_newest_revision_when_the_branch_retu
     fleet.world.cut_power(["s2"])
     two_site_cluster.until(lambda: not fleet.jobs()["s2"]["online"], "s2 is offline")
     fleet.run("apply --yes --wait none", fleet.document("second"))
-    assert "1 queued" in fleet.run("run check-s2 --when-back 1h", code=7).talk
+    assert "1 queued" in fleet.run("run check-s2 --when-back 1h", code=7).stderr
     fleet.world.start("s2")
     two_site_cluster.until(
         lambda: fleet.jobs()["s2"]["last_run"]["trigger"] == "request", "the queued run has started"
@@ -195,7 +195,7 @@ def test_a_site_without_a_line_gets_revisions_secrets_and_artifacts_by_file(flee
         ("altered", 4, "signature"),
         ("cut", 10, "incomplete"),
     ):
-        assert cause in fleet.on("s3", "import", root / f"{name}.bundle", code=code).talk
+        assert cause in fleet.on("s3", "import", root / f"{name}.bundle", code=code).stderr
 
     world.cut_power(["s3", "s4"])
     world.start("c1")

@@ -66,14 +66,14 @@ def test_a_lost_answer_costs_nothing_and_the_same_line_gives_the_same_server(
         proxy.close()
     assert proxy.passed.is_set()
     assert lost.code == 8, lost
-    assert "again with the same join token" in lost.talk
+    assert "again with the same join token" in lost.stderr
     used = [one for one in lines(system) if one["server"] == "n1"]
     assert [one["state"] for one in used] == ["used"]
     again = system.run(*system.join_words("n1", line))
     assert again.last == f"joined  n1  id {used[0]['server_id']}  parked"
     once_more = system.run(*system.join_words("n1", line))
     assert once_more.last == again.last
-    assert "already joined with this token" in once_more.talk
+    assert "already joined with this token" in once_more.stderr
     told = msgspec.json.decode(system.run(*system.join_words("n1", line, "", "-o", "json")).out)
     assert told == {"server_id": used[0]["server_id"], "name": "n1", "state": "parked", "again": True}
 
@@ -90,19 +90,19 @@ def test_a_line_is_no_good_to_another_key_or_another_system_and_says_why(system:
     system.run(*system.join_words("c3", line))
     thief = system.world.run(*system.join_words("n4", line))
     assert thief.code == 9, thief
-    assert "was used by another machine" in thief.talk
+    assert "was used by another machine" in thief.stderr
     _, pin, line_id, secret = line.split(".")
     other = system.world.run(*system.join_words("n4", f"tc1.{'0' * 64}.{line_id}.{secret}"))
     assert other.code == 9, other
     assert (
         f"another cluster: its CA has the fingerprint {pin}, but the join token expects {'0' * 64}"
-        in other.talk
+        in other.stderr
     )
     guess = system.world.run(*system.join_words("n4", f"tc1.{pin}.{line_id}.{'0' * 64}"))
     assert guess.code == 9, guess
-    assert "secret in this join token is wrong" in guess.talk
+    assert "secret in this join token is wrong" in guess.stderr
     for shown in (thief, other, guess):
-        assert secret not in shown.talk + shown.out
+        assert secret not in shown.stderr + shown.out
     assert not (system.world.directory("n4") / "identity").exists()
 
 
@@ -129,10 +129,10 @@ def test_who_is_named_starts_fully_and_a_machine_that_joins_through_its_ic_goes_
 def test_a_machine_joins_through_any_server_and_gets_its_name_later(system: joinworld.System) -> None:
     ran = system.joined("n3", server="", at=SHELL_C2)
     server_id = ran.last.split()[3]
-    assert f"tiercast server accept {server_id} NAME" in ran.talk
+    assert f"tiercast server accept {server_id} NAME" in ran.stderr
     two_site_cluster.until(lambda: system.known(f"unnamed:{server_id}"), "it waits without a name")
     told = system.told("server", "accept", server_id, "n3")
-    assert "unassigned until the document lists it" in told.talk
+    assert "unassigned until the document lists it" in told.stderr
     two_site_cluster.until(lambda: system.own("n3").get("server") == "n3", "it has heard its name")
     system.apply("n2", "n3")
     two_site_cluster.until(lambda: system.greets("n3"), "n3 runs what the revision names")
@@ -153,7 +153,7 @@ def test_who_is_removed_stops_everything_and_is_parked_again(system: joinworld.S
 def test_who_is_expelled_is_out_at_once_everywhere_and_its_name_is_free(system: joinworld.System) -> None:
     two_site_cluster.until(lambda: system.own("n2").get("parent"), "it has a parent")
     ran = system.told("server", "expel", "n2", "--yes", "-m", "stolen")
-    assert "expelled" in ran.talk
+    assert "expelled" in ran.stderr
     two_site_cluster.until(lambda: system.own("n2").get("parent") == "", "its link has ended")
     two_site_cluster.until(
         lambda: refusers(system) >= {"c1", "c2", "n1"}, lambda: f"all refuse it: {refusers(system)}"
@@ -192,7 +192,7 @@ def test_a_server_leaves_by_itself_and_its_directory_can_be_used_again(system: j
     two_site_cluster.until(lambda: system.own("n3").get("parent"), "it has a parent")
     asked = system.world.run("server", "leave", "--dir", system.dir("n3"))
     assert asked.code == 64, asked
-    assert "its roles will stop" in asked.talk
+    assert "its roles will stop" in asked.stderr
     assert system.greets("n3")
     ran = system.run("server", "leave", "--dir", system.dir("n3"), "--yes")
     assert ran.last == "left  n3"
@@ -211,7 +211,7 @@ def test_the_server_of_mic_is_neither_expelled_nor_leaves(system: joinworld.Syst
     assert system.world.run("server", "expel", "c1", "--yes").code == 4
     left = system.world.run("server", "leave", "--dir", system.dir("c1"), "--yes")
     assert left.code == 4, left
-    assert "the coordinator runs on it" in left.talk
+    assert "the coordinator runs on it" in left.stderr
 
 
 def test_without_mic_a_machine_waits_at_an_ic_and_joins_when_mic_is_back(system: joinworld.System) -> None:
@@ -223,7 +223,7 @@ def test_without_mic_a_machine_waits_at_an_ic_and_joins_when_mic_is_back(system:
     def nobody() -> bool:
         """Until the IC has noticed."""
         tries.append(system.world.run(*system.join_words("n4", line, IC_NORTH, "--timeout", "1s")))
-        return "no coordinator is available; retrying" in tries[-1].talk
+        return "no coordinator is available; retrying" in tries[-1].stderr
 
     two_site_cluster.until(nobody, lambda: tries[-1])
     assert {one.code for one in tries} == {8}, tries

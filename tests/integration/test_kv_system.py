@@ -132,9 +132,9 @@ class Watching:
         self._reader.join()
         with self.process:  # which closes its pipes
             assert self.process.stderr is not None
-            talk = self.process.stderr.read()
+            stderr = self.process.stderr.read()
         assert self.process.returncode == 130
-        return talk
+        return stderr
 
 
 def test_every_command_of_kv_works_through_ws_and_mic(pair: Pair) -> None:
@@ -165,7 +165,7 @@ def test_keys_are_exported_and_imported_and_a_lock_is_held_by_one_at_a_time(pair
     pair.good("kv", "put", "copy/a", "other")
     pair.good("kv", "del", "copy/b")
     refused = pair.world.run("kv", "import", str(file))
-    assert (refused.code, "1 new, 1 to be overwritten, 0 unchanged" in refused.talk) == (64, True), refused
+    assert (refused.code, "1 new, 1 to be overwritten, 0 unchanged" in refused.stderr) == (64, True), refused
     pair.good("kv", "import", str(file), "--yes")
     assert pair.good("kv", "export", "copy/") == file.read_text(encoding="utf-8")
     order = pair.world.root / "order"
@@ -194,12 +194,12 @@ def test_a_killed_mic_loses_no_acknowledged_put_and_its_watch_goes_on(pair: Pair
         pair.put(f"run/{number}", str(number))
     assert observe.holder(MIC).pid != before
     clusters.until(lambda: watching.saw("/kv/run/39", "39"), "the watch has gone on")
-    talk = watching.end()
+    stderr = watching.end()
     told = {one["item"]["key"]: one["item"]["value"] for one in watching.lines}
     revisions = [one["item"]["mod_revision"] for one in watching.lines]
     assert revisions == sorted(revisions)
     acked = {f"/kv/{key}": value for key, value in pair.acked.items()}
-    if "have been removed" not in talk:
+    if "have been removed" not in stderr:
         assert told == acked
     kept = json.loads(pair.good("kv", "get", "run/", "--prefix", "-o", "json"))["items"]
     assert {one["key"]: one["value"] for one in kept} == acked

@@ -60,7 +60,7 @@ def test_one_crash_makes_one_message_and_its_end_one_more(webhook):
         world.start("c1")
         clusters.until(lambda: world.run("status").code == 0, "the API responds")
         first = world.run("apply", document(world, "one"), "--yes", "--now")
-        assert (first.code, "tiercast secret put hook" in first.out + first.talk) == (0, True), first
+        assert (first.code, "tiercast secret put hook" in first.out + first.stderr) == (0, True), first
         assert world.run("notify", "test", "ops").code == 5
         (world.root / "url").write_text(f"http://127.0.0.1:{webhook.server_port}/T0KEN\n")
         assert world.run("secret", "put", "hook", "--from-file", str(world.root / "url")).code == 0

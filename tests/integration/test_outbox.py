@@ -113,7 +113,7 @@ def world():
 
 def _has_outbox(world):
     return all(
-        "sales/north" in world.run("kv", "send", "x/", "x", "--dir", str(world.directory(name))).talk
+        "sales/north" in world.run("kv", "send", "x/", "x", "--dir", str(world.directory(name))).stderr
         for name in ("a1", "a2")
     )
 
@@ -295,14 +295,14 @@ def test_an_offline_backlog_is_unknown_and_is_delivered_although_its_prefix_was_
         )
     )
     two_site_cluster.until(
-        lambda: "may hold more: a2" in run(world, "kv", "take", "sales/", "--", "true").talk,
+        lambda: "may hold more: a2" in run(world, "kv", "take", "sales/", "--", "true").stderr,
         "the return of a1, which leaves only a2 offline",
         120,
     )
-    assert "may be out of date: a2" in run(world, "kv", "get", "status/", "--prefix").talk
+    assert "may be out of date: a2" in run(world, "kv", "get", "status/", "--prefix").stderr
     assert "since the last contact are not counted" in run(world, "describe", "a2").out
     assert "a2 is offline, and may hold" in str(world.run("plan", write_document(world, servers=["a1"])))
-    assert "a2 is offline, and may hold" in world.run("server", "expel", "a2").talk
+    assert "a2 is offline, and may hold" in world.run("server", "expel", "a2").stderr
     world.start("a2")
     two_site_cluster.until(lambda: client.get(sent.key), "the delivery", 120)
     two_site_cluster.until(lambda: not backlog(world, "a2").get("entries"), "the end of the backlog", 120)
@@ -334,4 +334,4 @@ def test_a_server_that_was_removed_while_offline_tells_its_backlog_before_it_lea
     leaving = at(world, "a2", "server", "leave", code=exits.Exit.USAGE)
     assert "a2 has not delivered 1 entry" in str(leaving)
     assert "outbox_backlog_entries 1" in at(world, "a2", "server", "metrics").out
-    assert "a2 has not delivered 1 entry" in world.run("server", "expel", "a2").talk
+    assert "a2 has not delivered 1 entry" in world.run("server", "expel", "a2").stderr

@@ -30,7 +30,7 @@ class House:
 
     def typed(self, *words: str, stdin: str = "", **variables: str) -> "subprocess.CompletedProcess[str]":
         ran = self.world.run(*words, given=stdin, **variables)
-        return subprocess.CompletedProcess(words, ran.code, ran.out, ran.talk)
+        return subprocess.CompletedProcess(words, ran.code, ran.out, ran.stderr)
 
     def token(self) -> str:
         held = json.loads(self.world.context_file.read_text())
@@ -60,7 +60,7 @@ def with_mic_away(house: House) -> None:
     assert (refused.returncode, "no coordinator is running on this machine" in refused.stderr) == (8, True)
     local = house.world.run("domains", "list", "--local", "--dir", str(house.directory))
     assert (local.code, "acme (master)" in local.out) == (0, True), local
-    assert "copy from" in local.talk
+    assert "copy from" in local.stderr
 
 
 def through_single_sign_on(house: House) -> list[str]:
@@ -87,7 +87,7 @@ def through_single_sign_on(house: House) -> list[str]:
 @pytest.mark.filterwarnings(identity_provider.WARNINGS)
 def test_the_first_login_tokens_a_lost_password_and_no_secret_anywhere(house: House) -> None:
     secret = house.token()
-    assert "one-time secret" in house.world.run("whoami").talk
+    assert "one-time secret" in house.world.run("whoami").stderr
     entered = house.typed("login", "ada", "--password-stdin", stdin=f"{WORDS}\n")
     assert entered.returncode == 0, entered.stderr
     assert house.token() not in {"", secret}

@@ -129,7 +129,7 @@ class Servers:
     def applied(self, **on: Mapping[str, Any]) -> str:
         ran = self.apply(**on)
         assert ran.code == 0, f"{ran}\n{self.world.run('status').out}"
-        return ran.out + ran.talk
+        return ran.out + ran.stderr
 
 
 class Visitors:
@@ -196,7 +196,7 @@ def test_no_request_fails_while_files_change_and_a_bad_one_is_refused_everywhere
         assert {observe.page(place.address, WEB) for place in PLACES.values()} == {"three"}
         servers.applied(c1={"web1": web("five")}, c2={"web2": web("five")})
         visitors.see("five")
-    assert 'unknown directive "nonsense"' in prepared.out + prepared.talk, prepared
+    assert 'unknown directive "nonsense"' in prepared.out + prepared.stderr, prepared
     assert roles.count("check_failed") == 2, roles
     assert 'unknown directive "nonsense"' in roles
     assert visitors.failed == []

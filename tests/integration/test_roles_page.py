@@ -101,7 +101,7 @@ def test_the_role_type_of_the_page_runs_and_takes_new_parameters_hot(
 
         document.write_text(text.replace("every_s: 0.2", "every: 0.2"))
         refused = running.run("validate", str(document))
-        assert (refused.code, "S18" in refused.talk + refused.out) == (3, True)
+        assert (refused.code, "S18" in refused.stderr + refused.out) == (3, True)
 
         document.write_text(text)
         applied = running.run("apply", str(document), "--yes")
@@ -112,4 +112,4 @@ def test_the_role_type_of_the_page_runs_and_takes_new_parameters_hot(
         document.write_text(text.replace("every_s: 0.2", "every_s: 0.1"))
         changed = running.run("apply", str(document), "--yes")
         assert changed.code == 0, changed
-        assert "1 to reload, 0 to restart" in changed.talk + changed.out
+        assert "1 to reload, 0 to restart" in changed.stderr + changed.out

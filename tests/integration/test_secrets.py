@@ -194,7 +194,7 @@ def test_a_missing_secret_fails_the_apply_and_a_stored_one_reaches_both_branches
         world.start(name, world.root / f"{name}.identity")
     rejected = apply(world, DOCUMENT)
     assert rejected.code != 0
-    assert "north, south" in rejected.out + rejected.talk
+    assert "north, south" in rejected.out + rejected.stderr
     put(world, 1)
     assert apply(world, DOCUMENT).code == 0
     assert accepts("n2", 1)
@@ -310,4 +310,4 @@ def test_a_role_that_moves_takes_its_secret_along_and_the_old_server_deletes_it(
         lambda: not any((world.directory("n2") / "secrets").iterdir()), "the old server has no copy"
     )
     assert not memory_directory.roles(world.directory("n2"))
-    assert "tiercast secret put db/shop" in run(world, "server", "expel", "n2", "--yes").talk
+    assert "tiercast secret put db/shop" in run(world, "server", "expel", "n2", "--yes").stderr

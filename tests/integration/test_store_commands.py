@@ -55,7 +55,7 @@ class House:
 
     def coordinator(self) -> str:
         ran = self.world.run("status")
-        return ran.out + ran.talk
+        return ran.out + ran.stderr
 
 
 @pytest.fixture
@@ -76,8 +76,8 @@ def test_store_is_inspected_saved_and_restored(house: House) -> None:
     assert "(this, leader)" in shown.out
     refused = house.store("check")
     assert refused.code == 10, refused
-    assert "another process is using the store" in refused.talk
-    assert "`tiercast server stop" in refused.talk
+    assert "another process is using the store" in refused.stderr
+    assert "`tiercast server stop" in refused.stderr
     saved = house.world.root / "copies" / "saved"  # a folder that does not exist yet
     shown = house.store("snapshot", "-o", str(saved))
     assert shown.code == 0, shown
@@ -98,7 +98,7 @@ def test_store_is_inspected_saved_and_restored(house: House) -> None:
 
     refused = house.store("restore", str(again))
     assert refused.code == 10, refused
-    assert f"mv {house.directory / 'store'} " in refused.talk
+    assert f"mv {house.directory / 'store'} " in refused.stderr
     shutil.rmtree(house.directory / "store")
     damaged = house.world.root / "damaged"
     data = bytearray(saved.read_bytes())
@@ -138,12 +138,12 @@ def test_damage_is_detected_and_reported(house: House) -> None:
     journal.write_bytes(data)
     shown = house.store("check")
     assert shown.code == 10, shown
-    assert "is damaged" in shown.talk
+    assert "is damaged" in shown.stderr
 
 
 def test_command_reports_a_missing_store_and_does_not_create_one(house: House) -> None:
     for words in (("status",), ("check",)):
         shown = house.store(*words)
         assert shown.code == 1, shown
-        assert "there is no store" in shown.talk
+        assert "there is no store" in shown.stderr
     assert not (house.directory / "store").exists()

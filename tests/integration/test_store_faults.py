@@ -48,10 +48,10 @@ async def test_disk_error_stops_the_process_and_loses_no_acknowledged_write(
     conditions.stopped([writer.pid])
     disk.cut()
     writer.send_signal(signal.SIGCONT)
-    _out, talk = writer.communicate(timeout=90)
+    _out, stderr = writer.communicate(timeout=90)
     assert writer.returncode == 70
-    assert "exiting because the store has failed" in talk
-    assert "Input/output error" in talk
+    assert "exiting because the store has failed" in stderr
+    assert "Input/output error" in stderr
     disk.power_on()
     assert await store_writer.missing(disk.path / "store", acknowledged) == []
 

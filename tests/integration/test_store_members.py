@@ -201,7 +201,7 @@ def test_store_is_handed_over_to_three_members_and_a_document_moves_the_coordina
     other = next(name for name in PLACES if name != active)
     refused = trio.world.run("server", "rotation", "--dir", trio.dir(other))
     assert refused.code == 8, refused
-    assert f"server {active} is active" in refused.talk
+    assert f"server {active} is active" in refused.stderr
 
 
 @pytest.mark.etcd

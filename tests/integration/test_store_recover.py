@@ -111,8 +111,8 @@ def test_outdated_store_is_recovered_from_the_servers_and_nothing_restarts(pair:
     pair.stop()
     refused = pair.world.run("store", "recover", "--dir", pair.dir("c1"))
     assert refused.code == 64, refused
-    assert "confirm with --yes" in refused.talk
-    assert "querying n1; this takes at most 15.0 s" in refused.talk
+    assert "confirm with --yes" in refused.stderr
+    assert "querying n1; this takes at most 15.0 s" in refused.stderr
     root = pair.world.directory("c1")
     for lost in ("store", "ledger", "state"):
         shutil.rmtree(root / lost)
@@ -139,7 +139,7 @@ def test_store_is_recovered_from_the_servers_on_a_new_machine_that_has_only_the_
     greeter = observe.holder(GREETER)
     refused = pair.world.run("store", "recover", "--yes", "--dir", pair.dir("c1"))
     assert refused.code == 10, refused
-    assert "is in use by process" in refused.talk  # immediately, before other servers are queried
+    assert "is in use by process" in refused.stderr  # immediately, before other servers are queried
     operator = store_page.Operator(pair.world, {"10.2.0.21": PLACES["n1"].address})
     operator.types(store_page.block("tiercast server export-keys -o c1.keys"))
     pair.world.cut_power(["c1"])

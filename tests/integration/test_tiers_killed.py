@@ -174,7 +174,7 @@ def test_a_failing_stage_stops_and_an_abort_brings_the_old_word_back(cluster: cl
     file.write_text(broken, encoding="utf-8")
     ran = cluster.world.run("apply", str(file), "--yes", "--stages", "server:n2,rest", "--stage-time", "1s")
     assert ran.code == 5, ran
-    assert "n2 (north): failed" in ran.talk
+    assert "n2 (north): failed" in ran.stderr
     assert greeting(cluster, "n2") == "sick"
     assert greeting(cluster, "c2") == cluster.word
     assert cluster.run("rollout", "abort").out.startswith("aborted: ")
@@ -189,7 +189,7 @@ def test_a_failing_canary_is_reverted_without_an_operator(cluster: clusters.Clus
     )
     untouched = cluster.holders()["restartsc2"]
     ran = cluster.world.run("apply", str(file), "--yes", "--stages", "server:n2,rest", "--auto-revert")
-    assert (ran.code, "reverted automatically: n2 (north): failed" in ran.talk) == (5, True), ran
+    assert (ran.code, "reverted automatically: n2 (north): failed" in ran.stderr) == (5, True), ran
     cluster.settled()
     assert cluster.holders()["restartsc2"] == untouched
     history = msgspec.json.decode(cluster.run("history", "-o", "json").out)["revisions"]
@@ -274,7 +274,7 @@ def test_a_change_that_cuts_off_its_own_sites_is_taken_back_there_without_a_pare
     file.write_text(document.replace("type: mic,", f"type: mic, params: {{port: {WRONG_PORT}}},"))
     with socket.create_server((clusters.MIC[0], WRONG_PORT)):
         told = cluster.run("apply", str(file), "--yes", "--confirm", "5s", "--wait", "none")
-        assert "tiercast rollout confirm" in told.talk
+        assert "tiercast rollout confirm" in told.stderr
         cluster.revision = held + 2
         cluster.settled()
     assert acked(cluster, "n1")[before:] == [f"r{held + 1}", f"r{held}", f"r{held + 2}"]

@@ -56,8 +56,8 @@ def test_whoever_has_taken_the_last_way_in_comes_back_on_the_machine_of_mic(runn
         "apply", "--prepare", written(running, "moved", ws="ws1: {type: ws, params: {port: 9443}}"), "--yes"
     )
     assert refused.code == 4
-    assert "D12" in refused.talk
-    assert "`tiercast apply` makes this change in steps" in refused.talk
+    assert "D12" in refused.stderr
+    assert "`tiercast apply` makes this change in steps" in refused.stderr
 
     gone = written(running, "gone", ws="", placed="mic1, dc1", rest=OVERRIDE % in_a_week())
     assert running.run("apply", gone, "--yes", "--wait", "none").code == 0
@@ -65,15 +65,15 @@ def test_whoever_has_taken_the_last_way_in_comes_back_on_the_machine_of_mic(runn
 
     here = ("server", "rollback", "--local", "--dir", str(running.directory("c1")))
     asked = running.run(*here)
-    assert (asked.code, "needs confirmation" in asked.talk) == (64, True)
+    assert (asked.code, "needs confirmation" in asked.stderr) == (64, True)
     planned = running.run(*here, "--dry-run")
     assert (planned.code, planned.last) == (0, "dry run: nothing was changed")
-    assert "ws1" in planned.talk
+    assert "ws1" in planned.stderr
     done = running.run(*here, "--yes", "-m", "nobody got in")
     assert done.code == 0, done
     assert done.last == "converged: revision 3 (1/1 server ready)"
-    assert "converged" not in done.talk, "the closing line comes once"
-    assert "revision 3 is active and restores revision 1" in done.talk
+    assert "converged" not in done.stderr, "the closing line comes once"
+    assert "revision 3 is active and restores revision 1" in done.stderr
 
     clusters.until(lambda: running.run("status").code == 0, "the API answers again")
     history = json.loads(running.run("history", "-o", "json").out)["revisions"]
@@ -84,4 +84,4 @@ def test_whoever_has_taken_the_last_way_in_comes_back_on_the_machine_of_mic(runn
 
     missing = running.run(*here, "--yes", "--to", "77")
     assert missing.code == 1, missing
-    assert "Traceback" not in missing.talk
+    assert "Traceback" not in missing.stderr

@@ -266,4 +266,4 @@ def mic_answers(world: cluster.World) -> bool:
 def mic_says(world: cluster.World, text: str) -> bool:
     """Whether `status` has this text, and from MIC itself: while it is away, a web role repeats its last answer."""
     ran = world.run("status")
-    return ran.code != exits.Exit.NO_COORDINATOR and "no coordinator" not in ran.talk and text in ran.out
+    return ran.code != exits.Exit.NO_COORDINATOR and "no coordinator" not in ran.stderr and text in ran.out

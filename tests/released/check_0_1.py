@@ -35,7 +35,7 @@ def begin(check: fixture.Check) -> None:
     if manifest.get("first"):
         told = log_in_within(
             lambda: running.do("login", "eve", "--password-stdin", given="the first login\n")
-        ).talk
+        ).stderr
         if "first login" not in told:
             check.fail(f"the one-time secret does not allow the first login: {told.strip()}")
     else:

@@ -54,10 +54,10 @@ class Ran(NamedTuple):
     words: tuple[str, ...]
     code: int
     out: str
-    talk: str
+    stderr: str
 
     def __str__(self) -> str:
-        told = (self.talk.strip() or self.out.strip())[-600:]
+        told = (self.stderr.strip() or self.out.strip())[-600:]
         return f"`tiercast {' '.join(self.words)[:300]}` ended with {self.code}: {told}"
 
 
@@ -114,10 +114,10 @@ class Commands:
                 **{name: str(file) for name, file in streams.items()},
             }
             code = self._asked(asked)
-            out, talk = (
+            out, stderr = (
                 streams[name].read_text(encoding="utf-8", errors="replace") for name in ("stdout", "stderr")
             )
-        return Ran(said, code, out, talk)
+        return Ran(said, code, out, stderr)
 
     def _asked(self, asked: dict[str, Any]) -> int:
         """The exit code."""
@@ -254,8 +254,8 @@ class System:
 
         def look() -> Any:
             ran = self.do("status", "-o", "json", codes=(0, 5, 6, 7))
-            if "no coordinator" in ran.talk:
-                raise WrongError(ran.talk.strip())
+            if "no coordinator" in ran.stderr:
+                raise WrongError(ran.stderr.strip())
             said = json.loads(ran.out)
             rollout = said["rollout"]
             if revision is not None and said["version"][1] != revision:

@@ -129,7 +129,7 @@ def test_a_session_that_has_ended_reads_until_its_peer_ends():
 def test_threads_do_not_share_buffers():
     """OpenSSL runs without the interpreter's lock."""
 
-    def talk(number):
+    def exchange(number):
         pair = Pair().settled()
         for _ in range(100):
             pair.send(0, bytes([number]) * RECORD)
@@ -138,4 +138,4 @@ def test_threads_do_not_share_buffers():
 
     contexts()
     with concurrent.futures.ThreadPoolExecutor(4) as threads:
-        assert all(threads.map(talk, range(4)))
+        assert all(threads.map(exchange, range(4)))

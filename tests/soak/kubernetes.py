@@ -50,7 +50,7 @@ def start_tiercast(world: cluster.World) -> pathlib.Path:
         ("admin", "token", "create", "kube", *SCOPES, "--certificate", str(credentials)),
     ):
         result = world.run(*command)
-        assert result.code == 0, result.talk
+        assert result.code == 0, result.stderr
     return credentials
 
 

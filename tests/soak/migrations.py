@@ -168,8 +168,8 @@ class System:
 
     def run(self, *words: str) -> str:
         ran = self.world.run(*words)
-        assert ran.code == 0, f"{words}: {ran.code}\n{ran.out}\n{ran.talk}"
-        return ran.out + ran.talk
+        assert ran.code == 0, f"{words}: {ran.code}\n{ran.out}\n{ran.stderr}"
+        return ran.out + ran.stderr
 
     def change(self, name: str, chance: random.Random) -> int:
         """Do what the plan says, with a fault after each step, and check the result. The number of faults."""

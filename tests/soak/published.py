@@ -225,7 +225,7 @@ class Drill:
         self.deliver(22)
         self.world.cut_power(["c1"])
         shutil.rmtree(self.world.directory("c1") / "store", ignore_errors=True)
-        assert "store recover --snapshot" in self.world.run("store", "restore", snapshot, *directory).talk
+        assert "store recover --snapshot" in self.world.run("store", "restore", snapshot, *directory).stderr
         self.run("store", "recover", "--snapshot", snapshot, "--yes", *directory)
         self.world.start("c1")
         self.until(

@@ -168,7 +168,7 @@ def promotion_offline(site: Site, active: str, standby: str) -> Writer:
         ran = site.run(
             "server", "promote", role_on(site, standby), "--yes", "--dir", str(site.world.directory(standby))
         )
-        assert "two instances can be active" in ran.talk
+        assert "two instances can be active" in ran.stderr
         writer.wait_for(standby)
         restore_power(site, active)
         _adopted(site, standby)
@@ -239,7 +239,7 @@ def forced_switchover(site: Site, active: str, standby: str) -> Writer:
         assert writer.servers == [active], "a standby that was behind has taken over"
         writer.counted_from = time.monotonic()
         ran = site.run("switchover", "db", "--to", role_on(site, standby), "--force", "--yes")
-        assert "is not known to be synced" in ran.talk
+        assert "is not known to be synced" in ran.stderr
         writer.wait_for(standby)
     restore_power(site, active)
     return check(writer, [active, standby], len(writer.acknowledged))
@@ -305,7 +305,7 @@ def active_server_is_stranded(site: Site, active: str, _standby: str) -> Writer:
             lambda: "1 offline" in site.world.run("status").out, "the coordinator misses the server"
         )
         ran = site.run("apply", site.document(), "--yes", "--strand", active)
-        assert "steps" in ran.out + ran.talk, "the change was not a migration, so --strand had no effect"
+        assert "steps" in ran.out + ran.stderr, "the change was not a migration, so --strand had no effect"
         time.sleep(OFFLINE_S)
         writer.wait_for(active)
         site.network.plug(active)

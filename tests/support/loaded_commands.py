@@ -30,7 +30,7 @@ class World(cluster.World):
             raise observe.UnseenError(
                 f"`tiercast {' '.join(words)}` has not ended after {cluster.COMMAND_S:g} s"
             )
-        return cluster.Ran(words, ran.code, ran.out, ran.talk, time.monotonic() - begun)
+        return cluster.Ran(words, ran.code, ran.out, ran.stderr, time.monotonic() - begun)
 
     def end(self) -> None:
         """End every process and remove every file."""

@@ -135,7 +135,7 @@ def understood(ask: api_client.Ask) -> tuple[routes.Route, Any]:
 class Done(msgspec.Struct):
     exit: int
     out: str
-    talk: str
+    stderr: str
 
     def json(self) -> Any:
         return json.loads(self.out)
@@ -153,11 +153,11 @@ class Terminal:
         self.connected: list[contexts.Context] = []
 
     def run(self, *words: str, typed: str = "", stdin: bytes = b"", colour: bool = False) -> Done:
-        out, talk = (Tty() if colour else io.StringIO()), (Tty() if typed else io.StringIO())
-        shown = self._session(out, talk, typed.encode() or stdin, terminal=bool(typed))
+        out, stderr = (Tty() if colour else io.StringIO()), (Tty() if typed else io.StringIO())
+        shown = self._session(out, stderr, typed.encode() or stdin, terminal=bool(typed))
         with contextlib.redirect_stdout(out):  # click prints help itself
             code = main.run(words, shown)
-        return Done(code, out.getvalue(), talk.getvalue())
+        return Done(code, out.getvalue(), stderr.getvalue())
 
     def written(self, *words: str) -> bytes:
         """Output of a command into a file or a pipe, byte for byte."""
@@ -166,12 +166,12 @@ class Terminal:
         main.run(words, self._session(out, io.StringIO(), b"", terminal=False))
         return file.getvalue()
 
-    def _session(self, out: TextIO, talk: TextIO, stdin: bytes, *, terminal: bool) -> session.Session:
+    def _session(self, out: TextIO, stderr: TextIO, stdin: bytes, *, terminal: bool) -> session.Session:
         return session.Session(
             environment=self.environment,
             stdin=io.BytesIO(stdin),
             out=out,
-            talk=talk,
+            talk=stderr,
             terminal=terminal,
             clock=self.clock,
             random=Counting(),

@@ -328,7 +328,7 @@ class Failover:
                 connection = await voter_links.connect(contact, self._env.own, self._env.local_address)
                 has_responded, is_reported = True, False
                 try:
-                    await self._talk(contact, connection)
+                    await self._exchange_reports(contact, connection)
                 finally:
                     connection.abort()
             except voter_links.PROBLEMS as problem:
@@ -341,7 +341,7 @@ class Failover:
                 await anyio.sleep(EVERY_S if has_responded and not is_copy else FOLLOW_RETRY_S)
         self._connected.discard(contact)
 
-    async def _talk(self, contact: records.Contact, connection: streams.Stream) -> None:
+    async def _exchange_reports(self, contact: records.Contact, connection: streams.Stream) -> None:
         sent_at = -math.inf
         while (sets := self._shared.get(contact)) is not None:
             advanced = self._advanced

@@ -70,10 +70,10 @@ def test_an_apply_waits_for_each_release_and_exits_with_the_worst_code(cli, stat
 def test_the_hints_of_a_release_name_its_application(cli):
     cli.system.answers[Verb.APPLY] = PARTS[1]
     cli.system.answers[Verb.ROLLOUT] = fake_mic.rollout("failed", blocking=(fake_mic.LATE,))
-    assert "`tiercast rollback --app signs`" in cli.run("apply", "d-7f3a", "--yes").talk
+    assert "`tiercast rollback --app signs`" in cli.run("apply", "d-7f3a", "--yes").stderr
     cli.system.answers[Verb.APPLY] = msgspec.structs.replace(PARTS[1], staged=True)
     cli.system.answers[Verb.STAGES] = msgspec.structs.replace(fake_mic_holds.STOPPED, applications=("signs",))
-    assert "`tiercast rollout abort --app signs`" in cli.run("apply", "d-7f3a", "--yes").talk
+    assert "`tiercast rollout abort --app signs`" in cli.run("apply", "d-7f3a", "--yes").stderr
     assert requests(cli, Verb.STAGES)[-1]["revision"] == 43
 
 

@@ -39,7 +39,7 @@ def test_an_upload_continues_at_the_coordinators_offset_and_survives_a_lost_conn
     done = shell.run("artifact", "put", str(build), "--name", "shop/2", typed="\n")
     parts = [(part.offset, part.data) for verb, part in shell.system.asked if verb == Verb.ARTIFACT_UPLOAD]
     assert (done.exit, parts) == (0, [(0, b""), (30_000, data[30_000:]), (30_000, data[30_000:])])
-    assert "100%" in done.talk
+    assert "100%" in done.stderr
 
 
 @pytest.mark.parametrize(

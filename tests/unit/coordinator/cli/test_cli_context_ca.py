@@ -99,4 +99,4 @@ def test_a_file_that_is_no_ca_is_wrong_usage(
     file.write_bytes(data)
     done = cli.run("context", "ca", str(file))
     assert (done.exit, done.out) == (64, ""), done
-    assert " CA " in done.talk
+    assert " CA " in done.stderr

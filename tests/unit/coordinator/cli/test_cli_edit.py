@@ -91,9 +91,9 @@ def test_what_is_not_applied_is_never_lost(
         cli.system.answers[Verb.PLAN] = plan
     editor(cli, tmp_path, edit, "pass")
     done = cli.run("edit", "--yes")
-    assert (done.exit, told in done.talk) == (exit_code, True), done
+    assert (done.exit, told in done.stderr) == (exit_code, True), done
     assert Verb.APPLY not in [verb for verb, _ in cli.system.asked]
-    kept = re.search(r"your text is saved in (\S+)", done.talk)
+    kept = re.search(r"your text is saved in (\S+)", done.stderr)
     assert (kept is not None) == ("'#'" in edit)
     if kept is not None:
         folder = pathlib.Path(kept[1])
@@ -115,7 +115,7 @@ def test_without_an_editor_it_says_how_to_name_one(cli: terminal.Terminal) -> No
     cli.environment["EDITOR"] = "/nowhere/editor"
     done = cli.run("edit", "--yes")
     assert done.exit == 64
-    assert "VISUAL=nano tiercast edit" in done.talk
+    assert "VISUAL=nano tiercast edit" in done.stderr
 
 
 def test_ctrl_c_in_the_editor_does_not_end_the_command(cli, tmp_path):
@@ -127,7 +127,7 @@ def test_ctrl_c_in_the_editor_does_not_end_the_command(cli, tmp_path):
 def test_a_saved_text_that_cannot_be_decoded_is_kept(cli, tmp_path):
     editor(cli, tmp_path, "path.write_bytes(b'caf\\xe9: 1'); sys.exit()")
     done = cli.run("edit", "--yes")
-    folder = pathlib.Path(re.search(r"is saved in (\S+)", done.talk)[1])
+    folder = pathlib.Path(re.search(r"is saved in (\S+)", done.stderr)[1])
     assert (done.exit, (folder / "two-sites.yaml").read_bytes()) == (64, b"caf\xe9: 1")
     shutil.rmtree(folder)
 

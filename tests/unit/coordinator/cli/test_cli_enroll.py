@@ -47,7 +47,7 @@ def test_the_same_command_again_asks_for_the_same_key(cli: terminal.Terminal, tm
 def test_a_file_that_cannot_be_written_is_found_before_anything_is_asked(cli: terminal.Terminal) -> None:
     done = enrolled(cli, pathlib.Path("/proc/nowhere/n1.identity"))
     assert done.exit == 64
-    assert "cannot be written" in done.talk
+    assert "cannot be written" in done.stderr
     assert cli.system.asked == []
 
 

@@ -70,7 +70,7 @@ def test_an_empty_list_says_that_the_site_does_not_exist(
     cli.system.answers[verb] = [empty, fake_mic.GOOD[verb]]
     done = cli.run(*words.split())
     assert done.exit == 0
-    assert done.talk.endswith("there is no site nrth\n  hint: did you mean 'north'?\n")
+    assert done.stderr.endswith("there is no site nrth\n  hint: did you mean 'north'?\n")
 
 
 def test_a_name_in_place_of_an_address_is_told_what_to_write(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -89,14 +89,14 @@ def test_a_file_that_does_not_exist_is_told_before_the_missing_confirmation(
 ) -> None:
     done = cli.run("apply", "other.yaml")
     assert (done.exit, cli.system.asked) == (64, [])
-    assert done.talk.startswith("error: cannot read other.yaml: no such file or directory\n")
+    assert done.stderr.startswith("error: cannot read other.yaml: no such file or directory\n")
 
 
 def test_a_password_that_is_too_short_is_told_before_it_is_typed_again(cli: terminal.Terminal) -> None:
     done = cli.run("admin", "add", "ci", typed="short\n")
     assert (done.exit, cli.system.asked) == (64, [])
-    assert "again" not in done.talk.partition("error: ")[0]
-    assert "error: the password must have at least 10 characters\n" in done.talk
+    assert "again" not in done.stderr.partition("error: ")[0]
+    assert "error: the password must have at least 10 characters\n" in done.stderr
 
 
 @pytest.mark.parametrize("options", [("--once",), ("--document",), ()])
@@ -104,7 +104,7 @@ def test_options_of_a_local_watch_mean_a_local_watch(
     cli: terminal.Terminal, tmp_path: pathlib.Path, options: tuple[str, ...]
 ) -> None:
     done = cli.run("watch", "--dir", str(tmp_path), *options)
-    assert (done.exit, done.talk.startswith("error: cannot reach the server agent at ")) == (8, True)
+    assert (done.exit, done.stderr.startswith("error: cannot reach the server agent at ")) == (8, True)
 
 
 def test_what_is_odd_in_a_document_is_told_before_the_question_and_once(cli: terminal.Terminal) -> None:
@@ -116,7 +116,7 @@ def test_what_is_odd_in_a_document_is_told_before_the_question_and_once(cli: ter
     planned, applied = fake_mic.GOOD[Verb.PLAN], fake_mic.GOOD[Verb.APPLY]
     cli.system.answers[Verb.PLAN] = msgspec.structs.replace(planned, findings=(fault,))
     cli.system.answers[Verb.APPLY] = msgspec.structs.replace(applied, warnings=(f"S18: {said}", "D10: new"))
-    before, _, after = cli.run("apply", "old.yaml", typed="y\n").talk.partition("[y/N] ")
+    before, _, after = cli.run("apply", "old.yaml", typed="y\n").stderr.partition("[y/N] ")
     assert f"old.yaml:2:7: warning S18: {said}\n" in before
     assert "hint: did you mean 'process'?" in before
     assert said not in after
@@ -127,7 +127,7 @@ def test_an_empty_list_names_the_type_that_was_meant(cli: terminal.Terminal) -> 
     there = views.RolesView(version=(1, 42), total=4, counts={"process": {"ready": 4}}, roles=(), next="")
     cli.system.answers[Verb.ROLES] = [msgspec.structs.replace(there, total=0, counts={}), there]
     done = cli.run("roles", "--type", "Proces")
-    assert done.talk == "there is no role of the type Proces\n  hint: did you mean 'process'?\n"
+    assert done.stderr == "there is no role of the type Proces\n  hint: did you mean 'process'?\n"
 
 
 def test_logs_take_a_pattern_as_restart_does(cli: terminal.Terminal) -> None:
@@ -136,7 +136,7 @@ def test_logs_take_a_pattern_as_restart_does(cli: terminal.Terminal) -> None:
     rows = fake_mic.GOOD[Verb.ROLES].roles
     assert asked == [row.role for row in rows if row.type not in {"mic", "ic", "dc", "ws"}] != []
     done = cli.run("logs", "nothing*")
-    assert (done.exit, done.talk.splitlines()[0]) == (1, "error: no role matches 'nothing*'")
+    assert (done.exit, done.stderr.splitlines()[0]) == (1, "error: no role matches 'nothing*'")
 
 
 def test_a_name_that_was_given_again_is_once_among_the_expelled(cli: terminal.Terminal) -> None:

@@ -116,8 +116,8 @@ def cli(tmp_path):
 def test_a_command_acts_on_reachable_servers_and_lists_the_others(cli, command, code, reachable, offline):
     done = cli.run(*command.split())
     assert done.exit == code, done
-    assert reachable in done.out + done.talk
-    assert offline in done.out + done.talk
+    assert reachable in done.out + done.stderr
+    assert offline in done.out + done.stderr
     assert cli.system.restarted == (["shop-c"] if reachable.endswith("ready") else [])
 
 
@@ -160,7 +160,7 @@ def test_a_selector_that_matches_nothing_suggests_a_close_name(cli):
     }.items():
         for command in ("restart", "logs", "run df*", "jobs df*", "maintenance --until 1h"):
             done = cli.run(*command.split(), *selector.split())
-            assert (done.exit, f"did you mean {meant!r}?" in done.talk) == (1, True), (command, done)
+            assert (done.exit, f"did you mean {meant!r}?" in done.stderr) == (1, True), (command, done)
     assert cli.system.restarted == []
 
 
@@ -179,7 +179,7 @@ def test_an_offline_server_is_described_by_the_revision_that_it_last_reported(cl
 
 
 def test_a_role_on_an_offline_server_points_to_its_last_known_state(cli):
-    assert "`tiercast describe n1`" in cli.run("describe", "shop-n").talk
+    assert "`tiercast describe n1`" in cli.run("describe", "shop-n").stderr
 
 
 def test_a_pattern_never_restarts_a_job(cli):
@@ -204,14 +204,14 @@ def test_an_empty_selector_is_an_error(cli):
     ]
     for command, value in attempts:
         done = cli.run(*command.split(), value)
-        assert (done.exit, "empty" in done.talk) == (64, True), (command, done)
+        assert (done.exit, "empty" in done.stderr) == (64, True), (command, done)
 
 
 @pytest.mark.parametrize("sites", [("--site", "central", "--site", "north"), ("--site", "central, north")])
 def test_repeated_options_add_up_and_spaces_are_ignored(cli, sites):
     for command in ("servers", "status", "run df* --dry-run"):
         done = cli.run(*command.split(), *sites)
-        assert (done.exit, "c1" in done.out, "n1" in done.out + done.talk) == (0, True, True), done
+        assert (done.exit, "c1" in done.out, "n1" in done.out + done.stderr) == (0, True, True), done
 
 
 def test_several_sites_are_frozen_and_thawed_together_or_not_at_all(cli):
@@ -241,7 +241,7 @@ def test_a_name_that_matches_nothing_is_reported_among_names_that_match(cli):
         ("jobs --on c1,nroth", 0),
     ]:
         done = cli.run(*command.split())
-        assert (done.exit, "nroth" in done.talk, cli.system.restarted) == (code, True, []), (command, done)
+        assert (done.exit, "nroth" in done.stderr, cli.system.restarted) == (code, True, []), (command, done)
     for kind in ("servers", "nodes", "roles", "jobs", "past-events"):
         answer = cli.system.call(api_client.Ask(path=f"{api_client.CFG}/{kind}?site=central,+nroth"))
         assert answer.as_(dict)["unmatched"] == ["site=nroth"]

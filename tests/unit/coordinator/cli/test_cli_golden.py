@@ -421,7 +421,7 @@ def cli(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> terminal.Ter
 
 
 def told(words: list[str], done: terminal.Done) -> str:
-    return f"$ tiercast {' '.join(words)}\n{done.out}--- talk\n{done.talk}--- exit {done.exit}\n"
+    return f"$ tiercast {' '.join(words)}\n{done.out}--- talk\n{done.stderr}--- exit {done.exit}\n"
 
 
 @pytest.mark.parametrize("name", CASES)

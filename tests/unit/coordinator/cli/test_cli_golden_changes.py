@@ -148,7 +148,7 @@ def test_a_command_prints_what_it_always_printed(name: str, cli: terminal.Termin
     words, typed, prepare = CASES[name]
     prepare(cli)
     done = cli.run(*words, typed=typed)
-    shown = f"$ tiercast {' '.join(words)}\n{done.out}--- talk\n{done.talk}--- exit {done.exit}\n"
+    shown = f"$ tiercast {' '.join(words)}\n{done.out}--- talk\n{done.stderr}--- exit {done.exit}\n"
     golden = GOLDEN / f"{name}.txt"
     if REWRITE:
         golden.parent.mkdir(exist_ok=True)

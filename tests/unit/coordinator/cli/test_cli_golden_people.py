@@ -160,7 +160,7 @@ def test_every_change_has_an_answer_for_programs(words: tuple[str, ...], cli: te
     known(cli)
     done = cli.run(*words, "-o", "json", stdin=f"{WORDS}\n".encode())
     assert (done.exit, sorted(done.json())) == (0, ["detail", "unchanged"])
-    assert done.talk == f"{done.json()['detail']}\n"
+    assert done.stderr == f"{done.json()['detail']}\n"
 
 
 @pytest.mark.parametrize("name", CASES)
@@ -168,7 +168,7 @@ def test_a_command_prints_what_it_always_printed(name: str, cli: terminal.Termin
     words, typed, prepare = CASES[name]
     prepare(cli)
     done = cli.run(*words, typed=typed)
-    shown = f"$ tiercast {' '.join(words)}\n{done.out}--- talk\n{done.talk}--- exit {done.exit}\n"
+    shown = f"$ tiercast {' '.join(words)}\n{done.out}--- talk\n{done.stderr}--- exit {done.exit}\n"
     assert WORDS not in shown
     golden = GOLDEN / f"{name}.txt"
     if REWRITE:
@@ -223,7 +223,7 @@ def test_a_system_that_was_named_by_its_address_becomes_a_context(
     done = cli.run(
         "login", "ada", "--password-stdin", "--server", "https://10.1.0.11:8443", stdin=WORDS.encode()
     )
-    assert done.exit == 0, done.talk
+    assert done.exit == 0, done.stderr
     made = contexts.read(contexts.path(cli.environment)).contexts["10.1.0.11"]
     assert (made.servers, made.ca, made.token) == (
         ("https://10.1.0.11:8443",),
@@ -278,7 +278,7 @@ def test_an_export_of_the_audit_holds_every_page_oldest_first(
     lines = (tmp_path / "audit.jsonl").read_bytes().splitlines()
     assert [msgspec.json.decode(line)["number"] for line in lines] == [3, 4, 5]
     assert [request.after for verb, request in cli.system.asked if verb == Verb.AUDIT] == [-1, 4]
-    assert "entries before number 3 have been deleted" in done.talk
+    assert "entries before number 3 have been deleted" in done.stderr
     assert stat.S_IMODE((tmp_path / "audit.jsonl").stat().st_mode) == 0o600
 
 
@@ -290,4 +290,4 @@ def test_following_goes_on_where_it_was_while_nobody_answers(cli: terminal.Termi
     assert [msgspec.json.decode(line)["number"] for line in done.out.splitlines()] == [7, 8, 9, 10]
     afters = [request.after for verb, request in cli.system.asked if verb == Verb.AUDIT]
     assert afters == [-1, 9, 9, 10]
-    assert (done.exit, "retrying" in done.talk) == (130, True)
+    assert (done.exit, "retrying" in done.stderr) == (130, True)

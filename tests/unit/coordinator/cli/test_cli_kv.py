@@ -84,13 +84,13 @@ def test_the_largest_value_fits_into_a_request_whatever_it_has(
     assert (base64.b64decode(asked.value) if asked.encoding else asked.value.encode()) == value
     assert len(msgspec.json.encode(asked)) < 2 * limits.KV_TXN_BYTES  # what WS takes
     refused = cli.run("kv", "put", "k", stdin=value + b"x")
-    assert (refused.exit, "the value is too large" in refused.talk) == (3, True)
+    assert (refused.exit, "the value is too large" in refused.stderr) == (3, True)
 
 
 def test_a_key_that_is_not_there_is_said_and_the_exit_tells(cli: terminal.Terminal) -> None:
     cli.system.answers[Verb.KV_GET] = kv.Ranged(revision=9, items=())
     done = cli.run("kv", "get", "none")
-    assert (done.exit, done.out, done.talk) == (1, "", "no such key: none\n")
+    assert (done.exit, done.out, done.stderr) == (1, "", "no such key: none\n")
     assert cli.run("kv", "get", "none", "--prefix").exit == 0
 
 
@@ -111,7 +111,7 @@ def test_deleting_a_prefix_is_asked_about_and_one_key_is_not(cli: terminal.Termi
     assert cli.run("kv", "del", "k").out == "2\n"
     nobody = cli.run("kv", "del", "app/", "--prefix")
     assert nobody.exit == 64
-    assert "--yes" in nobody.talk
+    assert "--yes" in nobody.stderr
     assert cli.run("kv", "del", "app/", "--prefix", "--yes").out == "2\n"
     assert cli.system.request(Verb.KV_DELETE).prefix
 
@@ -122,7 +122,7 @@ def test_a_transaction_is_json_and_both_branches_exit_well(cli: terminal.Termina
     assert done.exit == 0
     assert done.out == "failure, revision 45\nget: 1 key\n  /kv/app/leader = n1\nput: done\n"
     wrong = cli.run("kv", "txn", stdin=b"[1]")
-    assert (wrong.exit, "is not a JSON object" in wrong.talk) == (64, True)
+    assert (wrong.exit, "is not a JSON object" in wrong.stderr) == (64, True)
 
 
 def test_a_watch_goes_on_where_it_was_through_a_coordinator_that_restarts(cli: terminal.Terminal) -> None:
@@ -143,9 +143,9 @@ def test_a_watch_goes_on_where_it_was_through_a_coordinator_that_restarts(cli: t
 
 def test_leases_are_granted_kept_listed_and_ended(cli: terminal.Terminal) -> None:
     assert cli.run("kv", "lease", "grant", "10s").out == "7\n"
-    assert cli.run("kv", "lease", "keep-alive", "7", "--once").talk == "lease 7 renewed for 10 s\n"
+    assert cli.run("kv", "lease", "keep-alive", "7", "--once").stderr == "lease 7 renewed for 10 s\n"
     assert cli.run("kv", "lease", "list").out == ("LEASE  TTL   LEFT   HOLDER\n7      10 s  8.5 s  admin\n")
-    assert cli.run("kv", "lease", "revoke", "7").talk == "revoked lease 7 and deleted its keys\n"
+    assert cli.run("kv", "lease", "revoke", "7").stderr == "revoked lease 7 and deleted its keys\n"
     assert cli.run("kv", "usage").out == "3 of 500000 keys, 2.0 KiB of 256.0 MiB, revision 42\n"
 
 
@@ -161,4 +161,4 @@ def test_leases_are_granted_kept_listed_and_ended(cli: terminal.Terminal) -> Non
 def test_a_refusal_is_told_with_its_exit_code(cli: terminal.Terminal, problem: Any, code: int) -> None:
     cli.system.answers[Verb.KV_PUT] = problem
     done = cli.run("kv", "put", "k", "v")
-    assert (done.exit, done.talk.startswith(f"error: {problem.detail}")) == (code, True)
+    assert (done.exit, done.stderr.startswith(f"error: {problem.detail}")) == (code, True)

@@ -70,4 +70,4 @@ def test_an_import_skips_the_keys_that_only_servers_write_and_says_so(cli):
     done = cli.run(
         "kv", "import", "--dry-run", stdin="\n".join(json.dumps({"key": key}) for key in keys).encode()
     )
-    assert (done.exit, "skipped 2 keys" in done.talk, "1 new" in done.talk) == (0, True, True)
+    assert (done.exit, "skipped 2 keys" in done.stderr, "1 new" in done.stderr) == (0, True, True)

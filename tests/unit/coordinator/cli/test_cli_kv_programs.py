@@ -70,10 +70,10 @@ def test_a_command_that_fails_ends_the_watch_and_names_where_to_go_on(cli: termi
         kv.Watched(revision=43, events=(kv.Event(type="put", item=Item(key="/kv/a", mod_revision=43)),))
     ]
     done = cli.run("kv", "watch", "a", *script("raise SystemExit(7)"))
-    assert (done.exit, "--rev 43" in done.talk) == (7, True)
+    assert (done.exit, "--rev 43" in done.stderr) == (7, True)
     assert cli.run("kv", "watch", "a", "--").exit == 64
     missing = cli.run("kv", "watch", "a", "--", "/no/such/program")
-    assert (missing.exit, "cannot be run" in missing.talk) == (64, True)
+    assert (missing.exit, "cannot be run" in missing.stderr) == (64, True)
 
 
 def test_a_command_gets_the_keys_as_they_are_where_changes_are_not_kept(cli: terminal.Terminal) -> None:
@@ -101,7 +101,7 @@ def test_a_command_runs_once_every_older_key_of_the_lock_is_gone(cli: terminal.T
     code = "import os; raise SystemExit(int(os.environ['TIERCAST_LOCK_REVISION']))"
     done = cli.run("kv", "lock", "job", *script(code))
     assert done.exit == 45
-    assert "position 1" in done.talk
+    assert "position 1" in done.stderr
     watched = cli.system.request(Verb.KV_WATCH)
     assert (watched.key, watched.revision) == ("/kv/job/3", 51)
     assert cli.system.asked[-1][0] == Verb.KV_REVOKE
@@ -111,7 +111,7 @@ def test_a_lock_that_is_not_had_in_time_is_given_up_with_its_lease(cli: terminal
     older = Item(key="/kv/job/3", create_revision=40, lease=3)
     cli.system.answers |= {Verb.KV_TXN: PUT, Verb.KV_GET: kv.Ranged(revision=50, items=(older, OWN))}
     done = cli.run("kv", "lock", "job", "--timeout", "0s", *script("raise SystemExit(3)"))
-    assert (done.exit, "still locked" in done.talk) == (6, True)
+    assert (done.exit, "still locked" in done.stderr) == (6, True)
     assert cli.system.asked[-1][0] == Verb.KV_REVOKE
 
 
@@ -119,7 +119,7 @@ def test_an_ordinary_key_that_blocks_a_lock_is_named(cli: terminal.Terminal) -> 
     data = Item(key="/kv/job/host", create_revision=40)
     cli.system.answers |= {Verb.KV_TXN: PUT, Verb.KV_GET: kv.Ranged(revision=50, items=(data, OWN))}
     done = cli.run("kv", "lock", "job", "--timeout", "0s", "--", "true")
-    assert (done.exit, "/kv/job/host" in done.talk) == (6, True)
+    assert (done.exit, "/kv/job/host" in done.stderr) == (6, True)
 
 
 @pytest.mark.parametrize(("command", "signalled"), [("lock", True), ("watch", True), ("lock", False)])
@@ -162,7 +162,7 @@ def test_a_command_is_ended_once_its_lock_is_lost(cli: terminal.Terminal) -> Non
     }
     ended = "import time; time.sleep(60)"
     done = cli.run("kv", "lock", "job", "--ttl", "5s", *script(ended))
-    assert (done.exit, "the lock's key was deleted" in done.talk) == (4, True)
+    assert (done.exit, "the lock's key was deleted" in done.stderr) == (4, True)
     assert cli.run("kv", "lock", "job").exit == 64
     assert cli.run("kv", "lock", "job", "--ttl", "2s", "--", "true").exit == 64
 
@@ -172,7 +172,7 @@ def test_a_command_is_ended_once_its_lock_is_lost(cli: terminal.Terminal) -> Non
 
 def test_a_put_under_a_condition_changes_nothing_where_it_does_not_hold(cli: terminal.Terminal) -> None:
     done = cli.run("kv", "put", "k", "v", "--if-absent")
-    assert (done.exit, "revision 42" in done.talk) == (4, True)
+    assert (done.exit, "revision 42" in done.stderr) == (4, True)
     asked = cli.system.request(Verb.KV_TXN)
     assert (asked.compare[0].target, asked.compare[0].number) == ("mod", 0)
     cli.system.answers[Verb.KV_TXN] = PUT
@@ -209,7 +209,7 @@ def test_exported_keys_are_imported_byte_for_byte(cli: terminal.Terminal, tmp_pa
     absent = tuple(kv.Response(op="get") for _ in pairs)
     cli.system.answers[Verb.KV_TXN] = [kv.Done(revision=9, responses=absent), PUT]
     done = cli.run("kv", "import", str(file))
-    assert (done.exit, "3 new, 0 to be overwritten" in done.talk) == (0, True)
+    assert (done.exit, "3 new, 0 to be overwritten" in done.stderr) == (0, True)
     put = cli.system.request(Verb.KV_TXN)
     assert {one.key: one.value for one in put.success} == {coded(key): coded(pairs[key]) for key in pairs}
     assert {one.number for one in put.compare} == {0}
@@ -228,7 +228,7 @@ def test_a_key_that_mic_would_refuse_is_refused_before_the_others_are_written(
         "--yes",
         stdin=json.dumps({"key": "a"}).encode() + b"\n" + json.dumps({"key": key}).encode(),
     )
-    assert (done.exit, told in done.talk) == (code, True), done.talk
+    assert (done.exit, told in done.stderr) == (code, True), done.stderr
     assert not cli.system.asked
 
 
@@ -239,14 +239,14 @@ def test_an_import_names_what_it_would_overwrite_and_asks(cli: terminal.Terminal
     refused: Any = kv.Done(revision=9, succeeded=False)
     cli.system.answers[Verb.KV_TXN] = [looked, looked, looked, PUT, looked, refused]
     asked = cli.run("kv", "import", stdin=lines)
-    assert (asked.exit, "0 new, 1 to be overwritten, 1 unchanged\n  b\n" in asked.talk) == (64, True)
+    assert (asked.exit, "0 new, 1 to be overwritten, 1 unchanged\n  b\n" in asked.stderr) == (64, True)
     assert cli.run("kv", "import", "--dry-run", stdin=lines).exit == 0
     assert not cli.system.request(Verb.KV_TXN).compare
     assert cli.run("kv", "import", "--yes", stdin=lines).exit == 0
     put = cli.system.request(Verb.KV_TXN)
     assert [(one.key, one.number) for one in put.compare] == [(coded(b"b"), 4)]
     changed = cli.run("kv", "import", "--yes", stdin=lines)
-    assert (changed.exit, "changed a key during the import" in changed.talk) == (4, True)
+    assert (changed.exit, "changed a key during the import" in changed.stderr) == (4, True)
 
 
 @pytest.mark.parametrize(
@@ -270,5 +270,5 @@ def test_a_file_is_checked_whole_before_anything_is_asked(
 ) -> None:
     done = cli.run("kv", "import", stdin=data)
     assert done.exit == 64
-    assert told in done.talk, done.talk
+    assert told in done.stderr, done.stderr
     assert not cli.system.asked

@@ -112,7 +112,7 @@ def test_many_servers_that_are_not_installed_do_not_hide_an_offline_server(cli, 
     monkeypatch.setattr(fleet, "servers", lambda *_: servers)
     rows = tuple(views.RoleRow(f"b{n}-shop", "process", "", f"b{n}", "north", "ready") for n in range(8))
     cli.system.answers[Verb.ROLES] = views.RolesView(fake_mic.STATUS.version, 3, {}, rows, "")
-    assert cli.run("restart", "*shop", "--dry-run").talk.splitlines() == [
+    assert cli.run("restart", "*shop", "--dry-run").stderr.splitlines() == [
         "skipped 8 offline servers:",
         "  not installed: b0, b1, b2, b3, b4 and 2 more",
         "  b7 (offline): b7-shop",

@@ -35,9 +35,9 @@ def test_a_script_gets_the_change_in_steps_and_waits_for_the_last(cli: terminal.
     done = cli.run("apply", "system.yaml", "--yes")
     assert done.exit == 0
     told = "step 3 of 5: waiting for w1, w2 (offline since "
-    assert told in done.talk
-    assert "; `tiercast rollout abort` restores revision 59" in done.talk
-    assert "done: 5 steps; revision 61 is active" in done.talk
+    assert told in done.stderr
+    assert "; `tiercast rollout abort` restores revision 59" in done.stderr
+    assert "done: 5 steps; revision 61 is active" in done.stderr
     assert cli.system.request(Verb.APPLY).steps == -1
 
 
@@ -45,8 +45,8 @@ def test_what_a_web_role_remembers_of_the_migration_before_ends_no_wait(cli: ter
     before = msgspec.structs.replace(fake_mic_migration.DONE, id="m40-ffffff", version=names.Version(1, 41))
     cli.system.answers[Verb.MIGRATION] = [before, fake_mic_migration.WAITING, fake_mic_migration.DONE]
     done = cli.run("apply", "system.yaml", "--yes")
-    assert (done.exit, "revision 41 is active" in done.talk) == (0, False)
-    assert "done: 5 steps; revision 61 is active" in done.talk
+    assert (done.exit, "revision 41 is active" in done.stderr) == (0, False)
+    assert "done: 5 steps; revision 61 is active" in done.stderr
 
 
 def test_a_script_starts_nothing_that_would_wait_for_who_is_away(cli: terminal.Terminal) -> None:
@@ -54,8 +54,8 @@ def test_a_script_starts_nothing_that_would_wait_for_who_is_away(cli: terminal.T
     cli.system.answers[Verb.PLAN] = msgspec.structs.replace(PLANNED, steps=(PLANNED.steps[0], waiting))
     done = cli.run("apply", "system.yaml", "--yes")
     assert done.exit == 4
-    assert "the change needs 2 steps, and would wait for w1" in done.talk
-    assert "--step 2" in done.talk
+    assert "the change needs 2 steps, and would wait for w1" in done.stderr
+    assert "--step 2" in done.stderr
     cli.system.answers[Verb.APPLY] = STARTED
     assert cli.run("apply", "system.yaml", "--yes", "--step", "2").exit == 0
     assert cli.system.request(Verb.APPLY).steps == 2
@@ -76,14 +76,14 @@ def test_the_steps_of_a_rollback_are_planned_as_a_rollback(cli: terminal.Termina
 def test_what_no_steps_can_make_stays_refused(cli: terminal.Terminal) -> None:
     cli.system.answers[Verb.PLAN] = msgspec.structs.replace(PLANNED, steps=())
     done = cli.run("apply", "system.yaml", "--yes")
-    assert (done.exit, "refused by D3" in done.talk) == (4, True)
+    assert (done.exit, "refused by D3" in done.stderr) == (4, True)
 
 
 def test_a_person_is_asked_for_the_steps(cli: terminal.Terminal) -> None:
     cli.system.answers[Verb.APPLY] = STARTED
     done = cli.run("apply", "system.yaml", typed="n\n")
-    assert "take these 2 steps on top of revision 41?" in done.talk
-    assert "nothing was changed" in done.talk
+    assert "take these 2 steps on top of revision 41?" in done.stderr
+    assert "nothing was changed" in done.stderr
     assert cli.run("apply", "system.yaml", "--strand", "n1", typed="y\n").exit == 0
     assert cli.system.request(Verb.APPLY).strand == ("n1",)
 
@@ -93,7 +93,7 @@ def test_strand_is_not_suggested_if_data_depends_on_the_server(cli, needs, offer
     step = msgspec.structs.replace(PLANNED.steps[0], waits_for=("n1",), action="", needs=needs)
     cli.system.answers[Verb.PLAN] = msgspec.structs.replace(PLANNED, steps=(step,))
     done = cli.run("apply", "system.yaml", "--yes")
-    assert (done.exit, "--strand" in done.talk) == (4, offers_strand)
+    assert (done.exit, "--strand" in done.stderr) == (4, offers_strand)
 
 
 def test_the_question_names_an_inferred_rename_and_the_line_that_would_state_it(cli) -> None:
@@ -101,7 +101,7 @@ def test_the_question_names_an_inferred_rename_and_the_line_that_would_state_it(
     plan = msgspec.Raw(json.dumps({"renames": [rename]}).encode())
     cli.system.answers[Verb.PLAN] = msgspec.structs.replace(PLANNED, plan=plan)
     done = cli.run("apply", "system.yaml", typed="n\n")
-    assert "and rename site b001 to harbour (`former: [b001]` would state it)?" in done.talk + done.out
+    assert "and rename site b001 to harbour (`former: [b001]` would state it)?" in done.stderr + done.out
 
 
 def test_a_plan_with_steps_can_be_saved_and_applied(cli: terminal.Terminal) -> None:
@@ -125,7 +125,7 @@ def test_who_is_away_is_told_apart_from_what_takes_long(cli: terminal.Terminal) 
     cli.system.answers[Verb.MIGRATION] = fake_mic_migration.WAITING
     done = cli.run("migration", "show", "--watch", "--timeout", "3s")
     assert done.exit == 7
-    assert "the migration continues; follow it with `tiercast migration show --watch`" in done.talk
+    assert "the migration continues; follow it with `tiercast migration show --watch`" in done.stderr
 
 
 def test_a_log_has_one_line_for_each_state_however_long_it_lasts(cli: terminal.Terminal) -> None:
@@ -133,7 +133,7 @@ def test_a_log_has_one_line_for_each_state_however_long_it_lasts(cli: terminal.T
     older = tuple(msgspec.structs.replace(row, since_s=row.since_s + 900_000.0) for row in view.waits_for)
     later = msgspec.structs.replace(view, waits_for=older, index=10)
     cli.system.answers[Verb.MIGRATION] = [view, later, fake_mic_migration.DONE]
-    assert cli.run("apply", "system.yaml", "--yes").talk.count("step 3 of 5: waiting for w1, w2") == 1
+    assert cli.run("apply", "system.yaml", "--yes").stderr.count("step 3 of 5: waiting for w1, w2") == 1
 
 
 def test_one_that_was_cancelled_meanwhile_is_no_success(cli: terminal.Terminal) -> None:
@@ -151,8 +151,8 @@ def test_the_waiting_command_asks_at_the_new_way_in_and_keeps_its_address(cli: t
     cli.system.answers[Verb.MIGRATION] = [waiting, waiting, fake_mic_migration.DONE]
     done = cli.run("apply", "system.yaml", "--yes")
     assert done.exit == 0
-    assert f"waiting until an administrator has been answered at {url}" in done.talk
-    assert f"the system is moving to {url}; that address has been added to the context" in done.talk
+    assert f"waiting until an administrator has been answered at {url}" in done.stderr
+    assert f"the system is moving to {url}; that address has been added to the context" in done.stderr
     assert [verb for verb, _ in cli.system.asked].count(Verb.MIGRATION) == 3
 
 
@@ -169,7 +169,7 @@ def test_steps_are_planned_without_a_system(cli: terminal.Terminal) -> None:
     done = cli.run("plan", "new.json", "--offline", "old.json")
     assert done.exit == 0
     assert "step 3: the store is copied to c2" in done.out
-    assert "assumes that every server is connected" in done.talk
+    assert "assumes that every server is connected" in done.stderr
     answer = json.loads(cli.run("plan", "new.json", "--offline", "old.json", "-o", "json").out)
     assert [step["action"] for step in answer["steps"]] == ["", "", "store.members", ""]
     assert cli.run("plan", "new.json", "--offline", "old.json", "--detailed-exitcode").exit == 2

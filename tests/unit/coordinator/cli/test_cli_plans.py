@@ -52,17 +52,17 @@ def test_the_question_counts_the_other_sites_and_offers_the_command_that_spares_
         fake_mic.PLANNED, verdict=verdict, forecast=predicted
     )
     done = cli.run("apply", "system.yaml", "--now", "-m", "tax rate", typed="n\n")
-    assert "`tiercast apply system.yaml -m 'tax rate' --urgent`" in done.talk
-    assert "and start waiting changes at 99 other sites (198 servers)? [y/N]" in done.talk
+    assert "`tiercast apply system.yaml -m 'tax rate' --urgent`" in done.stderr
+    assert "and start waiting changes at 99 other sites (198 servers)? [y/N]" in done.stderr
     assert Verb.APPLY not in dict(cli.system.asked)
     cli.run("plan", "system.yaml", "--now", "--out", "now.plan")
-    assert "at 99 other sites" in cli.run("apply", "now.plan", typed="n\n").talk
+    assert "at 99 other sites" in cli.run("apply", "now.plan", typed="n\n").stderr
 
 
 def test_a_plan_is_not_applied_without_a_word(cli: terminal.Terminal) -> None:
     assert cli.run("apply", "change.plan").exit == 64
     done = cli.run("apply", "change.plan", typed="n\n")
-    assert (done.exit, "nothing was changed" in done.talk) == (0, True)
+    assert (done.exit, "nothing was changed" in done.stderr) == (0, True)
     assert [verb for verb, _ in cli.system.asked if verb == Verb.APPLY] == []
 
 
@@ -77,14 +77,14 @@ def test_a_plan_is_not_applied_without_a_word(cli: terminal.Terminal) -> None:
 def test_a_plan_that_is_none_is_told_so(cli: terminal.Terminal, text: str, exit_code: int, told: str) -> None:
     pathlib.Path("bad.plan").write_text(text)
     done = cli.run("apply", "bad.plan", "--yes")
-    assert (done.exit, told in done.talk) == (exit_code, True)
+    assert (done.exit, told in done.stderr) == (exit_code, True)
 
 
 def test_a_plan_of_another_version_is_told_so(cli: terminal.Terminal) -> None:
     plain = json.loads(pathlib.Path("change.plan").read_text())
     pathlib.Path("new.plan").write_text(json.dumps({**plain, "tiercast_plan": 3}, separators=(",", ":")))
     done = cli.run("apply", "new.plan", "--yes")
-    assert (done.exit, "written by a newer version" in done.talk) == (64, True)
+    assert (done.exit, "written by a newer version" in done.stderr) == (64, True)
 
 
 def test_a_refused_plan_is_never_sent(cli: terminal.Terminal) -> None:
@@ -96,14 +96,14 @@ def test_a_refused_plan_is_never_sent(cli: terminal.Terminal) -> None:
 
 def test_a_plan_that_cannot_be_written_says_so(cli: terminal.Terminal) -> None:
     done = cli.run("plan", "system.yaml", "--out", "nowhere/change.plan")
-    assert (done.exit, "there is no directory" in done.talk) == (64, True)
+    assert (done.exit, "there is no directory" in done.stderr) == (64, True)
 
 
 def test_a_plan_is_applied_with_its_rollout_options(cli: terminal.Terminal) -> None:
     cli.run("plan", "system.yaml", "--out", "staged.plan", "--stages", "1,rest", "--stage-time", "2m")
     assert json.loads(pathlib.Path("staged.plan").read_text())["tiercast_plan"] == 2, "0.2.0 must reject it"
     done = cli.run("apply", "staged.plan", "--yes", "--stages", "2,rest")
-    assert (done.exit, "plan file conflict with --stages 2,rest" in done.talk) == (64, True)
+    assert (done.exit, "plan file conflict with --stages 2,rest" in done.stderr) == (64, True)
     cli.environment["TIERCAST_STAGES"] = "5,rest"
     assert cli.run("apply", "staged.plan", "--yes", "--replace").exit == 0
     asked = cli.system.request(Verb.APPLY)

@@ -38,8 +38,8 @@ def test_it_waits_until_all_who_can_be_reached_hold_it_and_names_the_absent(
     assert done.out == (
         "revision 43 is prepared on 1/2 servers; 1 offline\n  offline, and will check the revision when they reconnect: n3\n"
     )
-    assert "revision 43 is prepared; no server runs it yet" in done.talk
-    assert done.talk.endswith("activate the prepared revision with `tiercast apply --prepared`\n")
+    assert "revision 43 is prepared; no server runs it yet" in done.stderr
+    assert done.stderr.endswith("activate the prepared revision with `tiercast apply --prepared`\n")
 
 
 def test_what_cannot_work_is_named_by_server_and_role(cli: terminal.Terminal) -> None:
@@ -58,10 +58,10 @@ def test_what_is_prepared_already_is_looked_at_as_if_it_were_new(cli: terminal.T
     cli.system.answers[Verb.PREPARED] = fake_mic_prepare.view(fake_mic_prepare.REFUSED)
     done = cli.run("apply", "--prepare", "system.yaml", "--yes")
     assert done.exit == 5
-    assert "revision 43 is already prepared; no server runs it yet" in done.talk
+    assert "revision 43 is already prepared; no server runs it yet" in done.stderr
     cli.system.answers[Verb.PREPARE] = msgspec.structs.replace(made, unchanged=True, version=made.base)
     done = cli.run("apply", "--prepare", "system.yaml", "--yes")
-    assert (done.exit, "unchanged: revision 42 already has this document" in done.talk) == (0, True)
+    assert (done.exit, "unchanged: revision 42 already has this document" in done.stderr) == (0, True)
 
 
 def test_it_does_not_wait_for_ever_and_all_means_all(cli: terminal.Terminal) -> None:
@@ -76,7 +76,7 @@ def test_ctrl_c_detaches(cli: terminal.Terminal) -> None:
     cli.system.answers[Verb.PREPARED] = KeyboardInterrupt()
     done = cli.run("apply", "--prepare", "system.yaml", "--yes")
     assert done.exit == 130
-    assert "tiercast apply --prepared" in done.talk
+    assert "tiercast apply --prepared" in done.stderr
 
 
 def test_what_is_prepared_is_activated_by_its_number(cli: terminal.Terminal) -> None:
@@ -86,7 +86,7 @@ def test_what_is_prepared_is_activated_by_its_number(cli: terminal.Terminal) -> 
 
 def test_it_is_taken_back(cli: terminal.Terminal) -> None:
     done = cli.run("apply", "--withdraw", "--yes", "-o", "json")
-    assert (done.exit, done.talk) == (0, "revision 43 was withdrawn; its number will not be used again\n")
+    assert (done.exit, done.stderr) == (0, "revision 43 was withdrawn; its number will not be used again\n")
     assert msgspec.json.decode(done.out) == {"revision": 43}
     assert cli.system.request(Verb.WITHDRAW) == prepare.Withdraw(43), "no other one"
 
@@ -95,18 +95,18 @@ def test_nothing_is_taken_back_in_a_rehearsal_nor_before_somebody_has_said_so(
     cli: terminal.Terminal,
 ) -> None:
     done = cli.run("apply", "--withdraw", "--dry-run")
-    assert (done.exit, done.talk) == (0, "dry run: revision 43 would be withdrawn; nothing was changed\n")
+    assert (done.exit, done.stderr) == (0, "dry run: revision 43 would be withdrawn; nothing was changed\n")
     done = cli.run("apply", "--withdraw", "--dry-run", "-o", "json")
     assert msgspec.json.decode(done.out) == {"revision": 43}
     done = cli.run("apply", "--withdraw", typed="n\n")
-    assert (done.exit, "withdraw the prepared revision 43?" in done.talk) == (0, True)
-    assert "nothing was changed" in done.talk
+    assert (done.exit, "withdraw the prepared revision 43?" in done.stderr) == (0, True)
+    assert "nothing was changed" in done.stderr
     assert Verb.WITHDRAW not in [verb for verb, _request in cli.system.asked]
 
 
 def test_it_says_beforehand_that_nothing_runs_yet(cli: terminal.Terminal) -> None:
     done = cli.run("apply", "--prepare", "system.yaml", typed="n\n")
-    assert "prepare (without running it yet) on top of revision 41?" in done.talk
+    assert "prepare (without running it yet) on top of revision 41?" in done.stderr
     assert (done.exit, Verb.PREPARE in [verb for verb, _request in cli.system.asked]) == (0, False)
 
 
@@ -143,10 +143,10 @@ def test_waiting_goes_on_over_another_mic_and_ends_where_another_is_prepared(
     assert cli.run("apply", "--prepare", "system.yaml", "--yes", "--timeout", "5s").exit == 6
     cli.system.answers[Verb.PREPARED] = msgspec.structs.replace(good, version=names.Version(1, 44))
     done = cli.run("apply", "--prepare", "system.yaml", "--yes")
-    assert (done.exit, "revision 43 is no longer prepared: revision 44" in done.talk) == (4, True)
+    assert (done.exit, "revision 43 is no longer prepared: revision 44" in done.stderr) == (4, True)
     cli.system.answers[Verb.PREPARED] = base.Problem("not_found", "no revision is prepared")
     done = cli.run("apply", "--prepare", "system.yaml", "--yes")
-    assert (done.exit, "revision 43 is no longer prepared" in done.talk) == (4, True)
+    assert (done.exit, "revision 43 is no longer prepared" in done.stderr) == (4, True)
 
 
 @pytest.mark.parametrize(

@@ -25,8 +25,8 @@ def test_a_directory_holds_all_that_a_program_needs_for_its_owner_alone(
 ) -> None:
     folder = tmp_path / "program"
     done = cli.run("admin", "token", "create", "ci", "--certificate", str(folder))
-    assert done.exit == 0, done.talk
-    assert f"tiercast admin token renew {folder}" in done.talk
+    assert done.exit == 0, done.stderr
+    assert f"tiercast admin token renew {folder}" in done.stderr
     modes = {path.name: path.stat().st_mode & 0o777 for path in folder.iterdir()}
     assert {name for name in modes if not name.startswith(".")} >= {
         "ca.pem",
@@ -39,7 +39,7 @@ def test_a_directory_holds_all_that_a_program_needs_for_its_owner_alone(
     assert known.contexts[known.current].token == fake_mic_people.ISSUED.token
     again = cli.run("admin", "token", "create", "ci", "--certificate", str(folder))
     assert again.exit != 0
-    assert "already exists" in again.talk
+    assert "already exists" in again.stderr
 
 
 def test_a_certificate_is_renewed_with_the_same_key_and_the_programs_own_token(
@@ -49,7 +49,7 @@ def test_a_certificate_is_renewed_with_the_same_key_and_the_programs_own_token(
     assert cli.run("admin", "token", "create", "ci", "--certificate", str(folder)).exit == 0
     key = (folder / "key.pem").read_bytes()
     done = cli.run("admin", "token", "renew", str(folder))
-    assert done.exit == 0, done.talk
+    assert done.exit == 0, done.stderr
     asked = cli.system.request(RENEW)
     assert isinstance(asked, people.RenewToken)
     assert asked.certificate_pem == "first\n"
@@ -62,4 +62,4 @@ def test_a_directory_without_a_certificate_is_told_how_to_get_one(
 ) -> None:
     done = cli.run("admin", "token", "renew", str(tmp_path))
     assert done.exit != 0
-    assert "tiercast admin token create NAME --certificate DIR" in done.talk
+    assert "tiercast admin token create NAME --certificate DIR" in done.stderr

@@ -43,7 +43,7 @@ def test_pages_follow_one_another_and_a_terminal_gets_no_controls(cli: terminal.
     ]
     done = cli.run("logs", "web1", colour=True)
     assert done.out == "2023-11-14 22:13:20.000Z  one\n2023-11-14 22:13:20.000Z  two\ufffd\n"
-    assert done.talk == "web1: earlier lines have been deleted from the log\n"
+    assert done.stderr == "web1: earlier lines have been deleted from the log\n"
     first, second = (request for _, request in cli.system.asked)
     assert (first.tail, first.after, second.after) == (programs.LAST_LINES, "", "1.4")
     assert cli.run("logs", "web1", "-o", "plain").out == "tw\x1b[31mo\x1b[0m\x07\n"
@@ -76,9 +76,9 @@ def test_a_program_without_lines_is_told_with_the_usual_cause(
     cli: terminal.Terminal, options: str, told: str
 ) -> None:
     cli.system.answers[Verb.LOG] = [page(), KeyboardInterrupt()]
-    talk = cli.run("logs", "web1", *options.split()).talk
-    assert talk.startswith(told)
-    assert ("hint" in talk) == ("hint" in told)
+    stderr = cli.run("logs", "web1", *options.split()).stderr
+    assert stderr.startswith(told)
+    assert ("hint" in stderr) == ("hint" in told)
 
 
 def test_follow_waits_at_the_server_over_its_absence_and_a_move(cli: terminal.Terminal) -> None:
@@ -88,7 +88,7 @@ def test_follow_waits_at_the_server_over_its_absence_and_a_move(cli: terminal.Te
     ]  # fmt: skip
     done = cli.run("logs", "web1", "-f", "-o", "plain")
     assert (done.exit, done.out) == (130, "one\ntwo\nthree\n")
-    assert done.talk == "web1: n1 does not answer now; retrying\nweb1 has moved to n2\n"
+    assert done.stderr == "web1: n1 does not answer now; retrying\nweb1 has moved to n2\n"
     assert [request.wait_s for _, request in cli.system.asked][:2] == [0.0, 6.0]
     assert sum(cli.clock.slept) >= 3.0
 
@@ -111,11 +111,11 @@ def test_a_role_that_does_not_come_back_is_the_last_one(cli: terminal.Terminal) 
     cli.system.answers[Verb.ROLE] = [*healthy, described("web1", "failed", detail="exited with status 1")]
     done = cli.run("restart", "web1", "web2", "web3")
     assert done.exit == 5
-    assert "error: web1 on n1 failed after the restart: exited with status 1" in done.talk
+    assert "error: web1 on n1 failed after the restart: exited with status 1" in done.stderr
     assert (
-        "hint: run `tiercast describe web1`" in done.talk
+        "hint: run `tiercast describe web1`" in done.stderr
     )  # it answers for a program that has never run too
-    assert done.talk.endswith("not restarted: web2, web3\n")
+    assert done.stderr.endswith("not restarted: web2, web3\n")
     assert [verb for verb, _ in cli.system.asked].count(Verb.RESTART) == 1
 
 
@@ -127,7 +127,7 @@ def test_ctrl_c_lets_the_present_turn_end(cli: terminal.Terminal) -> None:
     done = cli.run("restart", "web1", "web2")
     assert done.exit == 130
     assert done.out.startswith("web1 on n1: ready")
-    assert done.talk.endswith("not restarted: web2\n")
+    assert done.stderr.endswith("not restarted: web2\n")
 
 
 def test_a_pattern_and_a_site_choose_and_a_dry_run_tells_the_turns(cli: terminal.Terminal) -> None:
@@ -149,5 +149,8 @@ def test_nothing_is_restarted_where_one_of_them_cannot_be(cli: terminal.Terminal
         described("web2", "stopped", enabled=False),
     ]
     done = cli.run("restart", "web1", "web2")
-    assert (done.exit, done.talk.splitlines()[0]) == (4, "error: web2 is disabled, so it cannot be restarted")
+    assert (done.exit, done.stderr.splitlines()[0]) == (
+        4,
+        "error: web2 is disabled, so it cannot be restarted",
+    )
     assert Verb.RESTART not in [verb for verb, _ in cli.system.asked]

@@ -39,7 +39,7 @@ def test_only_the_ending_of_a_single_line_of_text_is_removed(cli, piped, stored)
 @pytest.mark.parametrize("piped", ["größe\n".encode("latin-1"), "word\r\n".encode("utf-16"), b"word\n\n"])
 def test_a_line_ending_that_is_kept_is_reported(cli, piped):
     done = cli.run("secret", "put", "db/b001", stdin=piped)
-    assert (cli.system.request(PUT).value, "ends with a line break" in done.talk) == (piped, True)
+    assert (cli.system.request(PUT).value, "ends with a line break" in done.stderr) == (piped, True)
 
 
 def test_a_file_is_stored_unchanged(cli, tmp_path):
@@ -52,7 +52,7 @@ def test_a_generated_value_is_not_printed(cli):
     done = cli.run("secret", "put", "db/b001", "--generate", "-o", "json")
     value = cli.system.request(PUT).value
     assert (len(value), value.isalnum(), done.json()["version"]) == (32, True, 1)
-    assert value.decode() not in done.out + done.talk
+    assert value.decode() not in done.out + done.stderr
 
 
 @pytest.mark.parametrize(
@@ -70,7 +70,7 @@ def test_bad_input_is_rejected_before_anything_is_sent(cli, words, piped):
     done = cli.run("secret", "put", *words, stdin=piped)
     assert done.exit != 0
     assert not cli.system.asked
-    assert "hunter2" not in done.talk
+    assert "hunter2" not in done.stderr
 
 
 def test_the_status_groups_servers_by_version(cli):
@@ -89,6 +89,6 @@ def test_a_failed_rotation_is_undone_by_an_abort_because_a_rollback_keeps_the_va
     }
     done = cli.run(*words)
     assert done.exit == exits.Exit.FAILED
-    assert "`tiercast rollout abort`" in done.talk
-    assert "tiercast rollback" not in done.talk
-    assert ("nothing was rolled back" in done.talk) == (words[0] == "rollback")
+    assert "`tiercast rollout abort`" in done.stderr
+    assert "tiercast rollback" not in done.stderr
+    assert ("nothing was rolled back" in done.stderr) == (words[0] == "rollback")

@@ -46,7 +46,7 @@ def test_an_address_without_a_ca_says_where_to_get_one(cli: terminal.Terminal) -
     cli.environment = {"HOME": "/nowhere"}
     done = cli.run("login", "ada", "--server", "https://x:1", "--password-stdin", stdin=b"a password\n")
     assert done.exit == 64
-    assert done.talk.startswith(
+    assert done.stderr.startswith(
         "error: no CA certificate is configured for https://x:1\n  hint: set TIERCAST_CA="
     )
 
@@ -74,8 +74,8 @@ def test_where_no_system_is_known_it_is_said_what_to_do(tmp_path: pathlib.Path) 
     cli.environment["HOME"] = str(tmp_path / "elsewhere")
     done = cli.run("status")
     assert done.exit == 64
-    assert "no system is configured" in done.talk
-    assert "server init" in done.talk
+    assert "no system is configured" in done.stderr
+    assert "server init" in done.stderr
 
 
 def test_the_context_file_is_for_its_owner_alone(tmp_path: pathlib.Path) -> None:
@@ -140,8 +140,8 @@ def test_what_comes_from_elsewhere_cannot_take_over_a_terminal(cli: terminal.Ter
     evil = "\x1b]0;title\x07\x1b[2J\u202eevil\r\n"
     cli.system.answers[base.Verb.STATUS] = base.Problem("internal", evil, evil)
     done = cli.run("status", colour=True)
-    assert "\x1b" not in done.talk
-    assert "\u202e" not in done.talk
+    assert "\x1b" not in done.stderr
+    assert "\u202e" not in done.stderr
     cli.system.answers[base.Verb.DESCRIBE] = base.Described(
         fake_mic.server("n2", "north", reason=evil), evil, 1, "r1", evil, (), evil
     )
@@ -153,7 +153,7 @@ def test_what_comes_from_elsewhere_cannot_take_over_a_terminal(cli: terminal.Ter
 
 def test_a_context_is_told_at_which_servers_its_system_is_asked(cli: terminal.Terminal) -> None:
     done = cli.run("context", "servers", "https://10.1.0.11:8443", "https://10.2.0.11:8443")
-    assert (done.exit, done.talk) == (
+    assert (done.exit, done.stderr) == (
         0,
         "context demo now connects to https://10.1.0.11:8443, https://10.2.0.11:8443\n",
     )

@@ -27,7 +27,7 @@ def test_compile_prints_nothing_for_an_invalid_document(run, tmp_path):
     (tmp_path / "system.yaml").write_text(TEXT.replace("{var:tax}", "{var:vat}"))
     result = run("compile", "system.yaml")
     assert (result.exit, result.out) == (exits.Exit.INVALID, "")
-    assert "system.yaml:7:" in result.talk
+    assert "system.yaml:7:" in result.stderr
 
 
 def test_fmt_keeps_the_source_and_upgrade_keeps_the_meaning(run, tmp_path):
@@ -43,7 +43,7 @@ def test_explain_names_the_line_of_each_value(run):
     lines = [" ".join(line.split()) for line in run("explain", "b002-shop1", "system.yaml").out.splitlines()]
     assert 'tax: "7" # system.yaml:17' in lines
     assert json.loads(run("explain", "b002-shop1", "system.yaml", "-o", "json").out)["role"] == "b002-shop1"
-    assert "b001-shop1" in run("explain", "shop1", "system.yaml").talk
+    assert "b001-shop1" in run("explain", "shop1", "system.yaml").stderr
 
 
 def test_a_plan_colours_starts_stops_and_restarts(run, tmp_path):

@@ -49,7 +49,7 @@ def test_login_receives_the_redirect_on_loopback_and_ignores_other_requests(shel
     assert (result.exit, saved_token(shell)) == (0, fake_mic_people.ISSUED.token)
     assert shell.system.request(Verb.SSO_START) == sso.Start(f"http://127.0.0.1:{port}")
     assert shell.system.request(Verb.SSO_FINISH) == sso.Finish(ticket="ticket", query="code=c0de&state=5e")
-    assert "c0de" not in result.talk + result.out
+    assert "c0de" not in result.stderr + result.out
 
 
 def test_login_accepts_a_pasted_address_and_waits_for_a_failover(shell, occupied_port):
@@ -78,7 +78,7 @@ def test_configure_sends_only_the_given_options_and_at_first_the_address_of_the_
     shell.system.answers[Verb.SSO_SHOW] = [base.Problem("not_found", "off"), fake_mic_people.SSO]
     result = shell.run("sso", "configure", "--issuer", "https://login.example.com", "--client-id", "tiercast")
     assert shell.system.request(Verb.SSO_CONFIGURE).web_urls == (shell.system.place,)
-    assert "http://127.0.0.1:8250/sso/callback" in result.talk
+    assert "http://127.0.0.1:8250/sso/callback" in result.stderr
 
 
 def test_the_other_commands_send_their_requests(shell):

@@ -30,7 +30,7 @@ def test_it_waits_until_the_other_one_is_active(cli: terminal.Terminal) -> None:
     cli.system.answers[Verb.ROLE] = [seen("synced", "redis1 on n1 is being stopped"), away, seen("active")]
     done = cli.run("switchover", "cache", "--yes")
     assert (done.exit, done.out) == (0, "redis2 on n2 is active after 1.5 s\n")
-    assert done.talk == f"{MOVES}redis1 on n1 is being stopped\nMIC does not answer\n"
+    assert done.stderr == f"{MOVES}redis1 on n1 is being stopped\nMIC does not answer\n"
     asked = [request for verb, request in cli.system.asked if verb == Verb.SWITCHOVER]
     assert asked == [
         programs.Switchover("cache", rehearse=True),
@@ -41,7 +41,7 @@ def test_it_waits_until_the_other_one_is_active(cli: terminal.Terminal) -> None:
 def test_without_a_confirmation_nothing_is_switched(cli: terminal.Terminal) -> None:
     done = cli.run("switchover", "cache")
     assert (done.exit, done.out) == (64, "")
-    assert "confirm with --yes" in done.talk
+    assert "confirm with --yes" in done.stderr
     assert [request.rehearse for _, request in cli.system.asked] == [True]
 
 
@@ -49,7 +49,7 @@ def test_what_does_not_become_active_is_named_with_what_it_waits_for(cli: termin
     cli.system.answers[Verb.ROLE] = seen("standby", "n1 is away, and redis1 may still be active there")
     done = cli.run("switchover", "cache", "--to", "redis2", "--timeout", "5s", "-y")
     assert (done.exit, done.out) == (6, "")
-    assert "is not active after 5.0 s: n1 is away, and redis1 may still be active there\n" in done.talk
+    assert "is not active after 5.0 s: n1 is away, and redis1 may still be active there\n" in done.stderr
 
 
 def test_a_script_gets_both_instances(cli: terminal.Terminal) -> None:
@@ -64,5 +64,5 @@ def test_an_abandoned_switchover_fails_with_its_reason(cli: terminal.Terminal) -
     cli.system.answers[Verb.ROLE] = msgspec.structs.replace(seen("synced"), failure="redis2 is behind")
     done = cli.run("switchover", "cache", "--force", "-y")
     assert done.exit != 0
-    assert "redis2 is behind" in done.talk
+    assert "redis2 is behind" in done.stderr
     assert [request.force for verb, request in cli.system.asked if verb == Verb.SWITCHOVER] == [True, True]

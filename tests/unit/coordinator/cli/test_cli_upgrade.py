@@ -24,25 +24,25 @@ def test_status_only_counts_the_servers_that_have_not_joined(cli):
 
 
 def test_a_rollback_names_the_version_to_which_it_returns(cli):
-    assert "from Tiercast 0.4.1 to 0.4.0" in cli.run("upgrade", "rollback", "--dry-run").talk
+    assert "from Tiercast 0.4.1 to 0.4.0" in cli.run("upgrade", "rollback", "--dry-run").stderr
 
 
 def test_a_misspelt_subcommand_is_not_taken_for_an_archive(cli):
     done = cli.run("upgrade", "stauts")
-    assert (done.exit, "did you mean `tiercast upgrade status`?" in done.talk) == (64, True)
+    assert (done.exit, "did you mean `tiercast upgrade status`?" in done.stderr) == (64, True)
 
 
 def test_an_install_line_for_a_server_that_the_document_lacks_has_a_warning(cli):
     done = cli.run("token", "create", "--install", "--server", "b02-a")
-    assert (done.exit, "no server 'b02-a'; did you mean 'b002-a'?" in done.talk) == (0, True)
-    assert "warning" not in cli.run("token", "create", "--install", "--server", "b002-a").talk
+    assert (done.exit, "no server 'b02-a'; did you mean 'b002-a'?" in done.stderr) == (0, True)
+    assert "warning" not in cli.run("token", "create", "--install", "--server", "b002-a").stderr
 
 
 def test_an_older_coordinator_cannot_refresh(cli):
     done = cli.run("upgrade", "refresh", "--yes")
-    assert (done.exit, "upgrade the coordinators first" in done.talk) == (4, True)
+    assert (done.exit, "upgrade the coordinators first" in done.stderr) == (4, True)
 
 
 def test_an_upgrade_fails_if_its_refresh_could_not_be_requested(cli):
     done = cli.run("upgrade", "0.4.1", "--refresh", "--yes", "--wait", "none")
-    assert (done.exit, "run `tiercast upgrade refresh`" in done.talk) == (6, True)
+    assert (done.exit, "run `tiercast upgrade refresh`" in done.stderr) == (6, True)

@@ -113,7 +113,7 @@ def test_what_is_mistyped_is_told_in_our_voice(
     tmp_path: pathlib.Path, words: str, message: str, hint: str
 ) -> None:
     done = terminal.Terminal(tmp_path).run(*words.split())
-    assert done.talk == f"error: {message}\n  hint: {hint}\n"
+    assert done.stderr == f"error: {message}\n  hint: {hint}\n"
     assert done.exit == 64
 
 
@@ -122,7 +122,7 @@ def test_a_file_of_somebody_elses_is_no_bug_of_ours(tmp_path: pathlib.Path) -> N
     cli.system.answers[base.Verb.STATUS] = PermissionError(13, "Permission denied", "/etc/shadow")
     done = cli.run("status")
     assert (
-        done.talk
+        done.stderr
         == "error: /etc/shadow: permission denied\n  hint: run the command as a user who has access, or choose another path\n"
     )
     assert done.exit == 9

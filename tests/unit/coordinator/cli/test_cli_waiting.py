@@ -60,8 +60,8 @@ def test_a_lost_connection_is_no_verdict(cli: terminal.Terminal) -> None:
     cli.system.answers[ROLLOUT] = [RUNNING, LOST, NO_MIC, LOST, fake_mic.rollout()]
     done = applied(cli)
     assert done.exit == 0
-    assert "no answer from https://127.0.0.1:8443: connection refused, retrying" in done.talk
-    assert "no answer from https://127.0.0.1:8443, retrying: no coordinator (MIC) answers now" in done.talk
+    assert "no answer from https://127.0.0.1:8443: connection refused, retrying" in done.stderr
+    assert "no answer from https://127.0.0.1:8443, retrying: no coordinator (MIC) answers now" in done.stderr
 
 
 def test_pauses_between_attempts_grow_and_stay_short(cli: terminal.Terminal) -> None:
@@ -71,21 +71,21 @@ def test_pauses_between_attempts_grow_and_stay_short(cli: terminal.Terminal) -> 
     assert "timed out before the coordinator reported the state of rollout ro-7" in done.out
     assert cli.clock.slept[:4] == [0.2, 0.4, 0.8, 1.0]
     assert max(cli.clock.slept) == polling.PAUSE_MAX_S
-    assert done.talk.count("retrying") == 1, "one line for one trouble, where nobody watches"
+    assert done.stderr.count("retrying") == 1, "one line for one trouble, where nobody watches"
 
 
 def test_what_waiting_cannot_mend_ends_it(cli: terminal.Terminal) -> None:
     cli.system.answers[ROLLOUT] = base.Problem("unauthenticated", "the token has expired", "log in")
     done = applied(cli)
     assert done.exit == 9
-    assert "the token has expired" in done.talk
+    assert "the token has expired" in done.stderr
 
 
 def test_ctrl_c_detaches_and_says_how_to_come_back(cli: terminal.Terminal) -> None:
     cli.system.answers[ROLLOUT] = [RUNNING, KeyboardInterrupt()]
     done = applied(cli)
     assert done.exit == 130
-    assert "detached; the rollout continues; follow it with `tiercast status ro-7 -w`" in done.talk
+    assert "detached; the rollout continues; follow it with `tiercast status ro-7 -w`" in done.stderr
     assert [verb for verb, _ in cli.system.asked if verb not in {ROLLOUT, base.Verb.APPLY}] == []
 
 
@@ -135,7 +135,7 @@ def test_an_unknown_outcome_stays_unknown(cli: terminal.Terminal) -> None:
     )
     done = applied(cli)
     assert done.exit == 6
-    assert "it may or may not have been done" in done.talk
+    assert "it may or may not have been done" in done.stderr
 
 
 def test_watching_a_rollout_goes_on_until_it_is_settled(cli: terminal.Terminal) -> None:
@@ -155,7 +155,7 @@ def test_watching_the_system_prints_what_changed_until_ctrl_c(cli: terminal.Term
     assert [line[20:32] for line in done.out.splitlines() if "revision 42" in line] == ["a" * 12, "c" * 12]
     asked = [(one.index, one.wait_s > 0) for verb, one in cli.system.asked if verb == base.Verb.STATUS]
     assert asked == [(0, False), (7, True), (7, True), (7, True), (7, True), (8, True)]
-    assert "no coordinator" in done.talk
+    assert "no coordinator" in done.stderr
 
 
 def test_what_was_seen_is_what_is_applied(cli: terminal.Terminal) -> None:
@@ -183,18 +183,18 @@ def test_a_rollback_passes_over_what_failed_and_says_so(cli: terminal.Terminal) 
     middle = msgspec.structs.replace(newest, state="superseded", outcome="failed")
     cli.system.answers[base.Verb.HISTORY] = msgspec.structs.replace(known, revisions=(failed, middle, older))
     done = cli.run("rollback", "--yes")
-    assert "back to revision 41 (converged); skipped: 42 (failed)" in done.talk
+    assert "back to revision 41 (converged); skipped: 42 (failed)" in done.stderr
     assert cli.system.request(base.Verb.ROLLBACK).to == 41
     done = cli.run("rollback", "--to", "42", "--yes")
-    assert "back to revision 42 (failed)" in done.talk
-    assert "skipped" not in done.talk
+    assert "back to revision 42 (failed)" in done.stderr
+    assert "skipped" not in done.stderr
 
 
 def test_a_closed_window_ends_the_wait_unless_a_timeout_is_given(cli):
     waiting = msgspec.structs.replace(RUNNING, ready=5, waiting_for_window=1)
     cli.system.answers[ROLLOUT] = [waiting, fake_mic.rollout()]
     done = applied(cli)
-    assert (done.exit, "tiercast rollout resume --now" in done.talk) == (6, True)
+    assert (done.exit, "tiercast rollout resume --now" in done.stderr) == (6, True)
     cli.system.answers[ROLLOUT] = [waiting, fake_mic.rollout()]
     assert applied(cli, "--timeout", "12h").exit == 0
 

@@ -127,7 +127,7 @@ def test_a_file_that_is_not_utf8_is_shown_where(folder: pathlib.Path) -> None:
     (folder / "bad.yaml").write_bytes(b"schema: tiercast/1\nx: \xff\n")
     done = cli.run("upload", "bad.yaml")
     assert done.exit == 3
-    assert "bad.yaml:2:4: error S00: the file is not UTF-8" in done.talk
+    assert "bad.yaml:2:4: error S00: the file is not UTF-8" in done.stderr
     assert cli.system.asked == []
 
 
@@ -149,14 +149,14 @@ def test_words_that_are_off_are_a_matter_of_usage(
 ) -> None:
     done = terminal.Terminal(folder).run(*words)
     assert done.exit == 64
-    assert told in done.talk
+    assert told in done.stderr
     assert done.out == ""
 
 
 def test_a_group_without_its_command_is_its_help_and_no_error(folder: pathlib.Path) -> None:
     done = terminal.Terminal(folder).run("admin")
     assert done.exit == 64
-    assert done.talk.startswith("Usage: tiercast admin")
+    assert done.stderr.startswith("Usage: tiercast admin")
 
 
 def test_an_exception_of_ours_is_one_line_and_no_trace(folder: pathlib.Path) -> None:
@@ -164,8 +164,8 @@ def test_an_exception_of_ours_is_one_line_and_no_trace(folder: pathlib.Path) -> 
     cli.system.answers[base.Verb.STATUS] = ZeroDivisionError("a bug")
     done = cli.run("status")
     assert done.exit == 1
-    assert "an unexpected error occurred: ZeroDivisionError: a bug" in done.talk
-    assert "Traceback" not in done.talk
+    assert "an unexpected error occurred: ZeroDivisionError: a bug" in done.stderr
+    assert "Traceback" not in done.stderr
 
 
 def test_tasks_that_end_with_a_failing_disk_name_it(folder: pathlib.Path) -> None:
@@ -173,9 +173,9 @@ def test_tasks_that_end_with_a_failing_disk_name_it(folder: pathlib.Path) -> Non
     failed = OSError(errno.EIO, os.strerror(errno.EIO), "/srv/ledger/newest")
     cli.system.answers[base.Verb.STATUS] = ExceptionGroup("tasks", [ExceptionGroup("more", [failed]), failed])
     done = cli.run("status")
-    assert "error: /srv/ledger/newest: input/output error" in done.talk
+    assert "error: /srv/ledger/newest: input/output error" in done.stderr
     cli.system.answers[base.Verb.STATUS] = ExceptionGroup("tasks", [failed, ZeroDivisionError("a bug")])
-    assert "an unexpected error occurred" in cli.run("status").talk
+    assert "an unexpected error occurred" in cli.run("status").stderr
 
 
 def test_a_document_is_written_so_that_it_reads_the_same() -> None:
@@ -326,7 +326,7 @@ def test_tables_fit_the_terminal_without_breaking_or_losing_words(cli, columns):
 
 @pytest.mark.parametrize("noun", ["servers", "roles", "nodes", "sites", "events"])
 def test_list_after_a_list_command_is_not_taken_for_a_name(cli, noun):
-    assert f"did you mean `tiercast {noun}`?" in cli.run(noun, "list").talk
+    assert f"did you mean `tiercast {noun}`?" in cli.run(noun, "list").stderr
 
 
 def test_an_alias_runs_its_command_and_appears_in_the_help(cli):

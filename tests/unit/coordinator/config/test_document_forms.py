@@ -154,8 +154,8 @@ def test_of_a_folder_everything_is_read_or_named(tmp_path: pathlib.Path) -> None
 def test_a_command_names_what_it_does_not_read(tmp_path: pathlib.Path) -> None:
     done = terminal.Terminal(tmp_path).run("validate", str(folder(tmp_path)))
     assert (done.exit, done.out) == (0, "valid: 2 sites, 2 servers, 6 roles\n")
-    assert "note: skipped " in done.talk
-    assert "README.md" in done.talk
+    assert "note: skipped " in done.stderr
+    assert "README.md" in done.stderr
 
 
 def test_a_configmap_is_read_once(tmp_path: pathlib.Path) -> None:

@@ -30,7 +30,7 @@ def test_the_printed_renewal_names_the_directory_of_the_certificate(tmp_path: pa
     folder = tmp_path / "my program"
     create = ("admin", "token", "create", "ci", "--certificate", str(folder))
     renewal = f"tiercast admin token renew {shlex.quote(str(folder))}"
-    assert renewal in cli.run(*create).talk
-    assert renewal in cli.run(*create).talk  # the second is refused, and names it too
+    assert renewal in cli.run(*create).stderr
+    assert renewal in cli.run(*create).stderr  # the second is refused, and names it too
     done = cli.run(*shlex.split(renewal)[1:])
-    assert done.exit == 0, done.talk
+    assert done.exit == 0, done.stderr

@@ -94,7 +94,7 @@ def asked_for(verb: Verb, field: str, *words: str) -> Callable[[Given], Any]:
     def run(given: Given) -> Any:
         done = given.cli.run(*words, stdin=given.data)
         if done.exit:
-            raise errors.UsageError(done.talk)
+            raise errors.UsageError(done.stderr)
         return (getattr(given.cli.system.request(verb), field),)
 
     return run
@@ -120,7 +120,7 @@ def test_a_secret_is_what_was_meant(kind: str, form: str, given: Given) -> None:
 def test_a_blank_that_nobody_sees_is_told_of(text: str, given: Given) -> None:
     done = given.cli.run("admin", "add", "bob", "--password-stdin", stdin=text.encode())
     assert done.exit == 0
-    assert "have to type that whitespace too" in done.talk
+    assert "have to type that whitespace too" in done.stderr
     assert not secret_input.oddity(PASSWORD)
 
 
@@ -205,7 +205,7 @@ def certificate_of_etcd(given: Given) -> str:
 def certificate_of_a_variable(given: Given) -> str:
     given.cli.environment |= {"TIERCAST_CA": f"{given.file}\r", "TIERCAST_SERVER": "https://x:1\r\n"}
     done = given.cli.run("whoami")
-    assert done.exit == 0, done.talk
+    assert done.exit == 0, done.stderr
     assert given.cli.connected[-1].server == "https://x:1"
     return given.cli.connected[-1].ca
 

@@ -78,12 +78,16 @@ def test_a_crash_of_a_command_names_type_and_place_alone(tmp_path: pathlib.Path)
     cli.system.answers[base.Verb.STATUS] = ValueError(f"Invalid header value b'Bearer {SECRET}'")
     done = cli.run("status")
     assert (done.exit, done.out) == (1, "")
-    assert done.talk.startswith("error: an unexpected error occurred: ValueError (at coordinator.cli.")
-    assert "set TIERCAST_TRACE=1" in done.talk
+    assert done.stderr.startswith("error: an unexpected error occurred: ValueError (at coordinator.cli.")
+    assert "set TIERCAST_TRACE=1" in done.stderr
     cli.environment["TIERCAST_TRACE"] = "1"
     traced = cli.run("status")
-    assert (traced.exit, "Traceback" in traced.talk, "commands/status.py" in traced.talk) == (1, True, True)
-    assert SECRET not in done.talk + traced.talk
+    assert (traced.exit, "Traceback" in traced.stderr, "commands/status.py" in traced.stderr) == (
+        1,
+        True,
+        True,
+    )
+    assert SECRET not in done.stderr + traced.stderr
 
 
 @pytest.mark.parametrize("token", [f"{SECRET}\nx", f"{SECRET} x", f"\ufeff{SECRET}é", f"{SECRET}\0"])
@@ -101,7 +105,7 @@ def test_a_token_that_is_none_is_not_sent_and_not_shown(token: str) -> None:
 
 def test_a_word_that_is_not_utf_8_is_wrong_usage(tmp_path: pathlib.Path) -> None:
     done = terminal.Terminal(tmp_path).run("kv", "get", "k\udce9y")
-    assert (done.exit, done.talk.partition("\n")[0]) == (
+    assert (done.exit, done.stderr.partition("\n")[0]) == (
         64,
         "error: an argument of this command is not valid UTF-8",
     )

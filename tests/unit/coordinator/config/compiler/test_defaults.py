@@ -254,12 +254,12 @@ def test_compile_asks_the_system_for_defaults_and_says_so_if_it_cannot(tmp_path)
     cli = terminal.Terminal(tmp_path)
     cli.system.answers[base.Verb.BASIS] = base.Basis(model.canonical(NEW).decode())
     online = cli.run("compile", "-", "-o", "json", stdin=SHORT.encode())
-    assert (model.decode(online.out.encode()), online.talk) == (compiled(), "")
+    assert (model.decode(online.out.encode()), online.stderr) == (compiled(), "")
     cli.system.answers[base.Verb.BASIS] = errors.NoCoordinatorError("there is no coordinator")
     offline = cli.run("compile", "-", "-o", "json", stdin=SHORT.encode())
     assert model.decode(offline.out.encode()) == compiled(on=None)
-    assert "new system" in offline.talk
-    assert cli.run("compile", "-", stdin=source_documents.TEXT.encode()).talk == ""
+    assert "new system" in offline.stderr
+    assert cli.run("compile", "-", stdin=source_documents.TEXT.encode()).stderr == ""
 
 
 LAYOUTS = st.dictionaries(
