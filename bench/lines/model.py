@@ -77,10 +77,10 @@ def environment(sites: Sequence[int]) -> dict[str, str]:
 class Direction:
     """One direction of an emulated network link: a queue, a transmitter with a fixed rate, and a delay."""
 
-    def __init__(self, chance: random.Random) -> None:
+    def __init__(self, rng: random.Random) -> None:
         self.bytes = 0
         """The number of bytes that were sent over the emulated link, including those that were lost."""
-        self._chance = chance
+        self._rng = rng
         self._free_at = 0.0
 
     def send(self, line: Line, size_bytes: int, now: float) -> float | None:
@@ -90,4 +90,4 @@ class Direction:
         if (start - now) * line.bytes_per_s + size_bytes > QUEUE_BYTES:
             return None
         self._free_at = start + (size_bytes / line.bytes_per_s if line.bytes_per_s else 0.0)
-        return None if self._chance.random() < line.loss else self._free_at + line.round_trip_s / 2
+        return None if self._rng.random() < line.loss else self._free_at + line.round_trip_s / 2

@@ -45,14 +45,14 @@ class Shape(msgspec.Struct, frozen=True):
 
 def bodies(shape: Shape, change: str) -> Iterator[bytes]:
     """Yield an endless series of documents. Raises `FailedError` if the requested size is too small."""
-    chance = random.Random(f"{shape.seed}/{change}")
-    document, filling = _document(shape, chance), _text(chance, shape.size_bytes)
+    rng = random.Random(f"{shape.seed}/{change}")
+    document, filling = _document(shape, rng), _text(rng, shape.size_bytes)
     while True:
         yield _filled_up(document, filling, shape.size_bytes)
         if change == "full":
-            document, filling = _document(shape, chance), _text(chance, shape.size_bytes)
+            document, filling = _document(shape, rng), _text(rng, shape.size_bytes)
         else:
-            document = _small(document, chance)
+            document = _small(document, rng)
 
 
 def write(series: Iterator[bytes], count: int, directory: pathlib.Path) -> Sequence[Published]:
@@ -71,7 +71,7 @@ def system(servers: int, sites: int, seed: int = 7) -> model.Document:
     """Return a valid document of a whole system: a master site, one site relay per site, and five programs on
     every server.
     """
-    chance = random.Random(f"{seed}/{servers}")
+    rng = random.Random(f"{seed}/{servers}")
     structure: dict[names.SiteName, dict[names.ServerName, tuple[names.RoleName, ...]]] = {}
     machines: dict[names.ServerName, model.Server] = {}
     roles: dict[names.RoleName, model.Role] = {}
@@ -80,7 +80,7 @@ def system(servers: int, sites: int, seed: int = 7) -> model.Document:
         machines[server] = model.Server(
             interfaces={"lan": f"10.{number >> 14}.{number >> 7 & 127}.{1 + (number & 127)}"}
         )
-        own = {names.RoleName(f"r{number}-{place}"): _program(chance) for place in range(ROLES)}
+        own = {names.RoleName(f"r{number}-{place}"): _program(rng) for place in range(ROLES)}
         if number < sites:
             own[names.RoleName(f"ic{number}")] = model.Role(type=core_params.IC, order=1)
         if number == 0:
@@ -105,19 +105,19 @@ def _site(name: names.SiteName) -> model.Site:
     )
 
 
-def _program(chance: random.Random) -> model.Role:
-    params = {"command": ["/usr/bin/env", "--", _text(chance, _TEXT_BYTES)]}
+def _program(rng: random.Random) -> model.Role:
+    params = {"command": ["/usr/bin/env", "--", _text(rng, _TEXT_BYTES)]}
     return model.Role(type=names.RoleTypeName("process"), params=params)
 
 
 def touched(document: model.Document, seed: int = 7) -> model.Document:
     """Return a copy with one parameter of one program changed."""
-    chance = random.Random(f"{seed}/touched")
-    name = chance.choice(sorted(name for name, role in document.roles.items() if role.type == "process"))
-    return msgspec.structs.replace(document, roles={**document.roles, name: _program(chance)})
+    rng = random.Random(f"{seed}/touched")
+    name = rng.choice(sorted(name for name, role in document.roles.items() if role.type == "process"))
+    return msgspec.structs.replace(document, roles={**document.roles, name: _program(rng)})
 
 
-def _document(shape: Shape, chance: random.Random) -> model.Document:
+def _document(shape: Shape, rng: random.Random) -> model.Document:
     spare_bytes = shape.size_bytes - SIZE_BYTES_MIN
     count = max(1, min(shape.servers, spare_bytes // SERVER_BYTES))
     structure: dict[names.SiteName, dict[names.ServerName, tuple[names.RoleName, ...]]] = {}
@@ -131,7 +131,7 @@ def _document(shape: Shape, chance: random.Random) -> model.Document:
         placed = tuple(
             names.RoleName(f"r{number}-{place}") for place in range(ROLES if spare_bytes > 0 else 1)
         )
-        roles |= {name: _role(chance) for name in placed}
+        roles |= {name: _role(rng) for name in placed}
         structure.setdefault(site, {})[server] = placed
     return model.Document(
         schema=model.SCHEMA,
@@ -143,14 +143,14 @@ def _document(shape: Shape, chance: random.Random) -> model.Document:
     )
 
 
-def _role(chance: random.Random) -> model.Role:
-    return model.Role(type=names.RoleTypeName("process"), params={"text": _text(chance, _TEXT_BYTES)})
+def _role(rng: random.Random) -> model.Role:
+    return model.Role(type=names.RoleTypeName("process"), params={"text": _text(rng, _TEXT_BYTES)})
 
 
-def _small(document: model.Document, chance: random.Random) -> model.Document:
+def _small(document: model.Document, rng: random.Random) -> model.Document:
     """Return a copy with one parameter of one role changed."""
-    name = chance.choice(sorted(document.roles))
-    return msgspec.structs.replace(document, roles={**document.roles, name: _role(chance)})
+    name = rng.choice(sorted(document.roles))
+    return msgspec.structs.replace(document, roles={**document.roles, name: _role(rng)})
 
 
 def _filled_up(document: model.Document, filling: str, size_bytes: int) -> bytes:
@@ -166,6 +166,6 @@ def _with_filling(document: model.Document, text: str) -> bytes:
     return model.canonical(msgspec.structs.replace(document, aliases=model.Aliases(paths={"filling": text})))
 
 
-def _text(chance: random.Random, size: int) -> str:
+def _text(rng: random.Random, size: int) -> str:
     """Return random printable text without characters that JSON escapes."""
-    return base64.b85encode(chance.randbytes(size)).decode()[:size]
+    return base64.b85encode(rng.randbytes(size)).decode()[:size]

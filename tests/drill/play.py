@@ -27,9 +27,9 @@ RECOVERIES = {
 
 
 def generate_branches(seed):
-    chance = random.Random(f"chain {seed}")
+    rng = random.Random(f"chain {seed}")
     return [
-        chains.Branch(name, chance.choice((2, 2, 3)), chance.choice((1, 2)), chance.choice((0, 3, 3)))
+        chains.Branch(name, rng.choice((2, 2, 3)), rng.choice((1, 2)), rng.choice((0, 3, 3)))
         for name in ("north", "south")
     ]
 
@@ -40,14 +40,14 @@ def has_three_coordinators(seed):
 
 def enabled_kinds(seed):
     """A small random subset of the kinds of step, so that rare combinations occur."""
-    chance = random.Random(f"kinds {seed}")
+    rng = random.Random(f"kinds {seed}")
     weighted = [
         name
         for name, kind in sorted(steps.KINDS.items())
         if name != "lose-coordinator"
         for _ in range(kind.weight)
     ]
-    enabled = {"release", *chance.sample(weighted, chance.randint(4, 9))}
+    enabled = {"release", *rng.sample(weighted, rng.randint(4, 9))}
     enabled |= {"lose-coordinator"} if has_three_coordinators(seed) else set()
     enabled |= {"release-signs-while-the-shop-waits", "hold-signs-during"} if seed % 3 else set()
     return enabled | {RECOVERIES[name] for name in enabled if name in RECOVERIES}
@@ -55,15 +55,15 @@ def enabled_kinds(seed):
 
 def generate_steps(chain, seed, count):
     """Yield steps that make sense in the chain's state at the time."""
-    chance = random.Random(f"steps {seed}")
+    rng = random.Random(f"steps {seed}")
     enabled, played = enabled_kinds(seed), collections.Counter()
     for _ in range(count):
         choices = {name: steps.KINDS[name].choices(chain) for name in sorted(enabled)}
         possible = [name for name in choices if choices[name]]
         weights = [steps.KINDS[name].weight / REPEAT_PENALTY ** played[name] for name in possible]
-        (name,) = chance.choices(possible, weights)
+        (name,) = rng.choices(possible, weights)
         played[name] += 1
-        yield name, *chance.choice(choices[name])
+        yield name, *rng.choice(choices[name])
 
 
 def play(chain, seed, planned):

@@ -95,17 +95,17 @@ def moved(draw: st.DrawFn) -> model.Document:
     return msgspec.convert(plain, model.Document)
 
 
-def shuffled(value: Any, chance: random.Random) -> Any:
+def shuffled(value: Any, rng: random.Random) -> Any:
     if isinstance(value, dict):
         keys = list(value)
-        chance.shuffle(keys)
-        return {key: shuffled(value[key], chance) for key in keys}
-    return [shuffled(item, chance) for item in value] if isinstance(value, list) else value
+        rng.shuffle(keys)
+        return {key: shuffled(value[key], rng) for key in keys}
+    return [shuffled(item, rng) for item in value] if isinstance(value, list) else value
 
 
 @hypothesis.given(moved(), st.randoms(use_true_random=False))
-def test_order_of_keys_never_matters(document: model.Document, chance: random.Random) -> None:
-    turned = msgspec.convert(shuffled(builders.written(document), chance), model.Document)
+def test_order_of_keys_never_matters(document: model.Document, rng: random.Random) -> None:
+    turned = msgspec.convert(shuffled(builders.written(document), rng), model.Document)
     assert model.canonical(turned) == model.canonical(document)
     assert model.decode(model.canonical(document)) == document
     assert model.decode_by_parts(model.canonical(document)) == document

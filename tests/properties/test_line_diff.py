@@ -46,8 +46,8 @@ def test_the_old_text_patched_is_the_new_one(old: list[str], new: list[str]) -> 
     st.randoms(use_true_random=False),
 )
 @hypothesis.settings(max_examples=20)
-def test_a_large_text_is_split_at_lines_that_occur_once(old: list[str], chance: object) -> None:
-    new = [line for line in old if chance.random() > 0.1]  # type: ignore[attr-defined]
+def test_a_large_text_is_split_at_lines_that_occur_once(old: list[str], rng: object) -> None:
+    new = [line for line in old if rng.random() > 0.1]  # type: ignore[attr-defined]
     new.insert(len(new) // 2, "new")
     found = line_diff.unified(old, new)
     assert patched(old, found) == new

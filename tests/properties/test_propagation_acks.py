@@ -196,12 +196,12 @@ def test_incremental_counts_equal_a_full_recount(
 
 @given(st.lists(st.tuples(st.integers(1, 3), SERVER, ACK), max_size=12), st.randoms(use_true_random=False))
 def test_rows_of_several_links_end_in_one_picture_however_they_mix(
-    told: list[tuple[int, names.ServerId, messages.AckState]], chance: random.Random
+    told: list[tuple[int, names.ServerId, messages.AckState]], rng: random.Random
 ) -> None:
     """Each epoch has only one ack, and the order within each connection is kept."""
     truth = {(server, ack.epoch): ack for _, server, ack in told}
     turns = [number for number, _, _ in told]
-    chance.shuffle(turns)
+    rng.shuffle(turns)
     waiting = {number: [row for row in told if row[0] == number] for number in turns}
     mixed = [waiting[number].pop(0) for number in turns]
     pictures = []

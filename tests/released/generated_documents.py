@@ -78,17 +78,17 @@ class Case(NamedTuple):
     text: str
 
 
-def case(chance):
-    expression = chance.choice(EXPRESSIONS)
-    layout = chance.choice(("inline",) * 6 + tuple(LAYOUTS))
-    kinds = {name: chance.choice(list(VALUES)) for name in "xy"}
-    values = [f"{name}: {chance.choice(VALUES[kind])}" for name, kind in kinds.items()]
-    tax = f"tax: {chance.choice(VALUES['number'] + VALUES['spelled'] + VALUES['boolean'])}"
-    shared, own = (tax, values[0]), (values[1], chance.choice(OTHER_VARIABLES))
+def case(rng):
+    expression = rng.choice(EXPRESSIONS)
+    layout = rng.choice(("inline",) * 6 + tuple(LAYOUTS))
+    kinds = {name: rng.choice(list(VALUES)) for name in "xy"}
+    values = [f"{name}: {rng.choice(VALUES[kind])}" for name, kind in kinds.items()]
+    tax = f"tax: {rng.choice(VALUES['number'] + VALUES['spelled'] + VALUES['boolean'])}"
+    shared, own = (tax, values[0]), (values[1], rng.choice(OTHER_VARIABLES))
     text = (
         DOCUMENT.replace("@variables", ", ".join(shared))
         .replace("@own", ", ".join(filter(None, own)))
-        .replace("@params", chance.choice(PARAMETERS))
+        .replace("@params", rng.choice(PARAMETERS))
         .replace("@template", json.dumps(LAYOUTS[layout].replace("@", f"({expression})")))
     )
     words = "".join(c if c.isalnum() else " " for c in expression).split()

@@ -80,8 +80,8 @@ def split(result):
 
 @pytest.fixture
 def cases(seed):
-    chance = random.Random(seed)
-    return [generated_documents.case(chance) for _ in range(CASES)]
+    rng = random.Random(seed)
+    return [generated_documents.case(rng) for _ in range(CASES)]
 
 
 def test_a_document_of_0_5_compiles_as_it_did_in_mode_0_5_and_otherwise_warns(cases, tmp_path):

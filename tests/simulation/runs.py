@@ -17,8 +17,8 @@ class Run:
     """One world, whose story can be read also where the run fails."""
 
     def __init__(self, seed: int) -> None:
-        self.chance = random.Random(seed)
-        self.stage = world.World(seed, faults.design(self.chance))
+        self.rng = random.Random(seed)
+        self.stage = world.World(seed, faults.design(self.rng))
 
 
 def run(seed: int, trouble_s: float = TROUBLE_S) -> tuple[world.World, float]:
@@ -31,18 +31,18 @@ def live(one: Run, trouble_s: float = TROUBLE_S, kind: type[faults.Faults] = fau
     """Start, inject faults and let the system settle. Return the seconds it took to converge. Raises
     `ViolationError`.
     """
-    chance, stage = one.chance, one.stage
+    rng, stage = one.rng, one.stage
     stage.engine.run(START_S, lambda: stage.mic is not None)
     for name in [*stage.design.everyone()[1:], "x1"]:
         stage.enroll(name)
         stage.servers[name].start()
     stage.run(1.0)
     stage.apply()
-    stage.network.weather = faults.weather(chance)
+    stage.network.weather = faults.weather(rng)
     trouble = kind(stage)
     until = stage.engine.now + trouble_s
     while stage.engine.now < until:
-        stage.run(min(chance.expovariate(1.0 / FAULT_EVERY_S), until - stage.engine.now + 0.001))
+        stage.run(min(rng.expovariate(1.0 / FAULT_EVERY_S), until - stage.engine.now + 0.001))
         trouble.one()
     trouble.end()
     stage.run(0.5)

@@ -14,53 +14,53 @@ from tests.simulation.standby_world import MIC, ViolationError
 EVENTS = 7
 
 
-def partition(world, chance):
+def partition(world, rng):
     everyone = [MIC, *world.servers]
-    world.partition(chance.sample(everyone, chance.randint(1, len(everyone) - 1)))
+    world.partition(rng.sample(everyone, rng.randint(1, len(everyone) - 1)))
 
 
-def cut_one_link(world, chance):
-    world.cuts.add(frozenset(chance.sample([MIC, *world.servers], 2)))
+def cut_one_link(world, rng):
+    world.cuts.add(frozenset(rng.sample([MIC, *world.servers], 2)))
 
 
-def cut_replication(world, chance):
+def cut_replication(world, rng):
     """Only once the standbys have connected: the program then does not notice the cut for a minute."""
-    world.replication_cuts.add(frozenset(chance.sample(list(world.servers), 2)))
+    world.replication_cuts.add(frozenset(rng.sample(list(world.servers), 2)))
 
 
-def lose_messages(world, chance):
-    world.loss = chance.choice((0.2, 0.6))
+def lose_messages(world, rng):
+    world.loss = rng.choice((0.2, 0.6))
 
 
-def pause(world, chance):
-    _server(world, chance).paused = True
+def pause(world, rng):
+    _server(world, rng).paused = True
 
 
-def cut_power(world, chance):
-    world.power(_server(world, chance).name, on=False)
+def cut_power(world, rng):
+    world.power(_server(world, rng).name, on=False)
 
 
-def cut_all_power_and_restore_one(world, chance):
+def cut_all_power_and_restore_one(world, rng):
     for name in world.servers:
         world.power(name, on=False)
     world.run(2)
     world.restart_mic()
-    world.power(chance.choice(list(world.servers)), on=True)
+    world.power(rng.choice(list(world.servers)), on=True)
 
 
-def restart_agent(world, chance):
-    _server(world, chance).restart_agent(world.now)
+def restart_agent(world, rng):
+    _server(world, rng).restart_agent(world.now)
 
 
-def stop_mic(world, _chance):
+def stop_mic(world, _rng):
     world.mic_up = False
 
 
-def restart_mic(world, _chance):
+def restart_mic(world, _rng):
     world.restart_mic()
 
 
-def crash(world, _chance):
+def crash(world, _rng):
     """In a healthy system the program also loses its data, and what its standby has must survive."""
     active = world.active()
     if active is None or not active.server.acts:
@@ -78,15 +78,15 @@ def crash(world, _chance):
         world.run(20)
 
 
-def switch_over(world, chance):
+def switch_over(world, rng):
     homes = {(server, role) for contest in world.contests.values() for role, server in contest.homes.items()}
     synced = [one for one, state in world.states().items() if state == succession.SYNCED]
     synced = sorted(one for one in synced if (one.server, one.role) in homes)
     if world.mic_up and synced:
-        world.request(chance.choice(synced))
+        world.request(rng.choice(synced))
 
 
-def move(world, chance):
+def move(world, rng):
     if not world.mic_up or world.is_moving:
         return
     places = list(world.places)
@@ -95,15 +95,15 @@ def move(world, chance):
     if len(places) == 1:
         world.move((places[0][::-1],))
     elif free:
-        places[chance.randrange(len(places))] = (chance.choice(free),)
+        places[rng.randrange(len(places))] = (rng.choice(free),)
         world.move(tuple(places))
 
 
-def strand(world, _chance):
+def strand(world, _rng):
     world.stranded = frozenset(name for name, one in world.servers.items() if not world.is_linked(one))
 
 
-def force(world, chance):
+def force(world, rng):
     """The administrator switches the holder's server off first, as the warning says, and it returns to a whole network."""
     holder = world.record.holder
     others = [
@@ -111,10 +111,10 @@ def force(world, chance):
     ]
     if world.now - world.faulty_at < 10.0 or not others or world.is_moving:
         return
-    to = chance.choice(others)
+    to = rng.choice(others)
     world.power(holder.server, on=False)
     world.is_excused, world.synced_for_certain = True, set()
-    is_local = bool(world.servers[to.server].participants) and chance.random() < 0.5
+    is_local = bool(world.servers[to.server].participants) and rng.random() < 0.5
     world.mic_up = not is_local
     world.run(6)
     if is_local:
@@ -138,86 +138,84 @@ def _has_other_copy(world, server):
     return is_calm and others and is_current and not world.is_moving and record.successor is None
 
 
-def _lose_disk(world, chance, lose):
+def _lose_disk(world, rng, lose):
     """One server loses its data, alone or in a power cut. What the other instances have must survive."""
     world.heal()
     world.run(25)
-    server = _server(world, chance)
+    server = _server(world, rng)
     if not _has_other_copy(world, server):
         return
     world.floor = min(one.data for one in world.programs() if one.duty.present != duty.STOPPED)
-    world.is_excused, everyone = True, chance.random() < 0.5
+    world.is_excused, everyone = True, rng.random() < 0.5
     for name in world.servers if everyone else [server.name]:
         world.power(name, on=False)
-    world.run(chance.choice((1, 5, 40)))
+    world.run(rng.choice((1, 5, 40)))
     lose(server)
     world.power(server.name, on=True)
     world.changed_at = world.now
-    world.run(chance.choice((0, 30)))
+    world.run(rng.choice((0, 30)))
     world.heal()
     world.changed_at = world.now
     world.run(int(standby_world.RECOVERY_S) + 30)
     world.floor = 0
 
 
-def wipe_disk(world, chance):
-    _lose_disk(world, chance, lambda server: [one.restore() for one in server.programs.values()])
+def wipe_disk(world, rng):
+    _lose_disk(world, rng, lambda server: [one.restore() for one in server.programs.values()])
 
 
-def replace_machine(world, chance):
-    _lose_disk(world, chance, lambda server: world.replace(server.name))
+def replace_machine(world, rng):
+    _lose_disk(world, rng, lambda server: world.replace(server.name))
 
 
-def restore_image(world, chance):
+def restore_image(world, rng):
     """The image was taken before the last restart of the servers."""
     images = {one: one.image() for one in world.programs()}
     for server in world.servers.values():
         for program in server.programs.values():
             program.marking = copies.Marking()
-    _lose_disk(
-        world, chance, lambda server: [one.restore(images.get(one)) for one in server.programs.values()]
-    )
+    _lose_disk(world, rng, lambda server: [one.restore(images.get(one)) for one in server.programs.values()])
 
 
-def damage_data(world, chance):
+def damage_data(world, rng):
     """The program crashes at every start until it has copied the data of another instance."""
     _lose_disk(
         world,
-        chance,
+        rng,
         lambda server: [vars(one).update(is_damaged=one.was_active) for one in server.programs.values()],
     )
 
 
-def restart_program(world, _chance):
+def restart_program(world, _rng):
     if (active := world.active()) is not None:
         active.must_stop = True
 
 
-def stop_server(world, chance):
-    server = _server(world, chance)
+def stop_server(world, rng):
+    server = _server(world, rng)
     if not server.is_older and not server.drops_markers:
         world.stop(server.name)
 
 
-def change_lease(world, chance):
+def change_lease(world, rng):
     """Some servers keep their revision, as in a staged rollout or before a maintenance window."""
     if world.mic_up and not world.is_moving and not any(one.is_older for one in world.servers.values()):
         for server in world.servers.values():
-            server.is_held = chance.random() < 0.4
-        world.change(stop_s=chance.choice((2.0, 5.0, 20.0)))
+            server.is_held = rng.random() < 0.4
+        world.change(stop_s=rng.choice((2.0, 5.0, 20.0)))
 
 
-def heal(world, _chance):
+def heal(world, _rng):
     world.heal()
 
 
-def _server(world, chance):
+def _server(world, rng):
     """Prefer the server of the active instance."""
     active = world.active()
     return (
         active.server
-        if active is not None and chance.random() < 0.5
-        else chance.choice(list(world.servers.values()))
+        if active is not None and rng.random() < 0.5
+        else rng.choice(list(world.servers.values()))
     )
 
 
@@ -236,26 +234,26 @@ DATA_WEIGHTS = {
 
 def begin(seed):
     """Return a running site of two to five servers, with a group or with a role that has `standby_on`."""
-    chance = random.Random(seed)
-    servers = tuple(f"n{number}" for number in range(1, chance.choice((2, 2, 3, 3, 3, 4, 5)) + 1))
-    order = chance.sample(servers, len(servers))
+    rng = random.Random(seed)
+    servers = tuple(f"n{number}" for number in range(1, rng.choice((2, 2, 3, 3, 3, 4, 5)) + 1))
+    order = rng.sample(servers, len(servers))
     places = (
         (tuple(order[:2]),)
-        if chance.random() < 0.2
-        else tuple((name,) for name in order[: chance.choice((2, 2, 3))])
+        if rng.random() < 0.2
+        else tuple((name,) for name in order[: rng.choice((2, 2, 3))])
     )
-    older = (chance.choice(servers),) if chance.random() < 0.1 else ()
-    position, with_data = not older and chance.random() < 0.5, seed >= WITH_DATA
-    is_new_group = with_data and len(places) > 1 and not older and chance.random() < 0.4
-    alone = chance.randrange(len(places)) if is_new_group else 0
+    older = (rng.choice(servers),) if rng.random() < 0.1 else ()
+    position, with_data = not older and rng.random() < 0.5, seed >= WITH_DATA
+    is_new_group = with_data and len(places) > 1 and not older and rng.random() < 0.4
+    alone = rng.randrange(len(places)) if is_new_group else 0
     first = tuple(place if index == alone or not is_new_group else None for index, place in enumerate(places))
     world = standby_world.World(servers, first, position=position, older=older, seed=seed)
     for name in order[len(places) + (len(places) == 1) :]:
-        world.servers[name].drops_markers = with_data and chance.random() < 0.3
+        world.servers[name].drops_markers = with_data and rng.random() < 0.3
     if is_new_group:
-        add_standbys(world, places, by_bundle=chance.random() < 0.5)
-    world.run(chance.choice((6, 25, 25)))
-    return world, chance
+        add_standbys(world, places, by_bundle=rng.random() < 0.5)
+    world.run(rng.choice((6, 25, 25)))
+    return world, rng
 
 
 def add_standbys(world, places, *, by_bundle):
@@ -273,15 +271,15 @@ def add_standbys(world, places, *, by_bundle):
 
 def play(seed, counts=None):
     """Play one seed. Raises `ViolationError`."""
-    world, chance = begin(seed)
+    world, rng = begin(seed)
     history, weights = [], WEIGHTS | (DATA_WEIGHTS if seed >= WITH_DATA else {})
     try:
-        for event in chance.choices(list(weights), list(weights.values()), k=EVENTS):
+        for event in rng.choices(list(weights), list(weights.values()), k=EVENTS):
             history.append(f"{world.now:.0f} {event.__name__}")
-            event(world, chance)
+            event(world, rng)
             world.changed_at = world.now
-            world.run(chance.choice((0, 1, 2, 3, 5, 12, 25, 25)))
-            if world.active() is None and chance.random() < 0.3:
+            world.run(rng.choice((0, 1, 2, 3, 5, 12, 25, 25)))
+            if world.active() is None and rng.random() < 0.3:
                 world.run(int(standby_world.RECOVERY_S))
         _finish(world)
     except ViolationError as violation:

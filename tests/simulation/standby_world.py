@@ -328,7 +328,7 @@ class World:
     kernel_enforces = True
 
     def __init__(self, servers, places, *, position=False, older=(), seed=0):
-        self.now, self.position, self.chance = 1000.0, position, random.Random(seed)
+        self.now, self.position, self.rng = 1000.0, position, random.Random(seed)
         self.servers = {name: Server(name, is_older=name in older) for name in servers}
         self.places = places
         self.goal = document(servers, places, position=position)
@@ -360,9 +360,9 @@ class World:
         self.cuts |= {frozenset(pair) for pair in itertools.product(side, rest)}
 
     def _arrives(self, deliver):
-        if self.loss and self.chance.random() < self.loss:
-            if self.chance.random() < 0.5:
-                self.delayed.append((self.now + self.chance.randint(1, 30), deliver))
+        if self.loss and self.rng.random() < self.loss:
+            if self.rng.random() < 0.5:
+                self.delayed.append((self.now + self.rng.randint(1, 30), deliver))
             return False
         deliver()
         return True
@@ -445,10 +445,10 @@ class World:
                 continue
             if not server.is_held:
                 server.follow(self)
-            if name in self.mic.sets_of and (not self.loss or self.chance.random() >= self.loss):
+            if name in self.mic.sets_of and (not self.loss or self.rng.random() >= self.loss):
                 message = self.mic.message(name, server.run, self.now)
                 answer = server.answer(self, message)
-                if not self.loss or self.chance.random() >= self.loss:
+                if not self.loss or self.rng.random() >= self.loss:
                     self.mic.receive(name, server.run, message, answer, self.now)
 
     def states(self):

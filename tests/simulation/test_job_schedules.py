@@ -137,19 +137,19 @@ def test_the_spread_gives_each_server_its_own_fixed_delay():
 
 @pytest.mark.parametrize("number", range(6))
 def test_no_time_and_no_request_runs_twice_under_random_faults(number):
-    chance = random.Random(number)
-    expression = chance.choice(["0 2 * * *", "*/30 * * * *", "15 1-3 * * *"])
-    server = Server(expression, at("2026-10-22T00:00Z"), catch_up=chance.random() < 0.5)
+    rng = random.Random(number)
+    expression = rng.choice(["0 2 * * *", "*/30 * * * *", "15 1-3 * * *"])
+    server = Server(expression, at("2026-10-22T00:00Z"), catch_up=rng.random() < 0.5)
     for step in range(80):
-        server.run_s = chance.choice([1.0, 600.0, 2 * HOUR])
-        match chance.choice(["wait", "wait", "power", "clock", "request"]):
+        server.run_s = rng.choice([1.0, 600.0, 2 * HOUR])
+        match rng.choice(["wait", "wait", "power", "clock", "request"]):
             case "power":
-                server.power_off(chance.uniform(1, 6 * HOUR))
+                server.power_off(rng.uniform(1, 6 * HOUR))
             case "clock":
-                server.error = chance.uniform(-1.4 * HOUR, 1.4 * HOUR)
+                server.error = rng.uniform(-1.4 * HOUR, 1.4 * HOUR)
             case "request":  # it is never withdrawn, as if the coordinator kept repeating it
                 server.requests.append(job_folder.Request(server.wall, f"a{step:015x}", job_messages.REQUEST))
-        server.advance(chance.uniform(1, 2 * HOUR))
+        server.advance(rng.uniform(1, 2 * HOUR))
     server.run_s = 1.0
     server.advance(DAY)
     settled = len(server.starts)

@@ -45,7 +45,7 @@ def moving_role_leaves_its_group(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def stranded_server_counts_as_dead(monkeypatch: pytest.MonkeyPatch) -> None:
-    def strand(world, _chance):
+    def strand(world, _rng):
         offline = frozenset(name for name, one in world.servers.items() if not world.is_linked(one))
         for participant in world.mic.participants.values():
             participant.tick(world.now, succession.Intent(dead=offline))
@@ -79,9 +79,9 @@ def restart_forgets_who_was_synced(monkeypatch: pytest.MonkeyPatch) -> None:
 
     monkeypatch.setattr(voting.Participant, "__init__", forget)
 
-    def power_cut_in_a_calm_period(world, chance):
+    def power_cut_in_a_calm_period(world, rng):
         world.run(25)
-        standby_runs.cut_all_power_and_restore_one(world, chance)
+        standby_runs.cut_all_power_and_restore_one(world, rng)
         world.changed_at = world.now
         world.run(int(standby_world.RECOVERY_S))
 

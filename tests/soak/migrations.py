@@ -171,7 +171,7 @@ class System:
         assert ran.code == 0, f"{words}: {ran.code}\n{ran.out}\n{ran.stderr}"
         return ran.out + ran.stderr
 
-    def change(self, name: str, chance: random.Random) -> int:
+    def change(self, name: str, rng: random.Random) -> int:
         """Do what the plan says, with a fault after each step, and check the result. The number of faults."""
         before = self._migration().get("id")
         CHANGES[name](self.plain)
@@ -182,7 +182,7 @@ class System:
         assert " steps:" in told, told
         words = (*printed[1].split(), "--yes", "-m", name.replace(" ", "-"))
         started, begun = self.world.begin(*words), time.monotonic()
-        suffered = self._suffered(name, chance, before, lambda: started.poll() is not None)
+        suffered = self._suffered(name, rng, before, lambda: started.poll() is not None)
         ended = self.world.ended(started, words, begun)
         assert ended.code in (exits.Exit.OK, *INTERRUPTED), f"{name}: {ended}"
         clusters.until(
@@ -201,7 +201,7 @@ class System:
         return len(suffered)
 
     def _suffered(
-        self, name: str, chance: random.Random, before: str | None, has_ended: Callable[[], bool]
+        self, name: str, rng: random.Random, before: str | None, has_ended: Callable[[], bool]
     ) -> list[str]:
         """A fault after each step, until the migration has ended."""
         faults, steps, until = list[str](), 0, time.monotonic() + CHANGE_S
@@ -212,8 +212,8 @@ class System:
                     break
                 if view["done"] > steps:
                     steps = view["done"]
-                    faults.append(chance.choice(FAULTS))
-                    self._strike(faults[-1], *BETWEEN[name], chance.uniform(0.0, 3.0))
+                    faults.append(rng.choice(FAULTS))
+                    self._strike(faults[-1], *BETWEEN[name], rng.uniform(0.0, 3.0))
             elif view and has_ended():  # without a view MIC is away
                 break
         return faults
@@ -270,7 +270,7 @@ def _ip(*words: str) -> None:
 
 def play(seed: int, base: pathlib.Path) -> rounds.Round:
     """Every change once; the seed chooses the faults. Needs root, for a network of its own."""
-    begun, chance = time.monotonic(), random.Random(seed)
+    begun, rng = time.monotonic(), random.Random(seed)
     counts: dict[str, float] = {}
     violations: list[str] = []
     own_network.enter()
@@ -282,7 +282,7 @@ def play(seed: int, base: pathlib.Path) -> rounds.Round:
             system.begin()
             for name in CHANGES:
                 since = time.monotonic()
-                counts[rounds.FAULTS] = counts.get(rounds.FAULTS, 0) + system.change(name, chance)
+                counts[rounds.FAULTS] = counts.get(rounds.FAULTS, 0) + system.change(name, rng)
                 counts[f"{name}, s"] = round(time.monotonic() - since, 1)
         except (AssertionError, errors.TiercastError, OSError) as wrong:
             violations.append(str(wrong)[:2000])

@@ -45,7 +45,7 @@ convergence.Convergence.activate = activate
 Faults = Callable[[outage_system.System, random.Random], None]
 
 
-def full_disk(system: outage_system.System, _chance: random.Random) -> None:
+def full_disk(system: outage_system.System, _rng: random.Random) -> None:
     """The disk of a server is full as a revision arrives; its programs go on."""
     before = processes(system, "n2")
     filler = system.fill("n2")
@@ -64,7 +64,7 @@ def processes(system: outage_system.System, name: str) -> set[int]:
     }
 
 
-def site_without_power(system: outage_system.System, _chance: random.Random) -> None:
+def site_without_power(system: outage_system.System, _rng: random.Random) -> None:
     """All of a site during an apply."""
     system.apply("dark")
     system.world.cut_power(["n1", "n2"])
@@ -73,7 +73,7 @@ def site_without_power(system: outage_system.System, _chance: random.Random) -> 
         system.world.start(name)
 
 
-def read_only_disk(system: outage_system.System, _chance: random.Random) -> None:
+def read_only_disk(system: outage_system.System, _rng: random.Random) -> None:
     """The disk of a server takes nothing as a revision arrives; its programs go on, and `status` names the reason."""
     before = processes(system, "n2")
     with system.read_only("n2"):
@@ -82,45 +82,45 @@ def read_only_disk(system: outage_system.System, _chance: random.Random) -> None
         assert processes(system, "n2") == before, "the read-only disk has ended a healthy program"
 
 
-def one_direction(system: outage_system.System, chance: random.Random) -> None:
+def one_direction(system: outage_system.System, rng: random.Random) -> None:
     """The lines between a site and the master site let only one direction through, during an apply."""
     sides = [("n1", "n2"), outage_system.MICS]
-    senders, others = sides if chance.random() < 0.5 else reversed(sides)
+    senders, others = sides if rng.random() < 0.5 else reversed(sides)
     system.network.cut([(one, other) for one in senders for other in others])
     system.apply("way")
     time.sleep(CUT_S)
     system.network.heal()
 
 
-def frozen_machine(system: outage_system.System, _chance: random.Random) -> None:
+def frozen_machine(system: outage_system.System, _rng: random.Random) -> None:
     """All processes of a machine with `mic` stand still for so long that another MIC takes over."""
     with conditions.frozen(*processes(system, "c1")):
         conditions.until(lambda: _taken(system, "ice"), "a change is taken")
         time.sleep(FROZEN_S)
 
 
-def majority_cut_off(system: outage_system.System, _chance: random.Random) -> None:
+def majority_cut_off(system: outage_system.System, _rng: random.Random) -> None:
     """Two of three MICs, their packets lost in silence; a change follows as soon as one is taken."""
     system.network.unplug("c2", "c3")
     time.sleep(CUT_S)
     system.network.plug("c2", "c3")
 
 
-def flapping(system: outage_system.System, chance: random.Random) -> None:
+def flapping(system: outage_system.System, rng: random.Random) -> None:
     """The lines of all MICs, each by itself."""
     until = time.monotonic() + FLAP_S
     while time.monotonic() < until:
-        name = chance.choice(outage_system.MICS)
+        name = rng.choice(outage_system.MICS)
         system.network.unplug(name)
-        time.sleep(chance.uniform(0.2, 1.5))
+        time.sleep(rng.uniform(0.2, 1.5))
         system.network.plug(name)
-        time.sleep(chance.uniform(0.1, 1.0))
+        time.sleep(rng.uniform(0.1, 1.0))
     system.network.unplug(name)
     system.apply("flap")
     system.network.plug(name)
 
 
-def standing_still(system: outage_system.System, _chance: random.Random) -> None:
+def standing_still(system: outage_system.System, _rng: random.Random) -> None:
     """A ServerShell does nothing during an apply, and its programs go on with the revision before."""
     shell = system.world.shells["n2"]
     conditions.stopped([shell.pid])
@@ -145,7 +145,7 @@ CONTROL: tuple[tuple[str, Faults], ...] = (("standing still", standing_still),)
 
 def play(seed: int, base: pathlib.Path, *, in_etcd: bool = False) -> rounds.Round:
     """Needs root."""
-    control, chance = seed % CONTROL_EVERY == 0, random.Random(seed)
+    control, rng = seed % CONTROL_EVERY == 0, random.Random(seed)
     counts: dict[str, float] = {}
     violations: list[str] = []
     with outage_system.System(SMALL, LIE if control else "", in_etcd=in_etcd) as system:
@@ -153,7 +153,7 @@ def play(seed: int, base: pathlib.Path, *, in_etcd: bool = False) -> rounds.Roun
             with outage_system.Monitor(system.network, system.status) as monitor:
                 conditions.until(lambda: monitor.shows(outage_system.BEGUN), "all is well at first")
                 for name, fault in CONTROL if control else FAULTS:
-                    counts[rounds.TIME + name] = _suffer(system, monitor, fault, chance)
+                    counts[rounds.TIME + name] = _suffer(system, monitor, fault, rng)
             counts["programs compared with status"] = monitor.told
             if control:
                 counts = {"controls": 1, "lies seen in controls": len(monitor.lies)}
@@ -169,11 +169,11 @@ def play(seed: int, base: pathlib.Path, *, in_etcd: bool = False) -> rounds.Roun
 
 
 def _suffer(
-    system: outage_system.System, monitor: outage_system.Monitor, fault: Faults, chance: random.Random
+    system: outage_system.System, monitor: outage_system.Monitor, fault: Faults, rng: random.Random
 ) -> float:
     """Seconds from the end of the fault until all is well at a revision that was made afterwards or meanwhile."""
     before = max(one.revision for one in monitor.said.values())
-    fault(system, chance)
+    fault(system, rng)
     healed = time.monotonic()
     if fault is majority_cut_off:
         conditions.until(lambda: _taken(system), "a change is taken")

@@ -13,12 +13,12 @@ NEW = str(pathlib.Path(sys.executable).with_name("tiercast"))
 
 def play(seed: int, base: pathlib.Path) -> rounds.Round:
     """Every seed covers all releases. Two consecutive seeds cover both whole restarts and `server refresh` for each."""
-    chance, counts, failures = random.Random(seed), {}, []
+    rng, counts, failures = random.Random(seed), {}, []
     for index, release in enumerate(releases.ALL):
         old = str(released_program.install(base / release.version, release.commit))
-        order = chance.sample(rolling.ORDER, len(rolling.ORDER))
+        order = rng.sample(rolling.ORDER, len(rolling.ORDER))
         found = rolling.play({"old": old, "new": NEW}, order, adopt=(seed + index) % 2 == 0, back=True)
-        found += downgrade.play(old, NEW, chance.choice(downgrade.ORDERS).split(","))
+        found += downgrade.play(old, NEW, rng.choice(downgrade.ORDERS).split(","))
         counts[f"servers replaced, from {release} and back"] = 2 * (len(order) + len(downgrade.PLACES))
         failures += [f"{release}: {failure}" for failure in found]
     return rounds.Round(seed, 0.0, counts, tuple(failures))

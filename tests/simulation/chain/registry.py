@@ -145,10 +145,10 @@ def options(draw):
     return " ".join(name if value is True else f"{name} {value}" for name, value in chosen.items())
 
 
-def beside(*names, chance=1.0):
+def beside(*names, probability=1.0):
     """For `often`: a step that is of use together with one of these steps or options."""
     return lambda draw: (
-        chance * any(name in " ".join((*draw.enabled, *draw.options)).split() for name in names)
+        probability * any(name in " ".join((*draw.enabled, *draw.options)).split() for name in names)
     )
 
 

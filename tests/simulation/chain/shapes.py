@@ -58,8 +58,8 @@ def draw(number):
     rng = random.Random(f"chain {number}")
     coordinators, is_example = 3 if number % 4 == 3 else 1, number % 3 == 1
 
-    def sometimes(chance):
-        return int(rng.random() < chance)
+    def sometimes(probability):
+        return int(rng.random() < probability)
 
     chain = Chain(
         secrets=max(sometimes(0.4), int(is_example)),

@@ -29,8 +29,8 @@ def possible(world):
 def reach(generator, start):
     """Draw the document's settings, and reach a starting state."""
     rng, world = generator.rng, generator.world
-    for name, chance in (("set_rollout", 0.3), ("omit", 0.2), ("omit", 0.2)):
-        if rng.random() < chance:
+    for name, probability in (("set_rollout", 0.3), ("omit", 0.2), ("omit", 0.2)):
+        if rng.random() < probability:
             generator.take_unfamiliar(name, options="", release=0)
             generator.take("settle")
     for name in possible(world) if start != "quiet" else ():
@@ -63,8 +63,8 @@ def _window_option(generator):
     return ""
 
 
-def _revert_option(generator, chance):
-    return " --auto-revert --stage-time 3s" if generator.rng.random() < chance else ""
+def _revert_option(generator, probability):
+    return " --auto-revert --stage-time 3s" if generator.rng.random() < probability else ""
 
 
 def _hold_release(generator):

@@ -67,10 +67,10 @@ def test_a_thousand_at_once_are_counted_by_site() -> None:
 
 
 def test_of_converged_servers_the_log_needs_those_alone_that_it_mentions() -> None:
-    chance, whole, partial = random.Random(1), kept_events.Log(()), kept_events.Log(())
+    rng, whole, partial = random.Random(1), kept_events.Log(()), kept_events.Log(())
     for number in range(300):
-        state = chance.choice(["running", "converged", "failed"])
-        syncs = {f"n{one}": chance.choice(["converged"] * 4 + ["lost", "applying"]) for one in range(4)}
+        state = rng.choice(["running", "converged", "failed"])
+        syncs = {f"n{one}": rng.choice(["converged"] * 4 + ["lost", "applying"]) for one in range(4)}
         now = look(names.Version(1, number // 5), state, **syncs)
         left = {
             server: one

@@ -44,13 +44,13 @@ def check(body):
     return intake.Refusal("invalid", "the document is invalid") if body.endswith(b"invalid") else None
 
 
-def offer(chance, revision, bodies, base):
+def offer(rng, revision, bodies, base):
     def disturbed(kind, value):
-        changes = chance.choice(FAULTS[kind]) if chance.random() < 0.06 else {}
+        changes = rng.choice(FAULTS[kind]) if rng.random() < 0.06 else {}
         return msgspec.structs.replace(value, **changes)
 
-    ending = chance.choices((b"%d" % revision, b"repeated", b"invalid"), (20, 3, 1))[0]
-    body = chance.choice((b"", LARGE)) + ending
+    ending = rng.choices((b"%d" % revision, b"repeated", b"invalid"), (20, 3, 1))[0]
+    body = rng.choice((b"", LARGE)) + ending
     digest = encoding.digest_of(body)
     bodies.add(digest, body)
     record = disturbed("record", objects.Record(1, revision, "", digest, len(body), "admin", "", 0.0))
@@ -63,8 +63,8 @@ def offer(chance, revision, bodies, base):
 def test_the_shortcut_and_the_general_path_agree():
     shortcuts = collections.Counter()
     for seed in range(20):
-        chance, bodies, stores = random.Random(seed), encoding.BodyCache(), []
-        floor = chance.choice((names.NO_VERSION, names.Version(1, 3)))
+        rng, bodies, stores = random.Random(seed), encoding.BodyCache(), []
+        floor = rng.choice((names.NO_VERSION, names.Version(1, 3)))
         both = [
             kind(mirror.Content(TRUST), encoding.BodyCache(), CLUSTER, check, floor=floor)
             for kind in (intake.Intake, General)
@@ -72,12 +72,12 @@ def test_the_shortcut_and_the_general_path_agree():
         for machine in both:
             machine.hold()
         for revision in range(1, 30):
-            if stores and chance.random() < 0.85:
-                step = ("stored", stores.pop().ticket, "no space" if chance.random() < 0.05 else "")
-            elif chance.random() < 0.1:
+            if stores and rng.random() < 0.85:
+                step = ("stored", stores.pop().ticket, "no space" if rng.random() < 0.05 else "")
+            elif rng.random() < 0.1:
                 step = ("again",)
             else:
-                step = ("offered", LINK, offer(chance, revision, bodies, both[0].content.digest))
+                step = ("offered", LINK, offer(rng, revision, bodies, both[0].content.digest))
             fast, general = (getattr(machine, step[0])(*step[1:]) for machine in both)
             assert fast == general, (seed, revision)
             assert (

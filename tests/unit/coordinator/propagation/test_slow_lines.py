@@ -96,8 +96,8 @@ def test_a_child_waits_for_a_slow_frame_without_asking_for_it_again():
 
 
 def test_a_packed_roll_up_does_not_repeat_the_ids_of_the_last_one():
-    chance, packer, unpacker = random.Random(1), packing.Packer(), packing.Unpacker()
-    rows = tuple(messages.Row(names.ServerId(chance.randbytes(16).hex()), True, None) for _ in range(100))
+    rng, packer, unpacker = random.Random(1), packing.Packer(), packing.Unpacker()
+    rows = tuple(messages.Row(names.ServerId(rng.randbytes(16).hex()), True, None) for _ in range(100))
     for seq in (1, 2):
         rollup = messages.Rollup(seq, False, rows)
         packed = packer.pack(wire.encode(rollup))

@@ -26,10 +26,10 @@ PARTS = [
 
 
 def test_no_command_with_a_doubt_is_passed_over() -> None:
-    chance, doubts = random.Random(1), 0
+    rng, doubts = random.Random(1), 0
     for _ in range(30_000):
-        words = ["".join(chance.choices(PARTS, k=chance.randint(1, 3))) for _ in range(chance.randint(1, 3))]
-        command = [chance.choice(["/bin/run", "{files}/run", *PARTS[8:9]]), *words]
+        words = ["".join(rng.choices(PARTS, k=rng.randint(1, 3))) for _ in range(rng.randint(1, 3))]
+        command = [rng.choice(["/bin/run", "{files}/run", *PARTS[8:9]]), *words]
         wanted = list(command_doubts.of_command(("command",), command, ""))
         assert list(command_doubts.found(command, {}, "")) == wanted, command
         doubts += bool(wanted)
