@@ -106,7 +106,7 @@ class _Quiet:
         return ()
 
 
-class House:
+class SingleServer:
     """One server's directory and the roles in it; the host of a node reduced to its contract."""
 
     def __init__(
@@ -167,25 +167,25 @@ class House:
 
 
 @contextlib.asynccontextmanager
-async def first_server(tmp_path: pathlib.Path) -> AsyncIterator[tuple[House, str]]:
+async def first_server(tmp_path: pathlib.Path) -> AsyncIterator[tuple[SingleServer, str]]:
     """Made by `init`; with the administrator's token."""
     wanted = bootstrap.First(name="c1", address=C1, site="central", master_domain="acme", fqdn="acme.example")
     layout = settings.Layout(tmp_path / "c1")
     made = bootstrap.initialise(layout, wanted, bootstrap.basic_document(wanted), CLOCK, RANDOM)
     async with anyio.create_task_group() as tasks:
-        house = House(layout.root, "c1", C1, tasks)
-        yield house, made.token.text
+        single_server = SingleServer(layout.root, "c1", C1, tasks)
+        yield single_server, made.token.text
         tasks.cancel_scope.cancel()
 
 
 @contextlib.asynccontextmanager
-async def leaf_of(house: House) -> AsyncIterator[Leaf]:
-    house.leaf = leaf = Leaf(house.directory, house.address)
+async def leaf_of(single_server: SingleServer) -> AsyncIterator[Leaf]:
+    single_server.leaf = leaf = Leaf(single_server.directory, single_server.address)
     leaf.driver.start()
     try:
         yield leaf
     finally:
-        house.leaf = None
+        single_server.leaf = None
         await leaf.driver.close("test ends")
 
 
@@ -249,12 +249,12 @@ def test_a_configuration_goes_from_mic_through_an_ic_to_a_leaf_and_its_ack_comes
                     await applied(c1, leaf, web, token)
                     await mic_world.until(lambda: domain.report() == role.Report(role.Health.HEALTHY))
 
-    async def applied(c1: House, leaf: Leaf, web: ws.WsRole, token: str) -> None:
+    async def applied(c1: SingleServer, leaf: Leaf, web: ws.WsRole, token: str) -> None:
         await enrolled(web, token, tmp_path / "n1")
         source = base.Source(files=(mic_world.file(two_sites()),))
         answer = await ask(web, token, Verb.APPLY, base.Apply(source=source))
         assert (answer["version"], answer["warnings"]) == ([1, 2], [])
-        n1 = House(tmp_path / "n1", "n1", N1, c1._tasks)
+        n1 = SingleServer(tmp_path / "n1", "n1", N1, c1._tasks)
         async with n1.running("icn1", ic.IcRole(), core_params.IcParams()) as relay, leaf_of(n1) as far:
             far.follow("n1", N1, 7402)
             view = await converged(web, token, answer["rollout"], 2)
@@ -263,7 +263,7 @@ def test_a_configuration_goes_from_mic_through_an_ic_to_a_leaf_and_its_ack_comes
             assert relay.report().health is role.Health.HEALTHY
             await answers_over_https(c1, token)
 
-    async def answers_over_https(c1: House, token: str) -> None:
+    async def answers_over_https(c1: SingleServer, token: str) -> None:
         ca = (c1.directory / "identity" / "ca.pem").read_bytes()
         headers = {"Authorization": f"Bearer {token}"}
         async with aiohttp.ClientSession() as session:
@@ -305,7 +305,7 @@ def test_a_mic_that_comes_back_goes_on_where_it_was_and_a_lost_store_is_served_r
 def test_an_ic_whose_mic_is_away_serves_what_its_server_has_accepted_and_keeps_it(
     tmp_path: pathlib.Path,
 ) -> None:
-    async def serve(c1: House, *, full: bool = False) -> None:
+    async def serve(c1: SingleServer, *, full: bool = False) -> None:
         async with c1.running("icc1", ic.IcRole(), core_params.IcParams()) as relay, leaf_of(c1) as leaf:
             assert relay.report().health is role.Health.HEALTHY
             leaf.follow("c1", C1, 7402)

@@ -32,7 +32,7 @@ structure: {{central: {{c1: [mic1, dc1, ws1, greet]}}}}
 """
 
 
-class House:
+class SingleServer:
     """A cluster with a single server."""
 
     def __init__(self, running: cluster.World) -> None:
@@ -59,91 +59,91 @@ class House:
 
 
 @pytest.fixture
-def house() -> Iterator[House]:
+def single_server() -> Iterator[SingleServer]:
     with loaded_commands.World({"c1": C1}) as running:
-        yield House(running)
+        yield SingleServer(running)
 
 
-def journals(house: House) -> list[pathlib.Path]:
-    return sorted((house.directory / "store").glob("journal-*"))
+def journals(single_server: SingleServer) -> list[pathlib.Path]:
+    return sorted((single_server.directory / "store").glob("journal-*"))
 
 
-def test_store_is_inspected_saved_and_restored(house: House) -> None:
-    house.up()
-    shown = house.store("status")
+def test_store_is_inspected_saved_and_restored(single_server: SingleServer) -> None:
+    single_server.up()
+    shown = single_server.store("status")
     assert shown.code == 0, shown
     assert "the running coordinator (active)" in shown.out
     assert "(this, leader)" in shown.out
-    refused = house.store("check")
+    refused = single_server.store("check")
     assert refused.code == 10, refused
     assert "another process is using the store" in refused.stderr
     assert "`tiercast server stop" in refused.stderr
-    saved = house.world.root / "copies" / "saved"  # a folder that does not exist yet
-    shown = house.store("snapshot", "-o", str(saved))
+    saved = single_server.world.root / "copies" / "saved"  # a folder that does not exist yet
+    shown = single_server.store("snapshot", "-o", str(saved))
     assert shown.code == 0, shown
     assert "written by the running coordinator" in shown.out
     assert saved.stat().st_mode & 0o777 == 0o600
-    assert house.store("snapshot", "-o", str(saved)).code == 10  # never overwritten
+    assert single_server.store("snapshot", "-o", str(saved)).code == 10  # never overwritten
 
-    house.down()
-    shown = house.store("status")
+    single_server.down()
+    shown = single_server.store("status")
     assert shown.code == 0, shown
     assert "source    the files" in shown.out
-    shown = house.store("check")
+    shown = single_server.store("check")
     assert shown.code == 0, shown
     assert "all checksums are valid" in shown.out
     assert "active    r1" in shown.out
-    again = house.world.root / "again"
-    assert "read from the files" in house.store("snapshot", "-o", str(again)).out
+    again = single_server.world.root / "again"
+    assert "read from the files" in single_server.store("snapshot", "-o", str(again)).out
 
-    refused = house.store("restore", str(again))
+    refused = single_server.store("restore", str(again))
     assert refused.code == 10, refused
-    assert f"mv {house.directory / 'store'} " in refused.stderr
-    shutil.rmtree(house.directory / "store")
-    damaged = house.world.root / "damaged"
+    assert f"mv {single_server.directory / 'store'} " in refused.stderr
+    shutil.rmtree(single_server.directory / "store")
+    damaged = single_server.world.root / "damaged"
     data = bytearray(saved.read_bytes())
     data[len(data) // 2] ^= 1
     damaged.write_bytes(data)
-    assert house.store("restore", str(damaged)).code == 10
-    assert house.store("restore", str(again)).code == 0
-    assert house.store("check").code == 0
-    house.up()
-    assert "needs recovery" not in house.coordinator()
+    assert single_server.store("restore", str(damaged)).code == 10
+    assert single_server.store("restore", str(again)).code == 0
+    assert single_server.store("check").code == 0
+    single_server.up()
+    assert "needs recovery" not in single_server.coordinator()
 
 
-def test_a_snapshot_older_than_what_was_issued_is_served_read_only(house: House) -> None:
-    house.up()
-    old = house.world.root / "old"
-    assert house.store("snapshot", "-o", str(old)).code == 0
-    document = house.world.root / "next.yaml"
+def test_a_snapshot_older_than_what_was_issued_is_served_read_only(single_server: SingleServer) -> None:
+    single_server.up()
+    old = single_server.world.root / "old"
+    assert single_server.store("snapshot", "-o", str(old)).code == 0
+    document = single_server.world.root / "next.yaml"
     document.write_text(DOCUMENT)
-    applied = house.world.run("apply", str(document), "--yes", "--wait", "none")
+    applied = single_server.world.run("apply", str(document), "--yes", "--wait", "none")
     assert applied.code == 0, applied
     clusters.until(lambda: observe.answers((C1.address, 9000)), "the server has taken what was issued")
-    house.down()
-    shutil.rmtree(house.directory / "store")
-    restored = house.store("restore", str(old))
+    single_server.down()
+    shutil.rmtree(single_server.directory / "store")
+    restored = single_server.store("restore", str(old))
     assert restored.code == 0, restored
     assert "the coordinator will report `needs recovery`" in restored.out
-    house.up()
-    assert "needs recovery" in house.coordinator()
+    single_server.up()
+    assert "needs recovery" in single_server.coordinator()
 
 
-def test_damage_is_detected_and_reported(house: House) -> None:
-    house.up()
-    house.down()
-    (journal,) = journals(house)
+def test_damage_is_detected_and_reported(single_server: SingleServer) -> None:
+    single_server.up()
+    single_server.down()
+    (journal,) = journals(single_server)
     data = bytearray(journal.read_bytes())
     data[300] ^= 1
     journal.write_bytes(data)
-    shown = house.store("check")
+    shown = single_server.store("check")
     assert shown.code == 10, shown
     assert "is damaged" in shown.stderr
 
 
-def test_command_reports_a_missing_store_and_does_not_create_one(house: House) -> None:
+def test_command_reports_a_missing_store_and_does_not_create_one(single_server: SingleServer) -> None:
     for words in (("status",), ("check",)):
-        shown = house.store(*words)
+        shown = single_server.store(*words)
         assert shown.code == 1, shown
         assert "there is no store" in shown.stderr
-    assert not (house.directory / "store").exists()
+    assert not (single_server.directory / "store").exists()

@@ -53,7 +53,7 @@ class Later:
         return mic_roles.CLOCK.wall() + self.ahead_s
 
 
-class Elsewhere(mic_roles.House):
+class Elsewhere(mic_roles.SingleServer):
     """A server whose document is the active one."""
 
     def __init__(self, *given: Any) -> None:
@@ -73,7 +73,7 @@ class Elsewhere(mic_roles.House):
 @contextlib.asynccontextmanager
 async def two_servers(
     tmp_path: pathlib.Path, document: model.Document
-) -> AsyncIterator[tuple[mic_roles.House, Elsewhere, str]]:
+) -> AsyncIterator[tuple[mic_roles.SingleServer, Elsewhere, str]]:
     """MIC on c1 with that document active; n1 enrolled, nothing of it running yet."""
     async with (
         mic_roles.first_server(tmp_path) as (c1, token),
@@ -88,7 +88,7 @@ async def two_servers(
         yield c1, n1, token
 
 
-async def get(c1: mic_roles.House, token: str, path: str) -> int:
+async def get(c1: mic_roles.SingleServer, token: str, path: str) -> int:
     """By the CA that the context pins, at the other server's address."""
     ca = (c1.directory / "identity" / "ca.pem").read_bytes()
     headers = {"Authorization": f"Bearer {token}"}
