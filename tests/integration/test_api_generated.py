@@ -257,7 +257,7 @@ def test_two_administrators_at_once_do_not_overwrite_each_other(running: Running
     version = running.served.ctx.state.version
     etag = f'"{version.generation}.{version.revision}"'
     first, second = (
-        builders.bent(lambda plain, n=n: plain["sites"]["central"].update(description=f"by {n}"))  # type: ignore[misc]
+        builders.modify(lambda plain, n=n: plain["sites"]["central"].update(description=f"by {n}"))  # type: ignore[misc]
         for n in (1, 2)
     )
     headers = {"If-Match": etag, "kind": "application/json"}
@@ -273,7 +273,7 @@ def test_two_administrators_at_once_do_not_overwrite_each_other(running: Running
 def test_a_key_with_another_body_is_refused_and_with_the_same_repeated(path: str, running: Running) -> None:
     bodies = {
         "apply": [
-            builders.bent(lambda plain, n=n: plain["sites"]["central"].update(description=f"key {n}"))  # type: ignore[misc]
+            builders.modify(lambda plain, n=n: plain["sites"]["central"].update(description=f"key {n}"))  # type: ignore[misc]
             for n in (1, 2)
         ],
         "revisions": [builders.document(), mic_world.basic()],
@@ -281,7 +281,9 @@ def test_a_key_with_another_body_is_refused_and_with_the_same_repeated(path: str
     if path == "rollback":
         back = running.served.ctx.state.version.revision
         said = [b'{"to": %d}' % back, b'{"to": %d, "message": "other"}' % back]
-        change = builders.bent(lambda plain: plain["sites"]["central"].update(description="to go back from"))
+        change = builders.modify(
+            lambda plain: plain["sites"]["central"].update(description="to go back from")
+        )
         running.post(f"{CFG}/apply", mic_world.file(change).text.encode(), kind="application/json")
     else:
         said = [mic_world.file(one).text.encode() for one in bodies[path]]

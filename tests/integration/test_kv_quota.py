@@ -20,7 +20,7 @@ WRITERS = 8
 
 def labelled(word: str) -> model.Document:
     """The system, with a word that makes it another document."""
-    return builders.bent(
+    return builders.modify(
         lambda plain: plain["servers"]["c1"].update(labels={"word": word}), mic_roles.two_sites()
     )
 

@@ -39,7 +39,7 @@ Verb = base.Verb
 
 
 def two_sites() -> model.Document:
-    return builders.bent(
+    return builders.modify(
         lambda plain: (
             plain["servers"].update(c1={"interfaces": {"lan": C1}}, n1={"interfaces": {"lan": N1}}),
             plain["roles"].pop("web1"),

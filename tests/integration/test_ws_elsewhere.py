@@ -31,7 +31,7 @@ DAY_S = 86400.0
 
 def with_web_role(*, admin: bool = True) -> model.Document:
     params = {"admin": True} if admin else {}
-    return builders.bent(
+    return builders.modify(
         lambda plain: (
             plain["roles"].update(wsn1={"type": "ws", "params": params}),
             plain["structure"]["north"].update(n1=["icn1", "wsn1"]),
@@ -216,7 +216,7 @@ def test_what_happens_is_told_over_the_link_of_any_web_role(tmp_path: pathlib.Pa
                 with anyio.fail_after(mic_world.DEADLINE_S):
                     while await response.content.readline() != b"event: state\n":
                         pass
-                    change = builders.bent(
+                    change = builders.modify(
                         lambda plain: plain["sites"]["north"].update(description="told of"), with_web_role()
                     )
                     source = base.Source(files=(mic_world.file(change),))

@@ -46,7 +46,7 @@ def places(value: Any, path: findings.Path = ()) -> Iterator[findings.Path]:
 
 
 @st.composite
-def bent(draw: st.DrawFn) -> Any:
+def modified_documents(draw: st.DrawFn) -> Any:
     """The base with up to four places replaced, taken away or written twice under another name."""
     plain = base()
     for _ in range(draw(st.integers(0, 4))):
@@ -179,12 +179,12 @@ def fits(value: Any) -> bool:
     return True
 
 
-@hypothesis.given(bent())
+@hypothesis.given(modified_documents())
 def test_faults_are_found_exactly_where_msgspec_refuses(plain: Any) -> None:
     assert bool(list(shape.faults(plain, model.Document))) != fits(plain)
 
 
-@hypothesis.given(bent())
+@hypothesis.given(modified_documents())
 def test_by_parts_it_is_read_or_refused_as_in_one(plain: Any) -> None:
     def read(decode: Callable[[bytes], model.Document]) -> model.Document | str:
         try:
@@ -195,7 +195,7 @@ def test_by_parts_it_is_read_or_refused_as_in_one(plain: Any) -> None:
     assert read(model.decode_by_parts) == read(model.decode)
 
 
-@hypothesis.given(bent())
+@hypothesis.given(modified_documents())
 def test_a_faulty_document_is_judged_without_an_exception(plain: Any) -> None:
     text = json.dumps(plain).encode()
     read = reading.check([reading.Source("a.json", text)], builders.CATALOGUE)

@@ -29,7 +29,7 @@ ACTS = st.lists(
 def edition(number: int) -> Any:
     """Another document every time; the same number is the same document."""
     role = {"type": "greeter", "params": {"port": 9000, "greeting": f"hello {number}"}}
-    return builders.bent(
+    return builders.modify(
         lambda plain: (
             plain["roles"].update(greet=role),
             plain["structure"]["north"]["n1"].append("greet"),

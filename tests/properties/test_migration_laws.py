@@ -22,7 +22,7 @@ def whole() -> model.Document:
             if role.get("type") in {"ic", "dc"}:
                 role["order"] = number
 
-    return builders.bent(with_order, builders.large(sites=SITES, servers=SERVERS, roles=2))
+    return builders.modify(with_order, builders.large(sites=SITES, servers=SERVERS, roles=2))
 
 
 BEFORE = whole()
@@ -52,7 +52,7 @@ def changed(draw: st.DrawFn) -> model.Document:
         if draw(st.booleans()):
             plain["roles"]["r-s1-1-0"]["params"]["environment"] = {"SITE": "another"}
 
-    return builders.bent(change, BEFORE)
+    return builders.modify(change, BEFORE)
 
 
 def seen(*documents: model.Document) -> kinds.Observed:

@@ -36,7 +36,7 @@ def sign(signer: signing.Signer, content: msgspec.Struct, kind: str = "record") 
     return signer.sign(kind, objects.encode(content))
 
 
-def bent(raw: bytes, **changes: Any) -> bytes:
+def modify_envelope(raw: bytes, **changes: Any) -> bytes:
     """The envelope with other parts, under the same signature."""
     return msgspec.msgpack.encode(msgspec.structs.replace(signing.opened(raw), **changes))
 
@@ -57,9 +57,9 @@ SIGNED: Mapping[str, bytes] = {
 }
 """Records whose signature holds: a MIC may have named any of them."""
 FORGED: Mapping[str, bytes] = {
-    "forged": bent(HONEST, payload=objects.encode(OTHER)),
-    "forged signature": bent(HONEST, signature=bytes(64)),
-    "by the name of another key": bent(sign(STRANGER, RECORD), key=MIC.key_id),
+    "forged": modify_envelope(HONEST, payload=objects.encode(OTHER)),
+    "forged signature": modify_envelope(HONEST, signature=bytes(64)),
+    "by the name of another key": modify_envelope(sign(STRANGER, RECORD), key=MIC.key_id),
     "no envelope": b"\xc1",
 }
 STORED = {"honest", "of other words"}
@@ -78,7 +78,7 @@ def targets(record: bytes) -> Mapping[str, bytes]:
         honest |= {"of another revision": sign(MIC, early, "target")}
     raw = sign(MIC, TARGET, "target")
     return honest | {
-        "forged": bent(raw, payload=objects.encode(named)),
+        "forged": modify_envelope(raw, payload=objects.encode(named)),
         "by a retired key": sign(RETIRED, named, "target"),
         "by an unknown key": sign(STRANGER, named, "target"),
         "for another cluster": sign(ABROAD, named, "target"),

@@ -54,7 +54,7 @@ def document(version="v1", hosts=None, rollout=None, change=lambda _plain: None)
             plain["rollout"] = rollout
         change(plain)
 
-    return builders.bent(build)
+    return builders.modify(build)
 
 
 def with_standby(plain):

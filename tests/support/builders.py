@@ -106,7 +106,7 @@ def written(value: Any) -> Any:
     return msgspec.json.decode(model.canonical(value))
 
 
-def bent(change: Callable[[Any], object], base: model.Document | None = None) -> model.Document:
+def modify(change: Callable[[Any], object], base: model.Document | None = None) -> model.Document:
     """The document after `change` has modified its plain form."""
     plain = written(base or document())
     change(plain)

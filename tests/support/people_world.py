@@ -63,7 +63,7 @@ def without_branch() -> model.Document:
         plain["domains"]["far"] = {"fqdn": "far.example"}
         plain["sites"]["north"]["domains"] = ["far"]
 
-    return builders.bent(bend)
+    return builders.modify(bend)
 
 
 def moved(role: str, site: str, server: str) -> model.Document:
@@ -76,7 +76,7 @@ def moved(role: str, site: str, server: str) -> model.Document:
                     placed.remove(role)
         plain["structure"][site][server].append(role)
 
-    return builders.bent(bend)
+    return builders.modify(bend)
 
 
 def override() -> model.Override:

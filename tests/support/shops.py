@@ -29,7 +29,7 @@ def document(port: int) -> model.Document:
             plain["roles"][f"web{number}"] = {"like": "web"}
             plain["structure"]["north"].setdefault(server, []).append(f"web{number}")
 
-    return builders.bent(change)
+    return builders.modify(change)
 
 
 class Shops:

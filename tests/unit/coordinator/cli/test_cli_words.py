@@ -218,7 +218,7 @@ WORDS = strategies.text(
     )
 )
 def test_no_text_of_a_parameter_changes_its_meaning_when_written(params: dict[str, Any]) -> None:
-    document = builders.bent(lambda plain: plain["roles"]["web1"].update(params=params))
+    document = builders.modify(lambda plain: plain["roles"]["web1"].update(params=params))
     read = reading.read([reading.Source("again.yaml", document_text.yaml_text(document).encode())])
     assert read.document is not None, read.findings
     assert model.canonical(read.document) == model.canonical(document)

@@ -38,7 +38,7 @@ def base(change: Change = nothing) -> model.Document:
         plain["structure"]["north"]["n1"].append("store1")
         plain["structure"]["north"]["n2"] = ["g1"]
 
-    plain = builders.written(builders.bent(wider))
+    plain = builders.written(builders.modify(wider))
     change(plain)
     return builders.document(**plain)
 
@@ -387,7 +387,7 @@ def test_the_difference_says_what_each_role_meets_with_and_why(
 
 def test_a_changed_template_shows_at_every_role_that_uses_it() -> None:
     def document(command: str) -> model.Document:
-        return builders.bent(
+        return builders.modify(
             lambda plain: plain.update(
                 templates={"t": {"type": "process", "params": {"command": [command]}}},
                 roles=plain["roles"] | {"web1": {"like": "t"}, "web2": {"like": "t"}},

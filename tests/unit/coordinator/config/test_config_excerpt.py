@@ -19,7 +19,7 @@ def touched() -> model.Document:
             if role.get("type") == "process":
                 role["params"] = {"command": ["/usr/bin/other"]}
 
-    return builders.bent(change, OLD)
+    return builders.modify(change, OLD)
 
 
 PLAN = transition.plan([transition.Live(None, OLD)], touched(), builders.CATALOGUE)

@@ -10,7 +10,7 @@ def with_environment(environment):
             if role.get("type") == "process":
                 role["params"] = {"command": ["/bin/shop"], "environment": environment}
 
-    return builders.bent(change, builders.large(sites=2, servers=2, roles=3))
+    return builders.modify(change, builders.large(sites=2, servers=2, roles=3))
 
 
 def test_identical_changes_form_one_row_without_secret_values():

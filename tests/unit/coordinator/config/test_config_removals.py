@@ -11,7 +11,7 @@ from tests.support import builders
 
 
 def gone(old: model.Document, change: Any) -> removal_guard.Removals:
-    new = builders.bent(change, old)
+    new = builders.modify(change, old)
     return removal_guard.removals(old, new, diff.difference(old, new, builders.CATALOGUE))
 
 
@@ -111,14 +111,14 @@ TEXT = "".join(f"line {number}\n" for number in range(9))
 def test_a_text_from_an_older_base_takes_back_what_came_since(
     changed: Any, target: Any, places: tuple[str, ...]
 ) -> None:
-    base = builders.bent(web(TEXT))
-    active, new = builders.bent(changed, base), builders.bent(target, base)
+    base = builders.modify(web(TEXT))
+    active, new = builders.modify(changed, base), builders.modify(target, base)
     bodies = [model.canonical(one) for one in (base, active, active, new)]
     assert tuple(map(undone.told, undone.places(*bodies).undone)) == places
 
 
 def test_what_was_overwritten_since_is_not_taken_back() -> None:
-    first, second, third = (model.canonical(builders.bent(web(text))) for text in ("a", "b", "c"))
+    first, second, third = (model.canonical(builders.modify(web(text))) for text in ("a", "b", "c"))
     place = ("roles", "web1", "params", "files", "web.conf")
     assert undone.places(first, second, third, first) == undone.Found((), ())
     assert undone.places(second, third, third, first) == undone.Found((), (place,))

@@ -9,7 +9,7 @@ from tests.support import builders
 def test_a_changed_secret_is_named_in_a_plan_and_not_shown() -> None:
     def document(value: str) -> model.Document:
         given = {"command": ["a"], "environment": {"DB_PASSWORD": value, "MODE": value}}
-        return builders.bent(lambda plain: plain["roles"]["web1"].update(params=given))
+        return builders.modify(lambda plain: plain["roles"]["web1"].update(params=given))
 
     made = diff.difference(document("one"), document("two"), role_types.load())
     assert rendering.render_difference(made).splitlines()[0] == (

@@ -14,7 +14,7 @@ Change = Callable[[Any], object]
 
 
 def judge(change: Change) -> tuple[findings.Finding, ...]:
-    return validation.validate(builders.bent(change), builders.CATALOGUE)
+    return validation.validate(builders.modify(change), builders.CATALOGUE)
 
 
 def put(path: str, value: Any) -> Change:
@@ -361,7 +361,7 @@ def test_a_thousand_wrong_references_are_judged_in_bounded_time() -> None:
     for servers in large["structure"].values():
         for placed in servers.values():
             placed[0] = placed[0].replace("r-", "r_")
-    document = builders.bent(lambda _plain: None, builders.document(**large))
+    document = builders.modify(lambda _plain: None, builders.document(**large))
     assert least_s(document, 5.0) < 5.0
 
 
@@ -383,7 +383,7 @@ def least_s(document: model.Document, enough_s: float) -> float:
 
 
 def test_the_order_of_keys_does_not_change_the_findings() -> None:
-    document = builders.bent(many(put("structure.nort", {}), put("roles.web1.params.comand", 1)))
+    document = builders.modify(many(put("structure.nort", {}), put("roles.web1.params.comand", 1)))
     turned = model.decode(model.canonical(document))
     assert validation.validate(turned, builders.CATALOGUE) == validation.validate(
         document, builders.CATALOGUE

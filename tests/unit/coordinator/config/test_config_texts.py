@@ -22,7 +22,7 @@ def document(params: Any, *, sites: int = 2, servers: int = 2) -> model.Document
                 plain["roles"][f"web-{server}"] = {"like": "web"}
                 placed.append(f"web-{server}")
 
-    return builders.bent(change, builders.large(sites=sites, servers=servers, roles=0))
+    return builders.modify(change, builders.large(sites=sites, servers=servers, roles=0))
 
 
 def difference(old: Any, new: Any, **shape: int) -> diff.Difference:
@@ -134,7 +134,7 @@ def test_what_no_running_role_meets_is_told_too() -> None:
             plain["servers"]["empty"] = {"interfaces": {"lan": "10.9.0.1"}}
             plain["structure"][site]["empty"] = []
 
-        return builders.bent(change)
+        return builders.modify(change)
 
     made = diff.difference(build("a", "north"), build("bb", "central"), builders.CATALOGUE)
     assert rendering.render_difference(made).splitlines()[:-1] == [

@@ -11,7 +11,7 @@ NORTH = names.SiteName("north")
 
 
 def expanded(change: Any = lambda _plain: None) -> expansion.Expanded:
-    return expansion.expand(builders.bent(change))
+    return expansion.expand(builders.modify(change))
 
 
 def names_of(made: expansion.Expanded, server: names.ServerName) -> list[str]:
@@ -97,7 +97,7 @@ def test_an_ic_finds_mic_and_serves_its_site() -> None:
 
 
 def test_a_place_names_site_and_control_address() -> None:
-    document = builders.bent(
+    document = builders.modify(
         lambda plain: plain["servers"].update(
             n1={"interfaces": {"a": "10.2.0.1", "b": "10.2.0.2"}, "control": "b"}
         )

@@ -29,7 +29,7 @@ def document(*changes: Change) -> model.Document:
         plain["servers"]["c2"] = {"interfaces": {"lan": "10.1.0.12"}}
         plain["structure"]["central"]["c2"] = []
 
-    plain = builders.written(builders.bent(wider))
+    plain = builders.written(builders.modify(wider))
     for change in changes:
         change(plain)
     return builders.document(**plain)

@@ -13,11 +13,11 @@ def system(**addresses: str) -> model.Document:
             if server in plain["servers"]:
                 plain["servers"][server]["interfaces"]["lan"] = address
 
-    return builders.bent(change)
+    return builders.modify(change)
 
 
 def labelled(document: model.Document) -> model.Document:
-    return builders.bent(lambda plain: plain["servers"]["c1"].update(labels={"rack": "a"}), document)
+    return builders.modify(lambda plain: plain["servers"]["c1"].update(labels={"rack": "a"}), document)
 
 
 ACTIVE, GOAL = system(n1="10.2.0.50"), system(n1="10.2.0.99")
@@ -40,7 +40,7 @@ def test_roles_that_are_added_and_taken_away_on_one_server_go_together() -> None
             plain["roles"][name] = {"type": "greeter", "params": {"port": 9000 + len(name)}}
             plain["structure"]["north"]["n1"].append(name)
 
-        return builders.bent(change, document)
+        return builders.modify(change, document)
 
     on_the_way = with_role("second", system())
     made = merge.merge(on_the_way, system(), system(), with_role("web", on_the_way))

@@ -113,7 +113,7 @@ def test_many_servers_change_their_addresses_a_few_at_a_time() -> None:
         for server in plain["servers"].values():
             server["interfaces"]["lan"] = server["interfaces"]["lan"].replace("10.", "172.", 1)
 
-    after = builders.bent(moved, before)
+    after = builders.modify(moved, before)
     made = steps.way(before, after, seen(before))
     assert not made.refusals
     assert made.steps[-1].document == after

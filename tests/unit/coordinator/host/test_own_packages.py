@@ -73,7 +73,7 @@ def test_the_own_role_type_keeps_its_name_whatever_the_order_of_the_packages(ste
         plain["roles"]["report"] = {"type": "builtin:job", "params": {"command": ["/bin/report"]}}
         plain["structure"]["north"]["n1"] += ["mine", "report"]
 
-    document = builders.bent(change)
+    document = builders.modify(change)
     findings = [one for one in validation.validate(document, catalogue) if one.path[1] in {"mine", "report"}]
     assert [(one.severity, one.path[1], "builtin:job" in one.hint) for one in findings] == [
         ("warning", "mine", True)

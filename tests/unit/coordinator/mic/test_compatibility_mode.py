@@ -32,7 +32,7 @@ def without_north():
         del plain["servers"]["n1"], plain["roles"]["web1"], plain["roles"]["icn1"]
         plain["sites"]["central"]["domains"] += ["branch"]
 
-    return builders.bent(change)
+    return builders.modify(change)
 
 
 async def lead(world):

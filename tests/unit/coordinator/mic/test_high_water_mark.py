@@ -13,7 +13,7 @@ from coordinator.mic.state import high_water_mark
 from coordinator.propagation import master
 from tests.support import builders, mic_world
 
-OTHER = builders.bent(lambda plain: plain["roles"]["web1"]["params"].update(environment={"N": "1"}))
+OTHER = builders.modify(lambda plain: plain["roles"]["web1"]["params"].update(environment={"N": "1"}))
 
 OVERTAKES_S = 0.1  # a thread that does not wait is done within this time
 

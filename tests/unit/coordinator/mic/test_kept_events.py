@@ -106,7 +106,7 @@ def test_the_log_never_grows_beyond_its_bound() -> None:
 
 
 def web(number: int) -> model.Document:
-    return builders.bent(
+    return builders.modify(
         lambda plain: plain["roles"]["web1"]["params"].update(environment={"N": str(number)})
     )
 
@@ -120,7 +120,7 @@ def test_a_summary_has_a_line_for_every_server_that_is_concerned() -> None:
         plain["servers"]["n9"] = {"interfaces": {"lan": "10.2.0.19"}}
         plain["structure"]["north"]["n9"] = []
 
-    made = change_summary.summary(diff.difference(old, builders.bent(change), builders.CATALOGUE))
+    made = change_summary.summary(diff.difference(old, builders.modify(change), builders.CATALOGUE))
     assert made.line == "server n9 added; server c1 changed; restart web1: params.environment"
     assert (made.of("n1"), made.of("c1"), made.of("n9"), made.of("n7")) == (
         "restart web1: params.environment",

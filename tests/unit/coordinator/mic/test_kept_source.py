@@ -13,7 +13,7 @@ from tests.support import builders, mic_world
 
 pytestmark = pytest.mark.anyio
 
-FLAT = builders.bent(lambda plain: None)
+FLAT = builders.modify(lambda plain: None)
 
 
 def source(address="10.2.0.11", note="", greeting="", **server):

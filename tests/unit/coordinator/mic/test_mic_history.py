@@ -34,7 +34,7 @@ def world_of(test: Callable[[mic_world.World], Coroutine[Any, Any, None]]) -> Ca
 
 def hot(greeting: str = "hello") -> model.Document:
     """The plain system with one more role."""
-    return builders.bent(
+    return builders.modify(
         lambda plain: (
             plain["roles"].update(
                 {"greet": {"type": "greeter", "params": {"port": 9000, "greeting": greeting}}}
@@ -87,7 +87,7 @@ async def test_an_identical_document_is_unchanged_and_gets_no_number(world: mic_
 @world_of
 async def test_an_address_in_another_notation_is_unchanged(world: mic_world.World) -> None:
     def at(address: str, greeting: str = "hello") -> model.Document:
-        return builders.bent(
+        return builders.modify(
             lambda plain: (
                 plain["servers"]["n1"].update(interfaces={"lan": address}),
                 plain["roles"].update(
@@ -285,7 +285,7 @@ async def test_a_rollback_is_a_new_revision_with_the_old_body(world: mic_world.W
 async def test_a_rule_of_change_refuses_with_its_id_and_the_steps_by_hand(world: mic_world.World) -> None:
     served, _ = await world.open()
     await world.apply(served, builders.document())
-    moved = builders.bent(lambda plain: plain["servers"]["n1"]["interfaces"].update(lan="10.2.0.99"))
+    moved = builders.modify(lambda plain: plain["servers"]["n1"]["interfaces"].update(lan="10.2.0.99"))
     code, problem = await world.apply(served, moved)
     assert code == "refused"
     assert problem["detail"].startswith("refused by D3")
@@ -297,7 +297,7 @@ async def test_a_rule_of_change_refuses_with_its_id_and_the_steps_by_hand(world:
 @world_of
 async def test_an_invalid_document_is_answered_with_its_findings(world: mic_world.World) -> None:
     served, _ = await world.open()
-    broken = builders.bent(lambda plain: plain["roles"].update(web1={"type": "process", "params": {}}))
+    broken = builders.modify(lambda plain: plain["roles"].update(web1={"type": "process", "params": {}}))
     code, problem = await world.apply(served, broken)
     assert code == "invalid"
     assert problem["findings"][0]["rule"] == "S18"

@@ -38,14 +38,14 @@ def changed(port: int) -> Any:
     def change(plain: Any) -> None:
         plain["roles"]["web1"]["params"]["ready"]["tcp"] = port
 
-    return builders.bent(change)
+    return builders.modify(change)
 
 
 def described(text: str) -> Any:
     def change(plain: Any) -> None:
         plain["sites"]["central"]["description"] = text
 
-    return builders.bent(change)
+    return builders.modify(change)
 
 
 async def test_an_absent_server_is_listed_before_those_that_have_not_joined() -> None:
@@ -57,7 +57,7 @@ async def test_an_absent_server_is_listed_before_those_that_have_not_joined() ->
     at, tree = await world.open()
     at.ctx.settled = True
     tree.leave((await placed(world, at, tree))["n1"])
-    code, answer = await world.apply(at, builders.bent(with_new_server))
+    code, answer = await world.apply(at, builders.modify(with_new_server))
     assert code == "", answer
     rollout = (await asked(world, at, Verb.STATUS, base.Status()))["rollout"]
     assert [one["server"] for one in rollout["absent"]] == ["n1", "a1"]
@@ -193,7 +193,7 @@ async def test_a_renamed_site_keeps_its_holds_also_for_the_next_coordinator() ->
         tree.say(server, messages.AckState(*ready, speaks=messages.PROTOCOL))
     await asked(world, at, Verb.FREEZE, holds.Freeze(site="north", seconds=3600.0, message="stocktaking"))
     await asked(world, at, Verb.MAINTAIN, holds.Maintain(names=("north",), seconds=60.0))
-    code, answer = await world.apply(at, builders.bent(rename), skip_frozen=True)
+    code, answer = await world.apply(at, builders.modify(rename), skip_frozen=True)
     assert code == "", answer
     stored = await mic_state.load(world.store, mic_world.CLUSTER)
     assert [(one.kind, one.site) for one in stored.holds] == [
@@ -211,7 +211,7 @@ async def test_a_server_cannot_escape_a_freeze_by_moving_to_another_site() -> No
             plain["structure"]["north"]["n1"].remove("web1")
             plain["structure"][site]["n2"] = ["web1"]
 
-        return builders.bent(change)
+        return builders.modify(change)
 
     world = mic_world.World()
     at, _tree = await world.open()

@@ -44,16 +44,16 @@ def test_what_mic_wrote_has_no_findings_and_an_empty_store_has_none_either() -> 
     ],
 )
 def test_a_changed_value_is_named_by_its_key(prefix: bytes, word: str) -> None:
-    bent = []
+    modified = []
     once = True
     for item in items():
         if once and item.key.startswith(prefix):
             once = False
             value = item.value[: len(item.value) // 2] + b"\xc1" + item.value[len(item.value) // 2 + 1 :]
-            bent.append(port.KeyValue(item.key, value[:-1], 1, 1, 1))
+            modified.append(port.KeyValue(item.key, value[:-1], 1, 1, 1))
         else:
-            bent.append(item)
-    found = consistency_check.inspect(bent, mic_world.CLUSTER)
+            modified.append(item)
+    found = consistency_check.inspect(modified, mic_world.CLUSTER)
     assert any(word in finding for finding in found.findings), found.findings
 
 

@@ -83,7 +83,7 @@ def with_awkward_names() -> model.Document:
         plain["roles"]["icn2"] = {"type": "ic"}
         plain["structure"]["north-2"]["n"].append("icn2")
 
-    return builders.bent(change)
+    return builders.modify(change)
 
 
 @pytest.mark.parametrize(

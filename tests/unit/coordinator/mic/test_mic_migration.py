@@ -97,7 +97,7 @@ def system(address: str = "10.2.0.11", greeting: str = "") -> model.Document:
         if greeting:
             plain["roles"]["web1"]["params"]["environment"] = {"GREETING": greeting}
 
-    return builders.bent(change)
+    return builders.modify(change)
 
 
 N1 = names.ServerName("n1")
@@ -125,7 +125,7 @@ async def test_a_change_of_an_address_is_refused_in_one_step_and_made_in_two(clu
 async def test_the_coordinator_does_not_move_to_an_address_that_its_machine_lacks(cluster: Cluster) -> None:
     ctx, configured = cluster.served.ctx, {"10.1.0.11"}
     ctx.deps = msgspec.structs.replace(ctx.deps, can_listen_on=configured.__contains__)
-    moved = builders.bent(lambda plain: plain["servers"]["c1"]["interfaces"].update(lan="10.1.0.99"))
+    moved = builders.modify(lambda plain: plain["servers"]["c1"]["interfaces"].update(lan="10.1.0.99"))
     before = ctx.state.version
     code, answer = await cluster.world.apply(cluster.served, moved, steps=-1)
     assert (code, ctx.state.version) == ("refused", before)
@@ -151,7 +151,7 @@ async def changed_by_released(cluster: Cluster, change: Callable[[Any], object])
     """A MIC of 0.1.0 becomes the leader, applies this change of the active document, and leaves again."""
     async with released_office.released(cluster.world):
         await cluster.open()
-        code, answer = await cluster.world.apply(cluster.served, builders.bent(change, cluster.active))
+        code, answer = await cluster.world.apply(cluster.served, builders.modify(change, cluster.active))
         assert (code, answer.get("unchanged")) == ("", False), answer
     await cluster.open()
 
@@ -165,7 +165,7 @@ async def test_what_a_mic_of_0_1_0_changes_meanwhile_holds_at_the_end(cluster: C
         await cluster.look()
         cluster.ack()
     assert (await cluster.view()).state == "done"
-    assert cluster.active == builders.bent(
+    assert cluster.active == builders.modify(
         lambda plain: plain["servers"]["c1"].update(labels={"rack": "a"}), GOAL
     )
 
@@ -239,7 +239,7 @@ def other_ways_in() -> model.Document:
     def change(plain: Any) -> None:
         plain["servers"]["c1"]["interfaces"]["lan"] = "10.1.0.99"
 
-    return builders.bent(change)
+    return builders.modify(change)
 
 
 @with_cluster
@@ -322,7 +322,7 @@ def with_c2(mic: str) -> model.Document:
         plain["structure"]["central"]["c2"] = []
         plain["structure"]["central"][mic].append("mic1")
 
-    return builders.bent(change)
+    return builders.modify(change)
 
 
 @with_cluster

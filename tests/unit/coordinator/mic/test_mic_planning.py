@@ -41,7 +41,7 @@ def system(place: tuple[str, str] | None = None, greeting: str = "") -> model.Do
             plain["roles"]["db"] = {"type": "process", "params": {"command": ["/bin/db"], "stateful": True}}
             plain["structure"][site][server].append("db")
 
-    return builders.bent(change)
+    return builders.modify(change)
 
 
 def without_north() -> model.Document:
@@ -51,7 +51,7 @@ def without_north() -> model.Document:
         del plain["servers"]["n1"], plain["roles"]["web1"], plain["roles"]["icn1"]
         plain["sites"]["central"]["domains"] += ["branch"]
 
-    return builders.bent(change)
+    return builders.modify(change)
 
 
 @world_of
@@ -59,7 +59,7 @@ async def test_whose_change_a_document_would_undo_is_said_before_and_after(world
     served, _ = await open_mic(world)
     await world.apply(served, system())
     await world.apply(served, system(greeting="hello"), message="greet people")
-    stale = builders.bent(lambda plain: plain["servers"]["c1"].update(labels={"rack": "a"}), system())
+    stale = builders.modify(lambda plain: plain["servers"]["c1"].update(labels={"rack": "a"}), system())
     asked = base.Plan(source=base.Source(files=(mic_world.file(stale),)))
     _, planned = await world.ask(served, base.Verb.PLAN, asked)
     told = "the change of revision 3 by admin (greet people) would be undone: roles.web1.params.environment"
@@ -84,7 +84,7 @@ async def test_of_several_changes_of_one_place_the_newest_would_be_undone(world:
         _, planned = await world.ask(served, base.Verb.PLAN, asked)
         return [line for line in planned["text"].splitlines() if "would be undone" in line]
 
-    stale = builders.bent(lambda plain: plain["servers"]["c1"].update(labels={"rack": "a"}), system())
+    stale = builders.modify(lambda plain: plain["servers"]["c1"].update(labels={"rack": "a"}), system())
     (line,) = await told(stale)
     assert "the change of revision 4 by admin (good day) would be undone: roles.web1.params" in line
     assert await told(system(greeting="good night")) == [], "that is new"
@@ -228,5 +228,7 @@ def test_the_outline_of_a_document_is_all_but_parameters_that_no_rule_looks_at()
     plain = outline.outline(system(NORTH))
     assert outline.outline(system(NORTH, "other")) == plain
     assert outline.outline(system(CENTRAL)) != plain
-    changed = builders.bent(lambda document: document["roles"]["db"]["params"].update(port=1), system(NORTH))
+    changed = builders.modify(
+        lambda document: document["roles"]["db"]["params"].update(port=1), system(NORTH)
+    )
     assert outline.outline(changed) != plain

@@ -249,7 +249,7 @@ async def test_an_ic_that_cannot_hold_it_is_named_and_nobody_waits_for_those_beh
         assert (await world.apply(at, builders.document()))[0] == ""
         tree.connect(mic_world.FIRST)
         tree.connect_relay("icn1", behind, behind)
-        other = builders.bent(lambda plain: plain["sites"]["north"].update(description="new"))
+        other = builders.modify(lambda plain: plain["sites"]["north"].update(description="new"))
         source = base.Source(files=(mic_world.file(other),))
         told = await good(world, at, V.PREPARE, base.Apply(source=source))
         digest = told["digest"]

@@ -51,7 +51,7 @@ def other_way(plain: Any) -> None:
     }
 
 
-STRANDING = builders.bent(other_way)
+STRANDING = builders.modify(other_way)
 
 
 class Linked:
@@ -130,7 +130,7 @@ async def test_a_change_that_nothing_forbids_waits_for_no_server() -> None:
         plain["roles"]["web1"]["params"]["environment"] = {"GREETING": "hello"}
 
     with anyio.fail_after(returning.LOOK_S):
-        code, answer = await linked.world.apply(linked.served, builders.bent(other_text))
+        code, answer = await linked.world.apply(linked.served, builders.modify(other_text))
     assert code == "", answer
 
 

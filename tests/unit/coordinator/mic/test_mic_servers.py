@@ -77,7 +77,7 @@ def test_a_server_that_no_revision_names_any_more_is_parked_once_it_has_released
     async def main() -> None:
         world = mic_world.World()
         async with world.running() as (served, tree):
-            spare = builders.bent(
+            spare = builders.modify(
                 lambda plain: (
                     plain["servers"].update(n2={"interfaces": {"lan": "10.2.0.12"}}),
                     plain["structure"]["north"].update(n2=[]),
@@ -343,7 +343,7 @@ def test_a_rollout_that_was_reached_stays_so_after_a_restart_of_mic_and_in_the_h
             _, view = await world.ask(served, Verb.ROLLOUT, asked)
             assert view["state"] == "reached"
         reached = served.ctx.state.version.revision
-        await world.apply(served, builders.bent(lambda plain: plain["roles"]["web1"].update(order=7)))
+        await world.apply(served, builders.modify(lambda plain: plain["roles"]["web1"].update(order=7)))
         assert request_rollout.outcome(served.ctx, reached) == "reached"
 
     anyio.run(main)

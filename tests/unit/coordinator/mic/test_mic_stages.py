@@ -295,7 +295,7 @@ async def test_as_a_habit_stages_are_left_out_where_they_make_no_sense() -> None
             north["n3"] += [north["n4"].pop()]
 
         code, answer = await world.apply(
-            at, builders.bent(moved, shops.document(80)), stages=("1", "rest"), stages_default=True
+            at, builders.modify(moved, shops.document(80)), stages=("1", "rest"), stages_default=True
         )
         assert (code, answer["staged"], at.ctx.state.version.revision) == ("", False, 3)
 
@@ -339,7 +339,7 @@ async def test_what_cannot_go_in_stages_is_refused() -> None:
         north = plain["structure"]["north"]
         north["n3"] += [north["n4"].pop()]
 
-    code, answer = await world.apply(at, builders.bent(moved, shops.document(80)), stages=("1", "rest"))
+    code, answer = await world.apply(at, builders.modify(moved, shops.document(80)), stages=("1", "rest"))
     assert code == "refused"
     assert "moves to another server" in answer["detail"]
 
@@ -347,7 +347,7 @@ async def test_what_cannot_go_in_stages_is_refused() -> None:
         plain["roles"]["icn2"] = {"type": "ic", "order": 9}
         plain["structure"]["north"]["n3"].append("icn2")
 
-    code, answer = await world.apply(at, builders.bent(second_ic, shops.document(80)), stages=("1", "rest"))
+    code, answer = await world.apply(at, builders.modify(second_ic, shops.document(80)), stages=("1", "rest"))
     assert (code, "is a new ic" in answer["detail"]) == ("refused", True)
     for bad in ({"stage_s": -1.0}, {"stage_s": 1e9}, {"keep": -1}):
         code, _answer = await shop.apply(81, "1", **bad)

@@ -44,7 +44,7 @@ def test_a_site_serves_what_it_lists_and_what_is_below_where_nobody_lists_that()
     def unlisted(plain: Any) -> None:
         plain["sites"]["north"]["domains"] = []
 
-    assert visibility.serving(builders.bent(unlisted), BRANCH) == {"central"}
+    assert visibility.serving(builders.modify(unlisted), BRANCH) == {"central"}
 
 
 async def test_people_of_another_domain_see_the_sites_that_serve_it_and_nothing_of_the_rest() -> None:
@@ -216,9 +216,9 @@ async def test_an_import_lets_nobody_in_elsewhere_and_takes_nobodys_way_in() -> 
         served, Verb.CLAIM, apitypes_people.Claim(name="bea", password=people_world.WORDS)
     )
     lesser = msgspec.structs.replace(file.people[0], role="viewer")
-    bent = msgspec.structs.replace(file, people=(lesser,))
-    bent = msgspec.structs.replace(bent, digest=domain_export.digest(bent))
-    code, told = await take(world, served, bent, domain="acme", replace=True, token=answer["token"])
+    modified = msgspec.structs.replace(file, people=(lesser,))
+    modified = msgspec.structs.replace(modified, digest=domain_export.digest(modified))
+    code, told = await take(world, served, modified, domain="acme", replace=True, token=answer["token"])
     assert (code, "no administrator could log in" in told["detail"]) == ("refused", True)
 
 

@@ -27,7 +27,7 @@ def test_a_store_in_etcd_does_not_rise_past_a_server_that_is_away_or_older(monke
 
         monkeypatch.setattr(world.store, "status", shared)
         served, tree = await world.open()
-        await world.apply(served, builders.bent(lambda _plain: None))
+        await world.apply(served, builders.modify(lambda _plain: None))
         server = await world.enroll(served, "n1")
         for one in (mic_world.FIRST, server):
             await world.store.commit(commands.Txn(success=(commands.put(keys.MEMBERS + one.encode(), b""),)))

@@ -126,7 +126,7 @@ def test_keys_from_before_a_rotation_sign_only_where_the_store_has_the_new_ones(
 
 @pytest.mark.parametrize(("labels", "queried"), [({}, True), ({networks.LABEL: networks.PRIVATE}, False)])
 def test_the_servers_of_a_private_site_are_not_queried(labels, queried):
-    document = builders.bent(lambda plain: plain["sites"]["north"].update(labels=labels))
+    document = builders.modify(lambda plain: plain["sites"]["north"].update(labels=labels))
     best = msgspec.structs.replace(found(mic_world.World(), ()).best, body=model.canonical(document))
     here = types.SimpleNamespace(content=best.content, identity=types.SimpleNamespace(server_id=A))
     servers = {place.server for place in recovery._places(best, here)}
@@ -150,7 +150,7 @@ def test_the_summary_warns_of_an_address_in_the_network_of_a_private_site(addres
 
     result = found(mic_world.World(), ())
     result = msgspec.structs.replace(result, server="c1", address=address)
-    best = msgspec.structs.replace(result.best, body=model.canonical(builders.bent(edit)))
+    best = msgspec.structs.replace(result.best, body=model.canonical(builders.modify(edit)))
     lines = "\n".join(recovery_summary.summary(msgspec.structs.replace(result, best=best)))
     assert ("in the private network of north" in lines) is warns
 
