@@ -133,7 +133,7 @@ def growth(  # noqa: PLR0913 one for each option
             "there is nothing to measure, because all three series are set to `none`",
             hint="pass values for --servers, --sites or --document-sizes",
         )
-    runs = [_run_parameters(item, both=item in small, asked=options) for item in points]
+    runs = [_run_parameters(item, both=item in small, overrides=options) for item in points]
     report.check((page, picture))
     for parameters in runs:
         command.check(parameters, (tiercast_system.Tiercast(),))
@@ -144,10 +144,10 @@ def growth(  # noqa: PLR0913 one for each option
     return showing.run(reporter, _measure(runs))
 
 
-def _run_parameters(point: Point, *, both: bool, asked: dict[str, object]) -> run.RunParameters:
+def _run_parameters(point: Point, *, both: bool, overrides: dict[str, object]) -> run.RunParameters:
     """Return the parameters of the run for one point. Raises `UsageError` if a site would have no server."""
     command.check_sites(point.servers, point.sites)
-    revisions, directory = asked["revisions"], asked["directory"]
+    revisions, directory = overrides["revisions"], overrides["directory"]
     assert isinstance(revisions, int)
     return run.RunParameters(
         sites=point.sites,
@@ -155,8 +155,8 @@ def _run_parameters(point: Point, *, both: bool, asked: dict[str, object]) -> ru
         document_bytes=point.document_bytes,
         changes=workload.CHANGES if both else workload.CHANGES[:1],
         revisions=revisions,
-        mode=str(asked["mode"]),
-        tls=bool(asked["tls"]),
+        mode=str(overrides["mode"]),
+        tls=bool(overrides["tls"]),
         processes=os.cpu_count() or 1,
         directory=directory if isinstance(directory, pathlib.Path) else None,
         rounds_most=1,

@@ -117,7 +117,7 @@ class Stand:
             content.version, content.digest, messages.Level.READY, messages.Outcome.OK, epoch
         )
         self._ready = linked
-        rows = [messages.Row(server_id, linked, ack) for server_id in tracker.asked]
+        rows = [messages.Row(server_id, linked, ack) for server_id in tracker.targets]
         tracker.rows(LINK, True, rows, CLOCK.monotonic())
         self.served.ctx.notifier.notify()
 
@@ -130,7 +130,7 @@ class Stand:
         ack = messages.AckState(
             content.version, content.digest, level, messages.Outcome.OK, names.Epoch(1, self._epochs)
         )
-        tracker.row(LINK, messages.Row(next(iter(tracker.asked)), True, ack), CLOCK.monotonic())
+        tracker.row(LINK, messages.Row(next(iter(tracker.targets)), True, ack), CLOCK.monotonic())
         self.served.ctx.notifier.notify()
 
     def some_change(self, count: int) -> None:
@@ -138,7 +138,7 @@ class Stand:
         Successive calls cycle through all servers.
         """
         tracker, content = self.served.ctx.master.convergence, self.served.ctx.state.content
-        servers = tuple(tracker.asked)
+        servers = tuple(tracker.targets)
         self._epochs += 1
         epoch = names.Epoch(1, self._epochs)
         rows = []

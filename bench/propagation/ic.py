@@ -42,7 +42,7 @@ async def work(line: program.Line) -> None:
 
     def perform(output: object) -> None:
         match output:
-            case requests.Asked(link, ask):
+            case requests.RequestReceived(link, ask):
                 driver.act(machine.answer(link, ask, "not_allowed", b"", drivers.CLOCK.monotonic()))
             case _:
                 pass

@@ -67,10 +67,10 @@ class Roster(msgspec.Struct, frozen=True):
             for position, (server, name, site) in enumerate(places)
         )
 
-    def must_ack(self) -> Mapping[names.ServerId, convergence.Asked]:
+    def must_ack(self) -> Mapping[names.ServerId, convergence.TargetServer]:
         """Return the servers that must acknowledge each revision, which are all agents."""
         return {
-            self.agent(n): convergence.Asked(names.ServerName(f"agent{n}"), self.site(n))
+            self.agent(n): convergence.TargetServer(names.ServerName(f"agent{n}"), self.site(n))
             for n in range(self.agents)
         }
 

@@ -113,7 +113,7 @@ class Asker:
         for output in inner:
             if isinstance(output, events.Authenticated):
                 self.asks.accepted = versions.requests_accepted(output.protocol)
-            if isinstance(output, requests.Asked):
+            if isinstance(output, requests.RequestReceived):
                 outputs += self._filter_outputs(self.asks.answer(output.link, output.id, "not_allowed", b""))
             elif isinstance(output, _INNER | requests.Answered | subscriber.Up | subscriber.Down):
                 outputs.append(output)

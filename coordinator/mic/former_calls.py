@@ -126,8 +126,8 @@ def standby_obstacles(old: expansion.Expanded, new: expansion.Expanded) -> Itera
 def named(ctx: context.RequestContext, servers: Collection[names.ServerId]) -> str:
     """List all these servers by name, with the offline ones last."""
     view = ctx.master.convergence
-    online = sorted(view.asked[one].name for one in servers if view.facts[one].links)
-    offline = sorted(view.asked[one].name for one in servers if not view.facts[one].links)
+    online = sorted(view.targets[one].name for one in servers if view.facts[one].links)
+    offline = sorted(view.targets[one].name for one in servers if not view.facts[one].links)
     parts = (", ".join(online), f"{', '.join(offline)} (offline, on reconnecting)" if offline else "")
     return "; ".join(filter(None, parts))
 
@@ -182,7 +182,7 @@ def describe(
     difference: diff.Difference | None = None,
 ) -> str:
     """Return the lines that explain how a change is rolled out: its stages, its settings and its next restarts."""
-    known, policy = ctx.master.convergence.asked, record.policy
+    known, policy = ctx.master.convergence.targets, record.policy
     lines = [
         f"stage {step.stage}: {wording.listing(known[one].name for one in step.servers) or 'no server'}"
         for step in (record.steps if any(step.is_gradual for step in record.steps) else ())

@@ -33,7 +33,7 @@ class PassingOn:
     ) -> None:
         bodies = encoding.BodyCache()
         bodies.add(past.content.digest, past.body)
-        targets = membership.asked(past.content, past.expanded)
+        targets = membership.target_servers(past.content, past.expanded)
         served = master.Served(past.content, past.expanded, past.rollout, targets)
         self.machine = master.Master(cluster, server, served, bodies)
         self._served = served
@@ -57,7 +57,7 @@ class PassingOn:
         Every request gets an error that says that the coordinator is moving.
         """
         match output:
-            case requests.Asked(link, number):
+            case requests.RequestReceived(link, number):
                 now = self._clock.monotonic()
                 answer = msgspec.json.encode(drafts.problem(_MOVES))
                 self._act(self.machine.answer(link, number, _MOVES.code, answer, now))

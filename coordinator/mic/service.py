@@ -150,7 +150,7 @@ class Mic:
     def __init__(self, ctx: context.RequestContext) -> None:
         self.ctx = ctx
         self.machine = _NotifyingMachine(ctx)
-        self._inbox: deque[requests.Asked | master.Released | master.NewerAdmission] = deque()
+        self._inbox: deque[requests.RequestReceived | master.Released | master.NewerAdmission] = deque()
         self._wake = anyio.Event()
         self._drained = anyio.Event()
         self._reception = authentication.Reception(ctx)
@@ -186,7 +186,7 @@ class Mic:
         as a request from a server or the response to a request.
         """
         match output:
-            case requests.Asked() | master.Released() | master.NewerAdmission():
+            case requests.RequestReceived() | master.Released() | master.NewerAdmission():
                 self._inbox.append(output)
                 self._wake.set()
             case requests.Answered(number, code, data):
@@ -272,7 +272,7 @@ class Mic:
         while True:
             while self._inbox:
                 match self._inbox.popleft():
-                    case requests.Asked() as request:
+                    case requests.RequestReceived() as request:
                         tasks.start_soon(self._answer, request)
                     case master.Released(server):
                         tasks.start_soon(self._park, server)
@@ -297,7 +297,7 @@ class Mic:
 
     # --- requests -------------------------------------------------------------------------------------------------
 
-    async def _answer(self, request: requests.Asked) -> None:
+    async def _answer(self, request: requests.RequestReceived) -> None:
         child = self.ctx.master.publisher.children.get(request.link)
         over = None if child is None else child.hello.kind
         if request.verb == operations.KV_WRITE.name and over is messages.ChildKind.IC:

@@ -37,7 +37,7 @@ class Convergence(convergence.Convergence):
     def _copy(self, applications: frozenset[str]) -> convergence.Convergence:
         part = convergence.Convergence(applications)
         part.expect(self._target)
-        part.asked, part.excused, part._newer_sites = self.asked, self.excused, self._newer_sites  # noqa: SLF001 the same class
+        part.targets, part.excused, part._newer_sites = self.targets, self.excused, self._newer_sites  # noqa: SLF001 the same class
         part.version, part.digest, part.rollout = self.version, self.digest, self.rollout
         part.activated, part.converged_at = self.activated, self.converged_at
         for server, facts in self.facts.items():
@@ -70,7 +70,7 @@ class Convergence(convergence.Convergence):
         rollout: names.RolloutId,
         version: names.Version,
         digest: names.Digest,
-        request: Mapping[names.ServerId, convergence.Asked],
+        request: Mapping[names.ServerId, convergence.TargetServer],
         now: float,
     ) -> None:
         self._now = now

@@ -3,7 +3,7 @@ per-server states (rows) that site relays report.
 
 A server is counted in up to three sets:
 
-- A server is *targeted* (`asked`) if the active document lists it. A server that only an older document listed
+- A server is *targeted* (`targets`) if the active document lists it. A server that only an older document listed
   stays targeted until it has acked `released`.
 - A server is *reachable* while it is connected. A server that has been connected since the activation also stays
   reachable until it has finished. If such a server disconnects before it has finished, it becomes `lost` after a
@@ -41,7 +41,7 @@ Sync = sync_words.Sync
 RolloutState = sync_words.RolloutState
 WORST_FIRST = sync_words.WORST_FIRST
 Summary = sync_words.Summary
-Asked = server_facts.Asked
+TargetServer = server_facts.TargetServer
 Seen = server_facts.Seen
 Facts = server_facts.Facts
 # Every row needs these enum members, and looking one up costs a function call in Python 3.11.
@@ -58,7 +58,7 @@ class Convergence:
         """`applications` are those that the acks describe, unless they describe whole servers."""
         self._applications = applications
         self.facts: dict[names.ServerId, Facts] = {}
-        self.asked: dict[names.ServerId, Asked] = {}
+        self.targets: dict[names.ServerId, TargetServer] = {}
         self.version = names.NO_VERSION
         self.digest = names.Digest("")
         self.rollout = names.RolloutId("")
@@ -100,7 +100,7 @@ class Convergence:
         before, self.expected = self.expected, expected.Expected(target, self._applications)
         self._has_window = target is not None and target.window is not None
         self._recovered = () if target is None else target.recovered
-        targeted = ((server, item.site) for server, item in self.asked.items())
+        targeted = ((server, item.site) for server, item in self.targets.items())
         for server in self.expected.changed(before, targeted):
             facts = self.facts[server]
             facts.latched, facts.done, facts.silent = bool(facts.links), False, False
@@ -110,7 +110,7 @@ class Convergence:
         rollout: names.RolloutId,
         version: names.Version,
         digest: names.Digest,
-        request: Mapping[names.ServerId, Asked],
+        request: Mapping[names.ServerId, TargetServer],
         now: float,
     ) -> None:
         """Start tracking the rollout of a configuration version, and recompute the state of every server. `request`
@@ -148,21 +148,21 @@ class Convergence:
             facts.latched = False
             self._grace.pop(server, None)
 
-    def _set_targeted(self, request: Mapping[names.ServerId, Asked], placing: names.Version) -> None:
+    def _set_targeted(self, request: Mapping[names.ServerId, TargetServer], placing: names.Version) -> None:
         """Set the servers that the rollout targets. `placing` is the oldest configuration version that a newly
         added server can have, or `NO_VERSION` if that is unknown.
         """
-        if request == self.asked:
+        if request == self.targets:
             return
         for server, item in request.items():
-            facts, before = self.facts.setdefault(server, Facts({})), self.asked.get(server)
+            facts, before = self.facts.setdefault(server, Facts({})), self.targets.get(server)
             released = facts.ack is not None and facts.ack.level is messages.Level.RELEASED
             placed = not item.leaving and (before is None or (before.leaving and released))
             if placed and facts.oldest == names.NO_VERSION:
                 facts.oldest = placing
-        self.asked = dict(request)
+        self.targets = dict(request)
         for server, facts in self.facts.items():
-            facts.asked = self.asked.get(server)
+            facts.asked = self.targets.get(server)
 
     def seen(self, seen: Mapping[names.ServerId, Seen], now: float, wall: float, before: float = 0.0) -> None:
         """Load the server states that a previous leader committed to the store. A loaded state never makes a server
@@ -190,7 +190,7 @@ class Convergence:
         message.
         """
         facts = self.facts[server]
-        owes = server in self.asked and facts.latched and not facts.done and not facts.silent
+        owes = server in self.targets and facts.latched and not facts.done and not facts.silent
         owed = self.rollout if owes else names.RolloutId("")
         return Seen(ack, last, owed, facts.oldest, bool(facts.links))
 
@@ -374,7 +374,7 @@ class Convergence:
                 if staged:
                     self.expected.count(server, expectation.site, facts)
         counts[_APPLYING] += applying
-        self.expected.keep(self.asked)
+        self.expected.keep(self.targets)
         self._counts, self._reachable = counts, reachable + applying
         self._mark_changed(now)
 
@@ -387,7 +387,7 @@ class Convergence:
             self._clear_obligation(server, facts)
         elif facts.latched and not facts.done and server not in self._grace and before is not Sync.LOST:
             self._grace[server] = now + _grace_s(facts.ack)
-        request = self.asked.get(server)
+        request = self.targets.get(server)
         sync = facts.sync = Sync.PARKED if request is None else self._sync(server, facts, request, now)
         if sync is Sync.FAILED:
             self._failed.add(server)
@@ -415,13 +415,13 @@ class Convergence:
         if facts.since == 0.0 or (facts.sync is not before and may_update):
             facts.since = now
 
-    def _sync(self, server: names.ServerId, facts: Facts, request: Asked, now: float) -> Sync:
+    def _sync(self, server: names.ServerId, facts: Facts, request: TargetServer, now: float) -> Sync:
         sync = self._actual_sync(server, facts, request, now)
         if sync is Sync.STALE and self.keeps_newer(server):
             self._newer.add(server)
         return Sync.MAINTENANCE if server in self.excused and sync is not Sync.CONVERGED else sync
 
-    def _actual_sync(self, server: names.ServerId, facts: Facts, request: Asked, now: float) -> Sync:
+    def _actual_sync(self, server: names.ServerId, facts: Facts, request: TargetServer, now: float) -> Sync:
         reached = self._reached(server, facts.ack, leaving=request.leaving)
         if self.expected:
             reached = self._staged_state(server, facts.ack, request, reached)
@@ -456,7 +456,7 @@ class Convergence:
         return Sync.UNKNOWN if facts.ack is None else Sync.PENDING
 
     def _staged_state(
-        self, server: names.ServerId, ack: messages.AckState | None, request: Asked, reached: Sync
+        self, server: names.ServerId, ack: messages.AckState | None, request: TargetServer, reached: Sync
     ) -> Sync:
         """Return a server's rollout state during a staged rollout, or while a revision is unconfirmed.
 
@@ -493,8 +493,8 @@ class Convergence:
         ack = self.facts[server].ack if self._recovered else None
         if ack is None:
             return False
-        is_waiting = ack.code in messages.DEFERRING and server in self.asked
-        if is_waiting and self.asked[server].site in self._newer_sites:
+        is_waiting = ack.code in messages.DEFERRING and server in self.targets
+        if is_waiting and self.targets[server].site in self._newer_sites:
             return True
         return objects.is_unrecovered(ack.holds.target, self._recovered)
 
@@ -519,7 +519,7 @@ class Convergence:
 
     def _mark_changed(self, now: float) -> None:
         self.index += 1
-        if self.converged_at is None and self.asked and self._counts[Sync.CONVERGED] == len(self.asked):
+        if self.converged_at is None and self.targets and self._counts[Sync.CONVERGED] == len(self.targets):
             self.converged_at = now
 
     # --- results ----------------------------------------------------------------------------------------------------
@@ -538,7 +538,7 @@ class Convergence:
                 self.facts[server].sync is Sync.STALE
                 and self.keeps_newer(server)
                 and not self.expected.is_ahead(server)
-                for server in self._newer & self.asked.keys()
+                for server in self._newer & self.targets.keys()
             )
             counts, reachable = counts | {Sync.STALE: counts[Sync.STALE] - kept}, reachable - kept
         if self._has_window and counts[Sync.FAILED]:
@@ -546,13 +546,13 @@ class Convergence:
                 self.facts[server].sync is Sync.FAILED
                 and self.defers(server)
                 and not self.expected.is_ahead(server)
-                for server in self._failed & self.asked.keys()
+                for server in self._failed & self.targets.keys()
             )
             counts = counts | {
                 Sync.FAILED: counts[Sync.FAILED] - waiting,
                 Sync.HELD: counts[Sync.HELD] + waiting,
             }
-        return self.expected.others(counts, reachable, len(self.asked))
+        return self.expected.others(counts, reachable, len(self.targets))
 
     def defers(self, server: names.ServerId) -> bool:
         """Return whether the server is waiting for its maintenance window, according to its last ack. Such a server
@@ -609,7 +609,7 @@ class Convergence:
         """
         return [
             server
-            for server in self.asked
+            for server in self.targets
             if (
                 (facts := self.facts[server]).remark
                 or server in self._duplicates
@@ -622,7 +622,7 @@ class Convergence:
     def _state_reason(self, server: names.ServerId) -> str:
         facts = self.facts[server]
         ack = facts.ack
-        early = self.expected.of(server, self.asked[server].site, ack) if self.expected else None
+        early = self.expected.of(server, self.targets[server].site, ack) if self.expected else None
         version = self.version if early is None else early[0]
         match facts.sync:
             case Sync.CONVERGED | Sync.PARKED:

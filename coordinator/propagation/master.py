@@ -69,7 +69,7 @@ class Served(msgspec.Struct, frozen=True):
     content: mirror.Content
     expanded: expansion.Expanded
     rollout: names.RolloutId
-    asked: Mapping[names.ServerId, convergence.Asked]
+    asked: Mapping[names.ServerId, convergence.TargetServer]
     excused: frozenset[names.ServerId] = frozenset()
     """The servers that are in maintenance."""
 
@@ -88,7 +88,7 @@ Output = (
     | events.Authenticated
     | events.Close
     | events.Note
-    | requests.Asked
+    | requests.RequestReceived
     | requests.Answered
     | Released
     | NewerAdmission
@@ -279,7 +279,7 @@ class Master:
         afterwards, and releases the servers that had to wait.
         """
         facts, converged = self.convergence.facts, convergence.Sync.CONVERGED
-        leaving = [server for server, expectation in self.convergence.asked.items() if expectation.leaving]
+        leaving = [server for server, expectation in self.convergence.targets.items() if expectation.leaving]
         return tuple(Released(server) for server in leaving if facts[server].sync is converged)
 
     def freshen(self, raw: bytes) -> None:
@@ -479,7 +479,7 @@ class Master:
             self.sightings.link_down(event.child.link)
             self.machines.keep(event.child.link)
             self.offers.gone(event.child.link)
-        elif event.kind is messages.ChildKind.SHELL and event.peer in self.convergence.asked:
+        elif event.kind is messages.ChildKind.SHELL and event.peer in self.convergence.targets:
             self.convergence.row(_NO_LINK, messages.Row(event.peer, False, None, event.reason), now)
 
     def _on_rollup(self, link: names.LinkId, rollup: messages.Rollup, now: float) -> list[Output]:
@@ -572,7 +572,7 @@ class Master:
         This method checks for reused ack sequence numbers, and stops accepting a site relay that the server no
         longer runs. It emits `Released` if the server was removed from the document and has stopped its roles.
         """
-        expectation = self.convergence.asked.get(row.server)
+        expectation = self.convergence.targets.get(row.server)
         if row.ack is not None:
             self._track_epoch(row.server, row.ack, linked=row.linked)
             if self._replaced and row.ack.version == self.served.content.version:
@@ -586,7 +586,7 @@ class Master:
         """Stop accepting connections from a removed site relay once its server has applied the active revision.
         Applying that revision stops the relay.
         """
-        request = self.convergence.asked.get(row.server)
+        request = self.convergence.targets.get(row.server)
         if request is not None and row.ack is not None and row.ack.level >= messages.Level.APPLIED:
             for key in [key for key in self._replaced if key[0] == request.name]:
                 del self._replaced[key]

@@ -46,7 +46,7 @@ class RollCall:
             cluster, server_id, content, encoding.BodyCache(), self._authorize
         )
         self._asks = requests.Asks()
-        self._asked: set[int] = set()
+        self._pending_requests: set[int] = set()
         self.offers = offered_revisions.Offers()
         self.admissions: dict[names.ServerId, mirror.SignedAdmission] = dict(known.admissions)
         self.trusts: dict[bytes, mirror.SignedTrust] = {}
@@ -61,7 +61,7 @@ class RollCall:
     @property
     def is_busy(self) -> bool:
         """Whether a document or a relay's membership records are still being transferred."""
-        return self.offers.is_downloading or bool(self._asked)
+        return self.offers.is_downloading or bool(self._pending_requests)
 
     def handle(self, event: events.Input, now: float) -> tuple[Output, ...]:
         inner: list[publisher.Output | requests.Output] = []
@@ -121,13 +121,13 @@ class RollCall:
         if child.hello.kind is not messages.ChildKind.IC:
             self.acks |= {} if child.ack is None else {child.peer: child.ack}
             return ()
-        self._asked.add(child.link)
+        self._pending_requests.add(child.link)
         owner = requests.Owner(None, child.link)
         sent = self._asks.ask(owner, child.link, operations.HOLDINGS.name, "", b"", now)
         return tuple(output for one in sent for output in self._process(one, now))
 
     def _on_holdings(self, answered: requests.Answered) -> None:
-        self._asked.discard(answered.id)
+        self._pending_requests.discard(answered.id)
         if answered.code:  # as from a relay of an earlier release
             return
         try:

@@ -12,7 +12,7 @@ from coordinator.propagation import sync_words
 from coordinator.propagation.protocol import messages
 
 
-class Asked(msgspec.Struct, frozen=True):
+class TargetServer(msgspec.Struct, frozen=True):
     """A server that the current rollout targets."""
 
     name: names.ServerName
@@ -78,8 +78,8 @@ class Facts:
     """The parent's warning about the server's connection, while the server is connected."""
     refused: str = ""
     """While the server is disconnected, the reason why its last connection attempt was denied."""
-    asked: Asked | None = None
-    """A copy of the server's entry in `Convergence.asked`, which saves a lookup in passes over all servers."""
+    asked: TargetServer | None = None
+    """A copy of the server's entry in `Convergence.targets`, which saves a lookup in passes over all servers."""
     heard: bool = False
     """Whether this leader received `ack` from the server or its relay. If False, the ack was loaded from the store,
     where a previous leader had saved it.

@@ -26,7 +26,7 @@ KEPT = 3
 """The number of revisions for which times are kept."""
 
 
-class Asked(msgspec.Struct, frozen=True):
+class TraceRequest(msgspec.Struct, frozen=True):
     """A `trace` request for the processing times of one revision. In a request to a site relay, `child` selects one
     of the relay's servers.
     """
@@ -93,7 +93,7 @@ class Stopwatch:
         """
         self.times(version).setdefault(name, now)
 
-    def took(self, asked: Asked) -> Took | None:
+    def took(self, asked: TraceRequest) -> Took | None:
         """Return the processing times that a `trace` request asks for. Return None if the revision is not tracked,
         or if the requested child or tier is not ready yet.
         """
@@ -107,7 +107,7 @@ class Stopwatch:
             last_ms = (before[last] - run.offered) * 1000 if last else 0.0
         return Took((run.stored - run.offered) * 1000, (ready - run.offered) * 1000, last, last_ms)
 
-    def answer(self, request: Asked) -> Took:
+    def answer(self, request: TraceRequest) -> Took:
         """Answer a `trace` request, which asks how long a revision took to process. Raises `NotFoundError` if the
         times are no longer kept.
         """

@@ -200,17 +200,17 @@ class Follower:
     def _handle_request(self, output: requests.Output) -> tuple[Output, ...]:
         """Accept a retry or restart request from the server agent, and deny every other request."""
         match output:
-            case requests.Asked(verb=operations.RETRY.name):
+            case requests.RequestReceived(verb=operations.RETRY.name):
                 return (*self.answer(output.link, output.id, ""), Retry())
-            case requests.Asked(verb=operations.RESTART.name):
+            case requests.RequestReceived(verb=operations.RESTART.name):
                 return (
                     Restart(names.RoleName(output.data.decode(errors="replace")), output.link, output.id),
                 )
-            case requests.Asked(verb=operations.MAY_RESTART.name):
+            case requests.RequestReceived(verb=operations.MAY_RESTART.name):
                 return (
                     MayRestart(names.RoleName(output.data.decode(errors="replace")), output.link, output.id),
                 )
-            case requests.Asked():
+            case requests.RequestReceived():
                 return self.answer(output.link, output.id, "not_allowed")
             case hop.Send():
                 return (output,)

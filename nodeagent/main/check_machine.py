@@ -39,7 +39,7 @@ DESCRIPTORS_FAIL, DESCRIPTORS_WARN = 1024, 8192  # a parent of 4,096 links needs
 _IN_MEMORY = frozenset({"tmpfs", "ramfs"})
 
 
-class Asked(msgspec.Struct, frozen=True):
+class CheckOptions(msgspec.Struct, frozen=True):
     """The options of `tiercast server check`: the server's directory, its address, and another server whose clock
     is compared with this machine's.
     """
@@ -60,7 +60,7 @@ class Row(msgspec.Struct, frozen=True):
     hint: str = ""
 
 
-def look(request: Asked, clock: effects.Clock) -> tuple[Row, ...]:
+def look(request: CheckOptions, clock: effects.Clock) -> tuple[Row, ...]:
     """Check this machine's address, ports, clock, directory, disk and open-file limit, and return one row per
     check. A failed check does not stop the others.
     """
@@ -148,7 +148,7 @@ def _try_bind(address: str, port: int) -> OSError | None:
 # --- clock --------------------------------------------------------------------------------------------------------------
 
 
-def _clocks(request: Asked, clock: effects.Clock) -> list[Row]:
+def _clocks(request: CheckOptions, clock: effects.Clock) -> list[Row]:
     wall = clock.wall()
     rows = [Row("clock", OK, time.strftime("%Y-%m-%d %H:%M:%SZ", time.gmtime(wall)))]
     if wall < SANE_S:

@@ -195,7 +195,7 @@ def check(  # the options of one check
     from coordinator.host import clock  # noqa: PLC0415 as above
     from nodeagent.main import check_machine, join_client  # noqa: PLC0415 as above
 
-    request = check_machine.Asked(
+    request = check_machine.CheckOptions(
         _layout(directory).root, address, None if place is None else join_client.place(place), local_address
     )
     result = check_machine.look(request, clock.SystemClock())

@@ -72,7 +72,7 @@ class Renewing:
         self._due_at: float | None = None
         self._settled_until = 0.0
         self._says_from = 0.0
-        self._asked_for = b""
+        self._last_renewal_ca = b""
         """The newest trusted CA at the time of the last renewal. If the coordinator lacks that CA's key, it issues
         the certificate under another CA, and this field keeps the server from renewing again and again.
         """
@@ -154,7 +154,7 @@ class Renewing:
     def _is_due(self, own: credentials.Credentials) -> bool:
         roots, membership = self._machine.content.trust.content.roots, self._machine.admission
         has_newer_ca = bool(roots) and roots[-1].strip() != own.identity.ca_pem.strip()
-        if self._wanted or (has_newer_ca and roots[-1] != self._asked_for):
+        if self._wanted or (has_newer_ca and roots[-1] != self._last_renewal_ca):
             return True
         if membership is not None and membership.former and self._ground.clock.monotonic() >= self._says_from:
             return True  # the cluster waits for a report that the new key is used
@@ -203,7 +203,7 @@ class Renewing:
             reconnect
         ):  # few permissions left, or soon none: each server at its own time, before the old CA is removed
             self._driver.act(self._machine.redial(now))
-        self._asked_for = next(reversed(self._machine.content.trust.content.roots), b"")
+        self._last_renewal_ca = next(reversed(self._machine.content.trust.content.roots), b"")
         self._new_key = False
         self._says_from = now + (0.0 if same_key else SAYS_AFTER_S)
         until = certificates.validity(identity.cert_pem)[1]

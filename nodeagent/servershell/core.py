@@ -41,7 +41,7 @@ Output = (
     | hop.Store
     | hop.Judge
     | hop.Note
-    | requests.Asked
+    | requests.RequestReceived
     | requests.Answered
     | events.NodeOutput
 )
@@ -323,7 +323,7 @@ class Shell:
                 outputs += self._route_outputs(self._scheduler.answered(output, now), now)
             elif isinstance(output, _OUTWARD):
                 outputs.append(output)
-            elif isinstance(output, requests.Asked):
+            elif isinstance(output, requests.RequestReceived):
                 outputs += self._handle_request(output, now)
             elif isinstance(output, events.NodeInput):
                 outputs += self._node_input(output, now)
@@ -428,9 +428,9 @@ class Shell:
         match event:
             case events.Stocked():
                 return self._route_outputs(self._scheduler.stocked(event), now)
-            case events.PeersAsked():
+            case events.PeersResponded():
                 return self._route_outputs(self._scheduler.peers_answered(event, now), now)
-            case events.PartnersAsked():
+            case events.PartnersResponded():
                 return self._route_outputs(self._scheduler.partners_answered(event, now), now)
             case events.SiteLookedUp(revision, has_timed_out, application):
                 if application in self.revisions.by_name:
@@ -482,7 +482,7 @@ class Shell:
         """Decode and verify a request that was passed to the caller; see `Router.read`."""
         return self.router.read(operation, data)
 
-    def _handle_request(self, request: requests.Asked, now: float) -> list[Output]:
+    def _handle_request(self, request: requests.RequestReceived, now: float) -> list[Output]:
         """Respond to a permitted request about the agent's own state. Any other request is passed to the caller."""
         match request.verb:
             case operations.STATUS.name:
@@ -498,10 +498,10 @@ class Shell:
             case _:
                 return [request]
 
-    def _respond(self, request: requests.Asked, data: bytes, now: float) -> list[Output]:
+    def _respond(self, request: requests.RequestReceived, data: bytes, now: float) -> list[Output]:
         return self._route_outputs(self.router.respond(request, data=data), now)
 
-    def _handle_reject_copy(self, request: requests.Asked, now: float) -> list[Output]:
+    def _handle_reject_copy(self, request: requests.RequestReceived, now: float) -> list[Output]:
         """Yield to the original. The request names the copy's boot, because a relay may have changed its child."""
         claim = self.me.claim()
         if claim is None or request.data != claim.boot.encode():
@@ -606,7 +606,7 @@ def _is_routine(event: Input, outputs: list[Output]) -> bool:
         event.frame, messages.Heartbeat | messages.Ask | messages.Offer
     )
     return (isinstance(event, hop.Tick | events.WallClock) or (is_request and bool(outputs))) and all(
-        isinstance(one, events.Decided | events.ReadClock | requests.Asked | hop.Store)
+        isinstance(one, events.Decided | events.ReadClock | requests.RequestReceived | hop.Store)
         or (isinstance(one, hop.Send) and isinstance(one.frame, messages.Heartbeat))
         for one in outputs
     )

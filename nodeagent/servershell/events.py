@@ -121,14 +121,14 @@ class Upgrading(msgspec.Struct, frozen=True):
     """An input that reports that `Shell.upgrade` has changed."""
 
 
-class PeersAsked(msgspec.Struct, frozen=True):
+class PeersResponded(msgspec.Struct, frozen=True):
     """The outcome of `AskPeers`: the request for a permit, completed with the responses of the other servers."""
 
     number: int
     request: restart_permits.Request
 
 
-class PartnersAsked(msgspec.Struct, frozen=True):
+class PartnersResponded(msgspec.Struct, frozen=True):
     """The outcome of `AskPartners`: the progress of the servers that have responded."""
 
     reports: Mapping[names.ServerName, rotation_progress.Progress]
@@ -170,7 +170,7 @@ class ReplaceNode(msgspec.Struct, frozen=True):
     name: names.NodeName
 
 
-RestartInput = Stocked | Upgrading | PeersAsked | PartnersAsked | SiteLookedUp | WallClock
+RestartInput = Stocked | Upgrading | PeersResponded | PartnersResponded | SiteLookedUp | WallClock
 NodeInput = (
     NodeAdopted
     | NodeStarted
@@ -247,7 +247,7 @@ class ReadClock(msgspec.Struct, frozen=True):
 
 
 class AskPeers(msgspec.Struct, frozen=True):
-    """An output that tells the caller to ask other servers about their replicas, and to respond with `PeersAsked`."""
+    """An output that tells the caller to ask other servers about their replicas, and to respond with `PeersResponded`."""
 
     number: int
     request: restart_permits.Request
@@ -256,7 +256,7 @@ class AskPeers(msgspec.Struct, frozen=True):
 
 class AskPartners(msgspec.Struct, frozen=True):
     """An output that tells the caller to ask the servers at these addresses how far they are with a rotated secret, and
-    to respond with `PartnersAsked`.
+    to respond with `PartnersResponded`.
     """
 
     addresses: Mapping[names.ServerName, str]

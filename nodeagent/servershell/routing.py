@@ -1,7 +1,7 @@
 """Authorizes the requests that the server agent receives, and routes each one to its handler. The module is pure.
 
 A request is denied, forwarded to the parent or to a worker process, turned into an input of the agent's state
-machine, or passed on unchanged as `requests.Asked`.
+machine, or passed on unchanged as `requests.RequestReceived`.
 """
 
 from typing import Any, cast
@@ -52,10 +52,10 @@ class Router:
             return [requests.refusal(link, frame)]
         outputs: list[Output] = []
         for output in self.asks.received(link, frame):
-            outputs += self._route(output, now) if isinstance(output, requests.Asked) else [output]
+            outputs += self._route(output, now) if isinstance(output, requests.RequestReceived) else [output]
         return outputs
 
-    def respond(self, request: requests.Asked, code: str = "", data: bytes = b"") -> list[Output]:
+    def respond(self, request: requests.RequestReceived, code: str = "", data: bytes = b"") -> list[Output]:
         """Send the response to a request."""
         return list(self.asks.answer(request.link, request.id, code, data))
 
@@ -71,7 +71,7 @@ class Router:
         keyring, boot = self._parent.intake.keyring, self._parent.boot
         return cast("operations.Request", self._orders.accept(data, operation.signed, fields, keyring, boot))
 
-    def _route(self, request: requests.Asked, now: float) -> list[Output]:
+    def _route(self, request: requests.RequestReceived, now: float) -> list[Output]:
         sender = self._sender(request.link)
         operation = operations.permitted(request.verb, sender)
         if operation is None:
@@ -88,7 +88,7 @@ class Router:
             case _:
                 return [request]
 
-    def _route_order(self, request: requests.Asked, now: float, *, is_local: bool) -> list[Output]:
+    def _route_order(self, request: requests.RequestReceived, now: float, *, is_local: bool) -> list[Output]:
         """Route one of two messages: a request to restart a role, or the coordinator's decision on which instances
         are active.
 
@@ -113,7 +113,7 @@ class Router:
         return self._forward(request, worker.link, role.encode(), now)
 
     def _forward(
-        self, request: requests.Asked, link: names.LinkId | None, data: bytes, now: float
+        self, request: requests.RequestReceived, link: names.LinkId | None, data: bytes, now: float
     ) -> list[Output]:
         owner = requests.Owner(request.link, request.id)
         return list(self.asks.ask(owner, link, request.verb, "", data, now))

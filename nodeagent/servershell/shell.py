@@ -374,7 +374,7 @@ class ServerShell:
             raise operations.RejectedError(code, answer.decode())
         return answer
 
-    async def _trace(self, request: stopwatch.Asked) -> stopwatch.Took:
+    async def _trace(self, request: stopwatch.TraceRequest) -> stopwatch.Took:
         """Report how long this server took to store a revision and to make its roles ready."""
         return self._timed.watch.answer(request)
 
@@ -438,7 +438,7 @@ class ServerShell:
             )
         )
 
-    async def _respond(self, request: requests.Asked | events.Decided) -> None:
+    async def _respond(self, request: requests.RequestReceived | events.Decided) -> None:
         """Dispatch a request that needs I/O on this machine to its handler. The state machine performs no I/O, so
         it cannot answer such a request itself.
         """
@@ -543,7 +543,7 @@ class ServerShell:
                 self._site_revision.notify()
                 self._follow_mode()
                 node_folder.note_names(self._layout.state, self._planned())
-            case events.Decided() | requests.Asked():
+            case events.Decided() | requests.RequestReceived():
                 self._tasks.start_soon(self._respond, output)
             case _:
                 self._perform_deferral_output(output)
@@ -581,14 +581,14 @@ class ServerShell:
             application=request.application,
         )
         self.driver.feed(
-            events.PeersAsked(asking.number, msgspec.structs.replace(request, reported=reported))
+            events.PeersResponded(asking.number, msgspec.structs.replace(request, reported=reported))
         )
 
     async def _ask_partners(self, asking: events.AskPartners) -> None:
         own = self.machine.content.numbers.target
         application = asking.application if self.machine.revisions.documents.is_divided else ""
         reports = await peer_replicas.progress(self._place.ground, asking.addresses, own, application)
-        self.driver.feed(events.PartnersAsked(reports, asking.application))
+        self.driver.feed(events.PartnersResponded(reports, asking.application))
 
     def _store(self, output: events.RaiseBoot | events.TrialBegan) -> None:
         """Write one value to disk: either the server's increased boot counter, or the start time of an unconfirmed

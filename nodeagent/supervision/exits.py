@@ -36,7 +36,7 @@ DONE: the program's work was complete.
 LOST: the exit was not observed.
 FAILOVER: the program's mode as the active instance or as a standby changed.
 """
-ASKED = frozenset({CHANGE, PROBE, REQUEST, STOP, FAILOVER})
+REQUESTED = frozenset({CHANGE, PROBE, REQUEST, STOP, FAILOVER})
 NO_RESTART = frozenset({STOP, DONE})
 
 

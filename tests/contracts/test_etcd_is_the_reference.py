@@ -47,8 +47,8 @@ class Reference:
     def answers(self, steps: Sequence[Step]) -> list[Any]:
         assert self._process.stdin is not None
         assert self._process.stdout is not None
-        asked = {"prefix": f"/r-{etcd_cluster.RANDOM.token(4)}/", "steps": steps}
-        self._process.stdin.write(json.dumps(asked) + "\n")
+        request = {"prefix": f"/r-{etcd_cluster.RANDOM.token(4)}/", "steps": steps}
+        self._process.stdin.write(json.dumps(request) + "\n")
         self._process.stdin.flush()
         found: list[Any] = json.loads(self._process.stdout.readline())
         return found

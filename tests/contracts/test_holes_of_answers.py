@@ -77,11 +77,11 @@ async def test_an_error_that_says_that_nothing_was_done_is_true(
     monkeypatch.setattr(client_calls, "DOUBT_S", 0.5)
     async with groups.TRIOS[side](tmp_path) as trio:
         leader = await trio.leader()
-        asked = next(name for name in trio.stores if name != leader)
-        await stores.put(trio.stores[asked], b"/before")
-        trio.deafen(asked)
+        request = next(name for name in trio.stores if name != leader)
+        await stores.put(trio.stores[request], b"/before")
+        trio.deafen(request)
         with pytest.raises((errors.NoQuorumError, errors.UnknownOutcomeError)) as told:
-            await stores.put(trio.stores[asked], b"/k")
+            await stores.put(trio.stores[request], b"/k")
         assert await groups.read(trio.stores[leader], b"/k") is not None, (
             "it was done, and only the answer was lost"
         )

@@ -73,8 +73,8 @@ def test_a_vote_outlives_a_power_cut(side: str, disk: loop_disk.LoopDisk) -> Non
 
 def vote_elsewhere(side: str, directory: pathlib.Path) -> str:
     """Request a vote for m2 in term 5 from a member in a separate process."""
-    asked = [sys.executable, "-m", machines.__name__, side, str(directory), "m2", "5"]
-    return subprocess.run(asked, stdout=subprocess.PIPE, check=True, text=True).stdout
+    argv = [sys.executable, "-m", machines.__name__, side, str(directory), "m2", "5"]
+    return subprocess.run(argv, stdout=subprocess.PIPE, check=True, text=True).stdout
 
 
 def contents(directory: pathlib.Path) -> dict[pathlib.Path, bytes]:

@@ -97,14 +97,14 @@ class Branch:
 
 def until(condition, seconds):
     """Return whether the condition came true within the time."""
-    end = (asked := time.monotonic()) + seconds
+    end = (started_at := time.monotonic()) + seconds
     while not condition():
         if time.monotonic() > end:
             return False
         time.sleep(
-            min(0.25 + 2 * (time.monotonic() - asked), 3.0)
+            min(0.25 + 2 * (time.monotonic() - started_at), 3.0)
         )  # a condition that runs a command is costly
-        asked = time.monotonic()
+        started_at = time.monotonic()
     return True
 
 

@@ -130,16 +130,16 @@ def _deadlines(chain, name, server):
 
 def _status(chain):
     """Compare the states of the servers with facts that have been true for `NOTICE_S`, before and after the call."""
-    asked = time.monotonic()
+    requested_at = time.monotonic()
     listed, status = chain.run("servers", "-o", "json"), chain.run("status")
     if listed.returncode or status.returncode:
         return
     converged = {row["server"] for row in json.loads(listed.stdout) if row["sync"] == "converged"}
-    settled = asked - NOTICE_S
+    settled = requested_at - NOTICE_S
     for name, branch in chain.branches.items():
         client, writer = chain.clients[name], chain.writers[name]
         for server in converged.intersection(branch.servers):
-            if chain.record.unreachable.get(server, asked) < settled:
+            if chain.record.unreachable.get(server, requested_at) < settled:
                 yield f"P4: {server} is shown as converged, although it is offline"
             elif server in branch.pair and client.answers[server] is None and client.since[server] < settled:
                 yield f"P4: {server} is shown as converged, although its shop is down"

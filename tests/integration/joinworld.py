@@ -124,9 +124,9 @@ class System:
     def status(self) -> dict[str, Any]:
         """As the API gives it. Raises `TiercastError`."""
         known = contexts.read(self.world.context_file)
-        asked = https.HttpsClient(known.contexts[known.current])
+        client = https.HttpsClient(known.contexts[known.current])
         told: dict[str, Any] = msgspec.json.decode(
-            asked.call(api_client.Ask(path=f"{api_client.CFG}/status?details=true", timeout_s=10.0)).body
+            client.call(api_client.Ask(path=f"{api_client.CFG}/status?details=true", timeout_s=10.0)).body
         )
         return told
 

@@ -111,7 +111,7 @@ class Node:
         return self.acks[-1]
 
 
-async def asked(port: int) -> str:
+async def fetch_greeting(port: int) -> str:
     """What a greeter answers."""
     async with await anyio.connect_tcp("127.0.0.1", port) as stream:
         return (await stream.receive()).decode().strip()

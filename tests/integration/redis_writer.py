@@ -39,8 +39,8 @@ class Writer:
 def ask(address: str, words: str) -> str:
     """One line of an answer; empty where there is none."""
     try:
-        with socket.create_connection((address, 6379), 1.0) as asked:
-            asked.sendall(words.encode() + b"\r\n")
-            return asked.recv(4096).decode().split("\r\n")[0]
+        with socket.create_connection((address, 6379), 1.0) as connection:
+            connection.sendall(words.encode() + b"\r\n")
+            return connection.recv(4096).decode().split("\r\n")[0]
     except OSError:
         return ""

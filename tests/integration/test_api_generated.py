@@ -127,7 +127,7 @@ def route_of(method: str, path: str) -> routes.Route | None:
 
 
 @pytest.mark.parametrize(("method", "path"), openapi_requests.operations(DESCRIBED))
-def test_whatever_is_asked_the_answer_is_one_that_the_description_promises(
+def test_every_response_matches_the_openapi_document(
     method: str, path: str, request: pytest.FixtureRequest
 ) -> None:
     running: Running = request.getfixturevalue("alone" if path in ENDS_THE_TOKEN else "running")
@@ -142,7 +142,7 @@ def test_whatever_is_asked_the_answer_is_one_that_the_description_promises(
         suppress_health_check=list(hypothesis.HealthCheck),
     )
     @hypothesis.given(openapi_requests.requests_of(DESCRIBED, method, path))
-    def asked(made: openapi_requests.Request) -> None:
+    def send_and_check(made: openapi_requests.Request) -> None:
         status, headers, body = running.send(made)
         hypothesis.note(f"{made} -> {status} {body[:400]!r}")
         assert status in promised
@@ -158,13 +158,13 @@ def test_whatever_is_asked_the_answer_is_one_that_the_description_promises(
         elif route is not None and not route.streams and _same(made.path, path):
             msgspec.json.decode(body, type=route.answer, strict=False)
 
-    asked()
+    send_and_check()
 
 
-def _same(asked: str, path: str) -> bool:
+def _same(request: str, path: str) -> bool:
     """Whether the request went where it was meant to."""
     pattern = re.sub(r"\\\{\w+\\\}", "[^/]+", re.escape(path))
-    return re.fullmatch(pattern, asked.partition("?")[0]) is not None
+    return re.fullmatch(pattern, request.partition("?")[0]) is not None
 
 
 # --- bad input, through to MIC --------------------------------------------------------------------------------------------

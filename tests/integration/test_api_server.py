@@ -56,7 +56,7 @@ async def test_what_mic_answers_is_what_the_client_gets() -> None:
     verb, call = mic.calls[0]
     assert verb == base.Verb.STATUS
     assert (call.token, call.source) == (TOKEN, "127.0.0.1")
-    assert mic.asked() == base.Status(details=True)
+    assert mic.decoded_request() == base.Status(details=True)
 
 
 async def test_an_apply_is_accepted_and_its_rollout_has_a_place() -> None:
@@ -72,7 +72,7 @@ async def test_an_apply_is_accepted_and_its_rollout_has_a_place() -> None:
         assert response.headers["X-Request-Id"] == "key-1"
     assert mic.calls[0][1].request_id == "key-1"
     file = base.File("document.yaml", "schema: tiercast/1\n")
-    assert mic.asked() == base.Apply(
+    assert mic.decoded_request() == base.Apply(
         source=base.Source(files=(file,)), if_revision=41, if_generation=1, message="why"
     )
 
@@ -288,7 +288,7 @@ async def test_metrics_of_the_system_are_for_those_with_a_token() -> None:
         assert "tiercast_system_up 1.0" in whole
         async with client.get("/metrics?server=n1", headers=BEARER) as response:
             assert "tiercast_http" not in await response.text()
-        assert mic.asked() == views.Metrics(server="n1")
+        assert mic.decoded_request() == views.Metrics(server="n1")
         async with client.get("/metrics/servers", headers=BEARER) as response:
             groups = await response.json()
         assert [one["labels"] for one in groups] == [{"site": "north"}]

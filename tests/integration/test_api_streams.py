@@ -38,7 +38,7 @@ class Mic:
     def __init__(self) -> None:
         self.term = 1
         self.events: list[views.Event] = []
-        self.asked: list[tuple[str, views.Events]] = []
+        self.requests: list[tuple[str, views.Events]] = []
         self.away = False
         self.revoked: set[str] = set()
         self.restricted: set[str] = set()
@@ -67,7 +67,7 @@ class Mic:
 
     @property
     def waiting(self) -> int:
-        return sum(asked.wait_s > 0 for _, asked in self.asked)
+        return sum(total.wait_s > 0 for _, total in self.requests)
 
     async def ask(self, verb: str, data: bytes) -> tuple[str, bytes]:
         call = msgspec.msgpack.decode(data, type=apitypes_base.Call)
@@ -79,16 +79,16 @@ class Mic:
             )
         if verb != Verb.EVENTS:
             return "", msgspec.json.encode(fake_mic.GOOD[verb])
-        asked = msgspec.json.decode(call.body, type=views.Events)
-        self.asked.append((call.token, asked))
-        term, _, number = asked.after.partition(".")
+        request = msgspec.json.decode(call.body, type=views.Events)
+        self.requests.append((call.token, request))
+        term, _, number = request.after.partition(".")
         if term != str(self.term):
             view = views.EventsView(
-                self.last, bool(asked.after), (), fake_mic.STATUS, call.token in self.restricted
+                self.last, bool(request.after), (), fake_mic.STATUS, call.token in self.restricted
             )
             return "", msgspec.json.encode(view)
-        if asked.wait_s and int(number) >= len(self.events):
-            with anyio.move_on_after(asked.wait_s):
+        if request.wait_s and int(number) >= len(self.events):
+            with anyio.move_on_after(request.wait_s):
                 await self._news.wait()
             if self.away:
                 raise AWAY
@@ -215,18 +215,18 @@ async def test_whoever_is_too_far_behind_is_told_to_begin_anew() -> None:
         assert (await stream.next())[:2] == ("1.0", "reset")
 
 
-async def test_another_mic_is_a_reset_for_every_viewer_and_asked_about_once() -> None:
+async def test_a_new_coordinator_resets_every_subscriber_with_one_request() -> None:
     mic = Mic()
     async with serving(mic) as session, contextlib.AsyncExitStack() as stack:
         viewers = [await stack.enter_async_context(following(session)) for _ in range(5)]
         for viewer in viewers:
             await viewer.next()
         await conditions.eventually(lambda: mic.waiting == 1)
-        before = len(mic.asked)
+        before = len(mic.requests)
         mic.succeeded()
         for viewer in viewers:
             assert (await viewer.next())[:2] == ("2.0", "reset")
-        assert len(mic.asked) - before <= 2
+        assert len(mic.requests) - before <= 2
 
 
 async def test_one_ask_waits_for_all_viewers_and_another_takes_over() -> None:
@@ -244,7 +244,7 @@ async def test_one_ask_waits_for_all_viewers_and_another_takes_over() -> None:
         for viewer in viewers:
             assert (await viewer.next())[0] == "1.1"
         assert mic.waiting <= 4
-        waited = {token for token, asked in mic.asked if asked.wait_s}
+        waited = {token for token, request in mic.requests if request.wait_s}
         assert "first" in waited
         assert len(waited) > 1
 
@@ -402,7 +402,7 @@ def test_a_ring_takes_no_event_twice_and_none_out_of_order() -> None:
 # --- long waits -------------------------------------------------------------------------------------------------------
 
 
-async def test_whoever_waits_longer_than_one_ask_may_is_asked_for_again(
+async def test_a_wait_longer_than_one_poll_is_polled_again(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("coordinator.api.requests.parameters.WAIT_S", 0.2)

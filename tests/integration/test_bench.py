@@ -178,7 +178,7 @@ def test_the_share_of_others_is_what_neither_the_bench_nor_its_programs_used() -
     assert 0.0 <= watch.foreign(running_system.Stand()) <= 1.0
 
 
-def test_documents_have_the_size_asked_for_and_differ() -> None:
+def test_documents_have_the_requested_size_and_differ() -> None:
     for change in workload.CHANGES:
         endless = workload.bodies(workload.Shape(4096, 2, 100), change)
         made = [next(endless) for _ in range(5)]

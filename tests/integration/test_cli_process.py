@@ -58,7 +58,7 @@ class System:
     def url(self) -> str:
         return f"https://127.0.0.1:{self.port}"
 
-    def asked_by(self, clock: terminal.Clock, sleep: Callable[[float], None]) -> https.HttpsClient:
+    def client_with_clock(self, clock: terminal.Clock, sleep: Callable[[float], None]) -> https.HttpsClient:
         """A command line whose time is another."""
         at = contexts.Context(self.url, self.authority.ca_pem.decode(), "token")
         return https.HttpsClient(at, clock, sleep)
@@ -120,30 +120,30 @@ def ended(process: subprocess.Popen[str]) -> Iterator[subprocess.Popen[str]]:
 
 
 async def test_a_context_is_enough_to_ask_a_system(tmp_path: pathlib.Path) -> None:
-    async with system(tmp_path) as asked:
-        code, out, stderr = await asked.run("status")
+    async with system(tmp_path) as running:
+        code, out, stderr = await running.run("status")
     assert (code, stderr) == (0, "")
     assert out.startswith("revision 42")
-    assert asked.mic.calls[0][1].token == "token"
+    assert running.mic.calls[0][1].token == "token"
 
 
 async def test_a_system_that_cannot_prove_itself_is_not_told_the_token(tmp_path: pathlib.Path) -> None:
     stranger = authority.create_authority(names.ClusterId("other"), clock.SystemClock().wall())
-    async with system(tmp_path) as asked:
-        asked.known_as(asked.url, ca_pem=stranger.ca_pem)
-        code, _, stderr = await asked.run("status")
+    async with system(tmp_path) as running:
+        running.known_as(running.url, ca_pem=stranger.ca_pem)
+        code, _, stderr = await running.run("status")
     assert code == 9
     assert "could not be verified for this context" in stderr
-    assert asked.mic.calls == []
+    assert running.mic.calls == []
 
 
-async def test_the_next_server_is_asked_where_the_first_is_away(tmp_path: pathlib.Path) -> None:
-    async with system(tmp_path) as asked:
-        asked.known_as("https://127.0.0.1:1", asked.url)
-        code, out, _ = await asked.run("whoami")
+async def test_the_next_server_is_tried_if_the_first_is_down(tmp_path: pathlib.Path) -> None:
+    async with system(tmp_path) as running:
+        running.known_as("https://127.0.0.1:1", running.url)
+        code, out, _ = await running.run("whoami")
         assert (code, out) == (0, "admin, administrator, cluster cluster\n")
-        asked.known_as("https://127.0.0.1:1")
-        code, _, stderr = await asked.run("whoami")
+        running.known_as("https://127.0.0.1:1")
+        code, _, stderr = await running.run("whoami")
     assert code == 8
     assert "no answer from https://127.0.0.1:1: connection refused, tried for" in stderr
 
@@ -155,27 +155,29 @@ async def test_the_next_server_is_asked_where_the_first_is_away(tmp_path: pathli
         api_client.post(f"{api_client.CFG}/withdraw", b"", "key"),
     ],
 )
-async def test_who_restarts_is_waited_for_and_asked_once(tmp_path: pathlib.Path, ask: api_client.Ask) -> None:
-    asked, clock, runners = System(tmp_path), terminal.Clock(), list[web.AppRunner]()
+async def test_a_restarting_server_is_awaited_and_gets_the_request_once(
+    tmp_path: pathlib.Path, ask: api_client.Ask
+) -> None:
+    running, clock, runners = System(tmp_path), terminal.Clock(), list[web.AppRunner]()
 
     def sleep(span_s: float) -> None:
         clock.sleep(span_s)
         if len(clock.slept) == 3:
-            runners.append(anyio.from_thread.run(asked.start))
+            runners.append(anyio.from_thread.run(running.start))
 
-    with held_port() as asked.port:
+    with held_port() as running.port:
         try:
-            await anyio.to_thread.run_sync(asked.asked_by(clock, sleep).call, ask)
+            await anyio.to_thread.run_sync(running.client_with_clock(clock, sleep).call, ask)
         finally:
             for runner in runners:
                 await runner.cleanup()
-    assert (len(clock.slept), len(asked.mic.calls)) == (3, 1)
+    assert (len(clock.slept), len(running.mic.calls)) == (3, 1)
 
 
 async def test_a_server_that_stops_closes_a_connection_that_its_client_has_kept(tmp_path):
-    asked, clock = System(tmp_path), terminal.Clock()
-    runner = await asked.start()
-    caller = asked.asked_by(clock, clock.sleep)
+    running, clock = System(tmp_path), terminal.Clock()
+    runner = await running.start()
+    caller = running.client_with_clock(clock, clock.sleep)
     await anyio.to_thread.run_sync(caller.call, api_client.Ask(path=f"{api_client.CFG}/status"))
     (guest,) = runner.app[connections.GUESTS]._all.values()
     await runner.cleanup()
@@ -183,9 +185,9 @@ async def test_a_server_that_stops_closes_a_connection_that_its_client_has_kept(
 
 
 async def test_patience_with_nobody_ends_and_says_so(tmp_path: pathlib.Path) -> None:
-    asked, clock = System(tmp_path), terminal.Clock()
-    with held_port() as asked.port:
-        caller = asked.asked_by(clock, clock.sleep)
+    running, clock = System(tmp_path), terminal.Clock()
+    with held_port() as running.port:
+        caller = running.client_with_clock(clock, clock.sleep)
         with pytest.raises(errors.UnreachableError, match=r": connection refused, tried for [45]\.\d s$"):
             await anyio.to_thread.run_sync(caller.call, api_client.post("/x", b"{}", "key"))
         before = len(clock.slept)
@@ -197,34 +199,35 @@ async def test_patience_with_nobody_ends_and_says_so(tmp_path: pathlib.Path) -> 
 async def test_a_stranger_is_not_tried_again(tmp_path: pathlib.Path) -> None:
     clock = terminal.Clock()
     other = System(tmp_path)
-    async with system(tmp_path) as asked:
-        other.port = asked.port
+    async with system(tmp_path) as running:
+        other.port = running.port
         with pytest.raises(errors.IdentityError):
             await anyio.to_thread.run_sync(
-                other.asked_by(clock, clock.sleep).call, api_client.Ask(path=f"{api_client.CFG}/status")
+                other.client_with_clock(clock, clock.sleep).call,
+                api_client.Ask(path=f"{api_client.CFG}/status"),
             )
     assert clock.slept == []
 
 
 async def test_waiting_outlives_the_restart_of_whoever_answers(tmp_path: pathlib.Path) -> None:
-    asked = System(tmp_path)
-    asked.mic.answers[ROLLOUT] = RUNNING
-    with held_port() as asked.port:
-        runner = await asked.start()
-        asked.known_as(asked.url)
-        with ended(asked.popen("apply", "d-7f3a", "--yes")) as process:
-            await conditions.eventually(lambda: any(verb == ROLLOUT for verb, _ in asked.mic.calls))
+    running = System(tmp_path)
+    running.mic.answers[ROLLOUT] = RUNNING
+    with held_port() as running.port:
+        runner = await running.start()
+        running.known_as(running.url)
+        with ended(running.popen("apply", "d-7f3a", "--yes")) as process:
+            await conditions.eventually(lambda: any(verb == ROLLOUT for verb, _ in running.mic.calls))
             await runner.cleanup()
             told = await anyio.to_thread.run_sync(_until_told, process, "retrying")
-            asked.mic.answers[ROLLOUT] = fake_mic.rollout()
-            runner = await asked.start()
+            running.mic.answers[ROLLOUT] = fake_mic.rollout()
+            runner = await running.start()
             try:
                 out, stderr = await anyio.to_thread.run_sync(lambda: process.communicate(timeout=WITHIN_S))
             finally:
                 await runner.cleanup()
     assert process.returncode == 0
     assert out == "converged: revision 42, 2 sites, 6 servers, 14 roles, 412 ms (6/6 servers ready)\n"
-    assert f"no answer from {asked.url}: " in told + stderr
+    assert f"no answer from {running.url}: " in told + stderr
     assert ", retrying" in told + stderr
 
 
@@ -258,10 +261,10 @@ class Screen:
 
 
 async def test_ctrl_c_at_a_terminal_detaches_and_aborts_nothing(tmp_path: pathlib.Path) -> None:
-    async with system(tmp_path) as asked:
-        asked.mic.answers[ROLLOUT] = RUNNING
+    async with system(tmp_path) as running:
+        running.mic.answers[ROLLOUT] = RUNNING
         screen = Screen()
-        with ended(asked.popen("apply", "d-7f3a", stdin=screen.theirs, stderr=screen.theirs)) as process:
+        with ended(running.popen("apply", "d-7f3a", stdin=screen.theirs, stderr=screen.theirs)) as process:
             os.close(screen.theirs)
             await conditions.eventually(lambda: screen.shows("apply on top of revision 41? [y/N]"))
             screen.type("y\n")
@@ -278,13 +281,13 @@ async def test_ctrl_c_at_a_terminal_detaches_and_aborts_nothing(tmp_path: pathli
         screen.close()
     assert process.returncode == 130
     assert out.startswith("running: revision 42")
-    assert {verb for verb, _ in asked.mic.calls} == {base.Verb.PLAN, base.Verb.APPLY, ROLLOUT}
+    assert {verb for verb, _ in running.mic.calls} == {base.Verb.PLAN, base.Verb.APPLY, ROLLOUT}
 
 
 async def test_ctrl_c_at_the_question_changes_nothing(tmp_path: pathlib.Path) -> None:
-    async with system(tmp_path) as asked:
+    async with system(tmp_path) as running:
         screen = Screen()
-        with ended(asked.popen("apply", "d-7f3a", stdin=screen.theirs, stderr=screen.theirs)) as process:
+        with ended(running.popen("apply", "d-7f3a", stdin=screen.theirs, stderr=screen.theirs)) as process:
             os.close(screen.theirs)
             await conditions.eventually(lambda: screen.shows("[y/N]"))
             process.send_signal(signal.SIGINT)
@@ -292,7 +295,7 @@ async def test_ctrl_c_at_the_question_changes_nothing(tmp_path: pathlib.Path) ->
             await anyio.to_thread.run_sync(lambda: process.wait(timeout=WITHIN_S))
         screen.close()
     assert process.returncode == 130
-    assert [verb for verb, _ in asked.mic.calls] == [base.Verb.PLAN]
+    assert [verb for verb, _ in running.mic.calls] == [base.Verb.PLAN]
 
 
 async def test_an_answer_that_is_lost_leaves_a_change_unknown_and_a_question_unanswered(
@@ -302,7 +305,7 @@ async def test_an_answer_that_is_lost_leaves_a_change_unknown_and_a_question_una
     listener = await anyio.create_tcp_listener(local_host="127.0.0.1", local_port=0)
     address = listener.extra(anyio.abc.SocketAttribute.local_address)
     made.tls.check_hostname = False
-    asked = https.HttpsClient(
+    client = https.HttpsClient(
         contexts.Context(f"https://127.0.0.1:{address[1]}", made.authority.ca_pem.decode())
     )
 
@@ -316,18 +319,18 @@ async def test_an_answer_that_is_lost_leaves_a_change_unknown_and_a_question_una
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(listener.serve, hangs_up)
         with pytest.raises(errors.UnknownOutcomeError, match="may or may not have been made"):
-            await anyio.to_thread.run_sync(asked.call, api_client.post("/x", b"{}", "key"))
+            await anyio.to_thread.run_sync(client.call, api_client.post("/x", b"{}", "key"))
         with pytest.raises(errors.UnreachableError, match="no answer from"):
-            await anyio.to_thread.run_sync(asked.call, api_client.Ask(path="/x"))
+            await anyio.to_thread.run_sync(client.call, api_client.Ask(path="/x"))
         with pytest.raises(errors.UnreachableError, match=r"127\.0\.0\.1"):
-            await anyio.to_thread.run_sync(next, asked.follow(api_client.Ask(path="/x")))
+            await anyio.to_thread.run_sync(next, client.follow(api_client.Ask(path="/x")))
         tasks.cancel_scope.cancel()
     await listener.aclose()
 
 
 async def test_a_pipe_that_nobody_reads_any_more_is_no_stack_trace(tmp_path: pathlib.Path) -> None:
-    async with system(tmp_path) as asked:
-        with ended(asked.popen("schema")) as process:
+    async with system(tmp_path) as running:
+        with ended(running.popen("schema")) as process:
             assert process.stdout is not None
             assert process.stderr is not None
             process.stdout.close()

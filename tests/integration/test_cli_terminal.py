@@ -34,13 +34,13 @@ main()
 
 @contextlib.asynccontextmanager
 async def typed_at(
-    asked: process.System, *words: str
+    served_system: process.System, *words: str
 ) -> AsyncIterator[tuple[process.Screen, subprocess.Popen[str]]]:
     """The command with a terminal that is its own: what is typed there may be a signal."""
     screen = process.Screen()
     running = subprocess.Popen(
         [sys.executable, "-c", OWN_TERMINAL, *words],
-        env={**asked.environment, "NO_COLOR": "1"},
+        env={**served_system.environment, "NO_COLOR": "1"},
         stdin=screen.theirs,
         stdout=subprocess.PIPE,
         stderr=screen.theirs,
@@ -60,9 +60,9 @@ async def left(running: subprocess.Popen[str]) -> str:
 
 
 async def test_ctrl_c_while_waiting_detaches_and_says_how_to_go_on(tmp_path: pathlib.Path) -> None:
-    async with process.system(tmp_path) as asked:
-        asked.mic.answers[Verb.ROLLOUT] = process.RUNNING
-        async with typed_at(asked, "apply", "d-7f3a") as (screen, running):
+    async with process.system(tmp_path) as served_system:
+        served_system.mic.answers[Verb.ROLLOUT] = process.RUNNING
+        async with typed_at(served_system, "apply", "d-7f3a") as (screen, running):
             await conditions.eventually(lambda: screen.shows("apply on top of revision 41? [y/N]"))
             screen.type("y\n")
             await conditions.eventually(
@@ -76,7 +76,7 @@ async def test_ctrl_c_while_waiting_detaches_and_says_how_to_go_on(tmp_path: pat
             )
             await left(running)
         assert running.returncode == 130
-        assert {verb for verb, _ in asked.mic.calls} == {Verb.PLAN, Verb.APPLY, Verb.ROLLOUT}
+        assert {verb for verb, _ in served_system.mic.calls} == {Verb.PLAN, Verb.APPLY, Verb.ROLLOUT}
 
 
 class Journal(fake_mic.FakeUpstream):
@@ -85,19 +85,19 @@ class Journal(fake_mic.FakeUpstream):
     async def ask(self, verb: str, data: bytes) -> tuple[str, bytes]:
         call = msgspec.msgpack.decode(data, type=base.Call)
         if verb == Verb.EVENTS:
-            asked = msgspec.json.decode(call.body, type=views.Events)
-            if not asked.after:
+            request = msgspec.json.decode(call.body, type=views.Events)
+            if not request.after:
                 view = views.EventsView("3.10", False, (), fake_mic.STATUS)
                 return "", msgspec.json.encode(view)
-            if asked.after != "3.10":
-                await anyio.sleep(asked.wait_s)
+            if request.after != "3.10":
+                await anyio.sleep(request.wait_s)
                 return "", msgspec.json.encode(views.EventsView("3.14", False, ()))
         return await super().ask(verb, data)
 
 
 async def test_events_are_followed_until_ctrl_c_and_gone_on_with_after_it(tmp_path: pathlib.Path) -> None:
-    async with process.system(tmp_path, Journal()) as asked:
-        async with typed_at(asked, "events", "-f", "-o", "json") as (screen, running):
+    async with process.system(tmp_path, Journal()) as served_system:
+        async with typed_at(served_system, "events", "-f", "-o", "json") as (screen, running):
             await conditions.eventually(lambda: screen.shows("revision 42  failed"))
             stdout = running.stdout
             assert stdout is not None
@@ -112,20 +112,20 @@ async def test_events_are_followed_until_ctrl_c_and_gone_on_with_after_it(tmp_pa
 async def test_a_server_without_a_coordinator_is_passed_over_for_one_that_has_one(
     tmp_path: pathlib.Path,
 ) -> None:
-    async with process.system(tmp_path) as asked:
+    async with process.system(tmp_path) as running:
         lonely = fake_mic.FakeUpstream()
         away = errors.NoCoordinatorError("no coordinator (MIC) answers now")
         lonely.answers = dict.fromkeys(lonely.answers, away)
         app = server.application(lonely, clock.SystemClock(), clock.SystemRandom(), metrics.Metrics())
-        runner = await server.serve(app, "127.0.0.1", 0, asked.tls)
+        runner = await server.serve(app, "127.0.0.1", 0, running.tls)
         try:
             url = f"https://127.0.0.1:{runner.addresses[0][1]}"
-            asked.known_as(url, asked.url)
-            assert (await asked.run("status"))[0] == 0
-            code, out, _ = await asked.run("apply", "d-7f3a", "--yes", "--wait", "none")
+            running.known_as(url, running.url)
+            assert (await running.run("status"))[0] == 0
+            code, out, _ = await running.run("apply", "d-7f3a", "--yes", "--wait", "none")
             assert (code, out) == (0, "started: rollout ro-7\n")
-            asked.known_as(url)
-            code, _, stderr = await asked.run("status")
+            running.known_as(url)
+            code, _, stderr = await running.run("status")
             assert (code, "no coordinator (MIC) answers now" in stderr) == (8, True)
         finally:
             await runner.cleanup()

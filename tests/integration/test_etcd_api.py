@@ -93,8 +93,8 @@ async def identity(world: mic_world.World, served: service.Mic, directory: pathl
     """Enrolls a machine and writes what etcdctl needs; answers the server's id."""
     key = ec.generate_private_key(ec.SECP256R1())
     csr = x509.CertificateSigningRequestBuilder().subject_name(x509.Name([])).sign(key, hashes.SHA256())
-    asked = base.Enroll(name, csr.public_bytes(serialization.Encoding.PEM).decode())
-    code, answer = await world.ask(served, base.Verb.ENROLL, asked)
+    request = base.Enroll(name, csr.public_bytes(serialization.Encoding.PEM).decode())
+    code, answer = await world.ask(served, base.Verb.ENROLL, request)
     assert code == "", answer
     plain = serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
     (directory / "key.pem").write_bytes(key.private_bytes(serialization.Encoding.PEM, *plain))

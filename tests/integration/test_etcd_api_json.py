@@ -65,7 +65,7 @@ LOCK = {
     "success": [{"request_put": {"key": b("lock"), "value": b("me")}}],
     "failure": [{"requestRange": {"key": b("lock")}}],
 }
-ASKED = (
+REQUESTS = (
     ("/v3/kv/put", PUT),
     ("/v3/kv/put", {**PUT, "value": b("2"), "prev_kv": True}),
     ("/v3/kv/put", {"key": b("app/b")}),
@@ -112,7 +112,7 @@ async def serves(session: aiohttp.ClientSession) -> bool:
 
 async def test_requests_are_answered_as_etcd_answers_them(tmp_path: pathlib.Path) -> None:
     async with real_etcd(tmp_path) as theirs, shops.opened(tmp_path) as shop, asking(shop) as ours:
-        for path, body in ASKED:
+        for path, body in REQUESTS:
             got, wanted = await ask(ours, path, body), await ask(theirs, path, body)
             assert alike(got) == alike(wanted), (path, body)
         for path in ("/version", "/health"):

@@ -26,8 +26,8 @@ async def as_program(shop: shops.Shop, directory: pathlib.Path, *scopes: str) ->
     key = certificates.new_key()
     request = certificates.signing_request(key, "program").decode()
     await shop.world.ask(shop.mic, Verb.PERSON_ADD, apitypes_people.AddPerson(name="app", role="operator"))
-    asked = apitypes_people.CreateToken(name="app", scopes=scopes, request_pem=request)
-    code, answer = await shop.world.ask(shop.mic, Verb.TOKEN_CREATE, asked)
+    query = apitypes_people.CreateToken(name="app", scopes=scopes, request_pem=request)
+    code, answer = await shop.world.ask(shop.mic, Verb.TOKEN_CREATE, query)
     assert code == "", answer
     directory.mkdir()
     (directory / "key.pem").write_bytes(key)

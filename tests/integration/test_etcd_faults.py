@@ -140,10 +140,10 @@ async def test_a_write_without_an_answer_is_unknown_and_under_a_request_id_it_is
             request = commands.RequestId(session, 1, 0)
             txn = commands.Txn((), (commands.put(b"/id", b"1"),), (), request)
             with frozen(one, "e0"):
-                for asked in (put(b"/plain"), txn):
+                for query in (put(b"/plain"), txn):
                     with pytest.raises((errors.UnknownOutcomeError, errors.NoQuorumError)) as raised:
-                        await store.commit(asked)
-                    if asked.request is None:
+                        await store.commit(query)
+                    if query.request is None:
                         assert isinstance(raised.value, errors.UnknownOutcomeError)
             assert (await store.commit(txn)).succeeded
             assert (await store.commit(txn)).repeated
@@ -347,7 +347,7 @@ async def test_a_wait_that_is_given_up_loses_nothing(store: port.Store) -> None:
 
 
 @PATIENT
-async def test_a_store_in_etcd_rises_when_asked_and_every_new_program_follows(
+async def test_the_feature_level_in_etcd_rises_on_request_and_every_new_process_follows(
     three: etcd_cluster.Cluster, tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with await three.store("/rise") as one, await three.store("/rise") as other:

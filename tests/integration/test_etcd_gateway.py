@@ -47,10 +47,10 @@ STALE_STREAM = {
 
 
 class Member:
-    """One endpoint; its requests are recorded in `asked`."""
+    """One endpoint; its requests are recorded in `paths`."""
 
     def __init__(self, *replies: Reply, version: str = "3.4.23", cluster: str = "7") -> None:
-        self.asked: list[str] = []
+        self.paths: list[str] = []
         self.tokens: list[str] = []
         self.endpoint = ""
         self._replies = list(replies)
@@ -59,7 +59,7 @@ class Member:
 
     async def answer(self, request: web.Request) -> web.StreamResponse:
         await request.read()
-        self.asked.append(request.path)
+        self.paths.append(request.path)
         if request.path == messages.VERSION:
             assert request.method == "GET"
             return web.json_response(self._version)
@@ -68,7 +68,7 @@ class Member:
         if request.path == messages.RANGE:
             return web.json_response(self._cluster)
         if request.path == messages.LOGIN:
-            return web.json_response({"token": f"t{self.asked.count(messages.LOGIN)}"})
+            return web.json_response({"token": f"t{self.paths.count(messages.LOGIN)}"})
         self.tokens.append(request.headers.get("Authorization", ""))
         assert request.headers["Grpc-Metadata-hasleader"] == "true"
         reply = self._replies.pop(0) if len(self._replies) > 1 else self._replies[0]
@@ -83,7 +83,7 @@ class Member:
         return None
 
     def count(self, path: str) -> int:
-        return self.asked.count(path)
+        return self.paths.count(path)
 
 
 class Guarded(Member):
@@ -98,7 +98,7 @@ class Guarded(Member):
     def refuses(self, request: web.Request) -> web.Response | None:
         if request.path == messages.LOGIN:
             return None
-        if request.headers.get("Authorization") != f"t{self.asked.count(messages.LOGIN)}":
+        if request.headers.get("Authorization") != f"t{self.paths.count(messages.LOGIN)}":
             streamed = request.path in {messages.KEEP_ALIVE, messages.WATCH}
             return web.json_response(self.stream if streamed else STALE, status=401)
         if request.path in {messages.STATUS, messages.MEMBERS, messages.ALARMS}:
@@ -237,12 +237,12 @@ async def test_a_token_that_is_too_old_is_fetched_anew_and_the_write_sent_again(
 
 @PATIENT
 @pytest.mark.parametrize("version", ["3.5.3", "3.4.10", "", "2.3.8"])
-async def test_a_version_that_is_not_used_is_refused_at_once_and_asked_nothing_else(version: str) -> None:
+async def test_an_unsupported_version_is_rejected_without_further_requests(version: str) -> None:
     member = Member(good(), version=version)
     async with cluster(member) as through:
         with pytest.raises(errors.RefusedError, match="version"):
             await txn(through, gateway.Sending.READ)
-    assert member.asked == [messages.VERSION]
+    assert member.paths == [messages.VERSION]
 
 
 @PATIENT

@@ -249,7 +249,7 @@ def test_a_sender_that_waits_for_drained_may_send_any_amount(run: Run, ours: aut
     run(main)
 
 
-def test_a_whole_document_is_asked_at_once_and_heartbeats_overtake_it(
+def test_a_whole_document_is_requested_at_once_and_heartbeats_overtake_it(
     run: Run, ours: authority.Authority
 ) -> None:
     async def main() -> None:

@@ -190,9 +190,9 @@ def refusers(system: joinworld.System) -> set[str]:
 
 def test_a_server_leaves_by_itself_and_its_directory_can_be_used_again(system: joinworld.System) -> None:
     two_site_cluster.until(lambda: system.own("n3").get("parent"), "it has a parent")
-    asked = system.world.run("server", "leave", "--dir", system.dir("n3"))
-    assert asked.code == 64, asked
-    assert "its roles will stop" in asked.stderr
+    result = system.world.run("server", "leave", "--dir", system.dir("n3"))
+    assert result.code == 64, result
+    assert "its roles will stop" in result.stderr
     assert system.greets("n3")
     ran = system.run("server", "leave", "--dir", system.dir("n3"), "--yes")
     assert ran.last == "left  n3"
@@ -245,8 +245,8 @@ def test_the_sealed_copy_of_the_keys_brings_the_system_back_after_its_first_mach
     system.world.shells.pop("c1").wait(two_site_cluster.WAIT_S)
     system.world.directory("c1").rename(system.world.root / "gone-c1")
     system.run("server", "import-keys", str(kept), "--dir", system.dir("c1"), *passphrase)
-    asked = ["--ask", PLACES["c2"].address, "--ask", PLACES["n1"].address]
-    system.run("store", "recover", "--dir", system.dir("c1"), *asked, "--yes")
+    argv = ["--ask", PLACES["c2"].address, "--ask", PLACES["n1"].address]
+    system.run("store", "recover", "--dir", system.dir("c1"), *argv, "--yes")
     system.world.start("c1")
     two_site_cluster.until(lambda: system.known("n2").get("sync") == "converged", "everything is as it was")
     assert system.status()["version"][0] == 2

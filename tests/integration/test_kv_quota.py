@@ -36,8 +36,8 @@ def test_whoever_fills_the_quota_delays_no_apply(
         count = 0
         while True:
             count += 1
-            asked = kv.Put(key=f"w{number}/{count}", value="x" * 1000)
-            call = base.Call(token, "test", f"{number}-{count}", msgspec.json.encode(asked))
+            request = kv.Put(key=f"w{number}/{count}", value="x" * 1000)
+            call = base.Call(token, "test", f"{number}-{count}", msgspec.json.encode(request))
             assert served._link is not None
             code, _ = await served._link.ask(base.Verb.KV_PUT, msgspec.msgpack.encode(call))
             codes[code] = codes.get(code, 0) + 1

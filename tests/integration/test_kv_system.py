@@ -66,14 +66,14 @@ class Pair:
     def put(self, key: str, value: str) -> int:
         """By HTTP, again under its id until somebody says that it is done; its revision."""
         known = contexts.read(self.world.context_file)
-        asked = https.HttpsClient(known.contexts[known.current])
+        client = https.HttpsClient(known.contexts[known.current])
         body = msgspec.json.encode({"key": key, "value": value})
         ask = api_client.post("/api/admin/v1/kv/put", body, f"request-{key}-{value}")
         found: list[int] = []
 
         def done() -> bool:
             try:
-                found.append(json.loads(asked.call(ask).body)["revision"])
+                found.append(json.loads(client.call(ask).body)["revision"])
             except (errors.UnreachableError, api_client.ProblemError):
                 return False
             return True

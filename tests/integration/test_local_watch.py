@@ -74,9 +74,9 @@ class Program:
         return json.loads(one)
 
 
-async def asking(path: str, asked: bytes) -> Program:
+async def asking(path: str, request: bytes) -> Program:
     stream = await anyio.connect_unix(path)
-    await stream.send(asked + b"\n")
+    await stream.send(request + b"\n")
     return Program(stream)
 
 
@@ -101,13 +101,13 @@ async def test_the_whole_document_comes_on_request_and_get_ends(tmp_path: pathli
 
 
 @pytest.mark.parametrize(
-    "asked", [b"", b"[]", b'{"watch": "all"}', b"{}", b'{"get":"view","watch":"view"}', b"x" * 5000]
+    "api_request", [b"", b"[]", b'{"watch": "all"}', b"{}", b'{"get":"view","watch":"view"}', b"x" * 5000]
 )
 async def test_a_line_that_cannot_be_used_is_answered_with_what_to_write(
-    tmp_path: pathlib.Path, asked: bytes
+    tmp_path: pathlib.Path, api_request: bytes
 ) -> None:
     async with serving(tmp_path) as server:
-        program = await asking(server.path, asked)
+        program = await asking(server.path, api_request)
         assert "must be one line of JSON" in (await program.line())["error"]
         await program.stream.aclose()
 

@@ -189,8 +189,8 @@ async def leaf_of(single_server: SingleServer) -> AsyncIterator[Leaf]:
         await leaf.driver.close("test ends")
 
 
-async def ask(web: ws.WsRole, token: str, verb: Verb, asked: msgspec.Struct) -> Any:
-    call = base.Call(token, "test", RANDOM.token(8), msgspec.json.encode(asked))
+async def ask(web: ws.WsRole, token: str, verb: Verb, request: msgspec.Struct) -> Any:
+    call = base.Call(token, "test", RANDOM.token(8), msgspec.json.encode(request))
     assert web._link is not None
     code, data = await web._link.ask(verb, msgspec.msgpack.encode(call))
     assert code == "", data
@@ -222,8 +222,8 @@ async def converged(web: ws.WsRole, token: str, rollout: str, ready: int) -> Any
     index = 0
     with anyio.fail_after(60):
         while True:
-            asked = base.WaitRollout(rollout=rollout, index=index, wait_s=10)
-            view = await ask(web, token, Verb.ROLLOUT, asked)
+            request = base.WaitRollout(rollout=rollout, index=index, wait_s=10)
+            view = await ask(web, token, Verb.ROLLOUT, request)
             if view["state"] == "converged":
                 assert (view["ready"], view["reachable"], view["asked"]) == (ready, ready, ready)
                 return view

@@ -324,8 +324,8 @@ async def test_ten_thousand_servers_are_shown_with_few_elements_and_found_by_the
     async def ask(verb, data, before=mic.ask):
         if verb != base.Verb.SERVERS:
             return await before(verb, data)
-        asked = msgspec.json.decode(msgspec.msgpack.decode(data, type=base.Call).body)
-        start = int(asked.get("after") or 0)
+        request = msgspec.json.decode(msgspec.msgpack.decode(data, type=base.Call).body)
+        start = int(request.get("after") or 0)
         following = str(start + 1000) if start + 1000 < len(many) else ""
         return "", msgspec.json.encode(
             views.ServersView(names.Version(1, 42), tuple(many[start : start + 1000]), following)

@@ -196,8 +196,8 @@ async def test_a_hotfix_and_its_rollback_leave_the_other_branches_waiting(anyio_
         await page.get_by_role("dialog").get_by_role("textbox").fill(str(number))
         await page.keyboard.press("Enter")
         await mic_world.until(lambda: state().version.revision == number + 2)
-        asked = chain.mic.ctx.master.convergence.asked
-        assert {asked[server].site for server in outlook.waiting_for_windows(chain.mic.ctx)} == {
+        targets = chain.mic.ctx.master.convergence.targets
+        assert {targets[server].site for server in outlook.waiting_for_windows(chain.mic.ctx)} == {
             "b001",
             "b003",
         }

@@ -31,16 +31,16 @@ async def expect_text(editor, text):
 
 def held_up(mic, verb):
     """Let the answers to this verb wait: an event that the first question sets, and one that lets them come."""
-    asked, answered = anyio.Event(), anyio.Event()
+    requested, answered = anyio.Event(), anyio.Event()
 
     async def ask(got, data, before=mic.ask):
         if got == verb:
-            asked.set()
+            requested.set()
             await answered.wait()
         return await before(got, data)
 
     mic.ask = ask
-    return asked, answered
+    return requested, answered
 
 
 async def test_a_change_is_planned_with_findings_beside_their_lines_and_applied_on_the_base_that_was_read(
@@ -214,14 +214,14 @@ async def test_a_change_in_several_steps_is_applied_as_one(chromium):
 
 async def test_what_is_typed_while_a_slow_answer_comes_is_not_lost(chromium):
     mic = browser.Mic()
-    asked, answered = held_up(mic, base.Verb.APPLY)
+    requested, answered = held_up(mic, base.Verb.APPLY)
     async with chromium.opened(mic) as person:
         await person.login()
         await person.go("change")
         page, text = person.page, person.page.get_by_label("Text of two-sites.yaml")
         await page.get_by_role("button", name="Plan").click()
         await page.get_by_role("button", name="Apply").click()
-        await asked.wait()
+        await requested.wait()
         await text.press("Control+End")
         await text.press_sequentially("a: 1")
         answered.set()

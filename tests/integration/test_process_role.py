@@ -306,15 +306,15 @@ async def test_a_greeter_takes_a_greeting_hot_and_a_port_by_restart(tmp_path: pa
     async with nodes.Node(tmp_path).life() as node:
         node.take(("g1", "greeter", {"port": one}))
         await node.reaches("ready")
-        assert await nodes.asked(one) == "hello from g1 revision 1"
+        assert await nodes.fetch_greeting(one) == "hello from g1 revision 1"
         node.take(("g1", "greeter", {"port": one, "greeting": "good day"}))
         await node.reaches("ready")
-        assert await nodes.asked(one) == "good day from g1 revision 2"
+        assert await nodes.fetch_greeting(one) == "good day from g1 revision 2"
         node.take(("g1", "greeter", {"port": two, "greeting": "good day", "delay": "50ms"}))
         await node.reaches("ready")
-        assert await nodes.asked(two) == "good day from g1 revision 3"
+        assert await nodes.fetch_greeting(two) == "good day from g1 revision 3"
         with pytest.raises(OSError, match=r".*"):
-            await nodes.asked(one)
+            await nodes.fetch_greeting(one)
 
 
 class Rough:
@@ -368,7 +368,7 @@ def test_a_role_that_breaks_is_reported_and_hurts_no_neighbour(tmp_path: pathlib
                 lambda: any(ack.code == "exception" and where in ack.detail for ack in node.acks)
             )
             await conditions.eventually(lambda: node.acks[-1].roles[0].level.word == "ready")
-            assert await nodes.asked(port) == "hello from g1 revision 2"
+            assert await nodes.fetch_greeting(port) == "hello from g1 revision 2"
 
     anyio.run(story)
 

@@ -293,8 +293,8 @@ def called(pid: int) -> str:
 
 def ask_to_stop(server: Server, *words: str) -> subprocess.CompletedProcess[str]:
     code = "from nodeagent.main.commands import server; server()"
-    asked = [sys.executable, "-P", "-c", code, "stop", "--dir", str(server.layout.root), *words]
-    return subprocess.run(asked, capture_output=True, text=True, timeout=90, check=False)
+    argv = [sys.executable, "-P", "-c", code, "stop", "--dir", str(server.layout.root), *words]
+    return subprocess.run(argv, capture_output=True, text=True, timeout=90, check=False)
 
 
 def test_server_stop_returns_when_all_has_stopped(server: Server) -> None:

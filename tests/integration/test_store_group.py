@@ -95,7 +95,7 @@ async def test_leader_transfers_leadership_before_it_closes(
     pytest.fail(f"not one election, in which nobody is asked twice: term and then {tries}")
 
 
-async def test_a_group_rises_to_a_new_level_when_asked_once_all_its_members_are_there(
+async def test_the_feature_level_rises_on_request_once_all_members_are_online(
     group: store_group.Group, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     level = commands.LEVEL + 1
@@ -210,7 +210,7 @@ async def test_concurrent_swaps_through_all_members_have_one_winner_each(group: 
         assert sum(won) == 1
 
 
-async def test_an_answer_to_what_was_asked_in_another_life_is_nobodys(group: store_group.Group) -> None:
+async def test_a_response_to_a_request_from_before_a_restart_is_discarded(group: store_group.Group) -> None:
     leader = await group.leader()
     other = next(name for name in group.members if name != leader)
     await group.put(other, "/first")

@@ -62,7 +62,7 @@ def test_killed_during_an_apply_it_comes_back_and_the_apply_arrives(
         cluster.kill(clusters.EVERYBODY[victim])
         cluster.settled()
     assert truth.lies == []
-    assert truth.asked > 0
+    assert truth.queries > 0
     assert restarted(cluster, before) == together, name
 
 
@@ -218,7 +218,7 @@ JOBS_ONLY = {"tiercast_job_last_success_timestamp_seconds"}
 
 def empty(scraper: prometheus_server.Prometheus, panels: Mapping[str, list[str]]) -> list[str]:
     """The panels of a dashboard that would show nothing."""
-    return [title for title, asked in panels.items() if not any(map(scraper.is_shown, asked))]
+    return [title for title, request in panels.items() if not any(map(scraper.is_shown, request))]
 
 
 @pytest.mark.prometheus
@@ -236,11 +236,11 @@ def test_prometheus_reads_all_that_the_example_alerts_and_the_dashboard_ask_for(
         clusters.until(scraper.ready, scraper.log)
         expected = dict.fromkeys((f"{address}:{port}", *clusters.PLACES), "up")
         clusters.until(lambda: scraper.targets() == expected, lambda: f"all are up: {scraper.targets()}")
-        asked = prometheus_server.expressions()
-        for expression in asked:
+        request = prometheus_server.expressions()
+        for expression in request:
             scraper.ask("query", query=expression)
         known = set(scraper.ask("label/__name__/values"))
-        assert prometheus_server.metrics(asked) - known == MEMBERS_ONLY | JOBS_ONLY
+        assert prometheus_server.metrics(request) - known == MEMBERS_ONLY | JOBS_ONLY
         panels = prometheus_server.panels()
         clusters.until(
             lambda: not empty(scraper, panels),

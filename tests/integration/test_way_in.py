@@ -64,8 +64,8 @@ def test_whoever_has_taken_the_last_way_in_comes_back_on_the_machine_of_mic(runn
     clusters.until(lambda: not observe.answers((C1.address, limits.PORT_WS)), "nobody gets in any more")
 
     here = ("server", "rollback", "--local", "--dir", str(running.directory("c1")))
-    asked = running.run(*here)
-    assert (asked.code, "needs confirmation" in asked.stderr) == (64, True)
+    result = running.run(*here)
+    assert (result.code, "needs confirmation" in result.stderr) == (64, True)
     planned = running.run(*here, "--dry-run")
     assert (planned.code, planned.last) == (0, "dry run: nothing was changed")
     assert "ws1" in planned.stderr

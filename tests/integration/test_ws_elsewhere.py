@@ -227,7 +227,7 @@ def test_what_happens_is_told_over_the_link_of_any_web_role(tmp_path: pathlib.Pa
     anyio.run(main)
 
 
-def test_mic_certifies_the_addresses_of_the_document_and_nothing_that_is_asked_for(
+def test_the_coordinator_certifies_only_the_addresses_of_the_document(
     tmp_path: pathlib.Path,
 ) -> None:
     """And it certifies nobody but a ws role that the document places."""

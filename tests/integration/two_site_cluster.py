@@ -191,9 +191,9 @@ class Cluster:
     def status(self) -> dict[str, Any]:
         """As the API gives it. Raises `TiercastError`."""
         known = contexts.read(self.world.context_file)
-        asked = https.HttpsClient(known.contexts[known.current])
+        client = https.HttpsClient(known.contexts[known.current])
         told: dict[str, Any] = msgspec.json.decode(
-            asked.call(api_client.Ask(path=f"{api_client.CFG}/status?details=true", timeout_s=10.0)).body
+            client.call(api_client.Ask(path=f"{api_client.CFG}/status?details=true", timeout_s=10.0)).body
         )
         return told
 
@@ -230,7 +230,7 @@ class Truth:
         self._over = threading.Event()
         self._thread = threading.Thread(target=self._run, daemon=True)
         self.lies: list[str] = []
-        self.asked = 0
+        self.queries = 0
 
     def __enter__(self) -> Self:
         self._thread.start()
@@ -243,7 +243,7 @@ class Truth:
     def _run(self) -> None:
         while not self._over.wait(LOOK_S):
             self.lies += self._lies()
-            self.asked += 1
+            self.queries += 1
 
     def _lies(self) -> list[str]:
         """Reported before and after the programs were queried, so a change in between is not a false status."""

@@ -110,14 +110,14 @@ class History:
                 made().admission(name, 100 * self.seq + at, cluster.STATE(state), SITES[name])
                 for at, (name, state) in enumerate(seats.items())
             ))  # fmt: skip
-        asked = {
-            cluster.sid(name): convergence.Asked(
+        request = {
+            cluster.sid(name): convergence.TargetServer(
                 names.ServerName(name), names.SiteName(SITES[name]), leaving=name in step["leaving"]
             )
             for name in sorted(step["asked"] | step["leaving"])
         }
         excused = frozenset(map(cluster.sid, step["excused"]))
-        self.served = master.Served(content, documents()[step["other"]], target.rollout, asked, excused)
+        self.served = master.Served(content, documents()[step["other"]], target.rollout, request, excused)
         return self.served
 
     @staticmethod

@@ -74,16 +74,18 @@ class Client:
         person = await accounts.authenticate(
             self._world.store, self._world.token.text, self._world.clock.wall(), None
         )
-        self.ask, asked = anyio.create_memory_object_stream[Any](1000)
+        self.ask, request = anyio.create_memory_object_stream[Any](1000)
         for number, prefix in self.ranges.items():
             end = commands.prefix_end(prefix) if prefix.endswith(b"/") else b""
             create = rpc.WatchCreateRequest(
                 key=prefix, range_end=end, start_revision=self.next[number], watch_id=number, prev_kv=True
             )
             self.ask.send_nowait(rpc.WatchRequest(create_request=create))
-        with self.ask, asked, suppress(BrokenError):
+        with self.ask, request, suppress(BrokenError):
             try:
-                await watches.watch(self._at, context.Caller("admin", "", "", "", person), asked, self.write)
+                await watches.watch(
+                    self._at, context.Caller("admin", "", "", "", person), request, self.write
+                )
             except BaseExceptionGroup as several:
                 raise service.first_error(several) from several
 

@@ -20,7 +20,7 @@ NAMES = st.sampled_from(["admin", "bob"])
 DOMAINS = st.sampled_from([MASTER, BRANCH])
 ROLES = st.sampled_from([one.word for one in accounts.Rank])
 WORDING = st.sampled_from([WORDS, OTHER])
-ASKED: st.SearchStrategy[tuple[Verb, Any]] = st.one_of(
+REQUESTS: st.SearchStrategy[tuple[Verb, Any]] = st.one_of(
     st.builds(
         lambda name, domain, role, password: (
             Verb.PERSON_ADD,
@@ -56,7 +56,7 @@ ASKED: st.SearchStrategy[tuple[Verb, Any]] = st.one_of(
     st.just((Verb.LOGOUT, apitypes_people.Logout())),
     st.just((Verb.TOKEN_REVOKE, None)),
 )  # fmt: skip
-STEPS = st.lists(st.tuples(ASKED, st.integers(0, 7)), min_size=5, max_size=30)
+STEPS = st.lists(st.tuples(REQUESTS, st.integers(0, 7)), min_size=5, max_size=30)
 
 
 class Told:
@@ -71,14 +71,14 @@ class Told:
         found = await self.world.store.scan(b"/domains/")
         return {item.key: item.value for item in found.items}
 
-    async def step(self, verb: Verb, asked: Any, which: int) -> None:
+    async def step(self, verb: Verb, request: Any, which: int) -> None:
         """The caller holds one of the eight newest tokens."""
         token = self.tokens[-8:][which % len(self.tokens[-8:])]
         if verb is Verb.TOKEN_REVOKE:
-            asked = apitypes_people.RevokeToken(self.tokens[which % len(self.tokens)].split("_")[1])
+            request = apitypes_people.RevokeToken(self.tokens[which % len(self.tokens)].split("_")[1])
         before, numbered = await self.held(), self.served.ctx.state.audit_next
         self.world.clock.now += 40.0  # nobody is slowed down here
-        code, answer = await self.world.ask(self.served, verb, asked, token=token)
+        code, answer = await self.world.ask(self.served, verb, request, token=token)
         after = await self.held()
         if code:
             assert after == before, "what was refused has changed nothing"
@@ -119,7 +119,7 @@ def test_somebody_can_always_enter_and_nobody_is_more_than_they_are(steps: list[
         world = people_world.World()
         served, _ = await world.begun()
         told = Told(world, served)
-        for (verb, asked), which in steps:
-            await told.step(verb, asked, which)
+        for (verb, request), which in steps:
+            await told.step(verb, request, which)
 
     anyio.run(main)

@@ -134,10 +134,12 @@ PICTURE_STEP = st.one_of(
 )
 
 
-def asked_of(server: names.ServerId, *, leaving: bool) -> dict[names.ServerId, convergence.Asked]:
+def targets_of(server: names.ServerId, *, leaving: bool) -> dict[names.ServerId, convergence.TargetServer]:
     """Target all servers except the last. One of them may be leaving the document."""
     return {
-        one: convergence.Asked(names.ServerName(one), names.SiteName("north"), leaving and one == server)
+        one: convergence.TargetServer(
+            names.ServerName(one), names.SiteName("north"), leaving and one == server
+        )
         for one in SERVERS[:-1]
     }
 
@@ -145,9 +147,9 @@ def asked_of(server: names.ServerId, *, leaving: bool) -> dict[names.ServerId, c
 def check_counts(picture: convergence.Convergence) -> None:
     summary = picture.summary
     ready = reachable = 0
-    for server, asked in picture.asked.items():
+    for server, targeted in picture.targets.items():
         facts = picture.facts[server]
-        wanted = messages.Level.RELEASED if asked.leaving else messages.Level.READY
+        wanted = messages.Level.RELEASED if targeted.leaving else messages.Level.READY
         ack = facts.ack
         well = bool(
             facts.links
@@ -159,7 +161,7 @@ def check_counts(picture: convergence.Convergence) -> None:
         ready += well
         linked = bool(facts.links) or (facts.latched and not facts.done)
         reachable += well if server in picture.excused else linked
-    assert (summary.ready, summary.reachable, summary.asked) == (ready, reachable, len(picture.asked))
+    assert (summary.ready, summary.reachable, summary.asked) == (ready, reachable, len(picture.targets))
     assert summary.ready <= summary.reachable <= summary.asked
     assert (summary.state is convergence.RolloutState.CONVERGED) == (0 < ready == summary.asked)
 
@@ -170,7 +172,7 @@ def test_incremental_counts_equal_a_full_recount(
 ) -> None:
     picture, now = convergence.Convergence(), 0.0
     picture.activate(
-        names.RolloutId("ro-1"), VERSIONS[0], DIGESTS[VERSIONS[0]], asked_of(SERVERS[0], leaving=False), now
+        names.RolloutId("ro-1"), VERSIONS[0], DIGESTS[VERSIONS[0]], targets_of(SERVERS[0], leaving=False), now
     )
     for word, number, name, flag, ack in steps:
         server, link = names.ServerId(name), names.LinkId(number)
@@ -184,8 +186,8 @@ def test_incremental_counts_equal_a_full_recount(
                 picture.link_down(link, now)
             case "activate":
                 version = VERSIONS[number]
-                asked = asked_of(server, leaving=flag)
-                picture.activate(names.RolloutId(f"ro-{version}"), version, DIGESTS[version], asked, now)
+                targets = targets_of(server, leaving=flag)
+                picture.activate(names.RolloutId(f"ro-{version}"), version, DIGESTS[version], targets, now)
             case "excuse":
                 picture.excuse(frozenset([server][:number]), now)
             case _:
@@ -207,8 +209,8 @@ def test_rows_of_several_links_end_in_one_picture_however_they_mix(
     pictures = []
     for order in (told, mixed):
         picture = convergence.Convergence()
-        version, asked = VERSIONS[0], asked_of(SERVERS[0], leaving=False)
-        picture.activate(names.RolloutId("ro"), version, DIGESTS[version], asked, 0.0)
+        version, targets = VERSIONS[0], targets_of(SERVERS[0], leaving=False)
+        picture.activate(names.RolloutId("ro"), version, DIGESTS[version], targets, 0.0)
         for number, server, ack in order:
             row = messages.Row(server, True, truth[server, ack.epoch])
             picture.row(names.LinkId(number), row, 1.0)
@@ -254,7 +256,7 @@ def check_taken(
         assert set(others) <= set(alike)
         for row in set(alike) - set(others):
             assert row.ack.epoch > before[row.server].epoch
-            assert not picture.asked[row.server].leaving
+            assert not picture.targets[row.server].leaving
         picture.rows(link, False, others, now)
         order += sorted(alike, key=others.count)
     return order
@@ -269,12 +271,12 @@ def test_the_rows_of_a_rollup_make_the_picture_that_they_make_one_by_one(
     steps: list[object], leaving: bool
 ) -> None:
     together, single = convergence.Convergence(), convergence.Convergence()
-    asked, now = asked_of(SERVERS[0], leaving=leaving), 0.0
+    targets, now = targets_of(SERVERS[0], leaving=leaving), 0.0
     for step in [VERSIONS[0], *steps]:
         match step:
             case names.Version():
                 for picture in (together, single):
-                    picture.activate(names.RolloutId(f"ro-{step}"), step, DIGESTS[step], asked, now)
+                    picture.activate(names.RolloutId(f"ro-{step}"), step, DIGESTS[step], targets, now)
             case float():
                 now += step
                 for picture in (together, single):
@@ -299,11 +301,11 @@ def test_an_activation_judges_servers_as_their_next_rows_do(
 ) -> None:
     picture = convergence.Convergence()
     old, new = VERSIONS
-    picture.activate(names.RolloutId("ro-1"), old, DIGESTS[old], asked_of(leaving, leaving=False), 1.0)
+    picture.activate(names.RolloutId("ro-1"), old, DIGESTS[old], targets_of(leaving, leaving=False), 1.0)
     for number, server, linked, ack in told:
         picture.row(names.LinkId(number), messages.Row(server, linked, ack), 2.0)
     picture.excuse(frozenset(SERVERS[1:2]), 2.5)
-    picture.activate(names.RolloutId("ro-2"), new, DIGESTS[new], asked_of(leaving, leaving=True), 3.0)
+    picture.activate(names.RolloutId("ro-2"), new, DIGESTS[new], targets_of(leaving, leaving=True), 3.0)
     judged, summary = {name: vars_of(facts) for name, facts in picture.facts.items()}, picture.summary
     for server, facts in picture.facts.items():
         picture._evaluate(server, facts, 4.0)
@@ -322,7 +324,7 @@ def test_a_server_silent_before_an_activation_is_absent_and_one_that_accepted_it
     """A parent notices silence after `SILENT_S`, and the activation happens within that time."""
     picture, link = convergence.Convergence(), names.LinkId(1)
     old, new = VERSIONS
-    asked = {SERVERS[0]: convergence.Asked(names.ServerName("n1"), names.SiteName("north"))}
+    targets = {SERVERS[0]: convergence.TargetServer(names.ServerName("n1"), names.SiteName("north"))}
 
     def ack(version: names.Version, seq: int) -> messages.Row:
         told = messages.AckState(
@@ -330,11 +332,11 @@ def test_a_server_silent_before_an_activation_is_absent_and_one_that_accepted_it
         )
         return messages.Row(SERVERS[0], True, told)
 
-    picture.activate(names.RolloutId("ro-1"), old, DIGESTS[old], asked, 1.0)
+    picture.activate(names.RolloutId("ro-1"), old, DIGESTS[old], targets, 1.0)
     picture.row(link, ack(old, 1), 10.0)
     heard = 20.0
     activated = heard + silence
-    picture.activate(names.RolloutId("ro-2"), new, DIGESTS[new], asked, activated)
+    picture.activate(names.RolloutId("ro-2"), new, DIGESTS[new], targets, activated)
     if took:
         level = messages.Level.ACCEPTED
         accepted = msgspec.structs.replace(ack(new, 2).ack, level=level)
@@ -382,7 +384,7 @@ class Asker:
     def __init__(self) -> None:
         self.machine = requests.Asks()
         self.now = 0.0
-        self.asked = 0
+        self.request_count = 0
         self.ended: list[int] = []
         self.open: list[tuple[names.LinkId, int]] = []
 
@@ -391,9 +393,11 @@ class Asker:
         there, ask_id = self.open[number % len(self.open)] if self.open else (link, number)
         match word:
             case "ask":
-                self.asked += 1
+                self.request_count += 1
                 way = None if number == 5 else link
-                return self.machine.ask(requests.Owner(None, self.asked), way, "status", "s1", b"", self.now)
+                return self.machine.ask(
+                    requests.Owner(None, self.request_count), way, "status", "s1", b"", self.now
+                )
             case "answer" | "part":
                 return self.machine.answered(there, messages.Answer(ask_id, "", word == "answer", b"x"))
             case "alien":
@@ -421,7 +425,7 @@ def test_every_request_gets_exactly_one_response(steps: list[tuple[str, int, int
     for step in steps:
         asker.perform(asker.step(*step))
     asker.perform(asker.machine.tick(asker.now + requests.ASK_TIMEOUT_S))
-    assert sorted(asker.ended) == list(range(1, asker.asked + 1))
+    assert sorted(asker.ended) == list(range(1, asker.request_count + 1))
     assert asker.machine.deadline is None
 
 
@@ -435,7 +439,7 @@ def test_a_multipart_request_and_its_response_arrive_whole(data: bytes, number: 
         assert isinstance(output.frame, messages.Ask)
         arrived += answering.received(link, output.frame, most_bytes=limits.ASK_BYTES)
     (whole,) = arrived
-    assert isinstance(whole, requests.Asked)
+    assert isinstance(whole, requests.RequestReceived)
     assert (whole.verb, whole.data) == ("upload", data)
     back: list[requests.Output] = []
     for output in answering.answer(link, whole.id, "", data):

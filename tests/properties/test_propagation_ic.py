@@ -80,8 +80,10 @@ def test_a_server_is_timed_alike_by_either_way_of_its_ack(
                 machine.take_acks([(names.LinkId(link), ack, now)], now)
             else:
                 machine.handle(events.Heard(names.LinkId(link), messages.Ack(ack)), now)
-        asked = [stopwatch.Asked(names.Version(1, 1), cluster.sid(name)) for name in CHILDREN.values()]
-        took.append([machine.watch.took(one) for one in asked])
+        requests = [
+            stopwatch.TraceRequest(names.Version(1, 1), cluster.sid(name)) for name in CHILDREN.values()
+        ]
+        took.append([machine.watch.took(one) for one in requests])
     assert took[0] == took[1]
 
 

@@ -116,10 +116,10 @@ def test_guarded_lease_command_acts_as_usual_or_has_no_effect_if_its_guard_fails
 ) -> None:
     state, _results = replay(mvcc.State(), log)
     after, result = mvcc.apply(state, command)
-    asked = mvcc.apply(state, commands.Txn(command.guard))[1]
-    assert isinstance(asked, mvcc.Applied)
-    assert isinstance(asked.answer, port.TxnResult)
-    if asked.answer.succeeded:
+    request = mvcc.apply(state, commands.Txn(command.guard))[1]
+    assert isinstance(request, mvcc.Applied)
+    assert isinstance(request.answer, port.TxnResult)
+    if request.answer.succeeded:
         free, wanted = mvcc.apply(state, msgspec.structs.replace(command, guard=()))
         assert (picture(after), result) == (picture(free), wanted)
     else:

@@ -36,9 +36,9 @@ def start(
             cwd=running.root,
             start_new_session=True,
         )
-    asked = ["etcdctl", "--endpoints", client, "endpoint", "health"]
+    argv = ["etcdctl", "--endpoints", client, "endpoint", "health"]
     system.until(
-        lambda: subprocess.run(asked, env=own, capture_output=True, check=False).returncode == 0,
+        lambda: subprocess.run(argv, env=own, capture_output=True, check=False).returncode == 0,
         "etcd answers",
     )
     return made

@@ -20,10 +20,10 @@ def serve(connection: socket.socket, script: str) -> None:
     """Returns in each child, which is then ready to run the script, and at the end of the requests."""
     with connection.makefile("rwb") as lines:
         for line in lines:
-            asked = json.loads(line)
+            request = json.loads(line)
             child = os.fork()
             if child == 0:
-                become(asked, script)
+                become(request, script)
                 return
             _, status = os.waitpid(child, 0)
             lines.write(b"%d\n" % os.waitstatus_to_exitcode(status))
@@ -31,17 +31,17 @@ def serve(connection: socket.socket, script: str) -> None:
     os._exit(0)
 
 
-def become(asked: dict[str, object], script: str) -> None:
+def become(fields: dict[str, object], script: str) -> None:
     """Take over arguments, environment, directory and streams of a request."""
-    signal.setitimer(signal.ITIMER_REAL, asked["within_s"])
-    os.chdir(str(asked["directory"]))
+    signal.setitimer(signal.ITIMER_REAL, fields["within_s"])
+    os.chdir(str(fields["directory"]))
     os.environ.clear()
-    os.environ.update(asked["environment"])  # type: ignore[arg-type,call-overload]
+    os.environ.update(fields["environment"])  # type: ignore[arg-type,call-overload]
     for number, (name, flags) in enumerate(
         (("stdin", os.O_RDONLY), ("stdout", os.O_WRONLY), ("stderr", os.O_WRONLY))
     ):
-        os.dup2(os.open(str(asked[name]), flags), number)
-    sys.argv = [script, *asked["words"]]  # type: ignore[misc]
+        os.dup2(os.open(str(fields[name]), flags), number)
+    sys.argv = [script, *fields["words"]]  # type: ignore[misc]
 
 
 def main() -> None:

@@ -106,23 +106,23 @@ class Commands:
             streams = {name: pathlib.Path(place) / name for name in ("stdin", "stdout", "stderr")}
             for name, file in streams.items():
                 file.write_text(given if name == "stdin" else "", encoding="utf-8")
-            asked = {
+            request = {
                 "words": said,
                 "environment": {**self._environment, **(environment or {})},
                 "directory": str(self._directory),
                 "within_s": within_s,
                 **{name: str(file) for name, file in streams.items()},
             }
-            code = self._asked(asked)
+            code = self._send_request(request)
             out, stderr = (
                 streams[name].read_text(encoding="utf-8", errors="replace") for name in ("stdout", "stderr")
             )
         return Ran(said, code, out, stderr)
 
-    def _asked(self, asked: dict[str, Any]) -> int:
+    def _send_request(self, fields: dict[str, Any]) -> int:
         """The exit code."""
         with self._one_at_a_time:
-            self._lines.write(json.dumps(asked).encode() + b"\n")
+            self._lines.write(json.dumps(fields).encode() + b"\n")
             self._lines.flush()
             return int(self._lines.readline())
 

@@ -306,8 +306,8 @@ class Story:
         summary = picture.summary
         counts = f"ready {summary.ready} of reachable {summary.reachable} of asked {summary.asked}"
         late = [
-            f"{asked.name} {picture.facts[server].sync}"
-            for server, asked in sorted(picture.asked.items())
+            f"{targeted.name} {picture.facts[server].sync}"
+            for server, targeted in sorted(picture.targets.items())
             if picture.facts[server].sync is not convergence.Sync.CONVERGED
         ]
         return "; ".join([f"{picture.version} {summary.state}: {counts}", *late])

@@ -142,12 +142,12 @@ class Cluster:
 
     def served(self) -> master.Served:
         expanded = expansion.expand(document())
-        asked = {
-            sid(name): convergence.Asked(names.ServerName(name), names.SiteName(site))
+        request = {
+            sid(name): convergence.TargetServer(names.ServerName(name), names.SiteName(site))
             for name, (state, site) in SEATS.items()
             if state is STATE.PLACED and name != "r1"
         }
-        return master.Served(self.content, expanded, names.RolloutId("r1"), asked)
+        return master.Served(self.content, expanded, names.RolloutId("r1"), request)
 
     def mic(self) -> master.Master:
         made = master.Master(CLUSTER, sid("c1"), self.served(), self.shelf())

@@ -37,8 +37,8 @@ def test_with_a_server_go_the_links_of_all_its_roles_and_of_everybody_it_spoke_f
     assert not served.publisher.children
     assert not served.convergence.facts[cluster.sid("n2")].links, "what it told of others counts no more"
     for number in range(1, 5):
-        asked = messages.Ask(7, "cfg.apply", "", True, b"")
-        assert cluster.hear(served, number, asked, 6.0) == ()
+        request = messages.Ask(7, "cfg.apply", "", True, b"")
+        assert cluster.hear(served, number, request, 6.0) == ()
     for number, (kind, role) in enumerate(comers, 11):
         answered = cluster.come(served, number, cluster.sid("n1"), made.hello(kind, role, "n1"), 7.0)
         assert [type(one) for one in cluster.said(answered, messages.Bye)] == [messages.Bye]

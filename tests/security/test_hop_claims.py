@@ -229,7 +229,7 @@ def test_of_ten_thousand_requests_a_link_has_only_a_few_under_way(
     under_way, busy = 0, 0
     for number in range(10_000):
         outputs = cluster.hear(served, 1, messages.Ask(number, "cfg.status", "", True, bytes(size)))
-        under_way += sum(isinstance(one, requests.Asked) for one in outputs)
+        under_way += sum(isinstance(one, requests.RequestReceived) for one in outputs)
         busy += sum(
             isinstance(f, messages.Answer) and f.code == requests.BUSY
             for f in cluster.said(outputs, messages.Answer)
@@ -238,7 +238,9 @@ def test_of_ten_thousand_requests_a_link_has_only_a_few_under_way(
     answered = served.answer(names.LinkId(1), 0, "", b"", 1.0)
     assert cluster.said(answered, messages.Answer)
     again = cluster.hear(served, 1, messages.Ask(10_001, "cfg.status", "", True, bytes(size)))
-    assert any(isinstance(one, requests.Asked) for one in again), "an answer makes room for the next"
+    assert any(isinstance(one, requests.RequestReceived) for one in again), (
+        "an answer makes room for the next"
+    )
 
 
 def test_a_long_response_does_not_crash_the_relay_that_forwards_it(made: cluster.Cluster) -> None:
@@ -266,7 +268,7 @@ def test_a_long_response_does_not_crash_the_relay_that_forwards_it(made: cluster
     assert codes == [requests.TOO_LARGE]
 
 
-def test_an_answer_counts_from_the_one_who_was_asked(made: cluster.Cluster) -> None:
+def test_a_response_counts_only_from_the_recipient_of_the_request(made: cluster.Cluster) -> None:
     served = made.ic()
     up = cluster.linked_upwards(served, made)
     come_as_shell(made, served, 1, "n1")

@@ -50,7 +50,7 @@ class Attack:
                     self.raised.append(known)
                     assert isinstance(self.machine, core.Shell)
                     self.perform(self.machine.booted(known + 1))
-                case requests.Asked(link, number):
+                case requests.RequestReceived(link, number):
                     self.perform(self.machine.answer(link, number, "not_allowed", b"", self.now))
                 case _:
                     pass

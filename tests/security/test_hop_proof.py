@@ -182,8 +182,8 @@ def test_an_expired_peer_may_request_only_a_certificate(
     if verb in ALLOWED_WHEN_EXPIRED and parent != "shell":
         assert refused == []
         relayed = [one for one in cluster.said(outputs, messages.Ask) if isinstance(one, messages.Ask)]
-        asked = [one for one in outputs if isinstance(one, requests.Asked)]
-        assert [one.verb for one in relayed] + [one.verb for one in asked] == [verb]
+        sent = [one for one in outputs if isinstance(one, requests.RequestReceived)]
+        assert [one.verb for one in relayed] + [one.verb for one in sent] == [verb]
     else:
         assert refused in (["not_allowed"], [requests.UNREACHABLE], [])
 

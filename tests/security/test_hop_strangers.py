@@ -91,7 +91,7 @@ class Stage:
         raise AssertionError("nobody here knows how to ask")
 
     def _perform(self, output: object) -> None:
-        if isinstance(output, requests.Asked):
+        if isinstance(output, requests.RequestReceived):
             now = clock.SystemClock().monotonic()
             self.driver.act(self.machine.answer(output.link, output.id, "not_allowed", b"", now))
 

@@ -300,7 +300,7 @@ def outcome(outputs: tuple[object, ...]) -> str:
     """Return the outcome of one request."""
     for one in outputs:
         match one:
-            case requests.Asked():
+            case requests.RequestReceived():
                 return "asked"
             case events.Send(frame=messages.Ask()):
                 return "relayed"
@@ -320,7 +320,7 @@ def outcome(outputs: tuple[object, ...]) -> str:
         (cluster.sid("p1"), KINDS.SHELL, "", PEERS),
     ],
 )
-def test_a_servershell_is_asked_by_local_programs_and_lets_others_say_that_they_leave(
+def test_an_agent_accepts_local_requests_and_leave_notices_of_other_servers(
     made: cluster.Cluster, peer: str, kind: cluster.KINDS, name: str, allowed: dict[str, str]
 ) -> None:
     for verb in VERBS:

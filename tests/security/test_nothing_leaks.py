@@ -128,7 +128,7 @@ until = functools.partial(conditions.until, ignoring=(Exception,))
 """Any error means that the system is not ready yet."""
 
 
-def asked(server: Server, token: str) -> int:
+def request_status(server: Server, token: str) -> int:
     """Status of one request over HTTPS, the CA pinned."""
     connection = http.client.HTTPSConnection(
         ADDRESS, 8443, context=tls.pinned_client_context(server.made.ca_pem), timeout=DEADLINE_S
@@ -148,11 +148,11 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
     made.start()
     try:
         until(made.ready, "ready")
-        until(lambda: asked(made, made.made.token.text) == 200, "an answer over HTTPS")
-        assert asked(made, WRONG) == 401
-        assert asked(made, "") == 401
+        until(lambda: request_status(made, made.made.token.text) == 200, "an answer over HTTPS")
+        assert request_status(made, WRONG) == 401
+        assert request_status(made, "") == 401
         made.change_all_keys()  # which ends the links of the old ones
-        until(lambda: asked(made, made.made.token.text) == 200, "an answer over a new link")
+        until(lambda: request_status(made, made.made.token.text) == 200, "an answer over a new link")
         yield made
     finally:
         made.stop()

@@ -267,11 +267,11 @@ async def test_etcds_api_asks_with_every_request_for_the_key_and_the_ca_of_the_m
     async with world.running() as (served, _tree):
         key = certificates.new_key()
         server = await world.enroll(served, "c2", certificates.signing_request(key, "c2").decode())
-        asked = service.Service(served)
+        request = service.Service(served)
 
         async def ask(of: authority.Authority, private: bytes) -> None:
             pem = authority.issue(of, server, certificates.public_pem(private), WALL)
-            await asked.certificates.token_id(Context(pem))
+            await request.certificates.token_id(Context(pem))
 
         await ask(world.authority, key)
         with pytest.raises(errors.NotAllowedError, match="key does not match"):

@@ -39,7 +39,7 @@ class Link:
         return await self._served.answered(verb, messages.ChildKind.WS, data)
 
 
-class Asked:
+class ApiUnderTest:
     def __init__(
         self, world: people_world.World, served: service.Mic, client: aiohttp.ClientSession, base: str
     ) -> None:
@@ -68,14 +68,14 @@ class Asked:
 
 
 @contextlib.asynccontextmanager
-async def serving() -> AsyncIterator[Asked]:
+async def serving() -> AsyncIterator[ApiUnderTest]:
     world = people_world.World()
     served, _ = await world.begun()
     app = server.application(Link(served), clock.SystemClock(), clock.SystemRandom(), metrics.Metrics())
     runner = await server.serve(app, "127.0.0.1", 0, None)
     try:
         async with aiohttp.ClientSession() as client:
-            yield Asked(world, served, client, f"http://127.0.0.1:{runner.addresses[0][1]}{ADMIN}")
+            yield ApiUnderTest(world, served, client, f"http://127.0.0.1:{runner.addresses[0][1]}{ADMIN}")
     finally:
         await runner.cleanup()
 
@@ -109,21 +109,21 @@ VALUES: list[Any] = [
 @pytest.mark.parametrize(("method", "path"), GOOD, ids=[path for _, path in GOOD])
 async def test_a_field_of_another_type_missing_unknown_or_too_long_is_refused(method: str, path: str) -> None:
     good = GOOD[method, path]
-    async with serving() as asked:
+    async with serving() as running:
         for field in good:
             for value in VALUES:
                 if type(value) is type(good[field]) and value in ([], {}):
                     continue
-                status, told = await asked.send(method, path, {**good, field: value})
+                status, told = await running.send(method, path, {**good, field: value})
                 assert status in {400, 401, 404, 413}, (field, value, told)
                 assert told["code"]
-        status, told = await asked.send(method, path, {**good, "unknown": SECRET})
+        status, told = await running.send(method, path, {**good, "unknown": SECRET})
         assert (status, told["code"]) == (400, "syntax")
         required = {"/people": "name", "/login": "password", "/login/first": "password"}.get(path)
         if required:
-            status, _ = await asked.send(method, path, {key: good[key] for key in good if key != required})
+            status, _ = await running.send(method, path, {key: good[key] for key in good if key != required})
             assert status == 400
-        assert await accounts.known(asked.served.ctx.store) == ()
+        assert await accounts.known(running.served.ctx.store) == ()
 
 
 @pytest.mark.parametrize(("method", "path"), GOOD, ids=[path for _, path in GOOD])
@@ -143,10 +143,10 @@ async def test_a_body_that_is_none_is_refused(method: str, path: str) -> None:
         (b" " * (limits.DOMAIN_FILE_BYTES + 1), {}, {413}),
         (b"{}", {"Content-Encoding": "gzip"}, {415}),
     ]
-    async with serving() as asked:
+    async with serving() as running:
         for body, headers, statuses in bodies:
-            assert (await asked.send(method, path, body, **headers))[0] in statuses, (body[:20], headers)
-        assert await accounts.known(asked.served.ctx.store) == ()
+            assert (await running.send(method, path, body, **headers))[0] in statuses, (body[:20], headers)
+        assert await accounts.known(running.served.ctx.store) == ()
 
 
 PLACES = (
@@ -165,8 +165,8 @@ PLACES = (
 
 @pytest.mark.parametrize("place", PLACES)
 async def test_a_name_in_the_path_leads_to_nobody(place: str) -> None:
-    async with serving() as asked:
-        await asked.world.add(asked.served, "vic")
+    async with serving() as running:
+        await running.world.add(running.served, "vic")
         for method, path in (
             ("DELETE", f"/people/acme/{place}"),
             ("DELETE", f"/people/{place}/vic"),
@@ -174,9 +174,9 @@ async def test_a_name_in_the_path_leads_to_nobody(place: str) -> None:
             ("DELETE", f"/domains/{place}/entities/users"),
             ("DELETE", f"/domains/acme/entities/{place}"),
         ):
-            assert (await asked.send(method, path))[0] in {400, 404, 405}, path
-        assert (await asked.send("POST", f"/domains/{place}/export"))[0] in {400, 404, 405}
-        assert [one.name for one in await accounts.known(asked.served.ctx.store)] == ["vic"]
+            assert (await running.send(method, path))[0] in {400, 404, 405}, path
+        assert (await running.send("POST", f"/domains/{place}/export"))[0] in {400, 404, 405}
+        assert [one.name for one in await accounts.known(running.served.ctx.store)] == ["vic"]
 
 
 @pytest.mark.parametrize(
@@ -185,8 +185,8 @@ async def test_a_name_in_the_path_leads_to_nobody(place: str) -> None:
      f"password={SECRET}", "after=99999999999999999999"],
 )  # fmt: skip
 async def test_a_question_about_the_audit_that_cannot_be_read_is_refused(query: str) -> None:
-    async with serving() as asked:
-        status, told = await asked.send("GET", f"/audit?{query}")
+    async with serving() as running:
+        status, told = await running.send("GET", f"/audit?{query}")
         assert (status, bool(told["code"])) == (400, True)
 
 
@@ -194,15 +194,15 @@ async def test_a_password_that_came_the_wrong_way_is_in_no_log_and_not_in_the_au
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     caplog.set_level(logging.DEBUG)
-    async with serving() as asked:
-        await asked.send("POST", f"/login?password={SECRET}", {"name": "vic", "password": SECRET})
-        await asked.send("POST", "/login", {"name": "vic", "password": SECRET})
-        await asked.send("POST", "/people", {"name": "vic", "password": SECRET[:5], "role": "viewer"})
-        asked.world.clock.now += 2.0
-        await asked.send("POST", "/login", {"name": SECRET, "password": "vic"})
-        items = (await asked.world.store.scan(b"/audit/")).items
+    async with serving() as running:
+        await running.send("POST", f"/login?password={SECRET}", {"name": "vic", "password": SECRET})
+        await running.send("POST", "/login", {"name": "vic", "password": SECRET})
+        await running.send("POST", "/people", {"name": "vic", "password": SECRET[:5], "role": "viewer"})
+        running.world.clock.now += 2.0
+        await running.send("POST", "/login", {"name": SECRET, "password": "vic"})
+        items = (await running.world.store.scan(b"/audit/")).items
         for header in ("Basic dmljOnNlY3JldA==", f"Bearer {SECRET}", "Bearer tca_x\ty", "Bearer"):
-            assert (await asked.send("GET", "/whoami", Authorization=header))[0] == 401
+            assert (await running.send("GET", "/whoami", Authorization=header))[0] == 401
     logged = "".join(
         f"{record.getMessage()}{vars(record)}"
         for record in caplog.records

@@ -173,7 +173,7 @@ def test_the_table_of_routes_agrees_with_the_matrix() -> None:
     assert table == API_MATRIX
 
 
-def test_one_verb_needs_the_same_permission_wherever_it_is_asked() -> None:
+def test_an_operation_needs_the_same_permission_on_every_route() -> None:
     needed: dict[base.Verb, set[routes.Permission]] = {}
     for route in routes.ROUTES:
         needed.setdefault(route.verb, set()).add(route.permission)

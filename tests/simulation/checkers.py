@@ -46,7 +46,7 @@ def expected(picture: convergence.Convergence, server: names.ServerId) -> tuple[
     target = picture.expected._target
     if target is None:
         return picture.version, picture.digest
-    pointer = effective.running(target, server, picture.asked[server].site)
+    pointer = effective.running(target, server, picture.targets[server].site)
     return effective.version(target, pointer), pointer.digest
 
 
@@ -189,7 +189,7 @@ class Checks:
                 continue
             name = self.names[server]
             self.expect(bool(facts.links), "I5", f"{name} counts as ready without a link")
-            if picture.asked[server].leaving or not steady:
+            if picture.targets[server].leaving or not steady:
                 continue
             for role, how in self.wanted(expected(picture, server)[1], name).items():
                 ended = self._ran.get((name, role), {}).get(how, 0.0)
@@ -203,9 +203,9 @@ class Checks:
         are counted apart.
         """
         recounted = {False: [0, 0, 0], True: [0, 0, 0]}
-        for server, asked in picture.asked.items():
+        for server, targeted in picture.targets.items():
             facts = picture.facts[server]
-            wanted = messages.Level.RELEASED if asked.leaving else messages.Level.READY
+            wanted = messages.Level.RELEASED if targeted.leaving else messages.Level.READY
             ack = facts.ack
             version, digest = expected(picture, server)
             if version != picture.version and ack is not None and ack.level is messages.Level.RELEASED:

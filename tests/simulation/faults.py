@@ -122,7 +122,7 @@ class Faults:
 
     def ask(self) -> None:
         if self._world.mic is not None:
-            self._world.asked_at = self._world.engine.now
+            self._world.requested_at = self._world.engine.now
             self._world.mic.ask(self._server().id)
 
     def crash_shell(self) -> None:

@@ -38,7 +38,7 @@ class Office:
         self._target_seq = 0
         self._admission_seq = 0
         self._count = 0
-        self._asked: dict[names.ServerId, convergence.Asked] = {}
+        self._targets: dict[names.ServerId, convergence.TargetServer] = {}
         body = signing.TrustBody(1, 1, self._keys, ())
         self.content = mirror.Content(mirror.SignedTrust(self._sign(objects.Kind.TRUST, body), body))
         self._expanded: expansion.Expanded | None = None
@@ -198,18 +198,20 @@ class Office:
         """Every server of the document, and every other one of which something may still run."""
         assert self._expanded is not None
         sites = topology.places(self._expanded.document)
-        self._asked = {
-            server: convergence.Asked(one.content.name, one.content.site, one.content.name not in sites)
+        self._targets = {
+            server: convergence.TargetServer(
+                one.content.name, one.content.site, one.content.name not in sites
+            )
             for server, one in self.content.admissions.items()
             if one.content.state is objects.AdmissionState.PLACED
         }
 
     def released(self, server: names.ServerId) -> bool:
         """Nothing runs there any more. Return whether that is a change."""
-        asked = self._asked.get(server)
-        if asked is None or not asked.leaving:
+        targeted = self._targets.get(server)
+        if targeted is None or not targeted.leaving:
             return False
-        self._admit(server, asked.name, objects.AdmissionState.PARKED, names.SiteName(""))
+        self._admit(server, targeted.name, objects.AdmissionState.PARKED, names.SiteName(""))
         self._ask()
         return True
 
@@ -218,7 +220,7 @@ class Office:
         assert self._expanded is not None
         rollout = names.RolloutId(f"ro-{self._revision}")
         return master.Served(
-            self.content, self._expanded, rollout, dict(self._asked), frozenset(self.maintained)
+            self.content, self._expanded, rollout, dict(self._targets), frozenset(self.maintained)
         )
 
     def take_office(self) -> None:

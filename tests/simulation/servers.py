@@ -88,7 +88,7 @@ class ShellProcess(process.Process):
                 self._ledger.keep(kept)
             case events.ReadClock():
                 self.call(_NodeInput(events.WallClock(self.now), self.machine))
-            case events.AllStopped() | requests.Asked() | requests.Answered():
+            case events.AllStopped() | requests.RequestReceived() | requests.Answered():
                 pass
             case _:
                 super().perform(output)

@@ -81,7 +81,7 @@ class Old(raft_world.World):
         for node in leading:
             number = next(self._numbers)
             data = commands.encode(commands.Seal(self.following))
-            node.asked[number] = data
+            node.proposals[number] = data
             node.give(messages.Propose(((number, data),)))
         self.after(0.3, self.end)
 

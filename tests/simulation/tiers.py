@@ -113,7 +113,7 @@ class RelayProcess(process.Process):
                 self.die()
                 if self._done is not None:
                     self._done()
-            case requests.Asked(link, number):
+            case requests.RequestReceived(link, number):
                 self.call(lambda now: self.machine.answer(link, number, "not_allowed", b"", now))
             case _:
                 super().perform(output)
@@ -130,7 +130,7 @@ class MasterProcess(process.Process):
         self.office = seat
         self._done: Callable[[], None] | None = None
         self._numbers = 0
-        self.asked: dict[int, float] = {}
+        self.pending: dict[int, float] = {}
         """Requests without an answer, and when they were made."""
         self.relays: dict[int, str] = {}
         """Of those, the ones to ICs, by role."""
@@ -160,14 +160,14 @@ class MasterProcess(process.Process):
     def ask(self, server: names.ServerId) -> None:
         self._numbers += 1
         number = self._numbers
-        self.asked[number] = self.now
+        self.pending[number] = self.now
         self.call(lambda now: self.machine.ask(number, server, "status", b"", now))
 
     def order(self, server: names.ServerId, raw: bytes) -> None:
         """A signed one; its answer stands in `ordered`."""
         self._numbers += 1
         number = self._ordering = self._numbers
-        self.asked[number] = self.now
+        self.pending[number] = self.now
         self.call(lambda now: self.machine.ask(number, server, operations.RESTART.name, raw, now))
 
     def check(self) -> None:
@@ -175,7 +175,7 @@ class MasterProcess(process.Process):
         self.said = {}
         for one in self.machine.relays:
             self._numbers += 1
-            self.asked[self._numbers], self.relays[self._numbers] = self.now, one.role
+            self.pending[self._numbers], self.relays[self._numbers] = self.now, one.role
             number, link = self._numbers, one.link
             self.call(
                 lambda now, n=number, to=link: self.machine.ask_relay(n, to, operations.CHECK.name, now)
@@ -219,14 +219,14 @@ class MasterProcess(process.Process):
                     self._done()
             case requests.Answered(number, code, data):
                 self._answered(number, code, data)
-            case requests.Asked(link, number):
+            case requests.RequestReceived(link, number):
                 self.call(lambda now: self.machine.answer(link, number, "not_allowed", b"", now))
             case _:
                 super().perform(output)
 
     def _answered(self, number: int, code: str, data: bytes) -> None:
-        self.ground.checks.expect(number in self.asked, "asks", f"ask {number} answered twice")
-        self.asked.pop(number)
+        self.ground.checks.expect(number in self.pending, "asks", f"ask {number} answered twice")
+        self.pending.pop(number)
         if number == self._ordering:
             self.ordered = code or "restarts"
         if number in self.relays:

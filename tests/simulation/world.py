@@ -66,7 +66,7 @@ class World:
         self.office = office.Office(self.checks, mic)
         self.servers: dict[str, servers.Server] = {}
         self.master: tiers.MasterProcess | None = None
-        self.asked_at = float("-inf")
+        self.requested_at = float("-inf")
         self.relays: dict[str, tiers.RelayProcess] = {}
         self._found()
 
@@ -174,7 +174,7 @@ class World:
     def rest(self, duration_s: float) -> None:
         """With nothing left to do, nothing but signs of life crosses any hop, and every mirror is complete."""
         answered = (
-            self.asked_at + requests.ASK_TIMEOUT_S + 1.0
+            self.requested_at + requests.ASK_TIMEOUT_S + 1.0
         )  # an ask whose server went away is answered as late
         # a process that the last fault let stand still connects anew when it goes on
         self.engine.run(max(self.engine.now + duration_s, answered, self.ground.steady_from))
@@ -217,8 +217,8 @@ class World:
         if picture is None:
             return "no MIC"
         parts = [
-            f"{asked.name} {picture.facts[server].sync} ({picture.reason(server)})"
-            for server, asked in picture.asked.items()
+            f"{targeted.name} {picture.facts[server].sync} ({picture.reason(server)})"
+            for server, targeted in picture.targets.items()
             if picture.facts[server].sync is not convergence.Sync.CONVERGED
         ]
         return f"{self.office.content.version}, {picture.summary}: {', '.join(parts)}"
@@ -244,7 +244,7 @@ class World:
         for server in self.servers.values():
             self._look_at(server)
         if self.mic is not None and self.engine.now >= self.ground.steady_from:
-            late = [n for n, since in self.mic.asked.items() if self.engine.now - since > 45.0]
+            late = [n for n, since in self.mic.pending.items() if self.engine.now - since > 45.0]
             self.checks.expect(not late, "asks", f"asks {late} have no end")
         for relay in self.relays.values():
             if relay.alive:

@@ -55,15 +55,15 @@ class Mic(fake_mic.FakeUpstream):
             self.answers[verb] = self.revisions[self.wanted(data).get("revision", 0)]
         if verb != base.Verb.EVENTS or isinstance(self.answers[verb], base.Problem):
             return await super().ask(verb, data)
-        asked = msgspec.json.decode(msgspec.msgpack.decode(data, type=base.Call).body, type=views.Events)
-        if not asked.after:
+        request = msgspec.json.decode(msgspec.msgpack.decode(data, type=base.Call).body, type=views.Events)
+        if not request.after:
             return "", msgspec.json.encode(views.EventsView("1.0", False, (), self.answers[base.Verb.STATUS]))
-        with anyio.move_on_after(asked.wait_s):
+        with anyio.move_on_after(request.wait_s):
             while not self.news and not isinstance(self.answers[verb], base.Problem):  # noqa: ASYNC110 tests change both
                 await anyio.sleep(0.02)
         events, self.news = tuple(self.news), []
         return "", msgspec.json.encode(
-            views.EventsView(events[-1].id if events else asked.after, False, events)
+            views.EventsView(events[-1].id if events else request.after, False, events)
         )
 
 

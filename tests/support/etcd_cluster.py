@@ -147,12 +147,12 @@ class Cluster:
         members = self.ask(name, "/v3/cluster/member/list")["members"]
         return str(next(one["name"] for one in members if one["ID"] == lead))
 
-    def ask(self, at: str, path: str, **asked: object) -> dict:  # type: ignore[type-arg]
+    def ask(self, at: str, path: str, **fields: object) -> dict:  # type: ignore[type-arg]
         """Send one request directly, without the program under test."""
         scheme = "https" if self.ca_pem else "http"
         context = ssl.create_default_context(cadata=self.ca_pem) if self.ca_pem else None
         url = f"{scheme}://{self.endpoint(at)}{path}"
-        request = urllib.request.Request(url, msgspec.json.encode(asked))
+        request = urllib.request.Request(url, msgspec.json.encode(fields))
         if self.guarded and path != LOGIN:
             token = self.ask(at, LOGIN, name="root", password=ROOT_PASSWORD)["token"]
             request.add_header("Authorization", token)

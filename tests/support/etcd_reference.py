@@ -53,12 +53,12 @@ class Reference:
             return ["error", next((code for text, code in CODES.items() if text in details), details)]
 
     def _txn(self, compare: Sequence[Step], success: Sequence[Step], failure: Sequence[Step]) -> Any:
-        asked = self._rpc.TxnRequest(
+        request = self._rpc.TxnRequest(
             compare=[self._compare(*one) for one in compare],
             success=[self._operation(*one) for one in success],
             failure=[self._operation(*one) for one in failure],
         )
-        answer = self._client.kvstub.Txn(asked, 10)
+        answer = self._client.kvstub.Txn(request, 10)
         done = [self._done(one) for one in answer.responses]
         return ["txn", answer.succeeded, answer.header.revision - self._base, done]
 
@@ -114,10 +114,10 @@ class Reference:
         return ["range", items, found.more]
 
     def _scan(self, start: str, end: str, revision: int) -> Any:
-        asked = self._rpc.RangeRequest(
+        request = self._rpc.RangeRequest(
             key=self._key(start), range_end=self._key(end), revision=revision + self._base if revision else 0
         )
-        return self._ranged(self._client.kvstub.Range(asked, 10))
+        return self._ranged(self._client.kvstub.Range(request, 10))
 
     def _compact(self, revision: int) -> Any:
         self._client.kvstub.Compact(self._rpc.CompactionRequest(revision=revision + self._base), 10)
@@ -130,8 +130,8 @@ class Reference:
         return ["done"]
 
     def _keep(self, number: int) -> Any:
-        asked = iter([self._rpc.LeaseKeepAliveRequest(ID=self._leases[number])])
-        answer = next(iter(self._client.leasestub.LeaseKeepAlive(asked, 10)))
+        request = iter([self._rpc.LeaseKeepAliveRequest(ID=self._leases[number])])
+        answer = next(iter(self._client.leasestub.LeaseKeepAlive(request, 10)))
         return ["done"] if answer.TTL > 0 else ["error", "lease_gone"]
 
     def _revoke(self, number: int) -> Any:
@@ -146,8 +146,8 @@ def main(port: str) -> None:
     """Answer each line until there is no more."""
     reference = Reference(int(port))
     for line in sys.stdin:
-        asked: Mapping[str, Any] = json.loads(line)
-        print(json.dumps(reference.history(asked["prefix"], asked["steps"])), flush=True)
+        request: Mapping[str, Any] = json.loads(line)
+        print(json.dumps(reference.history(request["prefix"], request["steps"])), flush=True)
 
 
 if __name__ == "__main__":

@@ -30,8 +30,8 @@ def put(key: bytes, value: bytes = b"", **more: Any) -> Make:
     return lambda _: rpc.PutRequest(key=key, value=value, **more)
 
 
-def get(**asked: Any) -> Make:
-    return lambda _: rpc.RangeRequest(**asked)
+def get(**fields: Any) -> Make:
+    return lambda _: rpc.RangeRequest(**fields)
 
 
 def gone(key: bytes, end: bytes = b"", **more: Any) -> Make:
@@ -199,10 +199,10 @@ WATCHED: Sequence[tuple[str, Make]] = (
 )
 
 
-def w(at: etcd_sides.Side, since: str = "", **asked: Any) -> Any:
+def w(at: etcd_sides.Side, since: str = "", **fields: Any) -> Any:
     """All of `WATCHED` from the step `since` on."""
     revision = at.revisions[since] if since else 0
-    return rpc.WatchCreateRequest(**{"key": b"w/", "range_end": b"w0", "start_revision": revision, **asked})
+    return rpc.WatchCreateRequest(**{"key": b"w/", "range_end": b"w0", "start_revision": revision, **fields})
 
 
 CANCEL, PROGRESS = rpc.WatchCancelRequest, rpc.WatchProgressRequest

@@ -31,7 +31,7 @@ METHODS = {
     rpc_pb2.StatusRequest: ("etcdserverpb.Maintenance", "Status", rpc_pb2.StatusResponse),
 }
 
-ASKED = {
+REQUEST_TYPES = {
     "create_request": rpc_pb2.WatchCreateRequest,
     "cancel_request": rpc_pb2.WatchCancelRequest,
     "progress_request": rpc_pb2.WatchProgressRequest,
@@ -90,7 +90,7 @@ class Side:
         )(metadata=self.metadata, timeout=ANSWER_S)
         found = []
         for request in requests:
-            field = next(name for name, takes in ASKED.items() if isinstance(request, takes))
+            field = next(name for name, takes in REQUEST_TYPES.items() if isinstance(request, takes))
             await call.write(rpc_pb2.WatchRequest(**{field: request}))
             found.append(await call.read())
         while len(found) < count:

@@ -242,7 +242,7 @@ class FakeUpstream:
         """Body of a request, as plain values."""
         return msgspec.json.decode(self.calls[index][1].body)
 
-    def asked(self, index: int = -1) -> msgspec.Struct:
+    def decoded_request(self, index: int = -1) -> msgspec.Struct:
         """A request as MIC decodes it."""
         verb, call = self.calls[index]
         return msgspec.json.decode(call.body, type=routes.BY_VERB[base.Verb(verb)].request)

@@ -249,12 +249,12 @@ class World:
                 tasks.cancel_scope.cancel()
 
     async def ask(
-        self, served: service.Mic, verb: str, asked: msgspec.Struct | None = None, **how: Any
+        self, served: service.Mic, verb: str, query: msgspec.Struct | None = None, **how: Any
     ) -> Any:
         """(code, answer as plain data) as WS gets it."""
         self.requests += 1
         token, request = how.get("token", self.token.text), how.get("request", f"q{self.requests}")
-        body = b"{}" if asked is None else msgspec.json.encode(asked)
+        body = b"{}" if query is None else msgspec.json.encode(query)
         source, trace = how.get("source", "10.9.9.9"), how.get("trace", "")
         call = msgspec.msgpack.encode(base.Call(token, source, request, body, trace))
         over = how.get("over", messages.ChildKind.WS)
@@ -263,12 +263,12 @@ class World:
 
     async def apply(self, served: service.Mic, document: model.Document, **rest: Any) -> Any:
         how = {key: rest.pop(key) for key in ("token", "request", "trace") if key in rest}
-        asked = base.Apply(source=base.Source(files=(file(document),)), **rest)
-        return await self.ask(served, base.Verb.APPLY, asked, **how)
+        request = base.Apply(source=base.Source(files=(file(document),)), **rest)
+        return await self.ask(served, base.Verb.APPLY, request, **how)
 
     async def enroll(self, served: service.Mic, name: str, pem: str = "") -> names.ServerId:
-        asked = base.Enroll(name, pem or signing_request())
-        code, answer = await self.ask(served, base.Verb.ENROLL, asked)
+        request = base.Enroll(name, pem or signing_request())
+        code, answer = await self.ask(served, base.Verb.ENROLL, request)
         assert code == "", answer
         return names.ServerId(answer["server_id"])
 

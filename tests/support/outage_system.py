@@ -95,8 +95,8 @@ class Monitor:
         """The revision on which `status` last reported all servers as converged."""
         self.told = 0
         """How often `status` reported a server as converged and the server's program was then queried."""
-        asked = [threading.Thread(target=self._ask, args=(name,), daemon=True) for name in SITES]
-        self._threads = [*asked, threading.Thread(target=self._compare, daemon=True)]
+        requests = [threading.Thread(target=self._ask, args=(name,), daemon=True) for name in SITES]
+        self._threads = [*requests, threading.Thread(target=self._compare, daemon=True)]
 
     def __enter__(self) -> Self:
         for thread in self._threads:
@@ -280,9 +280,9 @@ class System:
     def status(self) -> dict[str, Any]:
         """As the API gives it, requested from the calling thread's network. Raises `TiercastError`."""
         known = contexts.read(self.world.context_file)
-        asked = https.HttpsClient(known.contexts[known.current])
+        client = https.HttpsClient(known.contexts[known.current])
         ask = api_client.Ask(path=f"{api_client.CFG}/status?details=true", timeout_s=5.0)
-        told: dict[str, Any] = msgspec.json.decode(asked.call(ask).body)
+        told: dict[str, Any] = msgspec.json.decode(client.call(ask).body)
         return told
 
     def converged(self) -> bool:

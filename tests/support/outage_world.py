@@ -54,15 +54,15 @@ class Node(raft_world.Node):
         received = [one for one in inbox if not isinstance(one, messages.Propose)]
         size = sum(map(proposal_queue.entries_bytes, received))
         received = self.make_room(size) + self.room.fitting(received, size, self.core.term)
-        asked = [item for one in inbox if isinstance(one, messages.Propose) for item in one.items]
-        return [*received, messages.Propose(self.admitted(asked))] if asked else received
+        requests = [item for one in inbox if isinstance(one, messages.Propose) for item in one.items]
+        return [*received, messages.Propose(self.admitted(requests))] if requests else received
 
-    def admitted(self, asked: list[tuple[int, bytes]]) -> tuple[tuple[int, bytes], ...]:
+    def admitted(self, requests: list[tuple[int, bytes]]) -> tuple[tuple[int, bytes], ...]:
         """The commands that the leader accepts."""
-        for told in self.make_room(sum(len(data) + proposal_queue.ENTRY_BYTES for _ticket, data in asked)):
+        for told in self.make_room(sum(len(data) + proposal_queue.ENTRY_BYTES for _ticket, data in requests)):
             self.core.full = told.full  # the consequences are handled at the next heartbeat
         passed, size = [], 0
-        for ticket, data in asked:
+        for ticket, data in requests:
             needed = size + len(data) + proposal_queue.ENTRY_BYTES
             refusal = self.room.refusal(data, needed, self.core, self.clock)
             if refusal is None:

@@ -28,22 +28,22 @@ class World(mic_world.World):
     async def add(self, served: service.Mic, name: str, role: str = "viewer", **more: Any) -> None:
         """An account with the password `WORDS`."""
         how = {key: more.pop(key) for key in ("token",) if key in more}
-        asked = apitypes_people.AddPerson(name=name, role=role, **{"password": WORDS, **more})
-        code, answer = await self.ask(served, Verb.PERSON_ADD, asked, **how)
+        request = apitypes_people.AddPerson(name=name, role=role, **{"password": WORDS, **more})
+        code, answer = await self.ask(served, Verb.PERSON_ADD, request, **how)
         assert code == "", answer
 
     async def new_token(self, served: service.Mic, name: str, domain: str = "", **more: Any) -> str:
         """An API token of the account, created by the first administrator."""
-        asked = apitypes_people.CreateToken(name=name, domain=domain, **more)
-        code, answer = await self.ask(served, Verb.TOKEN_CREATE, asked)
+        request = apitypes_people.CreateToken(name=name, domain=domain, **more)
+        code, answer = await self.ask(served, Verb.TOKEN_CREATE, request)
         assert code == "", answer
         return str(answer["token"])
 
     async def login(self, served: service.Mic, name: str, domain: str = "", **more: Any) -> Any:
         """(code, answer) of a login without a token."""
         source = {key: more.pop(key) for key in ("source",) if key in more}
-        asked = apitypes_people.Login(name=name, domain=domain, **{"password": WORDS, **more})
-        return await self.ask(served, Verb.LOGIN, asked, token="", **source)
+        request = apitypes_people.Login(name=name, domain=domain, **{"password": WORDS, **more})
+        return await self.ask(served, Verb.LOGIN, request, token="", **source)
 
     async def who(self, served: service.Mic, token: str) -> Any:
         code, answer = await self.ask(served, Verb.WHOAMI, token=token)

@@ -85,10 +85,10 @@ def expressions() -> list[str]:
     """All that alerts and dashboard ask for."""
     alerts = yaml.safe_load((EXAMPLES / "prometheus_alerts.yaml").read_text(encoding="utf-8"))
     board = json.loads((EXAMPLES / "grafana_dashboard.json").read_bytes())
-    asked = [rule["expr"] for group in alerts["groups"] for rule in group["rules"]]
-    asked += [target["expr"] for panel in board["panels"] for target in panel.get("targets", ())]
-    asked += [one["expr"] for one in board["annotations"]["list"]]
-    return [one.replace("$__rate_interval", "1m") for one in asked]
+    requests = [rule["expr"] for group in alerts["groups"] for rule in group["rules"]]
+    requests += [target["expr"] for panel in board["panels"] for target in panel.get("targets", ())]
+    requests += [one["expr"] for one in board["annotations"]["list"]]
+    return [one.replace("$__rate_interval", "1m") for one in requests]
 
 
 def panels() -> dict[str, list[str]]:
@@ -101,6 +101,6 @@ def panels() -> dict[str, list[str]]:
     }
 
 
-def metrics(asked: list[str]) -> set[str]:
+def metrics(requests: list[str]) -> set[str]:
     """The names in them."""
-    return {name for one in asked for name in _METRIC.findall(one)}
+    return {name for one in requests for name in _METRIC.findall(one)}

@@ -73,7 +73,7 @@ class Node:
         self.outgoing = transfer.Outgoing(self.disk, PIECE_BYTES)
         self.inbox: list[messages.Input] = []
         self.claims: dict[str, messages.Claim] = {}
-        self.asked: dict[int, bytes] = {}
+        self.proposals: dict[int, bytes] = {}
         self.waiting: dict[int, tuple[int, bytes]] = {}
         self.reads: dict[int, Read] = {}
         self.core.start(self.clock)
@@ -165,7 +165,7 @@ class Node:
                 case messages.Commit(entries):
                     self.apply(entries)
                 case messages.Accepted(ticket, position):
-                    self.waiting[position.index] = (position.term, self.asked.pop(ticket))
+                    self.waiting[position.index] = (position.term, self.proposals.pop(ticket))
                 case messages.Declined(ticket):
                     self.refuse(ticket)
                     self.reads.pop(ticket, None)
@@ -182,7 +182,7 @@ class Node:
             self.keep(kept.sender, kept.piece)
 
     def refuse(self, ticket: int) -> None:
-        data = self.asked.pop(ticket, None)
+        data = self.proposals.pop(ticket, None)
         if data is not None:
             self.world.refused.add(data)
 
@@ -363,7 +363,7 @@ class World:
             number = next(self._numbers)
             put = commands.put(b"/n/%06d" % number, bytes(number % 200))
             data = commands.encode(commands.Txn(success=(put,)))
-            node.asked[number] = data
+            node.proposals[number] = data
             items.append((number, data))
         node.give(messages.Propose(tuple(items)))
 

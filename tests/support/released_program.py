@@ -17,8 +17,8 @@ ROOT = pathlib.Path(__file__).resolve().parents[2]
 
 def install(place: pathlib.Path, commit: str) -> pathlib.Path:
     """A `tiercast` command below `place` that runs the released source."""
-    asked = ["git", "-C", str(ROOT), "archive", "--format=tar", commit, "--", ".", ":!tests", ":!docs"]
-    archived = subprocess.run(asked, capture_output=True, check=False)
+    argv = ["git", "-C", str(ROOT), "archive", "--format=tar", commit, "--", ".", ":!tests", ":!docs"]
+    archived = subprocess.run(argv, capture_output=True, check=False)
     if archived.returncode:
         raise LookupError(f"the history has no commit {commit}: {archived.stderr.decode().strip()}")
     source, environment = place / "source", place / "venv"

@@ -72,7 +72,7 @@ class System:
 
     def __init__(self, clock: Clock) -> None:
         self.answers: dict[str, Any] = dict(fake_mic.GOOD)
-        self.asked: list[tuple[str, Any]] = []
+        self.requests: list[tuple[str, Any]] = []
         self.asks: list[api_client.Ask] = []
         self.as_of = ""
         self.streams: list[Any] = []
@@ -91,7 +91,7 @@ class System:
     def call(self, ask: api_client.Ask) -> api_client.Answer:
         self.asks.append(ask)
         route, request = understood(ask)
-        self.asked.append((route.verb, request))
+        self.requests.append((route.verb, request))
         answer = self.answers[route.verb]
         if isinstance(answer, list):
             answer = answer.pop(0) if len(answer) > 1 else answer[0]
@@ -106,7 +106,7 @@ class System:
 
     def request(self, verb: base.Verb) -> Any:
         """The last request of that verb."""
-        return [request for asked, request in self.asked if asked == verb][-1]
+        return [request for sent_verb, request in self.requests if sent_verb == verb][-1]
 
 
 def understood(ask: api_client.Ask) -> tuple[routes.Route, Any]:

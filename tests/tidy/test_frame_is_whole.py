@@ -29,7 +29,7 @@ def locked() -> dict[str, tuple[str, str]]:
 UNLOCKED = {"bench"}  # a diagram for readers; no test needs it, and it would triple what is installed
 
 
-def asked() -> list[requirements.Requirement]:
+def declared_requirements() -> list[requirements.Requirement]:
     table = project()
     optional = table["project"]["optional-dependencies"]
     extras = [line for name, lines in optional.items() if name not in UNLOCKED for line in lines]
@@ -41,7 +41,7 @@ def test_the_lock_answers_everything_that_the_project_asks_for() -> None:
     pins = locked()
     missing = [
         str(wanted)
-        for wanted in asked()
+        for wanted in declared_requirements()
         if not wanted.specifier.contains(
             pins.get(utils.canonicalize_name(wanted.name), ("0", ""))[0], prereleases=True
         )
@@ -53,7 +53,7 @@ def test_the_lock_leaves_out_on_a_python_what_the_project_leaves_out_there() -> 
     pins = locked()
     differing = [
         str(wanted)
-        for wanted in asked()
+        for wanted in declared_requirements()
         if str(wanted.marker or "").replace('"', "'") != pins[utils.canonicalize_name(wanted.name)][1]
     ]
     assert not differing, "write the marker into the recipe of make lock"

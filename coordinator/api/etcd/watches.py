@@ -100,7 +100,7 @@ class _Watches:
         """
         self._newest = 0
         """The revision of the last event sent."""
-        self._asked = False
+        self._progress_requested = False
         """Whether the client has sent a progress request that could not be answered yet."""
 
     async def take(self, requests: AsyncIterator[Any]) -> None:
@@ -114,7 +114,7 @@ class _Watches:
                 case "cancel_request":
                     await self._cancel(request.cancel_request.watch_id)
                 case "progress_request":
-                    self._asked = True
+                    self._progress_requested = True
                     await self._progress()
                 case _:
                     pass  # an empty request has no effect
@@ -153,8 +153,8 @@ class _Watches:
         async with self._turn:
             current_revision = await self._current_revision()
             reached = min((current_revision, *(item.covered for item in self._open.values())))
-            if self._asked and reached >= self._newest:
-                self._asked = False
+            if self._progress_requested and reached >= self._newest:
+                self._progress_requested = False
                 await self._send(reached, watch_id=WHOLE_STREAM)
 
     # --- watches ----------------------------------------------------------------------------------------------------
@@ -222,7 +222,7 @@ class _Watches:
                 followed.following.close()
             if self._open.get(followed.number) is followed:
                 del self._open[followed.number]
-        if self._asked:  # it may have been the last watch that was behind
+        if self._progress_requested:  # it may have been the last watch that was behind
             await self._progress()
 
     async def _send_next_batch(self, followed: _Watch) -> bool:
@@ -253,7 +253,7 @@ class _Watches:
                 )
             followed.sent, followed.noticed, self._newest = last, True, max(self._newest, last)
         followed.sent, followed.sending = max(followed.sent, batch.revision), False
-        if self._asked:
+        if self._progress_requested:
             await self._progress()
         return True
 

@@ -11,7 +11,7 @@ from coordinator import names
 from coordinator.config import admin_access, core_params, expansion, model, topology
 from coordinator.support import endpoints
 
-_ASKED = frozenset({core_params.MIC, core_params.WS})
+_CLIENT_FACING = frozenset({core_params.MIC, core_params.WS})
 
 
 def contexts(old: model.Document, new: model.Document) -> Iterator[str]:
@@ -52,7 +52,7 @@ def _bare(document: model.Document) -> expansion.Expanded:
     roles = {
         name: role
         for name, role in document.roles.items()
-        if (role.type or kinds.get(role.like or "")) in _ASKED
+        if (role.type or kinds.get(role.like or "")) in _CLIENT_FACING
     }
 
     def kept(placed: tuple[names.RoleName, ...]) -> tuple[names.RoleName, ...]:

@@ -71,7 +71,7 @@ class _Child:
         self.window = flow.Window()
         self.reported: tuple[Collection[names.ServerName], Collection[names.ServerName]] = (), ()
         """For a site relay, the servers and the other relays on which it has last reported."""
-        self.is_asked = False
+        self.is_ack_requested = False
         """Whether the next update must ask the child which revision of the published keys it has stored."""
         self.due = 0.0
         """The child's next deadline, on the monotonic clock. If the child owes an ack, the ack must arrive by then.
@@ -144,7 +144,7 @@ class Service:
                 or current is None
                 or self.stored.get(child.member.name, (0, 0)) != current.stored
             ):
-                child.is_asked = True
+                child.is_ack_requested = True
                 self._send_next(child)
 
     def close(self) -> None:
@@ -256,7 +256,7 @@ class Service:
         """
         if child.window.awaits_ack:
             return
-        must_ack = must_ack or child.is_asked
+        must_ack = must_ack or child.is_ack_requested
         update = next(child.parts, None)
         if update is None:
             child.target = current
@@ -272,8 +272,8 @@ class Service:
         frame = _frame(update)
         # The ack of a part without a head triggers the next part.
         if child.window.add(len(frame), must_ack=must_ack or not update.head):
-            frame = _frame(update, wants_ack=True, wants_servers=child.is_asked and child.is_relay)
-            child.is_asked, child.due = False, _ack_deadline(now, frame)
+            frame = _frame(update, wants_ack=True, wants_servers=child.is_ack_requested and child.is_relay)
+            child.is_ack_requested, child.due = False, _ack_deadline(now, frame)
         child.line.transport.write(frame)
 
     def _with_timing(self, update: messages.Update, site: names.SiteName, age_s: float) -> messages.Update:

@@ -52,15 +52,15 @@ async def is_urgent(ctx: context.RequestContext, site: names.SiteName, digest: s
 
 
 def _cache(ctx: context.RequestContext, record: rollout_record.Record | None) -> _Cache:
-    cache, asked = ctx.component(_Cache), ctx.master.convergence.asked
+    cache, targets = ctx.component(_Cache), ctx.master.convergence.targets
     if cache.target is not ctx.state.content.target or cache.record is not record:
         cache.target, cache.record, cache.servers, cache.stages = ctx.state.content.target, record, {}, {}
-        for server, entry in asked.items():
+        for server, entry in targets.items():
             cache.servers.setdefault(entry.site, []).append(server)
         if record is not None and record.in_progress and not record.activated:
             for index, step in enumerate(record.steps):
-                for server in filter(asked.__contains__, step.servers):
-                    cache.stages.setdefault(asked[server].site, max(0, index - record.step))
+                for server in filter(targets.__contains__, step.servers):
+                    cache.stages.setdefault(targets[server].site, max(0, index - record.step))
     return cache
 
 

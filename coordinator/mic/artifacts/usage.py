@@ -84,7 +84,7 @@ async def uses(ctx: context.RequestContext, sites: Container[str] | None = None)
     view, active, result = ctx.master.convergence, await layout(ctx, ctx.state.version.revision), list[Use]()
     for entry, facts in [
         (entry, view.facts[server])
-        for server, entry in view.asked.items()
+        for server, entry in view.targets.items()
         if sites is None or entry.site in sites
     ]:
         if facts.ack is None or not facts.ack.applications:
@@ -103,7 +103,7 @@ async def uses(ctx: context.RequestContext, sites: Container[str] | None = None)
 
 
 async def _of_server(
-    ctx: context.RequestContext, entry: convergence.Asked, facts: convergence.Facts, active: Layout
+    ctx: context.RequestContext, entry: convergence.TargetServer, facts: convergence.Facts, active: Layout
 ) -> Iterator[Use]:
     acked = (await layout(ctx, _running_revision(facts))).get(entry.name, {})
     is_ahead = facts.ack is not None and facts.ack.version > ctx.state.version and facts.sync != "reverted"
@@ -129,7 +129,7 @@ def _running_revision(facts: convergence.Facts) -> int:
 
 
 def _on_server(
-    entry: convergence.Asked,
+    entry: convergence.TargetServer,
     facts: convergence.Facts,
     wanted: artifact_references.ByRole,
     acked: artifact_references.ByRole,
@@ -193,6 +193,8 @@ def downloads(ctx: context.RequestContext, servers: Iterable[names.ServerId]) ->
     downloading = (
         server
         for server in servers
-        if server in view.asked and server_facts.is_downloading(view.facts[server])
+        if server in view.targets and server_facts.is_downloading(view.facts[server])
     )
-    return {view.asked[server].site: ack.detail for server in downloading if (ack := view.facts[server].ack)}
+    return {
+        view.targets[server].site: ack.detail for server in downloading if (ack := view.facts[server].ack)
+    }

@@ -18,7 +18,7 @@ def older(ctx: context.RequestContext) -> dict[names.ServerName, versions.Instal
     """Return the servers on which an agent or a worker process uses an older protocol."""
     view, workers = ctx.master.convergence, _connected_workers(ctx)
     result = {}
-    for server, item in view.asked.items():
+    for server, item in view.targets.items():
         facts = view.facts[server]
         agent = messages.PROTOCOL if facts.ack is None else facts.ack.speaks
         behind = {name: protocol for name, protocol in workers.get(item.name, {}).items() if protocol < agent}
@@ -138,4 +138,6 @@ def _canaries(ctx: context.RequestContext) -> set[names.ServerName]:
     """
     view, target = ctx.master.convergence, ctx.state.content.target
     is_hashed = bool(target and target.content.early and target.content.early.below)
-    return {entry.name for server, entry in view.asked.items() if is_hashed or view.expected.is_ahead(server)}
+    return {
+        entry.name for server, entry in view.targets.items() if is_hashed or view.expected.is_ahead(server)
+    }

@@ -81,7 +81,7 @@ def ranges(ctx: context.RequestContext) -> dict[int, frozenset[names.ServerName]
     """
     result: dict[int, set[names.ServerName]] = {}
     view = ctx.master.convergence
-    for server, target in view.asked.items():
+    for server, target in view.targets.items():
         if state_membership.enrolled(server):
             oldest = _oldest(ctx, view.facts[server], leaving=target.leaving)
             if oldest is not None:
@@ -108,9 +108,9 @@ def _candidates(ctx: context.RequestContext) -> dict[tuple[int, int], frozenset[
     assert target is not None
     unconfirmed = target.content.unconfirmed
     latest = (target.content.active if unconfirmed is None else unconfirmed.previous).revision
-    waiting = (server for server in view.asked if view.defers(server)) if target.content.window else ()
+    waiting = (server for server in view.targets if view.defers(server)) if target.content.window else ()
     awaited = {
-        view.asked[server].name: restarts.awaited_revision(facts.ack)
+        view.targets[server].name: restarts.awaited_revision(facts.ack)
         for server in waiting
         if (facts := view.facts[server]).links and facts.ack is not None and not facts.ack.applications
     }

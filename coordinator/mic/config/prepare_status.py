@@ -67,7 +67,7 @@ def _latest(
 
 
 def _enrolled_servers(ctx: context.RequestContext) -> list[names.ServerId]:
-    return [server for server in ctx.master.convergence.asked if membership.enrolled(server)]
+    return [server for server in ctx.master.convergence.targets if membership.enrolled(server)]
 
 
 def _connected_servers(ctx: context.RequestContext) -> list[names.ServerId]:
@@ -146,7 +146,7 @@ def _server(
     digest: str,
     failing_relays: Mapping[names.LinkId, master.Relay],
 ) -> prepare.Checked:
-    entry, links = ctx.master.convergence.asked[server], ctx.master.convergence.facts[server].links
+    entry, links = ctx.master.convergence.targets[server], ctx.master.convergence.facts[server].links
     if not links:
         return prepare.Checked(entry.name, entry.site, "absent")
     answer = ctx.component(prepare_answers.Looks).servers.get(server)

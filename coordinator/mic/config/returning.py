@@ -26,7 +26,7 @@ _Servers = frozenset[names.ServerName]
 
 
 def returning(
-    asked: Mapping[names.ServerId, server_facts.Asked],
+    asked: Mapping[names.ServerId, server_facts.TargetServer],
     facts: Mapping[names.ServerId, server_facts.Facts],
     now: float,
     *,
@@ -49,13 +49,13 @@ def returning(
 
 def all_linked(view: convergence.Convergence) -> bool:
     """Return whether every server of the active revision is connected, or False if no revision is known."""
-    return bool(view.asked) and all(view.facts[server].links for server in view.asked)
+    return bool(view.targets) and all(view.facts[server].links for server in view.targets)
 
 
 def present(ctx: context.RequestContext) -> _Servers:
     """Return the servers that are reconnecting now."""
     view = ctx.master.convergence
-    return returning(view.asked, view.facts, ctx.clock.monotonic(), settled=ctx.settled)
+    return returning(view.targets, view.facts, ctx.clock.monotonic(), settled=ctx.settled)
 
 
 def concerns(refusals: Collection[transition.Refusal]) -> bool:

@@ -169,9 +169,9 @@ async def freeze(
 def _offline_sites(ctx: context.RequestContext) -> list[str]:
     view = ctx.master.convergence
     offline = (
-        server for server in view.asked if not view.facts[server].links and health.is_installed(ctx, server)
+        server for server in view.targets if not view.facts[server].links and health.is_installed(ctx, server)
     )
-    return sorted({view.asked[server].site for server in offline})
+    return sorted({view.targets[server].site for server in offline})
 
 
 async def thaw(

@@ -20,7 +20,7 @@ TICK_S = 1.0
 SAVE_S = 10.0  # reports without an event are stored together
 ORPHANS_S = 24 * 3600.0  # between two searches for the histories of removed jobs
 SAVED_AT_ONCE = 100  # servers, and events, in one transaction
-ASKED_AT_ONCE = 200  # servers in one tick
+MAX_POLLS_PER_TICK = 200  # servers in one tick
 
 
 class _Progress:
@@ -58,7 +58,11 @@ class _Collector:
         for job in {job.server: job for job in jobs}.values():
             ack = servers.ack(ctx, job)
             connection = ack and (ack.epoch, tuple(ctx.master.convergence.facts[job.server_id].links))
-            if ack is not None and len(due) < ASKED_AT_ONCE and table.is_due(job.server, connection, now):
+            if (
+                ack is not None
+                and len(due) < MAX_POLLS_PER_TICK
+                and table.is_due(job.server, connection, now)
+            ):
                 table.asking(job.server, connection, now)
                 due.append(job)
         if due:

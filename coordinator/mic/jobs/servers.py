@@ -33,7 +33,9 @@ def placed(ctx: context.RequestContext, roles: Iterable[expansion.PlacedRole] | 
     roles = ctx.state.expanded.by_type.get(job_type, ()) if roles is None else roles
     jobs = [role for role in roles if role.type == job_type and role.enabled]
     ids = (
-        {server.name: server_id for server_id, server in ctx.master.convergence.asked.items()} if jobs else {}
+        {server.name: server_id for server_id, server in ctx.master.convergence.targets.items()}
+        if jobs
+        else {}
     )
     return [
         Job(role.name, role.server, role.site, ids[role.server], str(role.params.get("schedule") or ""))

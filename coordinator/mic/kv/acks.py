@@ -98,7 +98,7 @@ class Watch:
 
 def _values(ctx: context.RequestContext) -> dict[bytes, bytes]:
     convergence, values = ctx.master.convergence, {}
-    for server, target in convergence.asked.items():
+    for server, target in convergence.targets.items():
         facts = convergence.facts[server]
         value = Ack(target.name, target.site, str(facts.sync), bool(facts.links))
         if (ack := facts.ack) is not None:

@@ -53,7 +53,7 @@ def _state(
     """
     convergence = ctx.master.convergence
     confirmed, waiting, offline, behind = 0, [], [], set()
-    for server, target in convergence.asked.items():
+    for server, target in convergence.targets.items():
         if target.site not in sites:
             continue
         ack = convergence.facts[server].ack

@@ -10,7 +10,7 @@ Revoking a lease deletes its keys, so only these users may revoke a lease:
 """
 
 from coordinator import errors, limits
-from coordinator.apitypes import kv as asked_of
+from coordinator.apitypes import kv as kv_types
 from coordinator.mic.keyspace import key_access, transactions
 from coordinator.mic.kv import operations
 from coordinator.mic.request import context
@@ -19,8 +19,8 @@ from coordinator.store import commands, port
 
 
 async def grant(
-    ctx: context.RequestContext, caller: context.Caller, request: asked_of.Grant
-) -> asked_of.Lease:
+    ctx: context.RequestContext, caller: context.Caller, request: kv_types.Grant
+) -> kv_types.Lease:
     """Create a lease that expires `ttl_s` after its last renewal. Raises `UsageError` if the TTL is out of range,
     `NoSpaceError` if there are too many leases, or the error of a failed commit.
     """
@@ -39,12 +39,12 @@ async def grant(
     entry = commands.put(keys.kv_lease(lease), records.encode(record), lease=lease)
     await access.space.commit(transactions.Branches(success=(entry,)))
     access.space.renewed[lease] = ctx.clock.monotonic()
-    return asked_of.Lease(lease=lease, ttl_s=request.ttl_s, left_s=request.ttl_s, holder=caller.name)
+    return kv_types.Lease(lease=lease, ttl_s=request.ttl_s, left_s=request.ttl_s, holder=caller.name)
 
 
 async def keep_alive(
-    ctx: context.RequestContext, caller: context.Caller, request: asked_of.LeaseAsked
-) -> asked_of.Lease:
+    ctx: context.RequestContext, caller: context.Caller, request: kv_types.LeaseAsked
+) -> kv_types.Lease:
     """Renew a user's lease. Raises `NotFoundError` if the lease does not exist or has expired, or any error of the
     store.
     """
@@ -52,12 +52,12 @@ async def keep_alive(
     record = _check_owner(ctx, caller, await _read_record(access.space.store, request.lease))
     await access.space.keep_alive(request.lease)
     access.space.renewed[request.lease] = ctx.clock.monotonic()
-    return asked_of.Lease(lease=request.lease, ttl_s=record.ttl_s, left_s=record.ttl_s, holder=record.holder)
+    return kv_types.Lease(lease=request.lease, ttl_s=record.ttl_s, left_s=record.ttl_s, holder=record.holder)
 
 
 async def revoke(
-    ctx: context.RequestContext, caller: context.Caller, request: asked_of.LeaseAsked
-) -> asked_of.Ended:
+    ctx: context.RequestContext, caller: context.Caller, request: kv_types.LeaseAsked
+) -> kv_types.Ended:
     """Revoke a user's lease and delete its keys. Raises `NotFoundError` if the lease does not exist or has expired,
     or any error of the store.
     """
@@ -65,12 +65,12 @@ async def revoke(
     _check_owner(ctx, caller, await _read_record(access.space.store, request.lease))
     await access.space.revoke(request.lease)
     access.space.renewed.pop(request.lease, None)
-    return asked_of.Ended(lease=request.lease)
+    return kv_types.Ended(lease=request.lease)
 
 
 async def listed(
-    ctx: context.RequestContext, caller: context.Caller, _request: asked_of.Nothing
-) -> asked_of.Leases:
+    ctx: context.RequestContext, caller: context.Caller, _request: kv_types.Nothing
+) -> kv_types.Leases:
     """List all leases, oldest first. Users outside the master domain see only their own leases."""
     space = operations.Access(ctx, caller).space
     now = ctx.clock.monotonic()
@@ -78,9 +78,9 @@ async def listed(
     known = {int(item.key[len(keys.KV_LEASES) :]): records.USER_LEASE.decode(item.value) for item in result}
     for ended_lease in space.renewed.keys() - known.keys():
         del space.renewed[ended_lease]
-    return asked_of.Leases(
+    return kv_types.Leases(
         leases=tuple(
-            asked_of.Lease(
+            kv_types.Lease(
                 lease=lease, ttl_s=user_lease.ttl_s, holder=user_lease.holder,
                 left_s=max(0.0, user_lease.ttl_s - (now - space.renewed.get(lease, now))),
             )

@@ -11,7 +11,7 @@ import anyio
 import msgspec
 
 from coordinator import errors, limits
-from coordinator.apitypes import kv as asked_of
+from coordinator.apitypes import kv as kv_types
 from coordinator.mic.keyspace import ack_keys, key_access, transactions
 from coordinator.mic.kv import acks, replay
 from coordinator.mic.outbox import backlogs
@@ -56,13 +56,13 @@ class Access:
             cost = keys_read / limits.KV_KEYS_PER_REQUEST
             self.space.rates.spend(self._token, self.space.pace, cost, self._clock.monotonic())
 
-    def key(self, text: str, encoding: asked_of.Encoding, *, writes: bool) -> bytes:
+    def key(self, text: str, encoding: kv_types.Encoding, *, writes: bool) -> bytes:
         """Return the store key for a key in the request. Raises `UsageError` or `TooLargeError` if the key is
         invalid, and `NotAllowedError` if the caller may not access it.
         """
         return self._check_permission(key_access.full(key_access.given(text, encoding)), writes=writes)
 
-    def prefix(self, text: str, encoding: asked_of.Encoding, *, writes: bool) -> bytes:
+    def prefix(self, text: str, encoding: kv_types.Encoding, *, writes: bool) -> bytes:
         return self._check_permission(key_access.full_prefix(key_access.given(text, encoding)), writes=writes)
 
     def _check_permission(self, key: bytes, *, writes: bool) -> bytes:
@@ -77,8 +77,8 @@ class Access:
 
 
 async def get(
-    ctx: context.RequestContext, caller: context.Caller, request: asked_of.Range
-) -> asked_of.Ranged:
+    ctx: context.RequestContext, caller: context.Caller, request: kv_types.Range
+) -> kv_types.Ranged:
     """Read one key, or one page of the keys with a prefix. Raises `NotAllowedError` if the caller may not read the
     keys, `UsageError` for an invalid key, `ConflictError` if the requested revision was compacted, or any error of
     the store.
@@ -100,12 +100,12 @@ async def get(
     fitting = _count_fitting(items, keys_only=request.keys_only)
     more = (page.more and not exact) or fitting < len(items)
     reporters = backlogs.reporters(ctx, (item.key for item in items[:fitting])) or msgspec.UNSET
-    return asked_of.Ranged(
+    return kv_types.Ranged(
         revision=page.revision, items=_items(items[:fitting], request), more=more, reporters=reporters
     )
 
 
-def _items(items: Sequence[port.KeyValue], request: asked_of.Range) -> tuple[asked_of.Item, ...]:
+def _items(items: Sequence[port.KeyValue], request: kv_types.Range) -> tuple[kv_types.Item, ...]:
     return tuple(
         key_access.item(item, encoding=request.encoding, keys_only=request.keys_only) for item in items
     )
@@ -126,8 +126,8 @@ def _count_fitting(
 
 
 async def watch(
-    ctx: context.RequestContext, caller: context.Caller, request: asked_of.Watch
-) -> asked_of.Watched:
+    ctx: context.RequestContext, caller: context.Caller, request: kv_types.Watch
+) -> kv_types.Watched:
     """Wait for a change of the watched key or prefix, and return its events. If nothing changes within `wait_s`
     seconds, return no events.
 
@@ -148,18 +148,18 @@ async def watch(
             while True:
                 batch = await key_watch.next()
                 if batch.reset is not None:
-                    return asked_of.Watched(revision=batch.revision, reset=True)
+                    return kv_types.Watched(revision=batch.revision, reset=True)
                 events = [event for event in batch.events if not exact or event.item.key == exact]
                 if events:
                     return _watch_response(events, batch.revision, request.encoding)
-        return asked_of.Watched(revision=max(key_watch.revision, after - 1))
+        return kv_types.Watched(revision=max(key_watch.revision, after - 1))
     finally:
         key_watch.close()
 
 
 def _watch_response(
-    events: Sequence[port.Event], revision: int, encoding: asked_of.Encoding
-) -> asked_of.Watched:
+    events: Sequence[port.Event], revision: int, encoding: kv_types.Encoding
+) -> kv_types.Watched:
     """Build the response to a watch request. If there are too many events for one response, the list is cut between
     two transactions, and the client fetches the remaining events with its next request.
     """
@@ -171,21 +171,21 @@ def _watch_response(
             events, revision = events[:count], events[count - 1].item.mod_revision
             break
     items = tuple(
-        asked_of.Event(
+        kv_types.Event(
             type="delete" if item.deleted else "put", item=key_access.item(item.item, encoding=encoding)
         )
         for item in events
     )
-    return asked_of.Watched(revision=revision, events=items)
+    return kv_types.Watched(revision=revision, events=items)
 
 
 async def usage(
-    ctx: context.RequestContext, caller: context.Caller, _request: asked_of.Nothing
-) -> asked_of.Usage:
+    ctx: context.RequestContext, caller: context.Caller, _request: kv_types.Nothing
+) -> kv_types.Usage:
     space = Access(ctx, caller).space
     counted = space.usage
     await counted.counted()
-    return asked_of.Usage(
+    return kv_types.Usage(
         revision=counted.revision,
         keys=counted.keys,
         size_bytes=counted.size_bytes,
@@ -199,23 +199,23 @@ async def usage(
 # --- writing ----------------------------------------------------------------------------------------------------------
 
 
-async def put(ctx: context.RequestContext, caller: context.Caller, request: asked_of.Put) -> asked_of.Done:
-    operation = asked_of.Operation(op="put", key=request.key, value=request.value, lease=request.lease)
+async def put(ctx: context.RequestContext, caller: context.Caller, request: kv_types.Put) -> kv_types.Done:
+    operation = kv_types.Operation(op="put", key=request.key, value=request.value, lease=request.lease)
     return await txn(
-        ctx, caller, asked_of.Txn(success=(operation,), encoding=request.encoding, request=request.request)
+        ctx, caller, kv_types.Txn(success=(operation,), encoding=request.encoding, request=request.request)
     )
 
 
 async def delete(
-    ctx: context.RequestContext, caller: context.Caller, request: asked_of.Delete
-) -> asked_of.Done:
-    operation = asked_of.Operation(op="delete", key=request.key, prefix=request.prefix)
+    ctx: context.RequestContext, caller: context.Caller, request: kv_types.Delete
+) -> kv_types.Done:
+    operation = kv_types.Operation(op="delete", key=request.key, prefix=request.prefix)
     return await txn(
-        ctx, caller, asked_of.Txn(success=(operation,), encoding=request.encoding, request=request.request)
+        ctx, caller, kv_types.Txn(success=(operation,), encoding=request.encoding, request=request.request)
     )
 
 
-async def txn(ctx: context.RequestContext, caller: context.Caller, arguments: asked_of.Txn) -> asked_of.Done:
+async def txn(ctx: context.RequestContext, caller: context.Caller, arguments: kv_types.Txn) -> kv_types.Done:
     """Run a user's transaction atomically. Raises `UsageError` if the transaction is malformed, `TooLargeError` if
     it exceeds a size limit, `NotAllowedError` if the caller may not access one of its keys, or any error of
     `Keyspace.commit`.
@@ -240,7 +240,7 @@ async def txn(ctx: context.RequestContext, caller: context.Caller, arguments: as
     for operation, response in zip(operations, results, strict=False):
         responses.append(_response(operation, response, arguments.encoding, free_bytes))
         free_bytes -= sum(len(item.key) + len(item.value) for item in responses[-1].items)
-    return asked_of.Done(
+    return kv_types.Done(
         revision=result.revision,
         succeeded=result.succeeded,
         responses=tuple(responses),
@@ -313,14 +313,14 @@ _RELATIONS: Final = {
 }
 
 
-def _compare(access: Access, compare: asked_of.Compare, encoding: asked_of.Encoding) -> commands.Compare:
+def _compare(access: Access, compare: kv_types.Compare, encoding: kv_types.Encoding) -> commands.Compare:
     key = access.key(compare.key, encoding, writes=False)
     _check_operand(compare)
     operand = key_access.given(compare.value, encoding) if compare.target == "value" else compare.number
     return commands.Compare(key, _TARGETS[compare.target], _RELATIONS[compare.relation], operand)
 
 
-def _check_operand(compare: asked_of.Compare) -> None:
+def _check_operand(compare: kv_types.Compare) -> None:
     """Reject a condition whose operand is in the wrong field, because it would silently compare with 0 or an
     empty value.
     """
@@ -338,7 +338,7 @@ def _check_operand(compare: asked_of.Compare) -> None:
 
 
 def _operation(
-    access: Access, operation: asked_of.Operation, encoding: asked_of.Encoding
+    access: Access, operation: kv_types.Operation, encoding: kv_types.Encoding
 ) -> commands.Operation:
     writes = operation.op != "get"
     if operation.prefix and operation.op != "put":
@@ -356,17 +356,17 @@ def _operation(
 
 
 def _response(
-    operation: asked_of.Operation, response: port.Response, encoding: asked_of.Encoding, room: int
-) -> asked_of.Response:
+    operation: kv_types.Operation, response: port.Response, encoding: kv_types.Encoding, room: int
+) -> kv_types.Response:
     """Build the response to one operation of a transaction, using at most `room` bytes for keys and values. If some
     keys do not fit, they are omitted and the response's field `more` is set.
     """
     match response:
         case port.PutDone():
-            return asked_of.Response(op=operation.op)
+            return kv_types.Response(op=operation.op)
         case port.Deleted(count):
-            return asked_of.Response(op=operation.op, deleted=count)
+            return kv_types.Response(op=operation.op, deleted=count)
         case port.Ranged(items, more):
             fitting = _count_fitting(items, keys_only=False, room=room, least=0)
             result = tuple(key_access.item(item, encoding=encoding) for item in items[:fitting])
-            return asked_of.Response(op=operation.op, items=result, more=more or fitting < len(items))
+            return kv_types.Response(op=operation.op, items=result, more=more or fitting < len(items))

@@ -27,7 +27,7 @@ async def fact(ctx: context.RequestContext, goal: model.Document) -> Mapping[str
     targets = {
         server: (
             known[server].server_id,
-            port_messages.Asked(tuple(sorted((one.host, one.port) for one in places[server]))),
+            port_messages.PortCheck(tuple(sorted((one.host, one.port) for one in places[server]))),
         )
         for server in sorted(places.keys() & known.keys())[:SERVERS]
     }

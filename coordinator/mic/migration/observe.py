@@ -95,7 +95,7 @@ def _unready(ctx: context.RequestContext) -> dict[names.ServerName, str]:
     """Return the connected servers that have not converged on the active revision."""
     view = ctx.master.convergence
     result = {}
-    for server, item in view.asked.items():
+    for server, item in view.targets.items():
         facts = view.facts[server]
         if facts.links and facts.sync is not convergence.Sync.CONVERGED:
             result[item.name] = status.reason(ctx, server)

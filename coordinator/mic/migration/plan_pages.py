@@ -41,7 +41,9 @@ async def with_steps(
     listed = await plan.beside(ctx.state, listed_steps.listed, way, full=full)
     if opens_windows:
         view = ctx.master.convergence
-        starting = {view.asked[one].name for one in outlook.waiting_for_windows(ctx) if view.facts[one].links}
+        starting = {
+            view.targets[one].name for one in outlook.waiting_for_windows(ctx) if view.facts[one].links
+        }
         listed = tuple(
             msgspec.structs.replace(
                 step, waits_for=tuple(one for one in step.waits_for if one not in starting)

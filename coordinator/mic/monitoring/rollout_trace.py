@@ -25,7 +25,7 @@ from coordinator.propagation.protocol import messages
 from coordinator.support import trace_context
 
 DETAILED = 20  # sites whose slowest server is queried
-ASKED_WITHIN_S = 2.0
+REQUEST_TIMEOUT_S = 2.0
 _RUNNING = convergence.RolloutState.RUNNING
 _LOG = logs.Log("mic")
 
@@ -182,7 +182,7 @@ def _sites(
         first, since = min(times), max(times)
         first_ms, last_ms = (max(0.0, at - observed.activated) * 1000 for at in (first, since))
         last = slowest[site] = max(times[since])
-        name, count = observed.asked[last].name, sum(map(len, times.values()))
+        name, count = observed.targets[last].name, sum(map(len, times.values()))
         result.append(traces.SiteTrace(site, count + others[site], count, first_ms, last_ms, name))
     return sorted(result, key=lambda one: (-one.last_ms, one.site)), slowest
 
@@ -196,16 +196,16 @@ async def _request_timings(
     observed = ctx.master.convergence
     ways: dict[str, Way] = {}
 
-    targets: dict[tuple[str, str], tuple[server_requests.Peer, stopwatch.Asked]] = {}
+    targets: dict[tuple[str, str], tuple[server_requests.Peer, stopwatch.TraceRequest]] = {}
     for server in servers:
-        facts, name = observed.facts[server], observed.asked[server].name
+        facts, name = observed.facts[server], observed.targets[server].name
         link, ic = _relay(ctx, facts.links)
         ways[name] = Way(name, max(0.0, facts.since - observed.activated) * 1000, ic)
-        targets[name, "at_server"] = (server, stopwatch.Asked(version))
+        targets[name, "at_server"] = (server, stopwatch.TraceRequest(version))
         if link is not None:
-            targets[name, "at_ic"] = (link, stopwatch.Asked(version, server))
+            targets[name, "at_ic"] = (link, stopwatch.TraceRequest(version, server))
     for (server_name, field), took in (
-        await ctx.servers.call_each(operations.TRACE, targets, ASKED_WITHIN_S)
+        await ctx.servers.call_each(operations.TRACE, targets, REQUEST_TIMEOUT_S)
     ).items():
         if isinstance(took, stopwatch.Took):
             ways[server_name] = msgspec.structs.replace(ways[server_name], **{field: took})

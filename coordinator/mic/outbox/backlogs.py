@@ -30,7 +30,7 @@ def of_server(ctx: context.RequestContext, server: names.ServerId) -> backlog.Ba
     record = ctx.component(senders.Senders).records.get(server)
     reading = ctx.component(machine_table.Table).readings.get(server)
     known, at = (record.remaining, record.received) if record is not None and record.received else (None, 0.0)
-    expects_receipt = known is not None and not known.entries and server in ctx.master.convergence.asked
+    expects_receipt = known is not None and not known.entries and server in ctx.master.convergence.targets
     margin_s = RECEIPT_S if expects_receipt else 0.0
     if reading is not None and reading.outbox is not None and reading.received > at + margin_s:
         known, at = reading.outbox, reading.received
@@ -90,7 +90,7 @@ def of_removal(ctx: context.RequestContext, document: model.Document) -> list[tr
     remaining = topology.places(document)
     found = [
         text
-        for server, item in ctx.master.convergence.asked.items()
+        for server, item in ctx.master.convergence.targets.items()
         if not item.leaving and item.name not in remaining and (text := warning(ctx, server, item.name))
     ]
     message = f"{wording.listing(found, separator='; ')}; a server delivers nothing while the document does not list it"
@@ -100,7 +100,7 @@ def of_removal(ctx: context.RequestContext, document: model.Document) -> list[tr
 def metrics(ctx: context.RequestContext) -> Iterator[measurements.Family]:
     """Yield the backlogs of the sites that use an outbox."""
     sites: dict[str, list[backlog.Backlog]] = {}
-    for server, item in ctx.master.convergence.asked.items():
+    for server, item in ctx.master.convergence.targets.items():
         if (known := of_server(ctx, server)) is not None:
             sites.setdefault(item.site, []).append(known)
     return backlog.families(

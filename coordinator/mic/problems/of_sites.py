@@ -53,10 +53,10 @@ class Survey:
         """The groups whose missing protection a planned change excuses."""
         self._reports: dict[names.ServerName, tuple[names.ServerId, messages.AckState]] = {}
         self._excused = {
-            item.name for one in self._observed.excused if (item := self._observed.asked.get(one))
+            item.name for one in self._observed.excused if (item := self._observed.targets.get(one))
         }
         sites: dict[str, list[names.ServerId]] = {}
-        for server, item in self._observed.asked.items():
+        for server, item in self._observed.targets.items():
             sites.setdefault(item.site, []).append(server)
         self.found = [problem for site, servers in sites.items() for problem in self._of_site(site, servers)]
         self.found += (*self._of_jobs(), *self._of_groups(), *untaken.found_problems(ctx))
@@ -85,18 +85,18 @@ class Survey:
         facts = self._observed.facts
         online = [server for server in servers if facts[server].links]
         absent = [server for server in servers if not facts[server].links]
-        self._unreported.update(self._observed.asked[server].name for server in absent)
+        self._unreported.update(self._observed.targets[server].name for server in absent)
         offline = [one for one in absent if health.of_server(self._ctx, one).presence == conditions.OFFLINE]
-        if not online and any(not self._observed.asked[server].leaving for server in offline):
+        if not online and any(not self._observed.targets[server].leaving for server in offline):
             self._offline_sites.add(site)
             yield self._offline_site(site, offline)
             return
         self._incomplete_sites.update([site] if not self._observed.excused.issuperset(offline) else ())
         yield from map(self._offline_server, offline)
-        acks = {self._observed.asked[one].name: ack for one in online if (ack := _current_ack(facts[one]))}
+        acks = {self._observed.targets[one].name: ack for one in online if (ack := _current_ack(facts[one]))}
         roles = of_roles.Site(self._ctx, acks)
         for server in online:
-            item = self._observed.asked[server]
+            item = self._observed.targets[server]
             for problem in self._of_server(server, acks.get(item.name), roles):
                 yield self._at(problem, item.site, item.name)
             if of_outbox := _of_outbox(item.name, backlogs.of_server(self._ctx, server)):
@@ -132,8 +132,8 @@ class Survey:
         return "it disconnected while applying a revision" if facts.sync is convergence.Sync.LOST else ""
 
     def _offline_site(self, site: str, servers: Sequence[names.ServerId]) -> _Problem:
-        asked = self._observed.asked
-        causes = sorted(f"{asked[one].name}: {why}" for one in servers if (why := self._why_offline(one)))
+        targets = self._observed.targets
+        causes = sorted(f"{targets[one].name}: {why}" for one in servers if (why := self._why_offline(one)))
         return _Problem(
             f"{problems.SITE_OFFLINE}/{site}",
             problems.SITE_OFFLINE,
@@ -147,7 +147,7 @@ class Survey:
         )
 
     def _offline_server(self, server: names.ServerId) -> _Problem:
-        item = self._observed.asked[server]
+        item = self._observed.targets[server]
         cause = "it was removed from the document, and may still run its roles" if item.leaving else ""
         problem = _Problem(
             f"{problems.SERVER_OFFLINE}/{item.name}",
@@ -165,7 +165,7 @@ class Survey:
     def _of_server(
         self, server: names.ServerId, ack: messages.AckState | None, roles: of_roles.Site
     ) -> Iterator[_Problem]:
-        name = self._observed.asked[server].name
+        name = self._observed.targets[server].name
         if ack is None:
             self._unreported.add(name)
             return
@@ -212,7 +212,7 @@ class Survey:
         its roles has a problem, which accounts for the server's state.
         """
         observed = self._observed
-        facts, name = observed.facts[server], observed.asked[server].name
+        facts, name = observed.facts[server], observed.targets[server].name
         has_failed = ack.outcome is not messages.Outcome.OK and not is_explained
         if has_failed or code == messages.UPGRADE_FAILED:
             is_down = role_states.server_health(ack) == conditions.FAILED
@@ -226,7 +226,7 @@ class Survey:
             return problems.WARNING, f"{name} needs attention", cause
         if (
             restarts.wait_reason(ack) is restarts.Reason.KEEP
-            and observed.asked[server].site in self._incomplete_sites
+            and observed.targets[server].site in self._incomplete_sites
         ):
             return (
                 problems.WARNING,

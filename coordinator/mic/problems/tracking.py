@@ -70,7 +70,7 @@ def current(
 def still_open(ctx: context.RequestContext) -> list[problems.OpenProblem]:
     """Observe the system, and return all open problems, including those whose subject cannot be observed now."""
     listed, observed = current(ctx), ctx.master.convergence
-    excused = {observed.asked[server].name for server in observed.excused if server in observed.asked}
+    excused = {observed.targets[server].name for server in observed.excused if server in observed.targets}
     unlisted = (one.problem for one in ctx.component(Tracker).register.entries.values() if not one.is_listed)
     return [*listed, *(msgspec.structs.replace(one, silenced=one.server in excused) for one in unlisted)]
 
@@ -99,4 +99,4 @@ async def reconcile(ctx: context.RequestContext) -> float:
             if entry.problem.severity != problems.INFO
         },
     )
-    return max(TICK_S, len(ctx.master.convergence.asked) / SERVERS_PER_SECOND)
+    return max(TICK_S, len(ctx.master.convergence.targets) / SERVERS_PER_SECOND)

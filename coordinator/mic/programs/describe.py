@@ -29,7 +29,7 @@ async def describe(
         reason = error.message
     else:
         node, state, reason = await _state(ctx, place)
-        by_role = await histories.asked(ctx, place.server_id, place.role)
+        by_role = await histories.fetch(ctx, place.server_id, place.role)
         history = by_role.get(place.role, history)
         facts = ctx.master.convergence.facts.get(place.server_id)
         is_offline = state is None and facts is not None and not facts.links

@@ -77,7 +77,7 @@ async def adopt(
         )
     message = f"adopted {newest.content.version} from {newest.server}: {record.content.message}"
     observed = ctx.master.convergence
-    kept = tuple(entry.name for server, entry in observed.asked.items() if observed.keeps_newer(server))
+    kept = tuple(entry.name for server, entry in observed.targets.items() if observed.keeps_newer(server))
     owed = _conditions(newest)
     options = stages.Options(
         strand=kept,  # a migration cannot reach these servers before its last step

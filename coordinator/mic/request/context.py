@@ -256,7 +256,7 @@ class RequestContext:
     def served(self) -> master.Served:
         current = self.state
         request = (
-            self._last_asked.of(current.content, current.expanded)
+            self._targets_cache.of(current.content, current.expanded)
             if current.content.target is not None
             else {}
         )
@@ -293,8 +293,8 @@ class RequestContext:
         return cached if cached is not None else await state.body(self.store, record.digest)
 
     @functools.cached_property
-    def _last_asked(self) -> membership.LastAsked:
-        return membership.LastAsked()
+    def _targets_cache(self) -> membership.TargetsCache:
+        return membership.TargetsCache()
 
     @property
     def queues(self) -> dict[str, float]:

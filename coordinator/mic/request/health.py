@@ -73,7 +73,7 @@ def of_server(ctx: context.RequestContext, server: names.ServerId) -> conditions
     if ack is None:
         if facts.links:
             return conditions.Condition(conditions.UNKNOWN, conditions.CHANGING, presence)
-        is_installed = facts.refused or observed.asked[server].name in _lookups(ctx).installed
+        is_installed = facts.refused or observed.targets[server].name in _lookups(ctx).installed
         return conditions.PLANNED._replace(presence=presence) if is_installed else conditions.PLANNED
     return conditions.Condition(role_states.server_health(ack), _progress(ctx, server, ack), presence)
 
@@ -90,7 +90,7 @@ def _awaits_stage(ctx: context.RequestContext, server: names.ServerId) -> bool:
 def has_revision(ctx: context.RequestContext, server: names.ServerId, ack: messages.AckState) -> bool:
     """Return whether an ack describes the revision that its server is meant to run."""
     observed = ctx.master.convergence
-    early = observed.expected.of(server, observed.asked[server].site, ack)
+    early = observed.expected.of(server, observed.targets[server].site, ack)
     return (ack.version, ack.digest) == (early or (observed.version, observed.digest))
 
 
@@ -123,7 +123,7 @@ async def load_revisions(ctx: context.RequestContext) -> None:
     cache, observed = ctx.component(_Revisions), ctx.master.convergence
     running = collections.Counter(
         version.revision
-        for server in observed.asked
+        for server in observed.targets
         if (ack := observed.facts[server].ack) and of_server(ctx, server).progress == conditions.SCHEDULED
         for version in by_application.versions(ack)
     )

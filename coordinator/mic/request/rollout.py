@@ -120,7 +120,7 @@ def superseded(
     has_failures = any(
         view.facts[server].sync is convergence.Sync.FAILED
         and not (view.expected.is_ahead(server) or view.defers(server))
-        for server in view.asked
+        for server in view.targets
     )
     was_failing = not ctx.settled and rollout.state == _FAILED  # the servers have not reported yet
     if has_failures or was_failing:

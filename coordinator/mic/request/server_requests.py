@@ -294,7 +294,7 @@ class ServerRequests:
         if not isinstance(peer, str):
             return Failure(operation, code, detail, "the site relay", is_abandoned=is_abandoned)
         admission, ack = self._machine.served.content.admissions.get(peer), self.ack(peer)
-        expected = self._machine.convergence.asked.get(peer) or (admission and admission.content)
+        expected = self._machine.convergence.targets.get(peer) or (admission and admission.content)
         return Failure(
             operation,
             code,

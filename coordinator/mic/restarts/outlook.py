@@ -29,13 +29,13 @@ def of_servers(
     """Describe the restarts that the servers of one site owe. If they differ, each is preceded by its servers.
     `is_delivered` assumes that even the offline servers have the current instructions, as after the import of a bundle.
     """
-    asked, by_text = ctx.master.convergence.asked, dict[str, list[str]]()
+    targets, by_text = ctx.master.convergence.targets, dict[str, list[str]]()
     for server in servers if pending.exists(ctx) else ():
         if (restart := pending.restart_of(ctx, server)) is not None:
             text = f"will start revision {restart.revision}{_when(ctx, restart, server)}"
             if not (is_delivered or ctx.master.convergence.facts[server].links):
                 text = _undelivered(ctx, server, restart) or text
-            by_text.setdefault(text, []).append(asked[server].name)
+            by_text.setdefault(text, []).append(targets[server].name)
     if len(by_text) == 1:
         return next(iter(by_text))
     return "; ".join(f"{wording.listing(sorted(listed))} {text}" for text, listed in sorted(by_text.items()))
@@ -85,7 +85,7 @@ def _window(ctx: context.RequestContext) -> objects.Window | None:
 def _situation(
     ctx: context.RequestContext, restart: pending.Restart, server: names.ServerId
 ) -> restart_gate.Situation:
-    window, site = _window(ctx), ctx.master.convergence.asked[server].site
+    window, site = _window(ctx), ctx.master.convergence.targets[server].site
     window = window and msgspec.structs.replace(window, hold=window.hold.joined(tracks.outside_hold(ctx)))
     return restart_gate.situation(window, restart.conditions, server, (site,), ctx.state.document)
 
@@ -94,7 +94,7 @@ def _reasons(
     ctx: context.RequestContext, restart: pending.Restart, server: names.ServerId
 ) -> set[restarts.Reason]:
     """Return why the gate delays a restart, apart from the window and the other replicas."""
-    entry = ctx.master.convergence.asked[server]
+    entry = ctx.master.convergence.targets[server]
     gated = restart_gate.Restart(entry.name, entry.site, restart.conditions)
     return {wait.reason for wait in restart_gate.waits(gated, _situation(ctx, restart, server))}
 
@@ -168,5 +168,5 @@ def interrupted(ctx: context.RequestContext) -> list[names.ServerName]:
         was_connected = not facts.silent and (has_revision or facts.since >= view.activated)
         is_in_window = not owed.period or (has_revision and restarts.wait_reason(facts.ack) not in _NOT_DUE)
         if was_connected and is_in_window and not _reasons(ctx, restart, server):
-            result.append(view.asked[server].name)
+            result.append(view.targets[server].name)
     return sorted(result)

@@ -173,7 +173,7 @@ def _inherited(
         )
         cache.admissions = admissions
         cache.by_name = {one.name: one for one in sorted(records, key=lambda one: one.serial)}
-    entry = ctx.master.convergence.asked.get(server)
+    entry = ctx.master.convergence.targets.get(server)
     revoked = None if entry is None else cache.by_name.get(entry.name)
     if revoked is None or revoked.last_ran is None:
         return None
@@ -188,7 +188,7 @@ def still_running(ctx: context.RequestContext) -> dict[int, set[names.ServerId]]
     result: dict[int, set[names.ServerId]] = {}
     ctx = ctx.root
     for server in owing(ctx):
-        changes = _decoded(ctx, ctx.state).by_server[ctx.master.convergence.asked[server].name]
+        changes = _decoded(ctx, ctx.state).by_server[ctx.master.convergence.targets[server].name]
         for application in {change.application for change in changes}:
             if (revision := runs(ctx, server, application)) in ctx.state.records:
                 result.setdefault(revision, set()).add(server)
@@ -213,7 +213,7 @@ def restart_of(
 def _restart_of(
     ctx: context.RequestContext, server: names.ServerId, state: mic_state.State, cache: _Decoded
 ) -> Restart | None:
-    entry, target = ctx.master.convergence.asked.get(server), state.content.target
+    entry, target = ctx.master.convergence.targets.get(server), state.content.target
     if entry is None or target is None or entry.name not in cache.by_server:
         return None
     listed = cache.by_server[entry.name]
@@ -245,7 +245,7 @@ def owing(ctx: context.RequestContext, state: mic_state.State | None = None) -> 
     """Return every server that owes a restart with conditions, whether or not the server is connected."""
     state = state or ctx.state
     cache = _decoded(ctx, state)
-    servers = ctx.master.convergence.asked if cache.by_server else ()
+    servers = ctx.master.convergence.targets if cache.by_server else ()
     found = ((server, _restart_of(ctx, server, state, cache)) for server in servers)
     return {server: restart for server, restart in found if restart is not None}
 
@@ -258,7 +258,7 @@ def outstanding(ctx: context.RequestContext, changes: Sequence[Owed]) -> tuple[O
     if not changes:
         return ()
     view = ctx.master.convergence
-    known = {entry.name: server for server, entry in view.asked.items()}
+    known = {entry.name: server for server, entry in view.targets.items()}
 
     def owes(server: names.ServerName, change: objects.Pending) -> bool:
         revision, links = runs(ctx, known[server], change.application), view.facts[known[server]].links
@@ -343,7 +343,7 @@ def with_vanishing_windows(
     """Write a site's window into the entries that refer to the document, if the `new` document has no window for the
     site or no longer contains the site.
     """
-    sites = {entry.name: entry.site for entry in ctx.master.convergence.asked.values()} if changes else {}
+    sites = {entry.name: entry.site for entry in ctx.master.convergence.targets.values()} if changes else {}
     vanishing = {
         site: maintenance_windows.of_site(old, site)
         for site in set(sites.values())

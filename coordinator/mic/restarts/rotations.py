@@ -57,7 +57,7 @@ def awaiting_downloads(ctx: context.RequestContext, difference: diff.Difference)
             stored = () if before is None else artifact_references.of(before.type, before.params)
             if set(artifact_references.of(role.type, role.params)).difference(stored):
                 fetching.add(role.server)
-    entries = {server: entry for server, entry in view.asked.items() if entry.name in servers}
+    entries = {server: entry for server, entry in view.targets.items() if entry.name in servers}
     sites = {
         entry.site
         for server, entry in entries.items()
@@ -72,7 +72,7 @@ def _may_be_downloading(ctx: context.RequestContext, server: names.ServerId) -> 
     if server_facts.is_downloading(view.facts[server]):
         return True
     is_unknown = not view.facts[server].links or pending.runs(ctx, server) < ctx.state.version.revision
-    return is_unknown and bool(artifact_references.on_server(ctx.state.expanded, view.asked[server].name))
+    return is_unknown and bool(artifact_references.on_server(ctx.state.expanded, view.targets[server].name))
 
 
 def _waiting(ctx: context.RequestContext, changes: Iterable[pending.Owed]) -> list[set[names.ServerName]]:
@@ -80,7 +80,7 @@ def _waiting(ctx: context.RequestContext, changes: Iterable[pending.Owed]) -> li
     owing = pending.outstanding(ctx, [owed for owed in changes if owed.change.conditions.rotates])
     servers = frozenset[names.ServerName]().union(*(owed.servers for owed in owing))
     by_site: dict[names.SiteName, set[names.ServerName]] = {}
-    for entry in ctx.master.convergence.asked.values() if servers else ():
+    for entry in ctx.master.convergence.targets.values() if servers else ():
         if entry.name in servers:
             by_site.setdefault(entry.site, set()).add(entry.name)
     return list(by_site.values())

@@ -25,7 +25,7 @@ def postponed(ctx: context.RequestContext, state: mic_state.State) -> dict[names
     fixing = set[str]().union(*(owed.servers for owed in changes if restarts.passes(owed.change.conditions)))
     hold = (objects.Hold() if target.window is None else target.window.hold).joined(tracks.outside_hold(ctx))
     result = {}
-    for server, entry in view.asked.items() if fixing else ():
+    for server, entry in view.targets.items() if fixing else ():
         if entry.name not in fixing or view.facts[server].ack is None:
             continue
         runs = pending.runs(ctx, server)
@@ -80,7 +80,7 @@ def to_offer(ctx: context.RequestContext) -> tuple[int, frozenset[names.ServerId
         if revision in state.records
         and view.facts[server].links
         and not view.keeps_newer(server)
-        and not outlook.frozen_until(ctx, objects.Conditions(), view.asked[server].site)
+        and not outlook.frozen_until(ctx, objects.Conditions(), view.targets[server].site)
     }
     current, _ = offered(state.content.target.content)
     revision = current if current in due.values() else max(due.values(), default=0)
@@ -90,9 +90,9 @@ def to_offer(ctx: context.RequestContext) -> tuple[int, frozenset[names.ServerId
 
 def undeliverable(ctx: context.RequestContext, state: mic_state.State) -> Mapping[names.SiteName, int]:
     """Return the sites that cannot get their urgent fix alone, each with the revision of the fix."""
-    asked = ctx.master.convergence.asked
+    targets = ctx.master.convergence.targets
     return {
-        asked[server].site: revision
+        targets[server].site: revision
         for server, revision in postponed(ctx, state).items()
         if is_blocked(state) or revision not in state.records
     }

@@ -188,10 +188,10 @@ def _entries(
     frozen = freezes.frozen_sites(ctx) if policy.skip_frozen else ()
     overriding = frozenset[names.ServerName]().union(*(owed.servers for owed in earlier))
     result, overdue = {}, kind == restarts.REVERT and policy.forced
-    sites = {ctx.master.convergence.asked[server].site for server in servers}
+    sites = {ctx.master.convergence.targets[server].site for server in servers}
     periods = {site: _period(ctx, change, site, is_active=is_active) for site in sites}
     for server in servers:
-        entry = ctx.master.convergence.asked[server]
+        entry = ctx.master.convergence.targets[server]
         is_at_once = entry.name in coordinators or (policy.forced and not policy.keep)
         keep, keep_per = (policy.keep if server in in_turn and not is_at_once else 0), policy.keep_per
         if entry.name in bound and not is_at_once and (owed := pending.restart_of(ctx, server)):
@@ -287,7 +287,9 @@ def _following_moves(
         and change.placed
         and not moved.isdisjoint(map(references.role_of, change.placed.references))
     }
-    return referring | {entry.name for entry in ctx.master.convergence.asked.values() if entry.site in sites}
+    return referring | {
+        entry.name for entry in ctx.master.convergence.targets.values() if entry.site in sites
+    }
 
 
 def _affected(ctx: context.RequestContext, change: Change) -> list[names.ServerId]:
@@ -297,7 +299,7 @@ def _affected(ctx: context.RequestContext, change: Change) -> list[names.ServerI
     changed, running = changed_servers(change.difference), ctx.state.expanded.by_server
     return [
         server
-        for server, entry in ctx.master.convergence.asked.items()
+        for server, entry in ctx.master.convergence.targets.items()
         if entry.name in changed
         and (membership.enrolled(server) or pending.last_version(ctx, server))
         and (running.get(entry.name) or change.policy.skip_frozen or pending.restart_of(ctx, server))
@@ -339,18 +341,18 @@ def _restarting_in_turn(
         return ()
     if not change.is_gradual:
         return frozenset(servers if is_active else ())
-    sites = {view.asked[one].site for one in servers if one in view.excused and _is_serving(ctx, one)}
-    sites |= {view.asked[one].site for one in servers if view.asked[one].name in sharing}
+    sites = {view.targets[one].site for one in servers if one in view.excused and _is_serving(ctx, one)}
+    sites |= {view.targets[one].site for one in servers if view.targets[one].name in sharing}
     if is_active:
         sites |= {
-            view.asked[one].site for one in servers if not view.facts[one].links or view.keeps_newer(one)
+            view.targets[one].site for one in servers if not view.facts[one].links or view.keeps_newer(one)
         }
-        unstaged = (view.asked[one] for one in servers if one not in change.staged)
+        unstaged = (view.targets[one] for one in servers if one not in change.staged)
         joined = {entry.name: entry.site for entry in unstaged if not entry.leaving}
         too_old = set(known_versions.lacking(ctx, features.STAGES, joined))
         sites |= {site for name, site in joined.items() if name not in too_old}
         sites |= {names.SiteName(site) for site in freezes.frozen_sites(ctx)}
-    return frozenset(server for server in servers if view.asked[server].site in sites)
+    return frozenset(server for server in servers if view.targets[server].site in sites)
 
 
 def _is_serving(ctx: context.RequestContext, server: names.ServerId) -> bool:
@@ -420,7 +422,7 @@ def _for_release_0_3(
     view = ctx.master.convergence
     connected = [
         entry.name
-        for server, entry in view.asked.items()
+        for server, entry in view.targets.items()
         if entry.name in affected and view.facts[server].links
     ]
     if known_versions.lacking(ctx, features.PENDING_RESTARTS, connected):

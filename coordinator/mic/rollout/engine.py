@@ -93,8 +93,8 @@ def release(txn: transaction.Transaction, record: Record, early: objects.Early) 
 def _add_pending(
     txn: transaction.Transaction, change: objects.Pending, servers: Iterable[names.ServerId]
 ) -> None:
-    changes, asked = pending.of(txn.ctx, txn.state), txn.ctx.master.convergence.asked
-    owing = frozenset(asked[server].name for server in servers if server in asked)
+    changes, targets = pending.of(txn.ctx, txn.state), txn.ctx.master.convergence.targets
+    owing = frozenset(targets[server].name for server in servers if server in targets)
     owing = owing.union(*(owed.servers for owed in changes if owed.change == change))
     others = (owed for owed in changes if owed.change != change)
     txn.set_window(conditions.with_changes(txn.state, (*others, pending.Owed(change, owing))))
@@ -102,11 +102,11 @@ def _add_pending(
 
 def _withdraw(txn: transaction.Transaction, record: Record) -> None:
     """Withdraw the revision of a staged rollout. Its healthy canaries return to the active revision in turn."""
-    policy, asked, revision = record.policy, txn.ctx.master.convergence.asked, record.version.revision
+    policy, targets, revision = record.policy, txn.ctx.master.convergence.targets, record.version.revision
     canaries = [
         server
         for server in record.servers
-        if server in asked and effective.is_early(txn.target, server, asked[server].site)
+        if server in targets and effective.is_early(txn.target, server, targets[server].site)
     ]
     txn.withdraw()
     remaining = (owed for owed in pending.of(txn.ctx, txn.state) if owed.change.revision != revision)
@@ -276,11 +276,12 @@ def _note_offline(txn: transaction.Transaction, record: Record) -> Record:
     offline = (
         server
         for server in record.servers
-        if server in view.asked
+        if server in view.targets
         and not view.facts[server].links
-        and effective.running(before.content, server, view.asked[server].site).revision
+        and effective.running(before.content, server, view.targets[server].site).revision
         != record.version.revision
-        and effective.running(txn.target, server, view.asked[server].site).revision == record.version.revision
+        and effective.running(txn.target, server, view.targets[server].site).revision
+        == record.version.revision
     )
     return msgspec.structs.replace(record, released_offline=(*record.released_offline, *offline))
 

@@ -36,7 +36,7 @@ class Verdict(msgspec.Struct, frozen=True):
 
 def failing(view: convergence.Convergence) -> Iterator[tuple[names.ServerId, messages.RoleAck]]:
     """Yield the failed roles in the last report of each server."""
-    for server in view.asked:
+    for server in view.targets:
         ack = view.facts[server].ack
         if ack is not None and ack.outcome is not _OK:
             yield from ((server, role) for role in ack.roles if role.outcome is not _OK)
@@ -67,7 +67,7 @@ class Attribution:
         """
         self._view, self.scope, self._expanded, self._is_in = view, scope, expanded, is_in
         self._failing = list(failing(view))
-        self._ids = {entry.name: one for one, entry in view.asked.items()} if self._failing or known else {}
+        self._ids = {entry.name: one for one, entry in view.targets.items()} if self._failing or known else {}
         self.already_failing = frozenset(filter(self._may_be_down, known)).union(
             role.role for server, role in self._failing if self._fails_before_start(server, role)
         )
@@ -86,7 +86,7 @@ class Attribution:
     def _causes(self, server: names.ServerId, role: names.RoleName) -> list[names.ServerId]:
         if self.scope is None:
             return [server]
-        causes = self.scope.causes(role, self._view.asked[server].name, self._expanded)
+        causes = self.scope.causes(role, self._view.targets[server].name, self._expanded)
         return [self._ids[name] for name in sorted(causes) if name in self._ids]
 
     def _is_changed(self, role: names.RoleName) -> bool:
@@ -119,7 +119,7 @@ class Attribution:
         ):
             return own
         other, role = self._dependents[server]
-        reason = f"{role.role} on {self._view.asked[other].name} depends on the change and has failed: {role.detail}"
+        reason = f"{role.role} on {self._view.targets[other].name} depends on the change and has failed: {role.detail}"
         if now - max(self._view.facts[one].since for one in (server, other)) < DEPENDENT_GRACE_S:
             return Verdict(_Health.UPDATING, (), reason)
         return Verdict(_Health.FAILED, (role.role,), reason)

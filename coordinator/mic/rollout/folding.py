@@ -287,7 +287,7 @@ async def _attributed(
         applications.of_document(after.document),
         list[pending.Owed](),
     )
-    runs = {entry.name: pending.runs(ctx, server) for server, entry in view.asked.items()}
+    runs = {entry.name: pending.runs(ctx, server) for server, entry in view.targets.items()}
     newest = after.document if after.prepared is None else await ctx.decoded(after.prepared.body)
     differing: dict[int, Collection[str]] = {}
     for owed in changes:

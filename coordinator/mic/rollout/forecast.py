@@ -161,7 +161,7 @@ def _target(state: mic_state.State) -> objects.Target:
 
 def _servers(ctx: context.RequestContext) -> Iterator[projection.Server]:
     view = ctx.master.convergence
-    for server, entry in view.asked.items():
+    for server, entry in view.targets.items():
         facts, since = view.facts[server], pending.runs(ctx, server)
         if membership.enrolled(server):
             yield projection.Server(
@@ -218,7 +218,7 @@ def _probable_revision(ctx: context.RequestContext, server: names.ServerId) -> i
     return (
         before
         if before in records
-        else effective.running(_target(ctx.state), server, view.asked[server].site).revision
+        else effective.running(_target(ctx.state), server, view.targets[server].site).revision
     )
 
 

@@ -61,7 +61,7 @@ def _replicas(
     active, view = ctx.state.expanded, ctx.master.convergence
     working = {
         entry.name
-        for server, entry in view.asked.items()
+        for server, entry in view.targets.items()
         if not replicas.is_offline(view, server) and replicas.down(view.facts[server]) == frozenset()
     }
     troubled = {site for server, site in topology.places(document).items() if server not in working}

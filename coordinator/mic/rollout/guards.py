@@ -184,10 +184,10 @@ def _applications_agree(ctx: context.RequestContext, proposal: request.Proposal)
         roles = (active.roles[name] for name, role in active.document.roles.items() if role.like == template)
         servers = {role.server for role in roles} if known else set()
         for own in (tracks.view(ctx, name) for name in sides if name in known):
-            asked, staged = own.master.convergence.asked, own.state.latest_rollout.staged
+            targets, staged = own.master.convergence.targets, own.state.latest_rollout.staged
             owing = (*pending.owing(own), *(() if staged is None else staged.servers))
             if sites := sorted(
-                {asked[one].site for one in owing if one in asked and asked[one].name in servers}
+                {targets[one].site for one in owing if one in targets and targets[one].name in servers}
             ):
                 raise errors.RefusedError(
                     f"the template {template} cannot move from the application {sides[0]} to {sides[1]}, because "

@@ -41,7 +41,7 @@ Check = Callable[
 
 def is_released(ctx: context.RequestContext, record: Record, server: names.ServerId) -> bool:
     """Return whether a server has been instructed to run the revision of this rollout."""
-    target, entry = ctx.state.content.target, ctx.master.convergence.asked.get(server)
+    target, entry = ctx.state.content.target, ctx.master.convergence.targets.get(server)
     if record.activated or target is None or entry is None or not record.in_progress:
         return record.activated
     return effective.is_early(target.content, server, entry.site)
@@ -107,8 +107,8 @@ class Observer:
         queued = frozenset(window.queued if window else ())
         servers = {}
         on_trial = frozenset(record.steps[record.step].servers).difference(record.released_offline)
-        for server in filter(view.asked.__contains__, record.servers):
-            entry, facts = view.asked[server], view.facts[server]
+        for server in filter(view.targets.__contains__, record.servers):
+            entry, facts = view.targets[server], view.facts[server]
             is_excused = server in skipped or entry.site in frozen
             actual = _verdict(
                 view, server, attribution, now
@@ -146,11 +146,11 @@ class Observer:
         passing = await scopes.of_revision(ctx, ctx.state.version.revision) if is_passed else None
         if is_passed and tracks.listed(ctx.state) and ctx.state.last_change <= self._version:
             passing = scopes.Scope(diff.Difference())  # only other applications have changed
-        asked = ctx.master.convergence.asked
+        targets = ctx.master.convergence.targets
         self._earlier_s = {
             server: healthy_s
             for server, healthy_s in (self._earlier_s | self._healthy_s).items()
-            if passing is not None and server in asked and asked[server].name not in passing.servers
+            if passing is not None and server in targets and targets[server].name not in passing.servers
         }
         self._version, self._first_version = record.version, record.first_version
         self._healthy_since, self._healthy_s = {}, {}
@@ -288,7 +288,9 @@ async def _replicas(ctx: context.RequestContext, record: Record) -> tuple[restar
     sets = {name for restarted in record.restarts.values() for name in restarted}
     counted = replicas.census(ctx, sets, ctx.state.expanded, not_ready)
     started = {
-        view.asked[one].name for one in record.restarts if one in view.asked and is_released(ctx, record, one)
+        view.targets[one].name
+        for one in record.restarts
+        if one in view.targets and is_released(ctx, record, one)
     }
     # The revision may remove or rename a replica, so the replicas of these servers come from the new document.
     return (
@@ -305,10 +307,10 @@ def _with_owed_restarts(
     The same applies while its server applies an urgent change. That server is not ready, but the replica may still
     serve, whereas a replica that is down could restart without regard to `keep`.
     """
-    applying = {entry.name for one, entry in view.asked.items() if view.facts[one].sync is _Sync.APPLYING}
+    applying = {entry.name for one, entry in view.targets.items() if view.facts[one].sync is _Sync.APPLYING}
     due = {
         entry.name
-        for server, entry in view.asked.items()
+        for server, entry in view.targets.items()
         if view.defers(server)
         and (ack := view.facts[server].ack) is not None
         and ack.code in {messages.TURN_PENDING, messages.REPLICAS_DOWN}
@@ -393,7 +395,7 @@ async def _servers_can_run_it(
     if ctx.clock.monotonic() - ctx.rollout_progress.since >= CHECK_S:
         return None
     view = ctx.master.convergence
-    never_sent = {entry.name for server, entry in view.asked.items() if view.keeps_newer(server)}
+    never_sent = {entry.name for server, entry in view.targets.items() if view.keeps_newer(server)}
     checking = [
         server.server
         for server in every

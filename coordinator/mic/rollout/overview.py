@@ -94,13 +94,13 @@ class _Application:
 
     def sites(self) -> tuple[api.Site, ...]:
         """Describe the sites that have a role of the application, or that one of its releases concerns."""
-        hosts, asked = (
+        hosts, targets = (
             _servers(self._ctx.state.document).get(self._name, ()),
-            self._ctx.master.convergence.asked,
+            self._ctx.master.convergence.targets,
         )
         found: dict[str, list[names.ServerId]] = collections.defaultdict(list)
         others: dict[str, list[names.ServerId]] = collections.defaultdict(list)
-        for server, entry in asked.items():
+        for server, entry in targets.items():
             (found if entry.name in hosts else others)[entry.site].append(server)
         for sites in (one.sites for one in self.releases):
             found |= {

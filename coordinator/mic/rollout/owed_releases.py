@@ -29,7 +29,7 @@ def unstarted(view: convergence.Convergence, record: Record, listed: Iterable[st
     wanted = frozenset(listed)
     return [
         server
-        for server, entry in view.asked.items()
+        for server, entry in view.targets.items()
         if entry.name in wanted
         and (ack := view.facts[server].ack) is not None
         and not record.is_in(ack.version)
@@ -42,10 +42,12 @@ def from_rollout(view: convergence.Convergence, record: Record) -> Record | None
     """
     if record.state is not State.DONE or not record.activated or record.migration is not None:
         return None
-    everyone = (entry.name for entry in view.asked.values())
-    owing = {view.asked[server].name for server in unstarted(view, record, everyone)}
+    everyone = (entry.name for entry in view.targets.values())
+    owing = {view.targets[server].name for server in unstarted(view, record, everyone)}
     owing.update(
-        one.name for server, one in view.asked.items() if view.facts[server].sync is convergence.Sync.APPLYING
+        one.name
+        for server, one in view.targets.items()
+        if view.facts[server].sync is convergence.Sync.APPLYING
     )
     if not owing:
         return None
@@ -89,12 +91,12 @@ def _held(ctx: context.RequestContext, state: mic_state.State) -> frozenset[name
         view = tracks.of_record(ctx, record).master.convergence
         servers, begun = unstarted(view, record, record.owing), set[str]()
         if record.policy.by_site and record.state is State.PAUSED:
-            acks = ((server, view.facts[server].ack) for server in record.servers if server in view.asked)
-            begun = {view.asked[one].site for one, ack in acks if ack and record.is_in(ack.version)}
+            acks = ((server, view.facts[server].ack) for server in record.servers if server in view.targets)
+            begun = {view.targets[one].site for one, ack in acks if ack and record.is_in(ack.version)}
         result.update(
             server
             for server in servers
-            if view.asked[server].site not in begun and server not in record.exempt
+            if view.targets[server].site not in begun and server not in record.exempt
         )
     return frozenset(result)
 
@@ -115,7 +117,9 @@ def with_pending_changes(ctx: context.RequestContext, state: mic_state.State) ->
     view = ctx.master.convergence
     free = [server for server in _held(ctx, state) if pending.restart_of(ctx, server, state) is None]
     changes = pending.of(ctx, state)
-    added = frozenset(view.asked[one].name for one in free if pending.runs(ctx, one) < state.version.revision)
+    added = frozenset(
+        view.targets[one].name for one in free if pending.runs(ctx, one) < state.version.revision
+    )
     if not added:
         return state.content.target.content.window
     entry = pending.Owed(objects.Pending(state.version.revision, objects.Conditions()), added)
@@ -135,13 +139,13 @@ async def is_overwritten_untried(
 
 def started_servers(view: convergence.Convergence, record: Record) -> frozenset[names.ServerName]:
     """Return the servers that have reported a revision with a release, whether or not the release affects them."""
-    acks = ((entry.name, view.facts[server].ack) for server, entry in view.asked.items())
+    acks = ((entry.name, view.facts[server].ack) for server, entry in view.targets.items())
     return frozenset(name for name, ack in acks if ack is not None and record.is_in(ack.version))
 
 
 def continued(view: convergence.Convergence, record: Record, reason: str) -> Record:
     """Return a halted release in the running state. The failures that have stopped it no longer count."""
-    waiting = sorted(view.asked[server].name for server in unstarted(view, record, record.owing))
+    waiting = sorted(view.targets[server].name for server in unstarted(view, record, record.owing))
     owing = tuple(waiting) if record.state is State.STOPPED else record.owing
     return msgspec.structs.replace(record, state=State.RUNNING, reason=reason, owing=owing)
 
@@ -165,7 +169,7 @@ class Watcher:
         scope = attribution.scope
         listed = frozenset(record.owing) if scope is None else scope.servers.intersection(record.owing)
         waiting, watched, failures = [], [], {}
-        for server in (one for one, entry in view.asked.items() if entry.name in listed):
+        for server in (one for one, entry in view.targets.items() if entry.name in listed):
             if not attribution.has_started(server):
                 waiting.append(server)
             elif view.facts[server].links and server not in view.excused and server not in record.skipped:
@@ -182,7 +186,7 @@ class Watcher:
             return None, None
         record = msgspec.structs.replace(
             record,
-            owing=tuple(sorted(view.asked[server].name for server in (*waiting, *watched))),
+            owing=tuple(sorted(view.targets[server].name for server in (*waiting, *watched))),
             already_failing=tuple(sorted(attribution.already_failing)),
         )
         if not failures or record.is_halted or record.is_replaced:
@@ -226,7 +230,7 @@ def _reaction(
     """Revert a release only if it alone explains a failure. If a later change has touched the role too, only stop it."""
     view = ctx.master.convergence
     server, verdict = next(iter(failures.items()))
-    entry = view.asked[server]
+    entry = view.targets[server]
     reason = f"{entry.name} ({entry.site}): failed, {verdict.reason or view.reason(server)}"
     if scope is None or not record.policy.auto_revert:
         return decide.Stop(reason)

@@ -66,7 +66,7 @@ def _programs(scope: scopes.Scope | None) -> tuple[str, ...]:
 def _sites(ctx: context.RequestContext, attribution: faults.Attribution) -> stages.Sites:
     view, scope, now = ctx.master.convergence, attribution.scope, ctx.clock.monotonic()
     found: dict[str, set[str]] = collections.defaultdict(set)
-    for server, entry in view.asked.items():
+    for server, entry in view.targets.items():
         if scope is not None and entry.name not in scope.servers:
             continue
         if not attribution.has_started(server):
@@ -123,7 +123,7 @@ def _states(
     """Yield the progress of each reachable server that the change has to wait for."""
     view, scope, now = ctx.master.convergence, attribution.scope, ctx.clock.monotonic()
     hurried = _hurried(ctx)
-    for server, place in view.asked.items():
+    for server, place in view.targets.items():
         facts, is_affected = view.facts[server], scope is None or place.name in scope.servers
         if (
             not facts.reachable
@@ -181,7 +181,7 @@ def _wait(ctx: context.RequestContext, server: names.ServerId) -> str:
     ack, restart = ctx.master.convergence.facts[server].ack, pending.restart_of(ctx, server)
     if ack is None or restart is None or restarts.awaited_revision(ack) != restart.revision:
         return stages.RUNNING
-    if outlook.frozen_until(ctx, restart.conditions, ctx.master.convergence.asked[server].site):
+    if outlook.frozen_until(ctx, restart.conditions, ctx.master.convergence.targets[server].site):
         return stages.FROZEN
     if restart.conditions.period and ack.code == messages.WINDOW_CLOSED:
         return stages.SCHEDULED

@@ -71,7 +71,7 @@ def census(
     connected server, or None if no role is ready. Servers that the rollout has skipped are left out.
     """
     view, record = ctx.master.convergence, ctx.state.latest_rollout.in_progress
-    ids = {entry.name: server for server, entry in view.asked.items()} if sets else {}
+    ids = {entry.name: server for server, entry in view.targets.items()} if sets else {}
     skipped, result = frozenset(record.skipped if record else ()), list[restart_gate.Replica]()
     for name, roles in expanded.by_server.items() if sets else ():
         if (server := ids.get(name)) in skipped:
@@ -133,7 +133,7 @@ def last_replicas(
     view, result = ctx.master.convergence, {}
     known = budget(ctx, {name for roles in stops.values() for _, name in roles}, wanted)
     for server, roles in stops.items():
-        entry = view.asked[server]
+        entry = view.targets[server]
         restart = restart_gate.Restart(entry.name, entry.site, objects.Conditions("", keep, keep_per), roles)
         shortfalls = tuple(
             shortfall
@@ -153,7 +153,7 @@ def announced(
 ) -> tuple[names.ServerId, ...]:
     """Return the `last_replicas` of a change. Without a `difference`, as in a migration, any role may restart."""
     view, active = ctx.master.convergence, ctx.state.expanded
-    sites = {entry.site for server, entry in view.asked.items() if is_offline(view, server)}
+    sites = {entry.site for server, entry in view.targets.items() if is_offline(view, server)}
     sites.update(
         site for name, site in topology.places(wanted).items() if name not in active.document.servers
     )
@@ -166,7 +166,7 @@ def announced(
             for role in active.by_server.get(entry.name, ())
             if role.name in changed and role.running
         )
-        for server, entry in view.asked.items()
+        for server, entry in view.targets.items()
         if entry.site in sites
     }
     documents = (active, expansion.expand(wanted))  # the change may add or remove the offline replica

@@ -324,19 +324,21 @@ async def _skip(ctx: context.RequestContext, caller: context.Caller, record: Rec
 
 def _blocked(ctx: context.RequestContext) -> dict[names.ServerName, names.ServerId]:
     """Return the connected servers that wait for other replicas."""
-    blocked = {ctx.master.convergence.asked[server].name: server for server in windows.short_of_replicas(ctx)}
+    blocked = {
+        ctx.master.convergence.targets[server].name: server for server in windows.short_of_replicas(ctx)
+    }
     target = ctx.state.content.target
     hold = target.content.window.hold if target and target.content.window else None
     if hold is not None and hold.for_replicas:
         blocked |= {
             entry.name: server
-            for server, entry in ctx.master.convergence.asked.items()
+            for server, entry in ctx.master.convergence.targets.items()
             if server in hold.servers
         }
     view = ctx.master.convergence
     for release in _stopped(ctx):  # the failure that has stopped it may be that of the other replica
         held = owed_releases.unstarted(view, release, release.owing)
-        blocked |= {view.asked[server].name: server for server in held if view.facts[server].links}
+        blocked |= {view.targets[server].name: server for server in held if view.facts[server].links}
     return blocked
 
 

@@ -294,7 +294,7 @@ def affected(
             active=entry.name in active,
             is_bound=entry.name in bound,
         )
-        for server, entry in convergence.asked.items()
+        for server, entry in convergence.targets.items()
         if entry.name in changed and not entry.leaving and membership.enrolled(server)
     ]
 

@@ -13,17 +13,17 @@ from coordinator.propagation.protocol import effective, objects
 
 def replaced_canaries(ctx: context.RequestContext) -> dict[names.ServerId, names.ServerId]:
     """Map each revoked server that has run the staged revision to the server that has its name now."""
-    content, record, asked = (
+    content, record, targets = (
         ctx.state.content,
         ctx.state.latest_rollout.in_progress,
-        ctx.master.convergence.asked,
+        ctx.master.convergence.targets,
     )
     if record is None or content.target is None or content.target.content.early is None:
         return {}
     revoked = [
         content.admissions[one].content
         for one in record.servers
-        if one not in asked and one in content.admissions
+        if one not in targets and one in content.admissions
     ]
     revoked = [
         one for one in revoked if one.state is objects.AdmissionState.EXPELLED and one.last_ran is not None
@@ -33,7 +33,7 @@ def replaced_canaries(ctx: context.RequestContext) -> dict[names.ServerId, names
         old.server_id: new.server_id
         for old in revoked
         if (new := current.get(old.name)) is not None
-        and new.server_id in asked
+        and new.server_id in targets
         and new.server_id not in record.servers
         and effective.is_early(content.target.content, old.server_id, new.site)
     }

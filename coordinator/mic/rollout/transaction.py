@@ -329,7 +329,10 @@ class Transaction:
         """Let the freezes and maintenance periods of renamed sites follow them to their new names."""
         if not any(one.site in sites for one in self.state.holds):
             return
-        in_use = {entry.site for entry in membership.asked(self.state.content, self.state.expanded).values()}
+        in_use = {
+            entry.site
+            for entry in membership.target_servers(self.state.content, self.state.expanded).values()
+        }
         moved = holds.renamed(self.state.holds, sites, in_use)
         self._update(holds=moved)
         self.retarget(freezes=holds.for_target(moved, self.ctx.clock.wall()))
@@ -401,7 +404,7 @@ class Transaction:
             self.ctx.clock.wall(),
             roles=sum(map(len, expanded.by_type.values())),
             sites=len(expanded.document.sites),
-            asked=len(membership.asked(self.state.content, expanded)),
+            asked=len(membership.target_servers(self.state.content, expanded)),
             author="" if self.caller is None else self.caller.name,
             request="" if self.caller is None else self.caller.request,
             request_digest=self.request_digest,

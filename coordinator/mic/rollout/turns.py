@@ -49,7 +49,7 @@ async def updated(
 ) -> objects.Window:
     """Return the window settings of `state` with the current freezes, and with the queued and the cleared servers."""
     owing, view = pending.owing(ctx, state), ctx.master.convergence
-    sites = {view.asked[server].site for server in owing}
+    sites = {view.targets[server].site for server in owing}
     if state.holds is not ctx.state.holds:  # a site gets a new name, which the view does not have yet
         sites.update(state.document.sites)
     frozen = _frozen(holds.in_force(state.holds, ctx.clock.wall(), holds.FREEZE), sites)
@@ -110,7 +110,11 @@ class _Round:
 
     def _is_open(self, server: names.ServerId, wall: float | None = None) -> bool:
         """Return whether no freeze, halted rollout, shared secret or, at the time `wall`, window delays a server."""
-        entry, owed, document = self._view.asked[server], self._owing[server].conditions, self._state.document
+        entry, owed, document = (
+            self._view.targets[server],
+            self._owing[server].conditions,
+            self._state.document,
+        )
         situation = restart_gate.situation(self._window, owed, server, (entry.site,), document, wall)
         verdict = restart_gate.may_restart(restart_gate.Restart(entry.name, entry.site, owed), situation)
         return isinstance(verdict, restart_gate.Go) and self._reasons[server] is not _Reason.SECRET
@@ -123,7 +127,7 @@ class _Round:
     async def prepare(self) -> None:
         """Look up what each restart stops. While no server is due, only sites with an offline server matter."""
         for server, owed in self._owing.items():
-            entry = self._view.asked[server]
+            entry = self._view.targets[server]
             if self._due or entry.site in self._degraded:
                 stops = await _changing(self._ctx, self._state, server, owed)
                 self._restarts[server] = restart_gate.Restart(entry.name, entry.site, owed.conditions, stops)
@@ -162,7 +166,7 @@ class _Round:
 
     def _is_removed(self, server: names.ServerId) -> bool:
         """Return whether the document no longer has the server, so that its relay cannot find the other replicas."""
-        return topology.place(self._state.document, self._view.asked[server].name) is None
+        return topology.place(self._state.document, self._view.targets[server].name) is None
 
     def _verdict(self, server: names.ServerId) -> restart_gate.Go | restart_gate.Wait:
         """Evaluate a restart, but leave the count within a site to a relay that sees the whole site."""
@@ -202,7 +206,7 @@ class _Round:
         waiting, gave_way = self._due.intersection(self._window.queued), self._ctx.component(_GaveWay)
 
         def position(one: names.ServerId) -> tuple[bool, bool, bool, bool, str]:
-            name, is_last = self._view.asked[one].name, gave_way.get(one) == self._owing[one].revision
+            name, is_last = self._view.targets[one].name, gave_way.get(one) == self._owing[one].revision
             has_waited = one in waiting and self._reasons[one] is not _Reason.BUSY
             return self._is_removed(one), has_waited, name in active, is_last, name
 
@@ -236,13 +240,13 @@ class _Round:
             self._spend(server)
         layout = replica_sets.Layout(self._state.expanded, self._window.promoted)
         unfinished = {
-            self._view.asked[server].name
+            self._view.targets[server].name
             for server in self._due | opening
             if self._reasons[server] is not _Reason.BUSY and server not in self._ctx.component(_GaveWay)
         }
         unfinished.update(
             entry.name
-            for server, entry in self._view.asked.items()
+            for server, entry in self._view.targets.items()
             if self._view.facts[server].sync is convergence.Sync.APPLYING
         )
         return cleared | {
@@ -262,14 +266,14 @@ class _Round:
 
 def _degraded_sites(view: convergence.Convergence) -> set[str]:
     """Return the sites that have a server which is offline or in maintenance."""
-    return {entry.site for server, entry in view.asked.items() if replicas.is_offline(view, server)}
+    return {entry.site for server, entry in view.targets.items() if replicas.is_offline(view, server)}
 
 
 def _unseen_sites(view: convergence.Convergence, expanded: expansion.Expanded) -> set[str]:
     """Return the sites whose servers are not all connected through the same relay, or that run an older release."""
     links: dict[str, set[names.LinkId]] = {}
     unseen = set[str]()
-    for server, entry in view.asked.items():
+    for server, entry in view.targets.items():
         facts = view.facts[server]
         is_older = facts.ack is not None and facts.ack.speaks < QUEUED_SINCE
         if is_older or (entry.site not in links and not topology.ics(expanded, entry.name)):
@@ -282,7 +286,7 @@ async def _changing(
     ctx: context.RequestContext, state: mic_state.State, server: names.ServerId, restart: pending.Restart
 ) -> tuple[tuple[names.RoleName, str], ...]:
     """Return the replicas that a restart stops. The budget knows a renamed replica by its new name, so that is included."""
-    name = ctx.master.convergence.asked[server].name
+    name = ctx.master.convergence.targets[server].name
     current = await expanded_revision(ctx, state, pending.runs(ctx, server))
     wanted = await expanded_revision(ctx, state, restart.revision)
     stops = replica_sets.changing(current, wanted, name)

@@ -73,7 +73,7 @@ def _from_history(ctx: context.RequestContext) -> Record:
         )
     version = names.Version(revision.generation, revision.revision)
     parent = names.Version(revision.generation, history.parent(ctx, revision.revision))
-    step = rollout_record.Step(version, revision.digest, cohorts.REST, tuple(ctx.master.convergence.asked))
+    step = rollout_record.Step(version, revision.digest, cohorts.REST, tuple(ctx.master.convergence.targets))
     return Record(
         id=state.rollout if is_active else f"r{revision.revision}",
         author=revision.author,
@@ -188,7 +188,7 @@ def view(
         first_revision=record.first_revision,
         id=record.id,
         applications=record.applications,
-        downloads=usage.downloads(ctx, ctx.master.convergence.asked),
+        downloads=usage.downloads(ctx, ctx.master.convergence.targets),
         confirmation=None if record.confirmation is None else status.confirmation(ctx, record),
         migration=None
         if progress is None
@@ -212,7 +212,7 @@ def _waiting(ctx: context.RequestContext, record: Record) -> rollout_progress.Wa
     view = ctx.master.convergence
     sites = [
         entry.site
-        for server, entry in view.asked.items()
+        for server, entry in view.targets.items()
         if view.defers(server)
         and (facts := view.facts[server]).links
         and facts.ack is not None
@@ -235,7 +235,7 @@ def _stage(ctx: context.RequestContext, record: Record, index: int, state: State
         stage_state = "done"
     else:
         stage_state = state if index == position else "waiting"
-    servers = [server for server in step.servers if server in observed.asked]
+    servers = [server for server in step.servers if server in observed.targets]
     runs = record.state is not State.ABORTED
     released = [
         server
@@ -252,7 +252,7 @@ def _stage(ctx: context.RequestContext, record: Record, index: int, state: State
         len(released),
         sum(observed.facts[server].sync is convergence.Sync.CONVERGED for server in released),
         total - online - planned,
-        tuple(observed.asked[server].name for server in servers[:STAGE_NAMES]),
+        tuple(observed.targets[server].name for server in servers[:STAGE_NAMES]),
         planned,
     )
 
@@ -357,7 +357,7 @@ def _has_converged(ctx: context.RequestContext, server: names.ServerId) -> bool:
 def _blocking(
     ctx: context.RequestContext, name: names.ServerName, server: names.ServerId | None
 ) -> base.Blocking:
-    if server is not None and server in ctx.master.convergence.asked:
+    if server is not None and server in ctx.master.convergence.targets:
         return status.blocking(ctx, server)
     return base.Blocking(name, "", "unknown", membership.NOT_ENROLLED, 0.0)
 

@@ -62,7 +62,8 @@ def left_over(ctx: context.RequestContext) -> dict[names.ServerId, tuple[str, ..
     return {
         server: restarts.get(server, ())
         for server, restart in pending.owing(ctx).items()
-        if view.defers(server) and not outlook.frozen_until(ctx, restart.conditions, view.asked[server].site)
+        if view.defers(server)
+        and not outlook.frozen_until(ctx, restart.conditions, view.targets[server].site)
     }
 
 
@@ -78,10 +79,12 @@ def is_scheduled(ctx: context.RequestContext) -> bool:
         for server in owed.servers
     }
     unready = {convergence.Sync.APPLYING, convergence.Sync.LOST}
-    if any(entry.name in immediate and view.facts[one].sync in unready for one, entry in view.asked.items()):
+    if any(
+        entry.name in immediate and view.facts[one].sync in unready for one, entry in view.targets.items()
+    ):
         return False
     return any(
-        restart.conditions.period or outlook.frozen_until(ctx, restart.conditions, view.asked[server].site)
+        restart.conditions.period or outlook.frozen_until(ctx, restart.conditions, view.targets[server].site)
         for server, restart in pending.owing(ctx).items()
     )
 
@@ -98,7 +101,7 @@ def short_of_replicas(ctx: context.RequestContext) -> tuple[names.ServerId, ...]
         if facts.links
         and facts.ack is not None
         and (facts.ack.code == messages.REPLICAS_DOWN or server in queued)
-        and server in view.asked
+        and server in view.targets
     )
 
 
@@ -161,9 +164,9 @@ def check_urgent(ctx: context.RequestContext, proposal: request.Proposal) -> Non
         spot.server for change in proposal.plan.difference.roles for spot in (change.old, change.new) if spot
     }
     bound = sorted(
-        view.asked[server].name
+        view.targets[server].name
         for server, restart in pending.owing(ctx).items()
-        if restart.conditions.together and restart.conditions.period and view.asked[server].name in changed
+        if restart.conditions.together and restart.conditions.period and view.targets[server].name in changed
     )
     if bound:
         raise errors.RefusedError(

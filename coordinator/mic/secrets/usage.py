@@ -55,7 +55,7 @@ async def status(
 ) -> secrets.Status:
     """Return one row for each secret of each role, with the version that its server last reported."""
     observed, active = ctx.master.convergence, ctx.state.expanded
-    facts = {target.name: observed.facts[server] for server, target in observed.asked.items()}
+    facts = {target.name: observed.facts[server] for server, target in observed.targets.items()}
     acked = {version for one in facts.values() if one.ack for version in by_application.versions(one.ack)}
     documents = {one: await revisions.expanded(ctx, one.revision) for one in acked if one.revision}
     has_pins = any(role.secrets for one in facts.values() if one.ack is not None for role in one.ack.roles)

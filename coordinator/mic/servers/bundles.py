@@ -88,7 +88,7 @@ def _artifacts(ctx: context.RequestContext, site: names.SiteName) -> dict[str, s
     """
     used = [used for role, used in artifact_references.in_use(ctx.state.expanded) if role.site == site]
     release, view = release_labels.current(ctx.state.document), ctx.master.convergence
-    acks = [view.facts[server].ack for server, entry in view.asked.items() if entry.site == site]
+    acks = [view.facts[server].ack for server, entry in view.targets.items() if entry.site == site]
     if release and any(
         ack is None or (ack.platform and ack.program != release_labels.version(release)) for ack in acks
     ):

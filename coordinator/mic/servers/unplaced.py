@@ -19,7 +19,7 @@ def admissions(ctx: context.RequestContext) -> tuple[objects.Admission, ...]:
     """Return the membership records of the unassigned servers, sorted by name. A server that was removed from the
     document is not included while it still runs an older revision.
     """
-    targets = ctx.master.convergence.asked
+    targets = ctx.master.convergence.targets
     parked = [
         admission.content
         for server, admission in ctx.state.content.admissions.items()

@@ -48,7 +48,7 @@ def renamed(
 
 
 def maintained(
-    held: Iterable[records.Hold], asked: Mapping[names.ServerId, convergence.Asked], wall: float
+    held: Iterable[records.Hold], asked: Mapping[names.ServerId, convergence.TargetServer], wall: float
 ) -> frozenset[names.ServerId]:
     """Return the servers that are in maintenance, either individually or through their site."""
     current = in_force(held, wall, MAINTENANCE)
@@ -58,7 +58,7 @@ def maintained(
     return frozenset(server for server, item in asked.items() if item.name in servers or item.site in sites)
 
 
-def over(held: Iterable[records.Hold], item: convergence.Asked, wall: float) -> records.Hold | None:
+def over(held: Iterable[records.Hold], item: convergence.TargetServer, wall: float) -> records.Hold | None:
     """Return the maintenance period that covers a server. If both the server and its site are in maintenance,
     return the server's period.
     """

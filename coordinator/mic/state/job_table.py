@@ -96,8 +96,8 @@ class Table:
         If `connection` differs from its value at the last poll, the next poll is due immediately. The caller passes
         a value that changes whenever the server reconnects or sends a different ack.
         """
-        due, asked_over = self._due.get(server, (now, None))
-        return now >= due or asked_over != connection
+        due, polled_connection = self._due.get(server, (now, None))
+        return now >= due or polled_connection != connection
 
     def asking(self, server: names.ServerName, connection: object, now: float) -> None:
         """Record that the server is being polled. If its report does not arrive, the server is polled again

@@ -34,7 +34,7 @@ class Table:
         self.unsaved: set[names.ServerId] = set()
         self.low: set[names.ServerId] = set()
         """The servers that have a disk which is nearly full or has become read-only."""
-        self._asked: dict[names.ServerId, tuple[float, float, object]] = {}
+        self._last_polls: dict[names.ServerId, tuple[float, float, object]] = {}
         """For each server, when it was last queried, the pause until the next request, and its connection at
         the time.
         """
@@ -54,13 +54,13 @@ class Table:
 
     def is_due(self, server: names.ServerId, connection: object, now: float) -> bool:
         """Return whether to ask a server now. `connection` is a value that changes when the server reconnects."""
-        if server not in self._asked:
+        if server not in self._last_polls:
             return True
-        asked_at, pause_s, asked_over = self._asked[server]
-        return now - asked_at >= (pause_s if asked_over == connection else RETRY_S)
+        polled_at, pause_s, polled_connection = self._last_polls[server]
+        return now - polled_at >= (pause_s if polled_connection == connection else RETRY_S)
 
-    def asked(self, server: names.ServerId, connection: object, now: float, pause_s: float) -> None:
-        self._asked[server] = now, pause_s, connection
+    def record_poll(self, server: names.ServerId, connection: object, now: float, pause_s: float) -> None:
+        self._last_polls[server] = now, pause_s, connection
 
     def take(self, server: names.ServerId, facts: machine_facts.Facts, sent: float, received: float) -> None:
         """Record a response. `sent` and `received` are the times of the exchange by the coordinator's clock.
@@ -92,5 +92,5 @@ class Table:
     def forget(self, servers: Iterable[names.ServerId]) -> None:
         for server in servers:
             self.readings.pop(server, None)
-            self._asked.pop(server, None)
+            self._last_polls.pop(server, None)
             self.low.discard(server)

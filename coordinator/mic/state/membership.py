@@ -52,37 +52,43 @@ def by_name(content: mirror.Content) -> Mapping[names.ServerName, objects.Admiss
     }
 
 
-def asked(content: mirror.Content, expanded: expansion.Expanded) -> dict[names.ServerId, convergence.Asked]:
+def target_servers(
+    content: mirror.Content, expanded: expansion.Expanded
+) -> dict[names.ServerId, convergence.TargetServer]:
     """Return all servers that must acknowledge this configuration."""
     places, live = topology.places(expanded.document), by_name(content)
     result = {
-        live[server].server_id if server in live else placeholder(server): convergence.Asked(server, site)
+        live[server].server_id if server in live else placeholder(server): convergence.TargetServer(
+            server, site
+        )
         for server, site in places.items()
     }
     for admission in live.values():
         if admission.state is objects.AdmissionState.PLACED and admission.name not in places:
-            result[admission.server_id] = convergence.Asked(admission.name, admission.site, leaving=True)
+            result[admission.server_id] = convergence.TargetServer(
+                admission.name, admission.site, leaving=True
+            )
     return result
 
 
-class LastAsked:
-    """Caches the set of servers that must acknowledge a revision (the result of `asked`). The cache stays valid
+class TargetsCache:
+    """Caches the set of servers that must acknowledge a revision (the result of `target_servers`). The cache stays valid
     until the membership records or the servers' sites change, which most revisions leave untouched.
     """
 
     def __init__(self) -> None:
         self._admissions: object = None
         self._places: Mapping[names.ServerName, names.SiteName] = {}
-        self._asked: dict[names.ServerId, convergence.Asked] = {}
+        self._targets: dict[names.ServerId, convergence.TargetServer] = {}
 
     def of(
         self, content: mirror.Content, expanded: expansion.Expanded
-    ) -> Mapping[names.ServerId, convergence.Asked]:
+    ) -> Mapping[names.ServerId, convergence.TargetServer]:
         places = topology.places(expanded.document)
         if self._admissions is not content.admissions or self._places != places:
-            self._asked = asked(content, expanded)
+            self._targets = target_servers(content, expanded)
             self._admissions, self._places = content.admissions, places
-        return self._asked
+        return self._targets
 
 
 def seated(content: mirror.Content, expanded: expansion.Expanded) -> tuple[objects.Admission, ...]:

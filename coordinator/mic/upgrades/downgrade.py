@@ -45,7 +45,7 @@ async def check(
     warnings = [warning async for warning in _ignored(ctx, protocol)]
     view = ctx.master.convergence
     if offline := [one for one in outlook.waiting_for_windows(ctx) if not view.facts[one].links]:
-        listed = wording.listing(sorted(view.asked[one].name for one in offline))
+        listed = wording.listing(sorted(view.targets[one].name for one in offline))
         warnings.append(
             f"these offline servers wait for a maintenance window, and may restart outside it: {listed}"
         )
@@ -82,7 +82,7 @@ def _unfinished(ctx: context.RequestContext) -> Iterator[Obstacle]:
         hint = "run `tiercast apply --prepared` or `tiercast apply --withdraw`"
         yield Obstacle("prepared", f"revision {state.prepared.record.revision} is prepared", hint)
     held = sorted(
-        one.name for server, one in view.asked.items() if view.facts[server].sync is convergence.Sync.HELD
+        one.name for server, one in view.targets.items() if view.facts[server].sync is convergence.Sync.HELD
     )
     if held:
         message = f"these servers are waiting to start the active revision: {wording.listing(held)}"

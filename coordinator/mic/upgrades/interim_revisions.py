@@ -73,14 +73,14 @@ async def reconcile(ctx: context.RequestContext) -> float:
         return CHECK_S
     known.index, release = view.index, release_labels.current(ctx.state.document)
     for server in list(known):
-        ack = view.facts[server].ack if server in view.asked else None
+        ack = view.facts[server].ack if server in view.targets else None
         if ack is None or known[server].release != release:
             del known[server]
         elif ack.program == release_labels.version(release):
             known[server].has_switched = True
             if ack.code != messages.UPGRADE_PENDING:
                 del known[server]
-    servers = [] if release is None else [one for one in view.asked if _is_locked_out(ctx, one, release)]
+    servers = [] if release is None else [one for one in view.targets if _is_locked_out(ctx, one, release)]
     for server in servers:
         assert release is not None
         known.setdefault(server, _Progress(release))
@@ -118,7 +118,7 @@ def _is_due(ctx: context.RequestContext, server: names.ServerId, progress: _Prog
 
 def _awaited(ctx: context.RequestContext, server: names.ServerId) -> str:
     """Describe what the server would wait for if it could read the active revision, or return an empty string."""
-    restart, site = pending.restart_of(ctx, server), ctx.master.convergence.asked[server].site
+    restart, site = pending.restart_of(ctx, server), ctx.master.convergence.targets[server].site
     if restart is None:
         return ""
     owed, target = restart.conditions, ctx.state.content.target

@@ -53,7 +53,7 @@ def observe(
         current.records.get(current.version.revision),
     )
     now = None if rollout_entry is None else rollout.now(ctx, rollout_entry)
-    facts, good, targets = observed.facts, observed.is_good, observed.asked
+    facts, good, targets = observed.facts, observed.is_good, observed.targets
     if unwell is not None:
         converged = convergence.Sync.CONVERGED
         targets = {
@@ -62,7 +62,7 @@ def observe(
             if known.sync is not converged and (item := known.asked)
         }
         if unwell:  # as hardly ever once all have converged
-            targets |= {server: item for server, item in observed.asked.items() if item.name in unwell}
+            targets |= {server: item for server, item in observed.targets.items() if item.name in unwell}
     servers = {
         server: event_log.Server(item.name, item.site, facts[server].sync.value)
         for server, item in targets.items()

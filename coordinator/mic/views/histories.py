@@ -9,7 +9,7 @@ from coordinator.propagation import operations
 from coordinator.support import program_messages
 
 
-async def asked(
+async def fetch(
     ctx: context.RequestContext, server: names.ServerId, role: str = ""
 ) -> Mapping[str, program_messages.History]:
     """Return the exit history, keyed by role. If no role is given, return the history of all roles, but without

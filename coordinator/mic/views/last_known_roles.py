@@ -18,7 +18,7 @@ async def of(ctx: context.RequestContext, name: names.ServerName) -> tuple[base.
     """
     observed = ctx.master.convergence
     ack = next(
-        (observed.facts[server].report for server, target in observed.asked.items() if target.name == name),
+        (observed.facts[server].report for server, target in observed.targets.items() if target.name == name),
         None,
     )
     if ack is None or not ack.version.revision:

@@ -85,7 +85,7 @@ async def servers(
     )
     result: list[tuple[str, names.ServerId | base.ServerView]] = [
         (f"{item.site}/{item.name}", server)
-        for server, item in observed.asked.items()
+        for server, item in observed.targets.items()
         if selection.matches(item.site, request.site) and selection.matches(item.name, request.server)
         if (selected is None or item.name in selected)
         and not (request.not_converged and status.good(ctx, server))
@@ -140,7 +140,7 @@ def _places(
     """
     observed, visible_sites = ctx.master.convergence, visibility.sites(ctx, caller.person)
     selected = selection.select(ctx.state.expanded, _selector(request), visible_sites)
-    ids = {item.name: server_id for server_id, item in observed.asked.items()}
+    ids = {item.name: server_id for server_id, item in observed.targets.items()}
     result = []
     for laid in placement_index.of(ctx):
         if laid.server in selected.servers:
@@ -378,7 +378,7 @@ async def state(
     observed = ctx.master.convergence
     deviating = sorted(
         (f"{item.site}/{item.name}", server)
-        for server, item in observed.asked.items()
+        for server, item in observed.targets.items()
         if not status.good(ctx, server) or _reports_problems(observed.facts[server])
     )
     page, next_cursor = _page(deviating, _first, request.after, request.limit)
@@ -395,7 +395,7 @@ def _is_deviation(reported: messages.RoleAck) -> bool:
 
 
 def _deviations(ctx: context.RequestContext, server: names.ServerId) -> Iterator[views.Deviation]:
-    item, facts = ctx.master.convergence.asked[server], ctx.master.convergence.facts[server]
+    item, facts = ctx.master.convergence.targets[server], ctx.master.convergence.facts[server]
     ago = status.since_s(ctx, server)
     if not status.good(ctx, server):
         reason = status.reason(ctx, server)

@@ -42,7 +42,7 @@ async def reconcile(ctx: context.RequestContext) -> float:
     observed = ctx.master.convergence
     connections = {
         server: (ack.epoch.boot, tuple(facts.links))
-        for server in observed.asked
+        for server in observed.targets
         if (facts := observed.facts[server]).links
         and (ack := facts.ack)
         and ack.speaks >= operations.MACHINE.since
@@ -51,14 +51,14 @@ async def reconcile(ctx: context.RequestContext) -> float:
         itertools.islice((one for one in connections if table.is_due(one, connections[one], now)), AT_ONCE)
     )
     if due:
-        sizes = collections.Counter(item.site for item in observed.asked.values())
-        sites = {server: observed.asked[server].site for server in due}
+        sizes = collections.Counter(item.site for item in observed.targets.values())
+        sites = {server: observed.targets[server].site for server in due}
         responses = await refresh(ctx, due, WITHIN_S)
         for server in due:
             pause_s = _pause_s(ctx, responses.get(server), sites[server], sizes[sites[server]])
-            table.asked(server, connections[server], now, pause_s)
+            table.record_poll(server, connections[server], now, pause_s)
     if now - progress.saved_at >= SAVE_S:
-        await _save(ctx, table.unsaved | (table.readings.keys() - observed.asked.keys()))
+        await _save(ctx, table.unsaved | (table.readings.keys() - observed.targets.keys()))
         progress.saved_at = now
     else:
         await _save(ctx, table.unsaved - connections.keys())
@@ -96,7 +96,7 @@ async def _save(ctx: context.RequestContext, servers: Collection[names.ServerId]
     table, remaining = ctx.component(machine_table.Table), iter(sorted(servers))
     while batch := tuple(itertools.islice(remaining, AT_ONCE)):
         async with ctx.write_lock:
-            removed = {server for server in batch if server not in ctx.master.convergence.asked}
+            removed = {server for server in batch if server not in ctx.master.convergence.targets}
             writes = tuple(
                 commands.delete(key)
                 if server in removed
@@ -116,7 +116,7 @@ def last_known(ctx: context.RequestContext, server: names.ServerId) -> machine_f
 
 def low_disks(ctx: context.RequestContext, sites: Collection[str] | None = None) -> list[base.LowDisk]:
     """Return the disks with little free space at these sites or at all sites, the fullest first."""
-    listed = ctx.master.convergence.asked
+    listed = ctx.master.convergence.targets
     disks = [
         base.LowDisk(
             item.name, item.site, disk, reading.age_s, bool(ctx.master.convergence.facts[server].links)
@@ -136,7 +136,7 @@ def metrics(ctx: context.RequestContext) -> Iterator[measurements.Family]:
     return machine_facts.families(
         [
             ({"site": item.site, "server": item.name}, reading)
-            for server, item in ctx.master.convergence.asked.items()
+            for server, item in ctx.master.convergence.targets.items()
             if (reading := last_known(ctx, server))
         ]
     )

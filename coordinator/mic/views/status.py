@@ -78,7 +78,7 @@ def by_site(ctx: context.RequestContext) -> dict[names.SiteName, list[names.Serv
     included with an empty list.
     """
     sites: dict[names.SiteName, list[names.ServerId]] = {site: [] for site in ctx.state.document.structure}
-    for server, item in ctx.master.convergence.asked.items():
+    for server, item in ctx.master.convergence.targets.items():
         sites.setdefault(item.site, []).append(server)
     return sites
 
@@ -121,7 +121,7 @@ def _is_planned(ctx: context.RequestContext, server: names.ServerId) -> bool:
 def _count_planned(ctx: context.RequestContext) -> int:
     observed = ctx.master.convergence
     return sum(
-        _is_planned(ctx, server) and not observed.expected.is_ahead(server) for server in observed.asked
+        _is_planned(ctx, server) and not observed.expected.is_ahead(server) for server in observed.targets
     )
 
 
@@ -150,7 +150,7 @@ def _missing(
     reachable: dict[convergence.Sync, list[names.ServerId]] = {}
     offline: dict[convergence.Sync, list[names.ServerId]] = {}
     unjoined: dict[convergence.Sync, list[names.ServerId]] = {}
-    for server in observed.asked:
+    for server in observed.targets:
         facts = observed.facts[server]
         if facts.sync is not convergence.Sync.CONVERGED and observed.expected.is_ahead(server) is ahead:
             absent = unjoined if _is_planned(ctx, server) else offline
@@ -166,7 +166,7 @@ def _worst_servers(
     """Return up to `NAMED` of the servers that a rollout is waiting for, ordered by severity and name. The function
     avoids sorting all servers, because that would dominate the request's cost.
     """
-    targets = ctx.master.convergence.asked
+    targets = ctx.master.convergence.targets
     result: list[names.ServerId] = []
     for sync in convergence.WORST_FIRST:
         remaining = NAMED - len(result)
@@ -187,7 +187,7 @@ def since_s(ctx: context.RequestContext, server: names.ServerId) -> float:
 
 def blocking(ctx: context.RequestContext, server: names.ServerId) -> base.Blocking:
     observed = ctx.master.convergence
-    facts, target = observed.facts[server], observed.asked[server]
+    facts, target = observed.facts[server], observed.targets[server]
     return base.Blocking(target.name, target.site, str(facts.sync), reason(ctx, server), since_s(ctx, server))
 
 
@@ -196,7 +196,7 @@ def reason(ctx: context.RequestContext, server: names.ServerId) -> str:
         return membership.NOT_ENROLLED
     observed = ctx.master.convergence
     if observed.facts[server].sync is convergence.Sync.MAINTENANCE:
-        maintenance = holds.over(ctx.state.holds, observed.asked[server], ctx.clock.wall())
+        maintenance = holds.over(ctx.state.holds, observed.targets[server], ctx.clock.wall())
         return "" if maintenance is None else holds.told(maintenance)
     if observed.facts[server].links:
         timers = (
@@ -247,7 +247,7 @@ def _without_canaries(ctx: context.RequestContext, active: base.RolloutView) -> 
     own, ahead = ctx.master.convergence, staged[0].master.convergence.expected
     canaries = {
         entry.name: own.facts[server]
-        for server, entry in own.asked.items()
+        for server, entry in own.targets.items()
         if ahead.is_ahead(server) and not own.expected.is_ahead(server)
     }
     return msgspec.structs.replace(
@@ -367,7 +367,7 @@ def _with_old_workers(
     """Return the servers of these sites that last reported a worker process of an older version."""
     view = ctx.master.convergence
     servers = (server for site in wanted for server in sites[names.SiteName(site)])
-    return sorted(view.asked[one].name for one in servers if (ack := view.facts[one].ack) and ack.workers)
+    return sorted(view.targets[one].name for one in servers if (ack := view.facts[one].ack) and ack.workers)
 
 
 def _programs(
@@ -391,9 +391,10 @@ def _servers_with_warnings(ctx: context.RequestContext, sites: frozenset[str]) -
     result = [
         server
         for server in observed.remarked()
-        if observed.facts[server].sync is convergence.Sync.CONVERGED and observed.asked[server].site in sites
+        if observed.facts[server].sync is convergence.Sync.CONVERGED
+        and observed.targets[server].site in sites
     ]
-    return sorted(result, key=lambda server: observed.asked[server].name)
+    return sorted(result, key=lambda server: observed.targets[server].name)
 
 
 def coordinator(ctx: context.RequestContext) -> str:
@@ -428,7 +429,7 @@ def _site(
     listed: list[names.ServerId] = []
     if request.details or request.not_converged:
         candidates = [s for s in servers if not (request.not_converged and good(ctx, s))]
-        candidates.sort(key=lambda s: (RANK[observed.facts[s].sync], observed.asked[s].name))
+        candidates.sort(key=lambda s: (RANK[observed.facts[s].sync], observed.targets[s].name))
         listed = budget.of(candidates)
     download = "" if worst is convergence.Sync.CONVERGED else usage.downloads(ctx, servers).get(site, "")
     offline = [server for server in servers if not observed.facts[server].links]
@@ -453,7 +454,7 @@ def _interrupted(ctx: context.RequestContext, servers: Iterable[names.ServerId])
     """Name those of the servers that disconnected before they had reported the result of a revision."""
     observed = ctx.master.convergence
     lost = sorted(
-        observed.asked[one].name for one in servers if observed.facts[one].sync is convergence.Sync.LOST
+        observed.targets[one].name for one in servers if observed.facts[one].sync is convergence.Sync.LOST
     )
     return (
         f"{wording.listing(lost)} disconnected while applying a revision, with an unknown result"
@@ -492,7 +493,7 @@ def _expelled_view(ctx: context.RequestContext, admission: objects.Admission) ->
 def server_view(ctx: context.RequestContext, server: names.ServerId) -> base.ServerView:
     """Describe the state of one server that must acknowledge the active revision."""
     observed = ctx.master.convergence
-    facts, target = observed.facts[server], observed.asked[server]
+    facts, target = observed.facts[server], observed.targets[server]
     ack, linked = facts.report, bool(facts.links)
     roles = ctx.state.expanded.by_server.get(target.name, ())
     return base.ServerView(
@@ -572,7 +573,7 @@ async def _with_programs(
     ctx: context.RequestContext, server: names.ServerId, nodes: tuple[base.NodeView, ...]
 ) -> tuple[base.NodeView, ...]:
     """Add the restart counts of the programs. Servers of older releases do not report them."""
-    known = await histories.asked(ctx, server)
+    known = await histories.fetch(ctx, server)
     replace = msgspec.structs.replace
     return tuple(
         replace(
@@ -587,7 +588,7 @@ def _unknown_server_hint(ctx: context.RequestContext, name: str) -> str:
     """Return a hint for an unknown server name. If the name belongs to something other than a server, the hint says
     so. Otherwise, the hint suggests a similar server name.
     """
-    known = [item.name for item in ctx.master.convergence.asked.values()]
+    known = [item.name for item in ctx.master.convergence.targets.values()]
     return other_names.hint(ctx.state.document, name, None) or findings.near(
         name, known, "run `tiercast servers` to see the existing servers"
     )
@@ -595,7 +596,7 @@ def _unknown_server_hint(ctx: context.RequestContext, name: str) -> str:
 
 def _find(ctx: context.RequestContext, name: names.ServerName) -> tuple[base.ServerView, names.ServerId]:
     observed = ctx.master.convergence
-    for server, target in observed.asked.items():
+    for server, target in observed.targets.items():
         if target.name == name:
             return server_view(ctx, server), server
     admission = membership.by_name(ctx.state.content).get(name)

@@ -143,7 +143,7 @@ class Search:
         self._not_before = 0.0
         self._referrers: tuple[events.Parent, ...] = ()
         self._referrer_at = 0.0
-        self._referrers_asked = 0
+        self._referrer_attempts = 0
         self._rejections: dict[events.Parent, int] = {}
         """The number of consecutive handshakes that each overloaded parent has rejected."""
 
@@ -242,9 +242,12 @@ class Search:
     def _referrer(self, now: float) -> Attempt | None:
         if not self._referrers or self._round < _ROUNDS_BEFORE_REFERRERS or now < self._referrer_at:
             return None
-        attempt = self._attempt(self._referrers[self._referrers_asked % len(self._referrers)], now)
+        attempt = self._attempt(self._referrers[self._referrer_attempts % len(self._referrers)], now)
         attempt.referrals_only = True
-        self._referrer_at, self._referrers_asked = now + limits.REFERRAL_RETRY_S, self._referrers_asked + 1
+        self._referrer_at, self._referrer_attempts = (
+            now + limits.REFERRAL_RETRY_S,
+            self._referrer_attempts + 1,
+        )
         return attempt
 
     def _preferred_parents(self, main: Attempt, now: float, *, stale: bool) -> tuple[events.Parent, ...]:

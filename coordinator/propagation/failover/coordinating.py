@@ -86,12 +86,12 @@ class Coordinator:
         self.sets_of, self.resting = {}, {}
         for name, participant in self.participants.items():
             contest, rest = contests.get(name), resting.get(name)
-            is_asked = name in requests or name in retries
-            if rest is None or is_asked or now >= rest.until or contest != rest.contest:
+            is_requested = name in requests or name in retries
+            if rest is None or is_requested or now >= rest.until or contest != rest.contest:
                 intent = succession.Intent(request=requests.get(name), retry=name in retries)
                 _step(participant, contest, intent, fleet, owners, now)
                 rest = _rest(participant, contest, self._servers(participant.record, contest, fleet), now)
-            if now < rest.until and not is_asked:
+            if now < rest.until and not is_requested:
                 self.resting[name] = rest
             for server in rest.servers:
                 self.sets_of.setdefault(server, []).append(name)
@@ -150,12 +150,12 @@ class Coordinator:
 def _step(
     participant: voting.Participant,
     contest: standby.Contest | None,
-    asked: succession.Intent,
+    requested: succession.Intent,
     fleet: electorate.Fleet,
     owners: Mapping[standby.Instance, str],
     now: float,
 ) -> None:
-    """Advance the vote of one set. `asked` holds what users have requested."""
+    """Advance the vote of one set. `requested` holds what users have requested."""
     record = participant.record
     if contest is None and not record.instances:
         return
@@ -168,7 +168,7 @@ def _step(
         instance.server for instance in record.instances if instance.server not in fleet.contacts
     )
     incumbents = () if contest is None else contest.incumbents
-    intent = succession.Intent(settings, asked.request, dead, asked.retry, incumbents)
+    intent = succession.Intent(settings, requested.request, dead, requested.retry, incumbents)
     electorate.tick(participant, intent, fleet, now)
 
 

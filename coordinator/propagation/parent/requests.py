@@ -57,7 +57,7 @@ class Owner(msgspec.Struct, frozen=True):
     id: int
 
 
-class Asked(msgspec.Struct, frozen=True):
+class RequestReceived(msgspec.Struct, frozen=True):
     """Tells the caller that a complete request has arrived. The caller either responds with `Asks.answer`, or
     forwards the request by calling `Asks.ask` with `Owner(link, id)`.
     """
@@ -77,7 +77,7 @@ class Answered(msgspec.Struct, frozen=True):
     data: bytes
 
 
-Output = events.Send | Asked | Answered
+Output = events.Send | RequestReceived | Answered
 
 
 class _Pending(msgspec.Struct):
@@ -161,7 +161,7 @@ class Asks:
         )
 
     def answer(self, link: names.LinkId, ask_id: int, code: str, data: bytes) -> tuple[Output, ...]:
-        """Send the response to a received request, which was reported earlier as an `Asked` output."""
+        """Send the response to a received request, which was reported earlier as an `RequestReceived` output."""
         self._open.ended(link, ask_id)
         if len(data) > limits.ASK_BYTES:
             code, data = TOO_LARGE, b""
@@ -197,7 +197,7 @@ class Asks:
         if not frame.last:
             return ()
         del of_link[frame.id]
-        return (Asked(link, frame.id, incoming.verb, incoming.server, bytes(incoming.data)),)
+        return (RequestReceived(link, frame.id, incoming.verb, incoming.server, bytes(incoming.data)),)
 
     def answered(self, link: names.LinkId, frame: messages.Answer) -> tuple[Output, ...]:
         """Handle part of a response. The part is ignored unless it arrives on the connection on which the request

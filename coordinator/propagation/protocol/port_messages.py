@@ -6,7 +6,7 @@ PLACES = 100
 """The maximum number of addresses in one request. Any further addresses are ignored."""
 
 
-class Asked(msgspec.Struct, frozen=True):
+class PortCheck(msgspec.Struct, frozen=True):
     """Asks a server whether certain addresses and ports are available, because roles are going to listen on them."""
 
     places: tuple[tuple[str, int], ...]

@@ -275,7 +275,7 @@ class IcRole:
                 _LOG.info("mirrored", revision=str(version))
                 self._follow(body)
                 self._ready.set()
-            case requests.Asked():
+            case requests.RequestReceived():
                 self._context.background(functools.partial(self._respond, self._relay, output))
             case requests.Answered(number, code, data):
                 self._upward.answered(number, code, data)
@@ -284,7 +284,7 @@ class IcRole:
             case _:
                 raise AssertionError(f"unexpected output from the site relay: {output}")
 
-    async def _respond(self, machine: state_machine.Relay, request: requests.Asked) -> None:
+    async def _respond(self, machine: state_machine.Relay, request: requests.RequestReceived) -> None:
         """Respond to a request that the coordinator addresses to the relay itself."""
         try:
             code, data = "", await self._response(request.verb, request.data)

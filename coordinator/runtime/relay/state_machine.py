@@ -44,7 +44,7 @@ Output = (
     | events.Judge
     | events.Accepted
     | events.Note
-    | requests.Asked
+    | requests.RequestReceived
     | requests.Answered
     | Drained
 )
@@ -310,7 +310,7 @@ class Relay:
                 outputs += self._polls.pass_on(output)
             elif isinstance(output, _OUTWARD):
                 outputs.append(output)
-            elif isinstance(output, requests.Asked):
+            elif isinstance(output, requests.RequestReceived):
                 outputs += self._route_request(output, now)
             elif isinstance(output, requests.Answered):
                 outputs.append(output)
@@ -430,7 +430,7 @@ class Relay:
 
     # --- requests --------------------------------------------------------------------------------------------------
 
-    def _route_request(self, request: requests.Asked, now: float) -> list[Output]:
+    def _route_request(self, request: requests.RequestReceived, now: float) -> list[Output]:
         """Answer or forward a request from a server or from the coordinator.
 
         - The relay itself answers a server's request for a restart permit.
@@ -465,7 +465,7 @@ class Relay:
         down = None if child is None else child.link
         return self._process(self.asks.ask(owner, down, request.verb, request.server, request.data, now), now)
 
-    def _deliver(self, request: requests.Asked) -> tuple[_Inner, ...]:
+    def _deliver(self, request: requests.RequestReceived) -> tuple[_Inner, ...]:
         """Pass an interim revision on to its server, which verifies it."""
         try:
             frames = self.publisher.deliver(operations.INTERIM.decode_request(request.data))
@@ -488,7 +488,7 @@ class Relay:
         admissions = tuple(dict.fromkeys((*stored, *presented)))
         return holdings.Holdings(content.trust.raw, admissions, artifacts, content.trust.retirements)
 
-    def _permit(self, request: requests.Asked, now: float) -> tuple[str, bytes]:
+    def _permit(self, request: requests.RequestReceived, now: float) -> tuple[str, bytes]:
         """Handle a server's request for permission to restart its replicas. Return the response as (error code,
         data).
         """

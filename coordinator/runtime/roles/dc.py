@@ -70,21 +70,21 @@ class DcRole:
         assert self._link is not None
         state_disk, saved_roster = disk.DirectoryDisk(self._context.state_directory), b""
         while True:
-            asked_again_s = AGAIN_S
+            retry_delay_s = AGAIN_S
             try:
                 code, data = await self._link.ask(operations.ROSTER.name, b"")
                 if code:
                     _LOG.info("cannot fetch the domain roster", code=code)
                 elif _is_unchanged(data, saved_roster):
-                    asked_again_s = COPY_S
+                    retry_delay_s = COPY_S
                 else:
                     await anyio.to_thread.run_sync(state_disk.write, FILE, data)
-                    saved_roster, asked_again_s = data, COPY_S
+                    saved_roster, retry_delay_s = data, COPY_S
             except errors.NoCoordinatorError:
                 pass
             except (OSError, msgspec.MsgspecError) as problem:
                 _LOG.warning("cannot save the domain roster", reason=redaction.reason(problem))
-            await anyio.sleep(asked_again_s)
+            await anyio.sleep(retry_delay_s)
 
     async def apply(self, _old: core_params.DcParams, _new: core_params.DcParams) -> role.Applied:
         return role.AppliedHot()

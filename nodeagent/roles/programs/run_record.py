@@ -22,7 +22,7 @@ class Record:
     def was_killed(self) -> bool:
         """Whether the previous run ignored its stop signal and was killed."""
         last = self._history.exits[-1:]
-        return any(last_exit.signal == "SIGKILL" and last_exit.why in exits.ASKED for last_exit in last)
+        return any(last_exit.signal == "SIGKILL" and last_exit.why in exits.REQUESTED for last_exit in last)
 
     def begin(self) -> None:
         """Record that the program is starting. Call this method before the process is created."""

@@ -17,12 +17,12 @@ from nodeagent.servershell.checks import prepare_check
 _LISTENS = "0A"  # the state of a listening socket in /proc/net/tcp
 
 
-async def check(query: port_messages.Asked) -> port_messages.Held:
+async def check(query: port_messages.PortCheck) -> port_messages.Held:
     """Return those of the requested ports that are in use."""
     return port_messages.Held(await anyio.to_thread.run_sync(lambda: tuple(_ports_in_use(query))))
 
 
-def _ports_in_use(query: port_messages.Asked) -> Iterator[port_messages.Place]:
+def _ports_in_use(query: port_messages.PortCheck) -> Iterator[port_messages.Place]:
     for address, port in query.places[: port_messages.PLACES]:
         reason = prepare_check.unbindable(address, port)
         if reason is not None:

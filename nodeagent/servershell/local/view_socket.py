@@ -54,7 +54,7 @@ if the server has none).
 """
 
 
-class Asked(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class LocalRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A local program's request on the socket. Exactly one of `get`, `watch` and `write` is set."""
 
     get: Literal[What, "keys"] | None = None
@@ -189,7 +189,9 @@ class Window:
         else:
             await _while_connected(stream, functools.partial(self._follow, stream, subject))
 
-    async def _answer_keys(self, stream: anyio.abc.SocketStream, request: Asked, uid: int | None) -> None:
+    async def _answer_keys(
+        self, stream: anyio.abc.SocketStream, request: LocalRequest, uid: int | None
+    ) -> None:
         keys = self._keys
         if keys is None:
             raise errors.UsageError("this socket does not serve published keys")
@@ -211,7 +213,9 @@ class Window:
         else:
             await _send(stream, await self._writes.read(selection, keys.reader))
 
-    async def _answer_write(self, stream: anyio.abc.SocketStream, request: Asked, uid: int | None) -> None:
+    async def _answer_write(
+        self, stream: anyio.abc.SocketStream, request: LocalRequest, uid: int | None
+    ) -> None:
         writes = self._writes
         if writes is None or self._keys is None or request.write is None or request.prefix:
             raise errors.UsageError("this socket cannot write the requested keys")
@@ -246,7 +250,7 @@ class Window:
                 await changed.wait()
 
 
-def _batch(request: Asked) -> list[tuple[str, bytes]]:
+def _batch(request: LocalRequest) -> list[tuple[str, bytes]]:
     if request.write != "send" or request.value or request.id or request.wait_s or request.stored:
         raise errors.UsageError("only a `send` without `value`, `id` and `wait_s` can have `entries`")
     entries = (request.entries or {}).items()
@@ -281,7 +285,7 @@ async def _while_connected(stream: anyio.abc.SocketStream, follow: Callable[[], 
         tasks.cancel_scope.cancel()
 
 
-async def _read_request(stream: anyio.abc.SocketStream, part: bytes = b"") -> Asked:
+async def _read_request(stream: anyio.abc.SocketStream, part: bytes = b"") -> LocalRequest:
     """Read and validate the client's request. Raises `UsageError` if the request is malformed."""
     data = bytearray(part)
     try:
@@ -292,7 +296,7 @@ async def _read_request(stream: anyio.abc.SocketStream, part: bytes = b"") -> As
             ):  # the last newline is optional
                 while b"\n" not in part and len(data) <= (WRITE_BYTES if _VALUES.search(data) else ASK_BYTES):
                     data += (part := await stream.receive())
-        request = msgspec.json.decode(data.partition(b"\n")[0], type=Asked)
+        request = msgspec.json.decode(data.partition(b"\n")[0], type=LocalRequest)
     except (*_GONE, msgspec.DecodeError, UnicodeDecodeError) as error:
         reason = "no request arrived in time" if isinstance(error, _GONE) else redaction.reason(error)
         raise errors.UsageError(

@@ -32,7 +32,7 @@ class Postponement:
         """Which program postpones the restart, or an empty string."""
         self._agreed: set[names.RoleName] = set()
         self._used_s: dict[names.RoleName, float] = {}
-        self._asked: tuple[names.RoleName, float] | None = None
+        self._outstanding: tuple[names.RoleName, float] | None = None
         """The role whose response is outstanding, with its limit."""
         self._ask_at = -math.inf
         self._postponed_at: float | None = None
@@ -41,7 +41,7 @@ class Postponement:
     def start_again(self) -> None:
         """Forget the responses, because the restart has not followed them. The used time stays."""
         self._agreed.clear()
-        self._asked, self._postponed_at, self.remark = None, None, ""
+        self._outstanding, self._postponed_at, self.remark = None, None, ""
 
     def _remaining(self, wanted: Checks) -> Checks:
         return tuple(
@@ -65,16 +65,16 @@ class Postponement:
     def next_question(self, wanted: Checks, now: float) -> names.RoleName | None:
         """Return the role to ask now, if any."""
         remaining = self._remaining(wanted)
-        if self._asked is not None or now < self._ask_at or not remaining:
+        if self._outstanding is not None or now < self._ask_at or not remaining:
             return None
-        self._asked = remaining[0]
-        return self._asked[0]
+        self._outstanding = remaining[0]
+        return self._outstanding[0]
 
     def answered(self, reason: str, now: float) -> None:
         """Record the response of the role that was asked. `reason` is empty if the program agrees to the restart."""
-        if self._asked is None:
+        if self._outstanding is None:
             return
-        (role, limit_s), self._asked = self._asked, None
+        (role, limit_s), self._outstanding = self._outstanding, None
         if not reason:
             self._agreed.add(role)
             return

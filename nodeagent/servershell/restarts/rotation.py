@@ -71,8 +71,8 @@ def of(
         providers = shared_secrets.providers(shared, current, wanted, promoted)
         is_provider = is_provider or any(role.server == server for role in providers)
         first = {role.server for role in providers if role.server} - {server}
-        asked = first.union(sorted(shared.servers - first - {server})[:PARTNERS])
-        for name in sorted(asked):
+        targets = first.union(sorted(shared.servers - first - {server})[:PARTNERS])
+        for name in sorted(targets):
             # The partner listens at the address of the revision that it runs.
             place = topology.place(current.document, name) or topology.place(wanted.document, name)
             assert place is not None
@@ -81,7 +81,7 @@ def of(
             Secret(
                 *shared.reference,
                 tuple((role.server, role.name) for role in providers if role.server in first),
-                tuple((role.server, role.name) for role in shared.users if role.server in asked),
+                tuple((role.server, role.name) for role in shared.users if role.server in targets),
                 tuple(role.name for role in shared.users if role.server == server and role not in providers),
             )
         )

@@ -102,7 +102,7 @@ class Scheduler:
         polls = [events.AskPartners(partners, self._running.application)] if partners else []
         return [*polls, *self._ask_program(now), *self._ask_for_permit(now)]
 
-    def partners_answered(self, event: events.PartnersAsked, now: float) -> list[Output]:
+    def partners_answered(self, event: events.PartnersResponded, now: float) -> list[Output]:
         """Handle the progress of the servers that share a rotated secret."""
         self._deferral.partners_answered(event.reports, now)
         return self._advance(now)
@@ -124,7 +124,7 @@ class Scheduler:
             return [events.AskPeers(*due, waiting.peers)]
         return self._ask_relay(*due, now)
 
-    def peers_answered(self, event: events.PeersAsked, now: float) -> list[Output]:
+    def peers_answered(self, event: events.PeersResponded, now: float) -> list[Output]:
         """Pass the responses of the other servers on to the site relay."""
         self._reported = event.request.reported
         return self._ask_relay(event.number, event.request, now)
@@ -200,12 +200,12 @@ class Schedulers:
             one.answered(answer, now) for one in self._all().values() if one.slot == -answer.id // _IDS
         )
 
-    def peers_answered(self, event: events.PeersAsked, now: float) -> list[Output]:
+    def peers_answered(self, event: events.PeersResponded, now: float) -> list[Output]:
         """See `Scheduler.peers_answered`."""
         one = self._of(event.request.application or applications.DEFAULT)
         return [] if one is None else one.peers_answered(event, now)
 
-    def partners_answered(self, event: events.PartnersAsked, now: float) -> list[Output]:
+    def partners_answered(self, event: events.PartnersResponded, now: float) -> list[Output]:
         """See `Scheduler.partners_answered`."""
         one = self._of(event.application)
         return [] if one is None else one.partners_answered(event, now)

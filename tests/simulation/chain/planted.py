@@ -157,7 +157,7 @@ def stopped_servers_stay_voters():
 def offline_branch_loses_its_window():
     def forget_offline(changes, ctx, _listed):
         view = ctx.master.convergence
-        online = {entry.name for server, entry in view.asked.items() if view.facts[server].links}
+        online = {entry.name for server, entry in view.targets.items() if view.facts[server].links}
         return tuple(
             pending.Owed(owed.change, owed.servers & online) for owed in changes if owed.servers & online
         )
@@ -218,8 +218,8 @@ def relay_overlooks_the_replicas_of_another_relay():
     replace(
         restart_permits.Permits,
         "decide",
-        lambda self, server, asked, *rest: decide_permit(
-            self, server, msgspec.structs.replace(asked, reported={}), *rest
+        lambda self, server, request, *rest: decide_permit(
+            self, server, msgspec.structs.replace(request, reported={}), *rest
         ),
     )
 

@@ -18,8 +18,10 @@ def row(server: names.ServerId, *, linked: bool = True, version: names.Version =
 
 def test_an_ack_counts_also_where_its_server_counts_as_silent_right_afterwards() -> None:
     judged = convergence.Convergence()
-    asked = {server: convergence.Asked(names.ServerName(server), names.SiteName("s")) for server in SERVERS}
-    judged.activate(names.RolloutId("r2"), VERSION, DIGEST, asked, 1.0)
+    targets = {
+        server: convergence.TargetServer(names.ServerName(server), names.SiteName("s")) for server in SERVERS
+    }
+    judged.activate(names.RolloutId("r2"), VERSION, DIGEST, targets, 1.0)
     judged.rows(RELAY, True, [row(server, version=names.Version(1, 1)) for server in SERVERS], 2.0)
     assert mic.acks(judged) == 0
     judged.rows(RELAY, False, [row(server) for server in SERVERS[:2]], 3.0)

@@ -64,7 +64,7 @@ def rules() -> dict[str, Any]:
     return {rule["alert"]: rule for rule in group["rules"] if "problem_level" not in rule["expr"]}
 
 
-def asked(alert: str, case: Case) -> list[dict[str, Any]]:
+def promtool_tests(alert: str, case: Case) -> list[dict[str, Any]]:
     """Two tests of promtool's: it comes, and it does not."""
     told = {key: text for key, text in rules()[alert]["annotations"].items() if key == "description"}
     told |= {"summary": case.summary, "command": case.command}
@@ -88,7 +88,7 @@ def test_every_alert_comes_when_it_should_and_only_then(tmp_path: pathlib.Path) 
     for alert, case in CASES.items():
         own = tmp_path / f"{alert}.rules"
         own.write_text(yaml.safe_dump({"groups": [{"name": alert, "rules": [rules()[alert]]}]}), "utf-8")
-        tests = {"rule_files": [str(own)], "tests": asked(alert, case)}
+        tests = {"rule_files": [str(own)], "tests": promtool_tests(alert, case)}
         (tmp_path / f"{alert}.yaml").write_text(yaml.safe_dump(tests), encoding="utf-8")
     for arguments in (("check", "rules", RULES), ("test", "rules", *sorted(tmp_path.glob("*.yaml")))):
         ran = subprocess.run(["promtool", *arguments], capture_output=True, text=True, check=False)
@@ -139,15 +139,15 @@ def test_a_problem_has_exactly_one_firing_alert_from_its_fifth_minute_to_its_end
 
 @pytest.mark.prometheus
 def test_promtool_can_read_what_the_dashboard_asks_for(tmp_path: pathlib.Path) -> None:
-    asked = [one for some in prometheus_server.panels().values() for one in some]
-    rules_ = [{"record": f"panel:{number}", "expr": one} for number, one in enumerate(asked)]
+    requests = [one for some in prometheus_server.panels().values() for one in some]
+    rules_ = [{"record": f"panel:{number}", "expr": one} for number, one in enumerate(requests)]
     file = tmp_path / "panels.yaml"
     file.write_text(yaml.safe_dump({"groups": [{"name": "panels", "rules": rules_}]}), encoding="utf-8")
     ran = subprocess.run(
         ["promtool", "check", "rules", str(file)], capture_output=True, text=True, check=False
     )
     assert ran.returncode == 0, ran.stdout + ran.stderr
-    assert f"{len(asked)} rules found" in ran.stdout
+    assert f"{len(requests)} rules found" in ran.stdout
 
 
 def test_every_alert_names_a_command_that_exists() -> None:

@@ -21,7 +21,7 @@ WRITE_S: Final = 0.4
 BYTES_A_SECOND: Final = 1024 * 1024  # a large request gets extra time for a slow network and a slow disk
 PAUSE_S: Final = 0.05
 _LEADER: Final = "Grpc-Metadata-hasleader"
-_NOT_ASKED: Final = errors.NoQuorumError("no request could be sent to etcd")
+_NOT_SENT: Final = errors.NoQuorumError("no request could be sent to etcd")
 
 A = TypeVar("A")
 
@@ -237,7 +237,7 @@ class _Call:
         self._sending = sending
         self._more_s = more_s
         self._until = gateway.clock.monotonic() + CALL_S + more_s + gateway.patience_s
-        self.last: errors.TiercastError = _NOT_ASKED
+        self.last: errors.TiercastError = _NOT_SENT
         self.sent = False
         self.doubt = False
         """Whether a member may already have executed the request."""
@@ -264,7 +264,7 @@ class _Call:
         """Record why an attempt failed. If the attempt was cut short by the call's deadline, the previous attempt's
         error is kept, because it is more informative.
         """
-        if self.left_s > 0 or self.last is _NOT_ASKED:
+        if self.left_s > 0 or self.last is _NOT_SENT:
             self.last = error
 
     def turned_away(self, member: members.Member, error: errors.TiercastError) -> None:

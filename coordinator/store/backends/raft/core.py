@@ -185,7 +185,7 @@ class Core:
         persist = messages.Persist(self.term, self._vote, entries=(opening,))
         return [messages.Office(self.term, self.leader, leading=True), persist, *beats]
 
-    def _vote_asked(self, sender: str, ask: messages.Vote, now: float) -> list[messages.Output]:
+    def _on_vote_request(self, sender: str, ask: messages.Vote, now: float) -> list[messages.Output]:
         if ask.term > self.term and self._has_live_leader(now) and not ask.bidden:
             return []  # a reconnecting member must not disrupt a leader that still reaches the others
         current = (ask.last.term, ask.last.index) >= (self.log.last.term, self.log.last.index)
@@ -503,7 +503,7 @@ _HANDLERS: Final[Mapping[type[messages.Input], Callable[[Core, Any, float], list
 _MESSAGES: Final[
     Mapping[type[messages.Message], Callable[[Core, str, Any, float], list[messages.Output]]]
 ] = {
-    messages.Vote: Core._vote_asked,  # noqa: SLF001
+    messages.Vote: Core._on_vote_request,  # noqa: SLF001
     messages.Voted: Core._voted,  # noqa: SLF001
     messages.Append: Core._append,  # noqa: SLF001
     messages.Appended: Core._appended,  # noqa: SLF001

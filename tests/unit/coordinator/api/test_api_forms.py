@@ -80,13 +80,13 @@ def test_a_document_saved_by_an_editor_of_windows_is_a_document_all_the_same() -
         ("application/yaml", "schema: x\n"),
     ):
         saved = b"\xff\xfe" + text.replace("\n", "\r\n").encode("utf-16-le")
-        asked = built("UPLOAD", parameters.Given(media_type=media_type, body=saved))
-        assert [file.text for file in asked.files] == [text]
+        request = built("UPLOAD", parameters.Given(media_type=media_type, body=saved))
+        assert [file.text for file in request.files] == [text]
 
 
 def test_waiting_is_bounded() -> None:
-    asked = built("ROLLOUT", parameters.Given(path={"rollout": "ro-7"}, query={"index": "9", "wait": "5m"}))
-    assert asked == base.WaitRollout(rollout="ro-7", index=9, wait_s=limits.HTTP_WAIT_S, by_site=True)
+    request = built("ROLLOUT", parameters.Given(path={"rollout": "ro-7"}, query={"index": "9", "wait": "5m"}))
+    assert request == base.WaitRollout(rollout="ro-7", index=9, wait_s=limits.HTTP_WAIT_S, by_site=True)
 
 
 def test_a_page_of_the_history_is_bounded() -> None:

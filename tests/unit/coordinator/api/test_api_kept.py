@@ -42,13 +42,13 @@ def way(link: Link) -> forwarding.Upward:
 
 async def told(way: forwarding.Upward, who: forwarding.Asking, verb: Verb) -> str:
     """`now`, `before`, or the code."""
-    asked: Any = {
+    request: Any = {
         STATUS: base.Status(),
         HISTORY: base.History(),
         LOGOUT: people.Logout(),
     }[verb]
     route = next(one for one in routes.ROUTES if one.verb == verb)
-    answer = await way.ask(route, who, asked)
+    answer = await way.ask(route, who, request)
     return answer.code or ("before" if answer.as_of else "now")
 
 

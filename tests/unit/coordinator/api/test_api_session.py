@@ -77,10 +77,10 @@ async def test_a_login_keeps_its_token_where_no_script_can_read_it(page, mic):
 @pytest.mark.anyio
 async def test_a_change_carries_the_word_that_other_sites_cannot_read(page, mic):
     word = await logged_in(page)
-    body, asked = {"files": [{"name": "a.yaml", "text": "schema: tiercast/1"}]}, len(mic.calls)
+    body, total = {"files": [{"name": "a.yaml", "text": "schema: tiercast/1"}]}, len(mic.calls)
     for wrong in ({}, {session.FORGERY: "0" * 64}, {session.FORGERY: "é"}):
         assert (await page.ask("POST", DRAFTS, body, **wrong)).status == 403
-    assert len(mic.calls) == asked
+    assert len(mic.calls) == total
     assert (await page.ask("POST", DRAFTS, body, **{session.FORGERY: word})).status == 201
 
 
@@ -125,9 +125,9 @@ async def test_logging_out_ends_the_sessions_own_token_and_leaves_a_lent_one(pag
     made = await client.post("/session/link", headers={"Authorization": f"Bearer {TOKEN}"})
     await page.ask("POST", "/session", {"code": (await made.json())["code"]})
     word = (await (await page.ask("GET", "/session")).json())["forgery_token"]
-    asked = len(mic.calls)
+    total = len(mic.calls)
     assert (await page.ask("DELETE", "/session", **{session.FORGERY: word})).status == 204
-    assert len(mic.calls) == asked
+    assert len(mic.calls) == total
 
 
 @pytest.mark.anyio

@@ -24,7 +24,7 @@ def subclasses(kind: type) -> set[type]:
     return below.union(*(subclasses(one) for one in below))
 
 
-def test_every_verb_of_mic_can_be_asked_by_http() -> None:
+def test_every_operation_of_the_coordinator_has_an_http_route() -> None:
     assert {route.verb for route in routes.ROUTES} == set(base.Verb)
 
 

@@ -19,7 +19,7 @@ pytestmark = pytest.mark.anyio
 RANKS = 12
 
 
-async def asked(world: mic_world.World, served: mic_service.Mic, request: object) -> service.Call:
+async def build_call(world: mic_world.World, served: mic_service.Mic, request: object) -> service.Call:
     person = await accounts.authenticate(world.store, world.token.text, world.clock.wall(), None)
     return service.Call(served.ctx, context.Caller("admin", "", "", "", person), request)
 
@@ -36,13 +36,13 @@ async def test_one_of_many_finds_a_prefix_empty() -> None:
 
         async def campaign(number: int) -> None:
             request = rpc.TxnRequest(compare=[none], success=[put(b"boss/%d" % number)])
-            answer = await transactions.txn(await asked(world, served, request))
+            answer = await transactions.txn(await build_call(world, served, request))
             if answer.succeeded:
                 won.append(number)
 
         async def others(number: int) -> None:
             request = rpc.TxnRequest(success=[put(b"other/%d" % number)])
-            await transactions.txn(await asked(world, served, request))
+            await transactions.txn(await build_call(world, served, request))
 
         async with anyio.create_task_group() as tasks:
             for number in range(RANKS):
@@ -70,7 +70,7 @@ async def test_a_key_that_its_lease_takes_meanwhile_is_looked_at_again() -> None
             key=b"a", range_end=b"b", target=rpc.Compare.VERSION, result=rpc.Compare.GREATER, version=0
         )
         request = rpc.TxnRequest(compare=[there], success=[put(b"b")], failure=[put(b"c")])
-        answer = await transactions.txn(await asked(world, served, request))
+        answer = await transactions.txn(await build_call(world, served, request))
         assert not answer.succeeded
         assert [item.key for item in (await world.store.scan(keys.KV)).items] == [keys.KV + b"c"]
 
@@ -80,7 +80,7 @@ async def test_reads_alone_write_nothing_into_the_log() -> None:
     async with world.running() as (served, _tree):
         request = rpc.TxnRequest(success=[rpc.RequestOp(request_range=rpc.RangeRequest(key=b"a"))])
         world.store.commits.clear()
-        assert (await transactions.txn(await asked(world, served, request))).succeeded
+        assert (await transactions.txn(await build_call(world, served, request))).succeeded
         assert world.store.commits == []
 
 
@@ -94,7 +94,7 @@ async def test_nobody_writes_under_a_lease_of_the_system() -> None:
             if inner:
                 operation = rpc.RequestOp(request_txn=rpc.TxnRequest(success=[operation]))
             with pytest.raises(errors.NotFoundError) as refused:
-                await transactions.txn(await asked(world, served, rpc.TxnRequest(success=[operation])))
+                await transactions.txn(await build_call(world, served, rpc.TxnRequest(success=[operation])))
             assert refusals.status_and_message(refused.value)[1] == refusals.NO_LEASE
 
 

@@ -36,7 +36,7 @@ def sha(data: bytes) -> str:
 
 
 @pytest.mark.parametrize(
-    ("asked", "released"),
+    ("api_request", "released"),
     [
         (APPLY, "f985c0528a96dde0c4dc59119c6d5aae34ddb6cb4bb95454c8e6a4e224e75862"),
         (base.Rollback(to=3), "32a544aec2abd8a3e5e6459232eafe453718b5990b09b524cbc51442a8774d9b"),
@@ -47,8 +47,8 @@ def sha(data: bytes) -> str:
         (prepare.Withdraw(), "706ebc1ee238727c8efc3fefe014a23d8c0faf833a68ea38a3ce292aed19a06d"),
     ],
 )
-def test_a_request_has_the_digest_of_the_released_version(asked: msgspec.Struct, released: str) -> None:
-    assert sha(digests.request("", asked)[1:]) == released
+def test_a_request_has_the_digest_of_the_released_version(api_request: msgspec.Struct, released: str) -> None:
+    assert sha(digests.request("", api_request)[1:]) == released
 
 
 def test_keys_and_exports_have_the_digests_of_the_released_version() -> None:

@@ -38,7 +38,7 @@ def test_a_request_is_read_as_it_was_made(request_: msgspec.Struct) -> None:
 
 
 def test_a_newer_program_asks_an_older_one_as_long_as_its_new_fields_are_not_used() -> None:
-    asked = StatusOfTomorrow(site="north")
-    assert msgspec.json.decode(sparse.encode(asked), type=base.Status) == base.Status(site="north")
+    request = StatusOfTomorrow(site="north")
+    assert msgspec.json.decode(sparse.encode(request), type=base.Status) == base.Status(site="north")
     with pytest.raises(msgspec.ValidationError, match="colour"):
-        msgspec.json.decode(sparse.encode(msgspec.structs.replace(asked, colour="blue")), type=base.Status)
+        msgspec.json.decode(sparse.encode(msgspec.structs.replace(request, colour="blue")), type=base.Status)

@@ -24,7 +24,9 @@ def cli(tmp_path):
 
 
 def requests(cli, verb):
-    return [msgspec.structs.asdict(request) for asked, request in cli.system.asked if asked == verb]
+    return [
+        msgspec.structs.asdict(request) for sent_verb, request in cli.system.requests if sent_verb == verb
+    ]
 
 
 @pytest.mark.parametrize(
@@ -42,7 +44,7 @@ def requests(cli, verb):
 )
 def test_a_command_sends_the_application_and_rejects_an_empty_one(cli, words, verb):
     assert cli.run(*words.split(), "--app", "").exit == 64
-    assert cli.system.asked == []
+    assert cli.system.requests == []
     assert cli.run(*words.split(), "--app", "signs").exit == 0
     assert requests(cli, verb)[-1]["application"] == "signs"
 

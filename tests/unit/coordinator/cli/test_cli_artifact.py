@@ -37,7 +37,7 @@ def test_an_upload_continues_at_the_coordinators_offset_and_survives_a_lost_conn
         artifacts.Received(len(data)),
     ]
     done = shell.run("artifact", "put", str(build), "--name", "shop/2", typed="\n")
-    parts = [(part.offset, part.data) for verb, part in shell.system.asked if verb == Verb.ARTIFACT_UPLOAD]
+    parts = [(part.offset, part.data) for verb, part in shell.system.requests if verb == Verb.ARTIFACT_UPLOAD]
     assert (done.exit, parts) == (0, [(0, b""), (30_000, data[30_000:]), (30_000, data[30_000:])])
     assert "100%" in done.stderr
 
@@ -50,7 +50,7 @@ def test_bad_input_is_rejected_before_anything_is_sent(shell, build, tmp_path, m
     monkeypatch.chdir(tmp_path)
     (tmp_path / "empty").mkdir()
     assert shell.run("artifact", "put", "--name", "shop/2", *words).exit == exits.Exit.USAGE
-    assert not shell.system.asked
+    assert not shell.system.requests
 
 
 def test_a_download_is_verified_and_never_overwrites_or_leaves_anything(shell, build, tmp_path):
@@ -100,5 +100,5 @@ def test_only_confirmed_artifacts_that_are_still_unused_are_removed(
 ):
     shell.system.answers[Verb.ARTIFACTS] = list(responses)
     done = shell.run("artifact", "rm", *words, typed=typed)
-    requests = [request.name for verb, request in shell.system.asked if verb == Verb.ARTIFACT_REMOVE]
+    requests = [request.name for verb, request in shell.system.requests if verb == Verb.ARTIFACT_REMOVE]
     assert (done.exit == 0, requests) == (is_ok, removed)

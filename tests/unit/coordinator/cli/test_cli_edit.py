@@ -92,7 +92,7 @@ def test_what_is_not_applied_is_never_lost(
     editor(cli, tmp_path, edit, "pass")
     done = cli.run("edit", "--yes")
     assert (done.exit, told in done.stderr) == (exit_code, True), done
-    assert Verb.APPLY not in [verb for verb, _ in cli.system.asked]
+    assert Verb.APPLY not in [verb for verb, _ in cli.system.requests]
     kept = re.search(r"your text is saved in (\S+)", done.stderr)
     assert (kept is not None) == ("'#'" in edit)
     if kept is not None:

@@ -17,7 +17,7 @@ def cli(tmp_path: pathlib.Path) -> terminal.Terminal:
     return terminal.Terminal(tmp_path)
 
 
-def key_asked_for(cli: terminal.Terminal) -> bytes:
+def requested_key(cli: terminal.Terminal) -> bytes:
     request = x509.load_pem_x509_csr(cli.system.request(ENROLL).request_pem.encode())
     form = serialization.PublicFormat.SubjectPublicKeyInfo
     return request.public_key().public_bytes(serialization.Encoding.DER, form)
@@ -38,20 +38,20 @@ def test_the_same_command_again_asks_for_the_same_key(cli: terminal.Terminal, tm
     output = tmp_path / "n1.identity"
     good, cli.system.answers[ENROLL] = cli.system.answers[ENROLL], base.Problem("internal", "broke")
     assert enrolled(cli, output).exit == 1
-    first = key_asked_for(cli)
+    first = requested_key(cli)
     cli.system.answers[ENROLL] = good
     assert enrolled(cli, output).exit == 0
-    assert key_asked_for(cli) == first
+    assert requested_key(cli) == first
 
 
-def test_a_file_that_cannot_be_written_is_found_before_anything_is_asked(cli: terminal.Terminal) -> None:
+def test_an_unwritable_file_is_detected_before_any_request(cli: terminal.Terminal) -> None:
     done = enrolled(cli, pathlib.Path("/proc/nowhere/n1.identity"))
     assert done.exit == 64
     assert "cannot be written" in done.stderr
-    assert cli.system.asked == []
+    assert cli.system.requests == []
 
 
-def test_no_answer_is_asked_for_again(cli: terminal.Terminal, tmp_path: pathlib.Path) -> None:
+def test_a_request_without_a_response_is_repeated(cli: terminal.Terminal, tmp_path: pathlib.Path) -> None:
     away = base.Problem("no_coordinator", "no coordinator (MIC) answers now")
     cli.system.answers[ENROLL] = [away, fake_mic.GOOD[ENROLL]]
     assert enrolled(cli, tmp_path / "n1.identity").exit == 0

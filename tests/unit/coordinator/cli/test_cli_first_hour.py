@@ -44,8 +44,8 @@ def test_two_whole_documents_are_compared_and_parts_of_one_are_joined(
     cli: terminal.Terminal, files: tuple[str, ...], old: list[str], new: list[str]
 ) -> None:
     assert cli.run("diff", *files).exit == 0
-    asked = cli.system.request(Verb.DIFF)
-    assert (names_of(asked.old), names_of(asked.new)) == (old, new)
+    request = cli.system.request(Verb.DIFF)
+    assert (names_of(request.old), names_of(request.new)) == (old, new)
 
 
 @pytest.mark.parametrize(
@@ -88,13 +88,13 @@ def test_a_file_that_does_not_exist_is_told_before_the_missing_confirmation(
     cli: terminal.Terminal,
 ) -> None:
     done = cli.run("apply", "other.yaml")
-    assert (done.exit, cli.system.asked) == (64, [])
+    assert (done.exit, cli.system.requests) == (64, [])
     assert done.stderr.startswith("error: cannot read other.yaml: no such file or directory\n")
 
 
 def test_a_password_that_is_too_short_is_told_before_it_is_typed_again(cli: terminal.Terminal) -> None:
     done = cli.run("admin", "add", "ci", typed="short\n")
-    assert (done.exit, cli.system.asked) == (64, [])
+    assert (done.exit, cli.system.requests) == (64, [])
     assert "again" not in done.stderr.partition("error: ")[0]
     assert "error: the password must have at least 10 characters\n" in done.stderr
 
@@ -132,9 +132,9 @@ def test_an_empty_list_names_the_type_that_was_meant(cli: terminal.Terminal) -> 
 
 def test_logs_take_a_pattern_as_restart_does(cli: terminal.Terminal) -> None:
     cli.run("logs", "*")
-    asked = [request.role for verb, request in cli.system.asked if verb is Verb.LOG]
+    requests = [request.role for verb, request in cli.system.requests if verb is Verb.LOG]
     rows = fake_mic.GOOD[Verb.ROLES].roles
-    assert asked == [row.role for row in rows if row.type not in {"mic", "ic", "dc", "ws"}] != []
+    assert requests == [row.role for row in rows if row.type not in {"mic", "ic", "dc", "ws"}] != []
     done = cli.run("logs", "nothing*")
     assert (done.exit, done.stderr.splitlines()[0]) == (1, "error: no role matches 'nothing*'")
 

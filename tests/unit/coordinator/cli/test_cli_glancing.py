@@ -26,11 +26,11 @@ def status_view(
         base.SiteView(f"s{index}", next(word for word in order if one.get(word)), one, ())
         for index, one in enumerate(counts)
     ]
-    asked = sum(sum(one.values()) for one in counts)
+    total = sum(sum(one.values()) for one in counts)
     ready = sum(one.get("converged", 0) for one in counts)
-    reachable = asked - sum(one.get("pending", 0) + one.get("unknown", 0) for one in counts)
+    reachable = total - sum(one.get("pending", 0) + one.get("unknown", 0) for one in counts)
     rollout = base.RolloutView(
-        "ro-1", names.Version(1, 2), "d", "running", ready, reachable, asked, 9.0, None, asked, len(counts),
+        "ro-1", names.Version(1, 2), "d", "running", ready, reachable, total, 9.0, None, total, len(counts),
         blocking, absent, 1,
     )  # fmt: skip
     return base.StatusView(names.Version(1, 2), "d", rollout, tuple(sites), (), "active")

@@ -416,7 +416,7 @@ def cli(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> terminal.Ter
     made = terminal.Terminal(tmp_path)
     assert made.run("plan", "system.yaml", "--out", "saved.plan").exit == 0
     pathlib.Path("broken.plan").write_bytes(pathlib.Path("saved.plan").read_bytes()[:100])
-    made.system.asked.clear()
+    made.system.requests.clear()
     return made
 
 

@@ -180,14 +180,14 @@ def test_stages_can_be_a_habit(
 ) -> None:
     monkeypatch.setenv("TIERCAST_STAGES", "1, rest")
     assert cli.run("apply", "system.yaml", "--yes", *words).exit == 0
-    asked = cli.system.request(Verb.APPLY)
-    assert (asked.stages, asked.stages_default) == sent
+    request = cli.system.request(Verb.APPLY)
+    assert (request.stages, request.stages_default) == sent
 
 
 def test_a_duration_counts_by_the_clock_of_the_system(cli: terminal.Terminal) -> None:
     assert cli.run("maintenance", "n7", "n8", "--until", "1h30m").exit == 0
-    asked = cli.system.request(Verb.MAINTAIN)
-    assert (asked.names, asked.seconds, asked.until) == (("n7", "n8"), 5400.0, 0.0)
+    request = cli.system.request(Verb.MAINTAIN)
+    assert (request.names, request.seconds, request.until) == (("n7", "n8"), 5400.0, 0.0)
 
 
 @pytest.mark.parametrize(
@@ -224,7 +224,7 @@ def test_a_site_goes_only_with_a_number_also_with_yes(cli: terminal.Terminal) ->
     assert cli.system.request(Verb.ROLLBACK).allow_removals == 3
 
 
-def test_a_system_that_does_not_know_the_guard_is_asked_without_it(cli: terminal.Terminal) -> None:
+def test_the_guard_is_omitted_for_a_system_that_does_not_know_it(cli: terminal.Terminal) -> None:
     older = base.Problem("syntax", "the body cannot be used: Object contains unknown field `allow_removals`")
     good = cli.system.answers[Verb.APPLY]
     cli.system.answers[Verb.APPLY] = [older, good]
@@ -254,5 +254,5 @@ def test_the_history_of_a_system_that_names_no_parents_is_compared_in_its_order(
     cli.system.answers[Verb.HISTORY] = base.HistoryView((waiting, newest, first), 0)
     done = cli.run("history", "--diff")
     assert done.out.count("no longer kept") == 1
-    asked = cli.system.request(Verb.DIFF)
-    assert (asked.old.revision, asked.new.revision) == (41, 42)
+    request = cli.system.request(Verb.DIFF)
+    assert (request.old.revision, request.new.revision) == (41, 42)

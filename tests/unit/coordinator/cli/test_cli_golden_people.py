@@ -193,8 +193,8 @@ def test_the_first_login_sends_the_secret_and_keeps_the_new_token_in_its_place(
 ) -> None:
     first(cli)
     assert cli.run("login", typed=f"ada\n{TWICE}").exit == 0
-    asked = cli.system.request(Verb.CLAIM)
-    assert (asked.name, asked.password, asked.ttl_s) == ("ada", WORDS, 43_200.0)
+    request = cli.system.request(Verb.CLAIM)
+    assert (request.name, request.password, request.ttl_s) == ("ada", WORDS, 43_200.0)
     assert cli.connected[-1].token == "secret-token"
     assert token_of(cli) == fake_mic_people.ISSUED.token
     place = contexts.path(cli.environment)
@@ -207,8 +207,8 @@ def test_a_script_logs_in_by_stdin_alone(cli: terminal.Terminal) -> None:
         cli.run("login", "bea@branch", "--password-stdin", "--ttl", "1h", stdin=WORDS.encode() + b"\n").exit
         == 0
     )
-    asked = cli.system.request(Verb.LOGIN)
-    assert (asked.name, asked.domain, asked.password, asked.ttl_s) == ("bea", "branch", WORDS, 3600.0)
+    request = cli.system.request(Verb.LOGIN)
+    assert (request.name, request.domain, request.password, request.ttl_s) == ("bea", "branch", WORDS, 3600.0)
     first(cli)
     assert cli.run("login", "--password-stdin", stdin=WORDS.encode()).exit == 0
     assert cli.system.request(Verb.CLAIM).name == "admin"
@@ -242,8 +242,8 @@ def test_logout_forgets_the_token_even_where_it_was_over(cli: terminal.Terminal)
 def test_ones_own_password_by_stdin_needs_the_present_one_first(cli: terminal.Terminal) -> None:
     known(cli)
     assert cli.run("admin", "passwd", "--password-stdin", stdin=b"old words here\nnew words here\n").exit == 0
-    asked = cli.system.request(Verb.PERSON_PASSWORD)
-    assert (asked.name, asked.domain, asked.present, asked.password) == (
+    request = cli.system.request(Verb.PERSON_PASSWORD)
+    assert (request.name, request.domain, request.present, request.password) == (
         "ada",
         "acme",
         "old words here",
@@ -257,8 +257,8 @@ def test_an_export_is_private_and_an_import_sends_it_as_it_is(
     assert cli.run("domains", "export", "branch", "-o", "out.json").exit == 0
     assert stat.S_IMODE((tmp_path / "out.json").stat().st_mode) == 0o600
     assert cli.run("domains", "import", "out.json", "--replace", "--domain", "other").exit == 0
-    asked = cli.system.request(Verb.DOMAIN_IMPORT)
-    assert (asked.domain, asked.replace, asked.dry_run, asked.file) == (
+    request = cli.system.request(Verb.DOMAIN_IMPORT)
+    assert (request.domain, request.replace, request.dry_run, request.file) == (
         "other",
         True,
         False,
@@ -277,7 +277,7 @@ def test_an_export_of_the_audit_holds_every_page_oldest_first(
     done = cli.run("audit", "--export", "audit.jsonl")
     lines = (tmp_path / "audit.jsonl").read_bytes().splitlines()
     assert [msgspec.json.decode(line)["number"] for line in lines] == [3, 4, 5]
-    assert [request.after for verb, request in cli.system.asked if verb == Verb.AUDIT] == [-1, 4]
+    assert [request.after for verb, request in cli.system.requests if verb == Verb.AUDIT] == [-1, 4]
     assert "entries before number 3 have been deleted" in done.stderr
     assert stat.S_IMODE((tmp_path / "audit.jsonl").stat().st_mode) == 0o600
 
@@ -288,6 +288,6 @@ def test_following_goes_on_where_it_was_while_nobody_answers(cli: terminal.Termi
     cli.system.answers[Verb.AUDIT] = [fake_mic_people.PAGE, away, came, KeyboardInterrupt()]
     done = cli.run("audit", "-f", "-n", "3", "-o", "json")
     assert [msgspec.json.decode(line)["number"] for line in done.out.splitlines()] == [7, 8, 9, 10]
-    afters = [request.after for verb, request in cli.system.asked if verb == Verb.AUDIT]
+    afters = [request.after for verb, request in cli.system.requests if verb == Verb.AUDIT]
     assert afters == [-1, 9, 9, 10]
     assert (done.exit, "retrying" in done.stderr) == (130, True)

@@ -47,8 +47,8 @@ def test_all_pages_of_one_revision_are_read(cli: terminal.Terminal) -> None:
     cli.system.answers[Verb.KV_GET] = pages
     done = cli.run("kv", "get", "--prefix", "-o", "json")
     assert [one["key"] for one in done.json()["items"]] == ["/kv/a", "/kv/b"]
-    asked = cli.system.request(Verb.KV_GET)
-    assert (asked.after, asked.revision) == ("/kv/a", 9)
+    request = cli.system.request(Verb.KV_GET)
+    assert (request.after, request.revision) == ("/kv/a", 9)
 
 
 def test_pages_go_on_after_keys_and_values_that_are_no_text(cli: terminal.Terminal) -> None:
@@ -65,8 +65,10 @@ def test_pages_go_on_after_keys_and_values_that_are_no_text(cli: terminal.Termin
     cli.system.answers[Verb.KV_GET] = pages
     done = cli.run("kv", "get", "/kv/", "--prefix", "-o", "name")
     assert done.out == "/kv/a\n/kv/b\\xff\n/kv/c\n/kv/d\n"
-    asked = [(one.encoding, one.key, one.after) for verb, one in cli.system.asked if verb == Verb.KV_GET]
-    assert asked == [
+    requests = [
+        (one.encoding, one.key, one.after) for verb, one in cli.system.requests if verb == Verb.KV_GET
+    ]
+    assert requests == [
         ("", "/kv/", ""),
         ("", "/kv/", "/kv/a"),
         ("base64", "L2t2Lw==", binary[1].key),
@@ -80,9 +82,9 @@ def test_the_largest_value_fits_into_a_request_whatever_it_has(
 ) -> None:
     value = character * (limits.STORE_VALUE_BYTES // len(character))
     assert cli.run("kv", "put", "k", stdin=value).exit == 0
-    asked = cli.system.request(Verb.KV_PUT)
-    assert (base64.b64decode(asked.value) if asked.encoding else asked.value.encode()) == value
-    assert len(msgspec.json.encode(asked)) < 2 * limits.KV_TXN_BYTES  # what WS takes
+    request = cli.system.request(Verb.KV_PUT)
+    assert (base64.b64decode(request.value) if request.encoding else request.value.encode()) == value
+    assert len(msgspec.json.encode(request)) < 2 * limits.KV_TXN_BYTES  # what WS takes
     refused = cli.run("kv", "put", "k", stdin=value + b"x")
     assert (refused.exit, "the value is too large" in refused.stderr) == (3, True)
 
@@ -100,14 +102,14 @@ def test_a_value_comes_from_the_line_or_from_stdin_even_where_it_is_no_text(
     assert cli.run("kv", "put", "k", "v").out == "revision 43\n"
     assert cli.system.request(Verb.KV_PUT).value == "v"
     cli.run("kv", "put", "k", stdin=b"\xff\x00")
-    asked = cli.system.request(Verb.KV_PUT)
-    assert (asked.encoding, base64.b64decode(asked.value)) == ("base64", b"\xff\x00")
+    request = cli.system.request(Verb.KV_PUT)
+    assert (request.encoding, base64.b64decode(request.value)) == ("base64", b"\xff\x00")
     cli.run("kv", "put", "k", "v\udce9")  # as Python gives a word in Latin-1
-    asked = cli.system.request(Verb.KV_PUT)
-    assert (asked.encoding, base64.b64decode(asked.value)) == ("base64", b"v\xe9")
+    request = cli.system.request(Verb.KV_PUT)
+    assert (request.encoding, base64.b64decode(request.value)) == ("base64", b"v\xe9")
 
 
-def test_deleting_a_prefix_is_asked_about_and_one_key_is_not(cli: terminal.Terminal) -> None:
+def test_deleting_a_prefix_needs_confirmation_and_one_key_does_not(cli: terminal.Terminal) -> None:
     assert cli.run("kv", "del", "k").out == "2\n"
     nobody = cli.run("kv", "del", "app/", "--prefix")
     assert nobody.exit == 64
@@ -137,7 +139,7 @@ def test_a_watch_goes_on_where_it_was_through_a_coordinator_that_restarts(cli: t
     done = cli.run("kv", "watch", "app/", "--prefix")
     assert done.exit == 130
     assert done.out == "42  put     /kv/app/leader  n1\n44  delete  /kv/app/leader\n"
-    revisions = [one.revision for verb, one in cli.system.asked if verb == Verb.KV_WATCH]
+    revisions = [one.revision for verb, one in cli.system.requests if verb == Verb.KV_WATCH]
     assert revisions == [0, 43, 43, 43, 45]
 
 

@@ -104,7 +104,7 @@ def test_a_command_runs_once_every_older_key_of_the_lock_is_gone(cli: terminal.T
     assert "position 1" in done.stderr
     watched = cli.system.request(Verb.KV_WATCH)
     assert (watched.key, watched.revision) == ("/kv/job/3", 51)
-    assert cli.system.asked[-1][0] == Verb.KV_REVOKE
+    assert cli.system.requests[-1][0] == Verb.KV_REVOKE
 
 
 def test_a_lock_that_is_not_had_in_time_is_given_up_with_its_lease(cli: terminal.Terminal) -> None:
@@ -112,7 +112,7 @@ def test_a_lock_that_is_not_had_in_time_is_given_up_with_its_lease(cli: terminal
     cli.system.answers |= {Verb.KV_TXN: PUT, Verb.KV_GET: kv.Ranged(revision=50, items=(older, OWN))}
     done = cli.run("kv", "lock", "job", "--timeout", "0s", *script("raise SystemExit(3)"))
     assert (done.exit, "still locked" in done.stderr) == (6, True)
-    assert cli.system.asked[-1][0] == Verb.KV_REVOKE
+    assert cli.system.requests[-1][0] == Verb.KV_REVOKE
 
 
 def test_an_ordinary_key_that_blocks_a_lock_is_named(cli: terminal.Terminal) -> None:
@@ -151,7 +151,7 @@ def test_the_processes_that_a_command_started_are_stopped_with_it(cli, tmp_path,
 def test_a_lock_whose_key_is_refused_leaves_no_lease(cli: terminal.Terminal) -> None:
     cli.system.answers[Verb.KV_TXN] = base.Problem("not_allowed", "this token may not write that key")
     assert cli.run("kv", "lock", "job", "--", "true").exit == 9
-    assert cli.system.asked[-1][0] == Verb.KV_REVOKE
+    assert cli.system.requests[-1][0] == Verb.KV_REVOKE
 
 
 def test_a_command_is_ended_once_its_lock_is_lost(cli: terminal.Terminal) -> None:
@@ -173,23 +173,23 @@ def test_a_command_is_ended_once_its_lock_is_lost(cli: terminal.Terminal) -> Non
 def test_a_put_under_a_condition_changes_nothing_where_it_does_not_hold(cli: terminal.Terminal) -> None:
     done = cli.run("kv", "put", "k", "v", "--if-absent")
     assert (done.exit, "revision 42" in done.stderr) == (4, True)
-    asked = cli.system.request(Verb.KV_TXN)
-    assert (asked.compare[0].target, asked.compare[0].number) == ("mod", 0)
+    request = cli.system.request(Verb.KV_TXN)
+    assert (request.compare[0].target, request.compare[0].number) == ("mod", 0)
     cli.system.answers[Verb.KV_TXN] = PUT
     assert cli.run("kv", "put", "k", "--if-revision", "9", stdin=b"\xff").out == "revision 45\n"
-    asked = cli.system.request(Verb.KV_TXN)
-    assert (asked.encoding, asked.compare[0].number, asked.success[0].value) == ("base64", 9, "/w==")
+    request = cli.system.request(Verb.KV_TXN)
+    assert (request.encoding, request.compare[0].number, request.success[0].value) == ("base64", 9, "/w==")
     assert cli.run("kv", "put", "k", "v", "--if-absent", "--if-revision", "9").exit == 64
 
 
-def test_the_exit_tells_the_branch_of_a_transaction_only_where_that_is_asked(
+def test_the_exit_code_gives_the_branch_of_a_transaction_only_on_request(
     cli: terminal.Terminal,
 ) -> None:
-    asked = b'{"failure": [{"op": "get", "key": "a"}]}'
-    assert cli.run("kv", "txn", stdin=asked).exit == 0
-    assert cli.run("kv", "txn", "--detailed-exitcode", stdin=asked).exit == 2
+    request = b'{"failure": [{"op": "get", "key": "a"}]}'
+    assert cli.run("kv", "txn", stdin=request).exit == 0
+    assert cli.run("kv", "txn", "--detailed-exitcode", stdin=request).exit == 2
     cli.system.answers[Verb.KV_TXN] = PUT
-    assert cli.run("kv", "txn", "--detailed-exitcode", stdin=asked).exit == 0
+    assert cli.run("kv", "txn", "--detailed-exitcode", stdin=request).exit == 0
 
 
 # --- export and import ------------------------------------------------------------------------------------------------
@@ -229,7 +229,7 @@ def test_a_key_that_mic_would_refuse_is_refused_before_the_others_are_written(
         stdin=json.dumps({"key": "a"}).encode() + b"\n" + json.dumps({"key": key}).encode(),
     )
     assert (done.exit, told in done.stderr) == (code, True), done.stderr
-    assert not cli.system.asked
+    assert not cli.system.requests
 
 
 def test_an_import_names_what_it_would_overwrite_and_asks(cli: terminal.Terminal) -> None:
@@ -238,8 +238,8 @@ def test_an_import_names_what_it_would_overwrite_and_asks(cli: terminal.Terminal
     looked = kv.Done(revision=9, responses=tuple(kv.Response(op="get", items=(one,)) for one in found))
     refused: Any = kv.Done(revision=9, succeeded=False)
     cli.system.answers[Verb.KV_TXN] = [looked, looked, looked, PUT, looked, refused]
-    asked = cli.run("kv", "import", stdin=lines)
-    assert (asked.exit, "0 new, 1 to be overwritten, 1 unchanged\n  b\n" in asked.stderr) == (64, True)
+    result = cli.run("kv", "import", stdin=lines)
+    assert (result.exit, "0 new, 1 to be overwritten, 1 unchanged\n  b\n" in result.stderr) == (64, True)
     assert cli.run("kv", "import", "--dry-run", stdin=lines).exit == 0
     assert not cli.system.request(Verb.KV_TXN).compare
     assert cli.run("kv", "import", "--yes", stdin=lines).exit == 0
@@ -265,10 +265,8 @@ def test_an_import_names_what_it_would_overwrite_and_asks(cli: terminal.Terminal
         (b'{"key": "a", "value": "' + b"v" * (limits.STORE_VALUE_BYTES + 1) + b'"}', "too large"),
     ],
 )
-def test_a_file_is_checked_whole_before_anything_is_asked(
-    cli: terminal.Terminal, data: bytes, told: str
-) -> None:
+def test_the_whole_file_is_checked_before_any_request(cli: terminal.Terminal, data: bytes, told: str) -> None:
     done = cli.run("kv", "import", stdin=data)
     assert done.exit == 64
     assert told in done.stderr, done.stderr
-    assert not cli.system.asked
+    assert not cli.system.requests

@@ -123,7 +123,7 @@ def test_a_short_name_selects_the_logs_of_its_copies(cli):
     with_shops(cli)
     cli.system.answers[Verb.LOG] = [MISSING, fake_mic_programs.GOOD[Verb.LOG]]
     assert cli.run("logs", "shop").exit == 0
-    assert [request.role for verb, request in cli.system.asked if verb == Verb.LOG] == [
+    assert [request.role for verb, request in cli.system.requests if verb == Verb.LOG] == [
         "shop",
         "north-shop",
         "shop-n1",

@@ -79,7 +79,7 @@ def test_what_no_steps_can_make_stays_refused(cli: terminal.Terminal) -> None:
     assert (done.exit, "refused by D3" in done.stderr) == (4, True)
 
 
-def test_a_person_is_asked_for_the_steps(cli: terminal.Terminal) -> None:
+def test_the_user_is_prompted_to_confirm_the_steps(cli: terminal.Terminal) -> None:
     cli.system.answers[Verb.APPLY] = STARTED
     done = cli.run("apply", "system.yaml", typed="n\n")
     assert "take these 2 steps on top of revision 41?" in done.stderr
@@ -153,7 +153,7 @@ def test_the_waiting_command_asks_at_the_new_way_in_and_keeps_its_address(cli: t
     assert done.exit == 0
     assert f"waiting until an administrator has been answered at {url}" in done.stderr
     assert f"the system is moving to {url}; that address has been added to the context" in done.stderr
-    assert [verb for verb, _ in cli.system.asked].count(Verb.MIGRATION) == 3
+    assert [verb for verb, _ in cli.system.requests].count(Verb.MIGRATION) == 3
 
 
 def test_steps_are_planned_without_a_system(cli: terminal.Terminal) -> None:
@@ -175,4 +175,4 @@ def test_steps_are_planned_without_a_system(cli: terminal.Terminal) -> None:
     assert cli.run("plan", "new.json", "--offline", "old.json", "--detailed-exitcode").exit == 2
     refused = cli.run("plan", "never.json", "--offline", "old.json")
     assert (refused.exit, "refused D8" in refused.out, "refused D3" in refused.out) == (4, True, False)
-    assert not cli.system.asked
+    assert not cli.system.requests

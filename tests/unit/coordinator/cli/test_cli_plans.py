@@ -31,10 +31,10 @@ def test_a_plan_is_for_its_owner_alone_and_holds_the_document(cli: terminal.Term
 def test_what_is_applied_is_what_was_planned_on_the_base_it_was_planned_on(cli: terminal.Terminal) -> None:
     pathlib.Path("system.yaml").write_text("changed since\n")
     assert cli.run("apply", "change.plan", "--yes").exit == 0
-    asked = cli.system.request(Verb.APPLY)
-    assert asked.source.files[0].text == "schema: tiercast/1  # ours\n"
-    assert (asked.if_generation, asked.if_revision) == (1, 41)
-    assert (asked.if_digest, asked.if_base_digest) == (fake_mic.DIGEST, "b" * 64)
+    request = cli.system.request(Verb.APPLY)
+    assert request.source.files[0].text == "schema: tiercast/1  # ours\n"
+    assert (request.if_generation, request.if_revision) == (1, 41)
+    assert (request.if_digest, request.if_base_digest) == (fake_mic.DIGEST, "b" * 64)
 
 
 def test_the_plan_of_a_draft_names_the_draft(cli: terminal.Terminal) -> None:
@@ -54,7 +54,7 @@ def test_the_question_counts_the_other_sites_and_offers_the_command_that_spares_
     done = cli.run("apply", "system.yaml", "--now", "-m", "tax rate", typed="n\n")
     assert "`tiercast apply system.yaml -m 'tax rate' --urgent`" in done.stderr
     assert "and start waiting changes at 99 other sites (198 servers)? [y/N]" in done.stderr
-    assert Verb.APPLY not in dict(cli.system.asked)
+    assert Verb.APPLY not in dict(cli.system.requests)
     cli.run("plan", "system.yaml", "--now", "--out", "now.plan")
     assert "at 99 other sites" in cli.run("apply", "now.plan", typed="n\n").stderr
 
@@ -63,7 +63,7 @@ def test_a_plan_is_not_applied_without_a_word(cli: terminal.Terminal) -> None:
     assert cli.run("apply", "change.plan").exit == 64
     done = cli.run("apply", "change.plan", typed="n\n")
     assert (done.exit, "nothing was changed" in done.stderr) == (0, True)
-    assert [verb for verb, _ in cli.system.asked if verb == Verb.APPLY] == []
+    assert [verb for verb, _ in cli.system.requests if verb == Verb.APPLY] == []
 
 
 @pytest.mark.parametrize(
@@ -91,7 +91,7 @@ def test_a_refused_plan_is_never_sent(cli: terminal.Terminal) -> None:
     plain = json.loads(pathlib.Path("change.plan").read_text())
     pathlib.Path("no.plan").write_text(json.dumps({**plain, "verdict": "refused"}, separators=(",", ":")))
     assert cli.run("apply", "no.plan", "--yes").exit == 4
-    assert [verb for verb, _ in cli.system.asked if verb == Verb.APPLY] == []
+    assert [verb for verb, _ in cli.system.requests if verb == Verb.APPLY] == []
 
 
 def test_a_plan_that_cannot_be_written_says_so(cli: terminal.Terminal) -> None:
@@ -106,5 +106,5 @@ def test_a_plan_is_applied_with_its_rollout_options(cli: terminal.Terminal) -> N
     assert (done.exit, "plan file conflict with --stages 2,rest" in done.stderr) == (64, True)
     cli.environment["TIERCAST_STAGES"] = "5,rest"
     assert cli.run("apply", "staged.plan", "--yes", "--replace").exit == 0
-    asked = cli.system.request(Verb.APPLY)
-    assert (asked.stages, asked.stage_s, asked.replace) == (("1", "rest"), 120.0, True)
+    request = cli.system.request(Verb.APPLY)
+    assert (request.stages, request.stage_s, request.replace) == (("1", "rest"), 120.0, True)

@@ -101,13 +101,13 @@ def test_nothing_is_taken_back_in_a_rehearsal_nor_before_somebody_has_said_so(
     done = cli.run("apply", "--withdraw", typed="n\n")
     assert (done.exit, "withdraw the prepared revision 43?" in done.stderr) == (0, True)
     assert "nothing was changed" in done.stderr
-    assert Verb.WITHDRAW not in [verb for verb, _request in cli.system.asked]
+    assert Verb.WITHDRAW not in [verb for verb, _request in cli.system.requests]
 
 
 def test_it_says_beforehand_that_nothing_runs_yet(cli: terminal.Terminal) -> None:
     done = cli.run("apply", "--prepare", "system.yaml", typed="n\n")
     assert "prepare (without running it yet) on top of revision 41?" in done.stderr
-    assert (done.exit, Verb.PREPARE in [verb for verb, _request in cli.system.asked]) == (0, False)
+    assert (done.exit, Verb.PREPARE in [verb for verb, _request in cli.system.requests]) == (0, False)
 
 
 def test_an_ic_that_cannot_hold_it_is_named_with_those_behind_it(cli: terminal.Terminal) -> None:

@@ -50,9 +50,9 @@ def test_a_certificate_is_renewed_with_the_same_key_and_the_programs_own_token(
     key = (folder / "key.pem").read_bytes()
     done = cli.run("admin", "token", "renew", str(folder))
     assert done.exit == 0, done.stderr
-    asked = cli.system.request(RENEW)
-    assert isinstance(asked, people.RenewToken)
-    assert asked.certificate_pem == "first\n"
+    request = cli.system.request(RENEW)
+    assert isinstance(request, people.RenewToken)
+    assert request.certificate_pem == "first\n"
     assert (folder / "key.pem").read_bytes() == key
     assert (folder / "cert.pem").read_text() == fake_mic.GOOD[RENEW].certificate_pem
 

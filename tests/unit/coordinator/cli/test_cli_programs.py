@@ -44,7 +44,7 @@ def test_pages_follow_one_another_and_a_terminal_gets_no_controls(cli: terminal.
     done = cli.run("logs", "web1", colour=True)
     assert done.out == "2023-11-14 22:13:20.000Z  one\n2023-11-14 22:13:20.000Z  two\ufffd\n"
     assert done.stderr == "web1: earlier lines have been deleted from the log\n"
-    first, second = (request for _, request in cli.system.asked)
+    first, second = (request for _, request in cli.system.requests)
     assert (first.tail, first.after, second.after) == (programs.LAST_LINES, "", "1.4")
     assert cli.run("logs", "web1", "-o", "plain").out == "tw\x1b[31mo\x1b[0m\x07\n"
     assert msgspec.json.decode(cli.run("logs", "web1", "-o", "json").out) == {
@@ -52,13 +52,13 @@ def test_pages_follow_one_another_and_a_terminal_gets_no_controls(cli: terminal.
     }  # fmt: skip
 
 
-def test_what_is_asked_follows_from_the_options(cli: terminal.Terminal) -> None:
+def test_the_request_follows_from_the_options(cli: terminal.Terminal) -> None:
     cli.run("logs", "web1", "--since", "1h", "--on", "n2")
-    asked = cli.system.request(Verb.LOG)
-    assert (asked.since, asked.tail, asked.on) == (terminal.WALL_S - 3600, programs.ALL_LINES, "n2")
+    request = cli.system.request(Verb.LOG)
+    assert (request.since, request.tail, request.on) == (terminal.WALL_S - 3600, programs.ALL_LINES, "n2")
     cli.run("logs", "web1", "--previous", "--tail", "3")
-    asked = cli.system.request(Verb.LOG)
-    assert (asked.previous, asked.tail, asked.follow) == (True, 3, False)
+    request = cli.system.request(Verb.LOG)
+    assert (request.previous, request.tail, request.follow) == (True, 3, False)
     assert cli.run("logs", "web1", "-f", "--previous").exit == 64
     assert cli.run("logs").exit == 64
 
@@ -89,7 +89,7 @@ def test_follow_waits_at_the_server_over_its_absence_and_a_move(cli: terminal.Te
     done = cli.run("logs", "web1", "-f", "-o", "plain")
     assert (done.exit, done.out) == (130, "one\ntwo\nthree\n")
     assert done.stderr == "web1: n1 does not answer now; retrying\nweb1 has moved to n2\n"
-    assert [request.wait_s for _, request in cli.system.asked][:2] == [0.0, 6.0]
+    assert [request.wait_s for _, request in cli.system.requests][:2] == [0.0, 6.0]
     assert sum(cli.clock.slept) >= 3.0
 
 
@@ -102,7 +102,7 @@ def test_a_restart_waits_for_each_role_and_then_takes_the_next(cli: terminal.Ter
     done = cli.run("restart", "web1", "web2", "web1")
     assert done.exit == 0, done
     assert [line.partition(":")[0] for line in done.out.splitlines()] == ["web1 on n1", "web2 on n1"]
-    verbs = [verb for verb, _ in cli.system.asked]
+    verbs = [verb for verb, _ in cli.system.requests]
     assert verbs == [*[Verb.ROLE] * 3, Verb.RESTART, *[Verb.ROLE] * 3, Verb.RESTART, Verb.ROLE]
 
 
@@ -116,7 +116,7 @@ def test_a_role_that_does_not_come_back_is_the_last_one(cli: terminal.Terminal) 
         "hint: run `tiercast describe web1`" in done.stderr
     )  # it answers for a program that has never run too
     assert done.stderr.endswith("not restarted: web2, web3\n")
-    assert [verb for verb, _ in cli.system.asked].count(Verb.RESTART) == 1
+    assert [verb for verb, _ in cli.system.requests].count(Verb.RESTART) == 1
 
 
 def test_ctrl_c_lets_the_present_turn_end(cli: terminal.Terminal) -> None:
@@ -138,7 +138,7 @@ def test_a_pattern_and_a_site_choose_and_a_dry_run_tells_the_turns(cli: terminal
         "2      web2  failed  n2      north",
     ]
     assert cli.system.request(Verb.ROLES) == views.Roles(limit=1000)
-    assert [verb for verb, _ in cli.system.asked] == [Verb.ROLES, Verb.SERVERS]
+    assert [verb for verb, _ in cli.system.requests] == [Verb.ROLES, Verb.SERVERS]
     cli.system.answers[Verb.ROLES] = msgspec.structs.replace(fake_mic.GOOD[Verb.ROLES], roles=())
     assert cli.run("restart", "web1", "--site", "south").exit == 1
 
@@ -153,4 +153,4 @@ def test_nothing_is_restarted_where_one_of_them_cannot_be(cli: terminal.Terminal
         4,
         "error: web2 is disabled, so it cannot be restarted",
     )
-    assert Verb.RESTART not in [verb for verb, _ in cli.system.asked]
+    assert Verb.RESTART not in [verb for verb, _ in cli.system.requests]

@@ -69,7 +69,7 @@ def test_a_generated_value_is_not_printed(cli):
 def test_bad_input_is_rejected_before_anything_is_sent(cli, words, piped):
     done = cli.run("secret", "put", *words, stdin=piped)
     assert done.exit != 0
-    assert not cli.system.asked
+    assert not cli.system.requests
     assert "hunter2" not in done.stderr
 
 

@@ -31,8 +31,8 @@ def test_it_waits_until_the_other_one_is_active(cli: terminal.Terminal) -> None:
     done = cli.run("switchover", "cache", "--yes")
     assert (done.exit, done.out) == (0, "redis2 on n2 is active after 1.5 s\n")
     assert done.stderr == f"{MOVES}redis1 on n1 is being stopped\nMIC does not answer\n"
-    asked = [request for verb, request in cli.system.asked if verb == Verb.SWITCHOVER]
-    assert asked == [
+    requests = [request for verb, request in cli.system.requests if verb == Verb.SWITCHOVER]
+    assert requests == [
         programs.Switchover("cache", rehearse=True),
         programs.Switchover("cache", "redis2"),
     ], "the one that was shown"
@@ -42,7 +42,7 @@ def test_without_a_confirmation_nothing_is_switched(cli: terminal.Terminal) -> N
     done = cli.run("switchover", "cache")
     assert (done.exit, done.out) == (64, "")
     assert "confirm with --yes" in done.stderr
-    assert [request.rehearse for _, request in cli.system.asked] == [True]
+    assert [request.rehearse for _, request in cli.system.requests] == [True]
 
 
 def test_what_does_not_become_active_is_named_with_what_it_waits_for(cli: terminal.Terminal) -> None:
@@ -65,4 +65,4 @@ def test_an_abandoned_switchover_fails_with_its_reason(cli: terminal.Terminal) -
     done = cli.run("switchover", "cache", "--force", "-y")
     assert done.exit != 0
     assert "redis2 is behind" in done.stderr
-    assert [request.force for verb, request in cli.system.asked if verb == Verb.SWITCHOVER] == [True, True]
+    assert [request.force for verb, request in cli.system.requests if verb == Verb.SWITCHOVER] == [True, True]

@@ -213,5 +213,5 @@ def test_no_sentence_of_ours_ends_with_a_full_stop() -> None:
         ("`tiercast servers` names all", "server expel --dir a", "`tiercast servers` names all"),
     ],
 )
-def test_a_hint_names_the_directory_of_the_server_that_was_asked(hint: str, words: str, told: str) -> None:
+def test_a_hint_names_the_directory_of_the_addressed_server(hint: str, words: str, told: str) -> None:
     assert usage_hints.in_directory(hint, words.split()) == told

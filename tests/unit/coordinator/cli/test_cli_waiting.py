@@ -86,16 +86,16 @@ def test_ctrl_c_detaches_and_says_how_to_come_back(cli: terminal.Terminal) -> No
     done = applied(cli)
     assert done.exit == 130
     assert "detached; the rollout continues; follow it with `tiercast status ro-7 -w`" in done.stderr
-    assert [verb for verb, _ in cli.system.asked if verb not in {ROLLOUT, base.Verb.APPLY}] == []
+    assert [verb for verb, _ in cli.system.requests if verb not in {ROLLOUT, base.Verb.APPLY}] == []
 
 
 def test_each_look_asks_for_what_is_newer(cli: terminal.Terminal) -> None:
     cli.system.answers[ROLLOUT] = [RUNNING, REACHED]
     applied(cli, "--timeout", "10s")
-    asked = [request for verb, request in cli.system.asked if verb == ROLLOUT]
-    assert [(one.rollout, one.index) for one in asked] == [("ro-7", 0), ("ro-7", 3)]
-    assert asked[0].wait_s == 0
-    assert asked[1].wait_s > 0
+    requests = [request for verb, request in cli.system.requests if verb == ROLLOUT]
+    assert [(one.rollout, one.index) for one in requests] == [("ro-7", 0), ("ro-7", 3)]
+    assert requests[0].wait_s == 0
+    assert requests[1].wait_s > 0
 
 
 def test_a_server_that_answers_at_once_without_news_is_not_asked_in_a_circle(
@@ -111,7 +111,7 @@ def test_a_server_that_answers_at_once_without_news_is_not_asked_in_a_circle(
     cli.system = Hasty(cli.clock)
     cli.system.answers[ROLLOUT] = RUNNING
     assert applied(cli, "--timeout", "20s").exit == 6
-    assert len(cli.system.asked) < 30
+    assert len(cli.system.requests) < 30
 
 
 def test_a_change_whose_answer_was_lost_is_sent_again_under_its_key(cli: terminal.Terminal) -> None:
@@ -126,7 +126,7 @@ def test_a_change_that_never_left_is_not_repeated(cli: terminal.Terminal) -> Non
     cli.system.answers[base.Verb.APPLY] = LOST
     done = applied(cli)
     assert done.exit == 8
-    assert len(cli.system.asked) == 1
+    assert len(cli.system.requests) == 1
 
 
 def test_an_unknown_outcome_stays_unknown(cli: terminal.Terminal) -> None:
@@ -153,8 +153,8 @@ def test_watching_the_system_prints_what_changed_until_ctrl_c(cli: terminal.Term
     done = cli.run("status", "-w")
     assert done.exit == 130
     assert [line[20:32] for line in done.out.splitlines() if "revision 42" in line] == ["a" * 12, "c" * 12]
-    asked = [(one.index, one.wait_s > 0) for verb, one in cli.system.asked if verb == base.Verb.STATUS]
-    assert asked == [(0, False), (7, True), (7, True), (7, True), (7, True), (8, True)]
+    requests = [(one.index, one.wait_s > 0) for verb, one in cli.system.requests if verb == base.Verb.STATUS]
+    assert requests == [(0, False), (7, True), (7, True), (7, True), (7, True), (8, True)]
     assert "no coordinator" in done.stderr
 
 

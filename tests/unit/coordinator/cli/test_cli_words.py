@@ -128,7 +128,7 @@ def test_a_file_that_is_not_utf8_is_shown_where(folder: pathlib.Path) -> None:
     done = cli.run("upload", "bad.yaml")
     assert done.exit == 3
     assert "bad.yaml:2:4: error S00: the file is not UTF-8" in done.stderr
-    assert cli.system.asked == []
+    assert cli.system.requests == []
 
 
 @pytest.mark.parametrize(
@@ -285,14 +285,14 @@ def test_no_two_options_of_a_command_have_one_name() -> None:
 
 
 @pytest.mark.parametrize("command", ["nodes", "roles"])
-def test_the_system_that_is_asked_is_not_the_server_that_is_asked_about(
+def test_the_addressed_system_is_not_confused_with_the_selected_server(
     command: str, cli: terminal.Terminal
 ) -> None:
     cli.run(command, "--server", "https://a:1,https://b:2", "--on", "n1")
     assert cli.connected[-1].servers == ("https://a:1", "https://b:2")
-    assert cli.system.asked[-1][1].server == "n1"
+    assert cli.system.requests[-1][1].server == "n1"
     cli.run(command, "--server", "https://a:1")
-    assert cli.system.asked[-1][1].server == ""
+    assert cli.system.requests[-1][1].server == ""
 
 
 def test_a_list_is_read_page_by_page_and_printed_as_one(cli: terminal.Terminal) -> None:
@@ -302,7 +302,7 @@ def test_a_list_is_read_page_by_page_and_printed_as_one(cli: terminal.Terminal) 
     cli.system.answers[base.Verb.SERVERS] = [first, rest]
     done = cli.run("servers", "-o", "json")
     assert [one["server"] for one in done.json()] == [one.server for one in whole.servers]
-    assert [asked.after for _, asked in cli.system.asked] == ["", "north/n1"]
+    assert [argv.after for _, argv in cli.system.requests] == ["", "north/n1"]
 
 
 @pytest.mark.parametrize("columns", [68, 80])

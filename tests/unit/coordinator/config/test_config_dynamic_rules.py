@@ -424,7 +424,7 @@ def test_a_plan_is_rendered_with_refusals_absent_servers_reasons_and_a_summary()
     )
 
 
-def test_a_large_plan_is_rendered_short_unless_all_is_asked_for() -> None:
+def test_a_large_plan_is_shortened_unless_all_is_requested() -> None:
     made = transition.plan([], builders.large(sites=2, servers=50, roles=1), builders.CATALOGUE)
     short, full = rendering.render_plan(made), rendering.render_plan(made, full=True)
     assert len(short.splitlines()) < 150

@@ -32,7 +32,7 @@ def test_an_ic_waits_for_its_port_on_the_new_server_and_goes_on_when_that_is_fre
     assert isinstance(steps.next_step(before, goal, common.seen(before)), steps.Step)
 
 
-def test_only_ports_that_no_role_has_there_are_asked_for() -> None:
+def test_only_ports_that_no_role_has_there_are_checked() -> None:
     catalogue = role_types.load()
     before = expansion.expand(world.base())
     moved = free_ports.needed(before, expansion.expand(world.base(TO_N2)), catalogue)
@@ -53,7 +53,7 @@ def test_only_ports_that_no_role_has_there_are_asked_for() -> None:
 def test_a_server_names_what_listens_at_a_port() -> None:
     with socket.create_server(("127.0.0.1", 0)) as listening:
         taken = listening.getsockname()[1]
-        asked = port_messages.Asked((("127.0.0.1", taken), ("127.0.0.1", 0), ("203.0.113.9", 80)))
-        busy, missing = anyio.run(port_check.check, asked).places
+        request = port_messages.PortCheck((("127.0.0.1", taken), ("127.0.0.1", 0), ("203.0.113.9", 80)))
+        busy, missing = anyio.run(port_check.check, request).places
     assert (busy.port, busy.why.endswith(" listens there"), "(pid " in busy.why) == (taken, True, True)
     assert missing.address == "203.0.113.9"

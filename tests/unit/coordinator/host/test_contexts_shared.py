@@ -166,7 +166,7 @@ def test_a_broken_file_is_told_without_what_stands_in_it(text: str, tmp_path: pa
     assert "geheim" not in told.value.message
 
 
-def test_the_token_goes_to_the_system_that_was_asked(tmp_path: pathlib.Path) -> None:
+def test_the_token_is_saved_for_the_system_that_issued_it(tmp_path: pathlib.Path) -> None:
     """Whatever another command makes the current context meanwhile."""
     cli = terminal.Terminal(tmp_path)
     place = contexts.path(cli.environment)

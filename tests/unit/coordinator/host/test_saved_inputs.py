@@ -76,10 +76,10 @@ def passphrase_by_stdin(given: Given) -> Any:
 
 
 def password_of_reset_admin(given: Given) -> Any:
-    asked: list[control_socket.Ask] = []
+    requests: list[control_socket.Ask] = []
 
     def ask(_path: str, ask: control_socket.Ask) -> control_socket.Answer:
-        asked.append(ask)
+        requests.append(ask)
         return control_socket.Answer()
 
     given.patched.setattr(control_socket, "ask", ask)
@@ -87,10 +87,10 @@ def password_of_reset_admin(given: Given) -> Any:
     done = click.testing.CliRunner().invoke(reset_admin.reset_admin, words, input=given.data)
     if done.exception:
         raise done.exception
-    return (asked[0].password,)
+    return (requests[0].password,)
 
 
-def asked_for(verb: Verb, field: str, *words: str) -> Callable[[Given], Any]:
+def requested_field(verb: Verb, field: str, *words: str) -> Callable[[Given], Any]:
     def run(given: Given) -> Any:
         done = given.cli.run(*words, stdin=given.data)
         if done.exit:
@@ -104,8 +104,8 @@ SECRETS = {
     "--passphrase-file": passphrase_of_a_file,
     "--passphrase-file -": passphrase_by_stdin,
     "server reset-admin": password_of_reset_admin,
-    "admin add": asked_for(Verb.PERSON_ADD, "password", "admin", "add", "bob", "--password-stdin"),
-    "login": asked_for(Verb.LOGIN, "password", "login", "bob@branch", "--password-stdin"),
+    "admin add": requested_field(Verb.PERSON_ADD, "password", "admin", "add", "bob", "--password-stdin"),
+    "login": requested_field(Verb.LOGIN, "password", "login", "bob@branch", "--password-stdin"),
 }
 
 
@@ -156,8 +156,8 @@ def test_two_passwords_stand_on_two_lines(form: str, given: Given) -> None:
     given.cli.system.answers[Verb.WHOAMI] = base.Who("ada", "operator", "cluster", "acme")
     stdin = FORMS[form](f"{PASSWORD}\nanother one {PASSWORD}\n")
     assert given.cli.run("admin", "passwd", "--password-stdin", stdin=stdin).exit == 0
-    asked = given.cli.system.request(Verb.PERSON_PASSWORD)
-    assert (asked.present, asked.password) == (PASSWORD, f"another one {PASSWORD}")
+    request = given.cli.system.request(Verb.PERSON_PASSWORD)
+    assert (request.present, request.password) == (PASSWORD, f"another one {PASSWORD}")
 
 
 LINE = join_lines.Line("a" * 64, "b" * 12, "c" * 64)
@@ -165,16 +165,16 @@ LINE = join_lines.Line("a" * 64, "b" * 12, "c" * 64)
 
 @pytest.mark.parametrize("form", FORMS)
 def test_a_join_line_is_what_was_meant(form: str, given: Given) -> None:
-    asked: list[join_server.Wanted] = []
+    requests: list[join_server.Wanted] = []
 
     def join(_layout: object, wanted: join_server.Wanted, _means: object) -> join_server.Joined:
-        asked.append(wanted)
+        requests.append(wanted)
         return join_server.Joined(names.ServerId("id"), "n1", "parked")
 
     given.patched.setattr(join_server, "join", join)
     words = ["-", "--at", "127.0.0.1:1", "--dir", str(given.file.parent / "n1"), "-o", "json"]
     done = click.testing.CliRunner().invoke(join_commands.join, words, input=FORMS[form](LINE.text + "\n"))
-    assert (done.exception, asked[0].line) == (None, LINE)
+    assert (done.exception, requests[0].line) == (None, LINE)
 
 
 @pytest.mark.parametrize("around", ["{}", "{}\n", "{}\r", "{}\r\n", " {} "])
@@ -233,7 +233,7 @@ def a_plan(given: Given) -> Any:
 def a_transaction(given: Given) -> Any:
     assert given.cli.run("kv", "txn", str(given.file)).exit == 0
     assert given.cli.run("kv", "txn", stdin=given.data).exit == 0
-    by_file, by_stdin = [asked for verb, asked in given.cli.system.asked if verb == Verb.KV_TXN]
+    by_file, by_stdin = [request for verb, request in given.cli.system.requests if verb == Verb.KV_TXN]
     assert by_file == by_stdin
     return by_file.success[0].value
 
@@ -321,11 +321,11 @@ def test_a_password_that_was_set_with_a_mark_still_logs_in_by_its_file(given: Gi
         0,
         fake_mic_people.ISSUED.token,
     )
-    asked = [one.password for verb, one in given.cli.system.asked if verb == Verb.LOGIN]
-    assert asked == [PASSWORD, f"\ufeff{PASSWORD}"]
+    requests = [one.password for verb, one in given.cli.system.requests if verb == Verb.LOGIN]
+    assert requests == [PASSWORD, f"\ufeff{PASSWORD}"]
     given.cli.system.answers[Verb.LOGIN] = wrong
     assert given.cli.run("login", "bob@branch", "--password-stdin", stdin=PASSWORD.encode()).exit == 9
-    assert [verb for verb, _ in given.cli.system.asked].count(Verb.LOGIN) == 3, (
+    assert [verb for verb, _ in given.cli.system.requests].count(Verb.LOGIN) == 3, (
         "one try where nothing differs"
     )
 

@@ -170,7 +170,7 @@ def plan_with(**step):
     }
 
 
-def test_apply_starts_a_migration_only_if_it_is_safe_or_was_asked_for(tmp_path):
+def test_apply_starts_a_migration_only_if_it_is_safe_or_requested(tmp_path):
     (path := tmp_path / "system.yaml").write_text("{}")
     api = Api(problem("refused"), plan_with(), APPLIED)
     assert client_of(api).apply(path) == APPLIED

@@ -130,7 +130,7 @@ def test_a_summary_has_a_line_for_every_server_that_is_concerned() -> None:
     )
 
 
-def test_they_stand_in_the_store_and_are_asked_for_by_server_and_time() -> None:
+def test_events_are_stored_and_can_be_queried_by_server_and_time() -> None:
     async def main() -> None:
         world = mic_world.World()
         async with world.running() as (served, tree):

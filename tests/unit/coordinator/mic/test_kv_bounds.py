@@ -21,13 +21,13 @@ K = kv
 class World(people_world.World):
     """With tokens to ask by."""
 
-    async def good(self, served: service.Mic, verb: base.Verb, asked: Any, token: str = "") -> Any:
-        code, answer = await self.ask(served, verb, asked, token=token or self.token.text)
+    async def good(self, served: service.Mic, verb: base.Verb, request: Any, token: str = "") -> Any:
+        code, answer = await self.ask(served, verb, request, token=token or self.token.text)
         assert code == "", answer
         return answer
 
-    async def refused(self, served: service.Mic, verb: base.Verb, asked: Any, token: str = "") -> str:
-        code, _answer = await self.ask(served, verb, asked, token=token or self.token.text)
+    async def refused(self, served: service.Mic, verb: base.Verb, request: Any, token: str = "") -> str:
+        code, _answer = await self.ask(served, verb, request, token=token or self.token.text)
         return str(code)
 
     async def narrowed(self, served: service.Mic, name: str, *scopes: str) -> str:
@@ -52,13 +52,13 @@ async def test_a_lease_is_ended_by_the_token_that_made_it_or_by_who_may_write_ev
         bea = await world.entered(served, "bea", people_world.BRANCH, accounts.Rank.OPERATOR)
         lease = (await world.good(served, V.KV_GRANT, K.Grant(ttl_s=60.0), app))["lease"]
         await world.good(served, V.KV_PUT, K.Put(key="app/alive", lease=lease), app)
-        asked = K.LeaseAsked(lease=lease)
+        request = K.LeaseAsked(lease=lease)
         for verb in (V.KV_REVOKE, V.KV_KEEPALIVE):
-            assert await world.refused(served, verb, asked, other) == "not_allowed"
-            assert await world.refused(served, verb, asked, bea) == "not_allowed"
+            assert await world.refused(served, verb, request, other) == "not_allowed"
+            assert await world.refused(served, verb, request, bea) == "not_allowed"
         assert (await world.good(served, V.KV_LEASES, K.Nothing(), bea))["leases"] == []
-        await world.good(served, V.KV_KEEPALIVE, asked, app)
-        await world.good(served, V.KV_REVOKE, asked, app)
+        await world.good(served, V.KV_KEEPALIVE, request, app)
+        await world.good(served, V.KV_REVOKE, request, app)
         assert (await world.good(served, V.KV_GET, K.Range(key="app/alive")))["items"] == []
         lease = (await world.good(served, V.KV_GRANT, K.Grant(ttl_s=60.0), bea))["lease"]
         assert len((await world.good(served, V.KV_LEASES, K.Nothing(), bea))["leases"]) == 1

@@ -27,8 +27,8 @@ def values(families: Any) -> dict[str, float]:
     return {name: float(value) for name, _, value in lines}
 
 
-async def scraped(world: mic_world.World, served: Any, **asked: str) -> dict[str, float]:
-    code, answer = await world.ask(served, Verb.METRICS, views.Metrics(**asked))
+async def scraped(world: mic_world.World, served: Any, **fields: str) -> dict[str, float]:
+    code, answer = await world.ask(served, Verb.METRICS, views.Metrics(**fields))
     assert code == "", answer
     return values(answer["families"])
 
@@ -111,7 +111,7 @@ def facts(seq: int) -> dict[names.ServerId, convergence.Facts]:
     return {names.ServerId("a"): convergence.Facts({names.LinkId(1): None}, state)}
 
 
-def test_a_server_is_asked_again_after_a_change_an_hour_or_a_silence() -> None:
+def test_a_server_is_polled_again_after_a_change_an_hour_or_a_timeout() -> None:
     totals, server = server_counts.Totals(), names.ServerId("a")
     assert totals.due(facts(1), 0.0) == [server]
     totals.missed(server, 0.0)

@@ -131,10 +131,10 @@ async def test_a_rollback_ends_the_wait() -> None:
             assert code == "usage"
 
 
-@pytest.mark.parametrize("asked", [{"stages": ("1",)}, {"confirm_s": 60.0}])
-async def test_a_preparation_with_stages_or_a_confirmation_is_refused(asked: dict[str, Any]) -> None:
+@pytest.mark.parametrize("fields", [{"stages": ("1",)}, {"confirm_s": 60.0}])
+async def test_a_preparation_with_stages_or_a_confirmation_is_refused(fields: dict[str, Any]) -> None:
     world = mic_world.World()
     async with world.running() as (at, _tree):
-        wanted = base.Apply(source=base.Source(files=(mic_world.file(shops.document(81)),)), **asked)
+        wanted = base.Apply(source=base.Source(files=(mic_world.file(shops.document(81)),)), **fields)
         code, _answer = await world.ask(at, Verb.PREPARE, wanted)
         assert (code, at.ctx.state.prepared) == ("usage", None)

@@ -125,13 +125,13 @@ async def test_servers_with_the_same_result_share_audit_entries():
 
 
 @pytest.mark.parametrize(
-    ("verb", "asked", "key"),
+    ("verb", "api_request", "key"),
     [(Verb.EXEC_START, remote.Start(id=ID, servers=("n1",), command=("id",), role="db"), "n1"),
      (Verb.EXEC_CONNECT, remote.Connect(id=ID, server="n1", port=22, number=1), "n1#1")],
 )  # fmt: skip
-async def test_a_document_with_only_a_user_sends_no_order_for_a_role_or_a_port(verb, asked, key):
+async def test_a_document_with_only_a_user_sends_no_order_for_a_role_or_a_port(verb, api_request, key):
     async with running() as (world, mic, tree):
-        assert (await world.ask(mic, verb, asked))[0] == ""
+        assert (await world.ask(mic, verb, api_request))[0] == ""
         assert await result(world, mic, key) == "forbidden"
         assert not [sent for sent in tree.sent if getattr(sent.frame, "verb", "").startswith("exec-")]
         _, sent = await world.ask(

@@ -227,8 +227,8 @@ async def test_a_repetition_that_comes_while_the_first_is_under_way_is_answered_
     served, _ = await world.open()
     answers: list[Any] = []
 
-    async def one(asked: msgspec.Struct, verb: Verb) -> None:
-        answers.append(await world.ask(served, verb, asked, request="same"))
+    async def one(api_request: msgspec.Struct, verb: Verb) -> None:
+        answers.append(await world.ask(served, verb, api_request, request="same"))
 
     apply = base.Apply(source=base.Source(files=(mic_world.file(builders.document()),)), if_revision=1)
     await served.ctx.write_lock.acquire()
@@ -334,8 +334,8 @@ async def test_a_rollback_goes_to_the_last_revision_that_is_known_to_run(world: 
 @world_of
 async def test_a_draft_is_saved_shown_planned_and_applied(world: mic_world.World) -> None:
     served, _ = await world.open()
-    asked = base.Upload((mic_world.file(builders.document()),))
-    code, draft = await world.ask(served, Verb.UPLOAD, asked)
+    request = base.Upload((mic_world.file(builders.document()),))
+    code, draft = await world.ask(served, Verb.UPLOAD, request)
     assert (code, draft["valid"]) == ("", True)
     served, _ = await world.open()
     _, shown = await world.ask(served, Verb.SHOW, base.Show(draft=draft["draft"], document=True))

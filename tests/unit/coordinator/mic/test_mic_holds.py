@@ -28,7 +28,7 @@ async def placed(world: mic_world.World, at: service.Mic, tree: mic_world.Tree) 
     return ids
 
 
-async def asked(world: mic_world.World, at: service.Mic, verb: Verb, what: msgspec.Struct) -> Any:
+async def call(world: mic_world.World, at: service.Mic, verb: Verb, what: msgspec.Struct) -> Any:
     code, answer = await world.ask(at, verb, what)
     assert code == "", answer
     return answer
@@ -59,7 +59,7 @@ async def test_an_absent_server_is_listed_before_those_that_have_not_joined() ->
     tree.leave((await placed(world, at, tree))["n1"])
     code, answer = await world.apply(at, builders.modify(with_new_server))
     assert code == "", answer
-    rollout = (await asked(world, at, Verb.STATUS, base.Status()))["rollout"]
+    rollout = (await call(world, at, Verb.STATUS, base.Status()))["rollout"]
     assert [one["server"] for one in rollout["absent"]] == ["n1", "a1"]
 
 
@@ -68,14 +68,14 @@ async def test_a_server_in_maintenance_counts_as_absent_whatever_becomes_of_it()
     at, tree = await world.open()
     at.ctx.settled = True
     ids = await placed(world, at, tree)
-    await asked(world, at, Verb.MAINTAIN, holds.Maintain(names=("n1",), seconds=3600.0, message="disk"))
-    status = await asked(world, at, Verb.STATUS, base.Status(site="north", details=True))
+    await call(world, at, Verb.MAINTAIN, holds.Maintain(names=("n1",), seconds=3600.0, message="disk"))
+    status = await call(world, at, Verb.STATUS, base.Status(site="north", details=True))
     assert status["sites"][0]["sync"] == "converged", "it is well until something happens to it"
     code, _answer = await world.apply(at, changed(81))
     assert code == ""
     tree.ack(mic_world.FIRST)
     tree.ack(ids["n1"], messages.Level.ACCEPTED, messages.Outcome.FAILED)
-    rollout = (await asked(world, at, Verb.STATUS, base.Status()))["rollout"]
+    rollout = (await call(world, at, Verb.STATUS, base.Status()))["rollout"]
     assert (rollout["state"], rollout["ready"], rollout["reachable"], rollout["asked"]) == (
         "reached",
         1,
@@ -87,7 +87,7 @@ async def test_a_server_in_maintenance_counts_as_absent_whatever_becomes_of_it()
     assert rollout["absent"][0]["reason"].endswith(": disk")
     tree.leave(ids["n1"])
     assert at.ctx.master.convergence.deadline is None, "nothing turns into a loss later"
-    status = await asked(world, at, Verb.STATUS, base.Status(details=True))
+    status = await call(world, at, Verb.STATUS, base.Status(details=True))
     assert status["rollout"]["state"] == "reached"
     assert [one["server"] for one in status["holds"]] == ["n1"]
 
@@ -96,7 +96,7 @@ async def test_when_it_ends_the_server_is_absent_and_not_lost() -> None:
     world = mic_world.World()
     async with world.running() as (at, tree):
         ids = await placed(world, at, tree)
-        await asked(world, at, Verb.MAINTAIN, holds.Maintain(names=("site:north",), seconds=60.0))
+        await call(world, at, Verb.MAINTAIN, holds.Maintain(names=("site:north",), seconds=60.0))
         await world.apply(at, changed(81))
         tree.leave(ids["n1"])
         assert at.ctx.master.convergence.facts[ids["n1"]].sync is convergence.Sync.MAINTENANCE
@@ -109,17 +109,17 @@ async def test_it_is_in_the_store_and_can_be_ended_early() -> None:
     world = mic_world.World()
     at, tree = await world.open()
     await placed(world, at, tree)
-    await asked(world, at, Verb.MAINTAIN, holds.Maintain(names=("n1",), seconds=3600.0))
-    await asked(world, at, Verb.MAINTAIN, holds.Maintain(names=("n1",), seconds=7200.0))
-    await asked(world, at, Verb.FREEZE, holds.Freeze(seconds=3600.0, message="Christmas"))
+    await call(world, at, Verb.MAINTAIN, holds.Maintain(names=("n1",), seconds=3600.0))
+    await call(world, at, Verb.MAINTAIN, holds.Maintain(names=("n1",), seconds=7200.0))
+    await call(world, at, Verb.FREEZE, holds.Freeze(seconds=3600.0, message="Christmas"))
     again = await mic_state.load(world.store, mic_world.CLUSTER)
     assert again is not None
     assert again.holds == at.ctx.state.holds
     at, tree = await world.open()
-    told = await asked(world, at, Verb.HOLDS, holds.ListHolds())
+    told = await call(world, at, Verb.HOLDS, holds.ListHolds())
     assert [(one["kind"], one["server"]) for one in told["holds"]] == [("freeze", ""), ("maintenance", "n1")]
     assert at.ctx.master.convergence.excused
-    await asked(world, at, Verb.END_MAINTENANCE, holds.EndMaintenance(("n1",)))
+    await call(world, at, Verb.END_MAINTENANCE, holds.EndMaintenance(("n1",)))
     assert not at.ctx.master.convergence.excused
     code, answer = await world.ask(at, Verb.END_MAINTENANCE, holds.EndMaintenance(("n1",)))
     assert (code, answer["detail"]) == ("not_found", "n1 is not in maintenance")
@@ -129,7 +129,7 @@ async def test_while_everything_is_frozen_no_change_is_made() -> None:
     world = mic_world.World()
     at, tree = await world.open()
     await placed(world, at, tree)
-    await asked(world, at, Verb.FREEZE, holds.Freeze(seconds=3600.0, message="Christmas"))
+    await call(world, at, Verb.FREEZE, holds.Freeze(seconds=3600.0, message="Christmas"))
     before = at.ctx.state.version
     for verb, request in (
         (Verb.APPLY, base.Apply(source=base.Source(files=(mic_world.file(changed(81)),)))),
@@ -141,7 +141,7 @@ async def test_while_everything_is_frozen_no_change_is_made() -> None:
         assert "Christmas" in answer["detail"]
         assert "tiercast thaw" in answer["hint"]
     assert at.ctx.state.version == before
-    plan = await asked(world, at, Verb.PLAN, base.Plan(base.Source(files=(mic_world.file(changed(81)),))))
+    plan = await call(world, at, Verb.PLAN, base.Plan(base.Source(files=(mic_world.file(changed(81)),))))
     assert "Christmas" in plan["text"]
     code, _answer = await world.apply(at, builders.document())
     assert code == "", "what is active already is no change"
@@ -154,7 +154,7 @@ async def test_a_frozen_site_is_protected_and_others_are_not() -> None:
     world = mic_world.World()
     at, tree = await world.open()
     await placed(world, at, tree)
-    await asked(world, at, Verb.FREEZE, holds.Freeze(site="north", seconds=3600.0, message="stocktaking"))
+    await call(world, at, Verb.FREEZE, holds.Freeze(site="north", seconds=3600.0, message="stocktaking"))
     code, answer = await world.apply(at, changed(81))
     assert code == "refused"
     assert answer["detail"].startswith("site north is frozen until ")
@@ -168,7 +168,7 @@ async def test_a_frozen_site_is_protected_and_others_are_not() -> None:
         "not_found",
         "to end the freeze of site north, run `tiercast thaw --site north`",
     )
-    await asked(world, at, Verb.THAW, holds.Thaw("north"))
+    await call(world, at, Verb.THAW, holds.Thaw("north"))
     code, _answer = await world.apply(at, changed(81))
     assert code == ""
 
@@ -191,8 +191,8 @@ async def test_a_renamed_site_keeps_its_holds_also_for_the_next_coordinator() ->
             names.Epoch(1, 9),
         )
         tree.say(server, messages.AckState(*ready, speaks=messages.PROTOCOL))
-    await asked(world, at, Verb.FREEZE, holds.Freeze(site="north", seconds=3600.0, message="stocktaking"))
-    await asked(world, at, Verb.MAINTAIN, holds.Maintain(names=("north",), seconds=60.0))
+    await call(world, at, Verb.FREEZE, holds.Freeze(site="north", seconds=3600.0, message="stocktaking"))
+    await call(world, at, Verb.MAINTAIN, holds.Maintain(names=("north",), seconds=60.0))
     code, answer = await world.apply(at, builders.modify(rename), skip_frozen=True)
     assert code == "", answer
     stored = await mic_state.load(world.store, mic_world.CLUSTER)
@@ -217,7 +217,7 @@ async def test_a_server_cannot_escape_a_freeze_by_moving_to_another_site() -> No
     at, _tree = await world.open()
     code, answer = await world.apply(at, with_second_server("north"))
     assert code == "", answer
-    await asked(world, at, Verb.FREEZE, holds.Freeze(site="north", seconds=3600.0, message="stocktaking"))
+    await call(world, at, Verb.FREEZE, holds.Freeze(site="north", seconds=3600.0, message="stocktaking"))
     code, answer = await world.apply(at, with_second_server("central"), skip_frozen=True)
     assert code == "refused"
     assert answer["detail"].startswith("site north is frozen")
@@ -254,14 +254,14 @@ async def test_maintenance_and_freezes_are_among_the_events() -> None:
     world = mic_world.World()
     at, tree = await world.open()
     await placed(world, at, tree)
-    await asked(world, at, Verb.PAST_EVENTS, views.PastEvents())  # reads the log
-    await asked(world, at, Verb.FREEZE, holds.Freeze(site="north", seconds=60.0, message="stocktaking"))
-    await asked(world, at, Verb.THAW, holds.Thaw(site="north"))
-    await asked(world, at, Verb.MAINTAIN, holds.Maintain(names=("n1", "central"), seconds=60.0))
-    await asked(world, at, Verb.END_MAINTENANCE, holds.EndMaintenance(names=("n1",)))
+    await call(world, at, Verb.PAST_EVENTS, views.PastEvents())  # reads the log
+    await call(world, at, Verb.FREEZE, holds.Freeze(site="north", seconds=60.0, message="stocktaking"))
+    await call(world, at, Verb.THAW, holds.Thaw(site="north"))
+    await call(world, at, Verb.MAINTAIN, holds.Maintain(names=("n1", "central"), seconds=60.0))
+    await call(world, at, Verb.END_MAINTENANCE, holds.EndMaintenance(names=("n1",)))
 
     async def told(**of: str) -> list[str]:
-        found = await asked(world, at, Verb.PAST_EVENTS, views.PastEvents(**of))
+        found = await call(world, at, Verb.PAST_EVENTS, views.PastEvents(**of))
         return [one["reason"].partition(" until")[0] for one in found["events"] if one["kind"] == "hold"]
 
     frozen, n1 = ["site north frozen", "site north thawed by admin"], "maintenance of server n1"

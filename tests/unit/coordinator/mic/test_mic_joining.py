@@ -62,8 +62,8 @@ class Machine:
 async def line_of(
     world: mic_world.World, served: service.Mic, server: str = "", ttl_s: float = 3600.0
 ) -> str:
-    asked = servers.CreateLine(server=server, ttl_s=ttl_s)
-    code, made = await world.ask(served, Verb.LINE_CREATE, asked)
+    request = servers.CreateLine(server=server, ttl_s=ttl_s)
+    code, made = await world.ask(served, Verb.LINE_CREATE, request)
     assert code == "", made
     return str(made["line"])
 
@@ -283,12 +283,12 @@ def test_a_server_without_a_name_waits_until_it_is_given_one() -> None:
         _, grant = await joined(world, served)
         _, other = await joined(world, served)
         assert grant.state == other.state == "parked"
-        asked = servers.Accept(grant.server_id[:6] + "x", "n1")
-        assert (await world.ask(served, Verb.ACCEPT, asked))[0] == "not_found"
-        asked = servers.Accept(grant.server_id, "n1")
-        code, seat = await world.ask(served, Verb.ACCEPT, asked)
+        request = servers.Accept(grant.server_id[:6] + "x", "n1")
+        assert (await world.ask(served, Verb.ACCEPT, request))[0] == "not_found"
+        request = servers.Accept(grant.server_id, "n1")
+        code, seat = await world.ask(served, Verb.ACCEPT, request)
         assert (code, seat["server"], seat["state"], seat["site"]) == ("", "n1", "placed", "north")
-        assert (await world.ask(served, Verb.ACCEPT, asked))[0] == ""
+        assert (await world.ask(served, Verb.ACCEPT, request))[0] == ""
         assert mic_world.state_of(served, "n1") is State.PLACED
         again = servers.Accept(grant.server_id, "n9")
         assert (await world.ask(served, Verb.ACCEPT, again))[0] == "conflict"

@@ -31,14 +31,14 @@ async def served() -> AsyncIterator[tuple[mic_world.World, service.Mic]]:
         yield world, opened
 
 
-async def good(world: mic_world.World, at: service.Mic, verb: base.Verb, asked: msgspec.Struct) -> Any:
-    code, answer = await world.ask(at, verb, asked)
+async def good(world: mic_world.World, at: service.Mic, verb: base.Verb, request: msgspec.Struct) -> Any:
+    code, answer = await world.ask(at, verb, request)
     assert code == "", answer
     return answer
 
 
-async def refused(world: mic_world.World, at: service.Mic, verb: base.Verb, asked: msgspec.Struct) -> str:
-    code, answer = await world.ask(at, verb, asked)
+async def refused(world: mic_world.World, at: service.Mic, verb: base.Verb, request: msgspec.Struct) -> str:
+    code, answer = await world.ask(at, verb, request)
     assert code, answer
     assert code == answer["code"]
     return str(code)
@@ -142,16 +142,16 @@ async def test_a_condition_with_its_operand_in_the_wrong_field_is_refused() -> N
             K.Compare(key="n", target="version", value="1"),
             K.Compare(key="n", target="value", number=2),
         ):
-            asked = K.Txn(compare=(wrong,), failure=(K.Operation(op="put", key="n", value="lost"),))
-            assert await refused(world, at, V.KV_TXN, asked) == "usage"
+            request = K.Txn(compare=(wrong,), failure=(K.Operation(op="put", key="n", value="lost"),))
+            assert await refused(world, at, V.KV_TXN, request) == "usage"
         for right in (
             K.Compare(key="n", target="version", number=1),
             K.Compare(key="n", target="value", value="2"),
             K.Compare(key="none", target="version", value="0"),
             K.Compare(key="n", target="value", relation="!="),
         ):
-            asked = K.Txn(compare=(right,), success=(K.Operation(op="get", key="n"),))
-            assert (await good(world, at, V.KV_TXN, asked))["succeeded"]
+            request = K.Txn(compare=(right,), success=(K.Operation(op="get", key="n"),))
+            assert (await good(world, at, V.KV_TXN, request))["succeeded"]
 
 
 async def test_a_lease_that_is_too_long_is_refused_with_the_bounds() -> None:
@@ -176,12 +176,12 @@ async def test_the_branch_is_chosen_by_the_state_of_the_keys_at_commit_time() ->
                 world.store._apply(commands.Txn(success=(commands.put(keys.KV + b"flag", b"x"),)))
 
         world.store.before = meddle
-        asked = K.Txn(
+        request = K.Txn(
             compare=(K.Compare(key="flag", target="value", value="x"),),
             success=(K.Operation(op="put", key="yes"),),
             failure=(K.Operation(op="put", key="no"),),
         )
-        assert (await good(world, at, V.KV_TXN, asked))["succeeded"]
+        assert (await good(world, at, V.KV_TXN, request))["succeeded"]
         assert looks == 1
         assert (await good(world, at, V.KV_GET, K.Range(key="no")))["items"] == []
 
@@ -204,19 +204,19 @@ async def test_a_transaction_that_is_sent_again_reports_its_first_results_or_non
             K.Operation(op=op, key=key, value="new", prefix=key.endswith("/"))
             for op, key in map(str.split, operations)
         )
-        asked = K.Txn(compare=(K.Compare(key="a/1"),), failure=tuple(steps), request="once")
-        first = await good(world, at, V.KV_TXN, asked)
+        request = K.Txn(compare=(K.Compare(key="a/1"),), failure=tuple(steps), request="once")
+        first = await good(world, at, V.KV_TXN, request)
         await good(world, at, V.KV_PUT, put("a/2", "later"))
-        again = await good(world, at, V.KV_TXN, asked)
+        again = await good(world, at, V.KV_TXN, request)
         assert again == first | {"repeated": True} | ({} if is_known else {"responses": []})
 
 
 async def test_a_repeated_request_runs_once_and_a_different_request_with_its_id_is_rejected() -> None:
     async with served() as (world, at):
-        asked = K.Txn(success=(K.Operation(op="put", key="n", value="1"),), request="once")
-        first = await good(world, at, V.KV_TXN, asked)
+        request = K.Txn(success=(K.Operation(op="put", key="n", value="1"),), request="once")
+        first = await good(world, at, V.KV_TXN, request)
         await good(world, at, V.KV_PUT, put("n", "2"))
-        again = await good(world, at, V.KV_TXN, asked)
+        again = await good(world, at, V.KV_TXN, request)
         assert (again["repeated"], again["revision"]) == (True, first["revision"])
         assert (await good(world, at, V.KV_GET, K.Range(key="n")))["items"][0]["value"] == "2"
         other = K.Txn(success=(K.Operation(op="put", key="n", value="3"),), request="once")
@@ -243,11 +243,11 @@ async def test_a_deposed_mic_writes_no_key_in_either_branch() -> None:
     async with served() as (world, at):
         world.store._apply(commands.Txn(success=(commands.put(keys.TERM, b"another"),)))
         assert await refused(world, at, V.KV_PUT, put("n", "1")) == errors.NoCoordinatorError.code
-        asked = K.Txn(
+        request = K.Txn(
             compare=(K.Compare(key="never", target="version", number=9),),
             failure=(K.Operation(op="put", key="m"),),
         )
-        assert await refused(world, at, V.KV_TXN, asked) == errors.NoCoordinatorError.code
+        assert await refused(world, at, V.KV_TXN, request) == errors.NoCoordinatorError.code
         assert (await world.store.scan(keys.KV)).items == ()
 
 
@@ -255,8 +255,8 @@ async def test_a_watch_returns_past_changes_and_waits_for_new_ones() -> None:
     async with served() as (world, at):
         first = await good(world, at, V.KV_PUT, put("w/a", "1"))
         await good(world, at, V.KV_DELETE, K.Delete(key="w/", prefix=True))
-        asked = K.Watch(key="w/", prefix=True, revision=first["revision"])
-        told = await good(world, at, V.KV_WATCH, msgspec.structs.replace(asked, wait_s=5.0))
+        request = K.Watch(key="w/", prefix=True, revision=first["revision"])
+        told = await good(world, at, V.KV_WATCH, msgspec.structs.replace(request, wait_s=5.0))
         assert [(one["type"], one["item"]["key"]) for one in told["events"]] == [
             ("put", "/kv/w/a"),
             ("delete", "/kv/w/a"),
@@ -325,7 +325,7 @@ async def test_one_token_is_rate_limited_before_it_uses_all_capacity(monkeypatch
 
 
 @pytest.mark.parametrize(
-    ("verb", "asked", "code"),
+    ("verb", "api_request", "code"),
     [
         (V.KV_PUT, put(""), "usage"),
         (V.KV_PUT, put("k" * limits.STORE_KEY_BYTES), "too_large"),
@@ -352,11 +352,11 @@ async def test_one_token_is_rate_limited_before_it_uses_all_capacity(monkeypatch
     ],
 )
 async def test_an_invalid_request_is_rejected_and_changes_nothing(
-    verb: base.Verb, asked: msgspec.Struct, code: str
+    verb: base.Verb, api_request: msgspec.Struct, code: str
 ) -> None:
     async with served() as (world, at):
         before = (await world.store.scan(keys.KV)).items
-        assert await refused(world, at, verb, asked) == code
+        assert await refused(world, at, verb, api_request) == code
         assert (await world.store.scan(keys.KV)).items == before
 
 

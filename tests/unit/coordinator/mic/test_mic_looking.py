@@ -40,7 +40,7 @@ async def placed(
     return ids
 
 
-async def asked(world: mic_world.World, served: service.Mic, verb: Verb, what: msgspec.Struct) -> Any:
+async def call(world: mic_world.World, served: service.Mic, verb: Verb, what: msgspec.Struct) -> Any:
     code, answer = await world.ask(served, verb, what)
     assert code == "", answer
     return answer
@@ -56,12 +56,12 @@ async def test_a_list_is_followed_by_its_cursor_and_shows_everything_once() -> N
         (Verb.NODES, LOOKING.Nodes, "nodes"),
         (Verb.ROLES, LOOKING.Roles, "roles"),
     ):
-        whole = await asked(world, served, verb, kind())
+        whole = await call(world, served, verb, kind())
         assert whole["next"] == ""
         found: list[Any] = []
         after = ""
         while True:
-            page = await asked(world, served, verb, kind(after=after, limit=1))
+            page = await call(world, served, verb, kind(after=after, limit=1))
             found += page[part]
             after = page["next"]
             if not after:
@@ -100,11 +100,11 @@ async def test_no_name_makes_a_page_leave_anything_out(verb: Verb, kind: Any, pa
     served, _ = await world.open()
     code, answer = await world.apply(served, with_awkward_names())
     assert code == "", answer
-    whole = await asked(world, served, verb, kind())
+    whole = await call(world, served, verb, kind())
     found: list[Any] = []
     after = ""
     for _ in range(100):
-        page = await asked(world, served, verb, kind(after=after, limit=1))
+        page = await call(world, served, verb, kind(after=after, limit=1))
         found += page[part]
         after = page["next"]
         if not after:
@@ -119,9 +119,9 @@ async def test_servers_come_by_site_and_the_parked_ones_last() -> None:
     served, tree = await world.open()
     await placed(world, served, tree)
     await world.enroll(served, "a-spare")
-    shown = await asked(world, served, Verb.SERVERS, LOOKING.Servers())
+    shown = await call(world, served, Verb.SERVERS, LOOKING.Servers())
     assert [one["server"] for one in shown["servers"]] == ["c1", "n1", "a-spare"]
-    north = await asked(world, served, Verb.SERVERS, LOOKING.Servers(site="north"))
+    north = await call(world, served, Verb.SERVERS, LOOKING.Servers(site="north"))
     assert [one["server"] for one in north["servers"]] == ["n1"]
 
 
@@ -129,7 +129,7 @@ async def test_a_role_is_ready_with_its_server_and_says_itself_what_troubles_it(
     world = mic_world.World()
     served, tree = await world.open()
     ids = await placed(world, served, tree)
-    roles = await asked(world, served, Verb.ROLES, LOOKING.Roles())
+    roles = await call(world, served, Verb.ROLES, LOOKING.Roles())
     assert {one["state"] for one in roles["roles"]} == {"ready"}
     assert (
         roles["total"]
@@ -140,11 +140,11 @@ async def test_a_role_is_ready_with_its_server_and_says_itself_what_troubles_it(
         names.RoleName("web1"), messages.Level.ACCEPTED, messages.Outcome.FAILED, "exited", "with 1"
     )
     tree.ack(ids["n1"], messages.Level.ACCEPTED, messages.Outcome.FAILED, roles=(trouble,))
-    (web,) = (await asked(world, served, Verb.ROLES, LOOKING.Roles(type="process")))["roles"]
+    (web,) = (await call(world, served, Verb.ROLES, LOOKING.Roles(type="process")))["roles"]
     assert (web["state"], web["reason"]) == ("failed", "exited: with 1")
-    nodes = await asked(world, served, Verb.NODES, LOOKING.Nodes(server="n1"))
+    nodes = await call(world, served, Verb.NODES, LOOKING.Nodes(server="n1"))
     assert nodes["counts"]["failed"] >= 1
-    there = (await asked(world, served, Verb.ROLES, LOOKING.Roles(server="n1")))["roles"]
+    there = (await call(world, served, Verb.ROLES, LOOKING.Roles(server="n1")))["roles"]
     assert {one["state"] for one in there if one["role"] != "web1"} == {"ready"}, "neighbours are left alone"
 
 
@@ -152,28 +152,28 @@ async def test_a_healthy_system_has_no_deviations_and_a_sick_one_names_them() ->
     world = mic_world.World()
     served, tree = await world.open()
     ids = await placed(world, served, tree)
-    healthy = await asked(world, served, Verb.STATE, LOOKING.State())
+    healthy = await call(world, served, Verb.STATE, LOOKING.State())
     assert (healthy["deviations"], healthy["total"], healthy["coordinator"]) == ([], 0, "active")
     tree.leave(ids["n1"])
-    sick = await asked(world, served, Verb.STATE, LOOKING.State())
+    sick = await call(world, served, Verb.STATE, LOOKING.State())
     assert [(one["site"], one["server"], one["state"]) for one in sick["deviations"]] == [
         ("north", "n1", "pending")
     ]
 
 
-async def test_a_rollout_tells_how_far_every_site_is_where_that_is_asked() -> None:
+async def test_a_rollout_reports_the_progress_of_every_site_on_request() -> None:
     world = mic_world.World()
     served, tree = await world.open()
     ids = await placed(world, served, tree)
     tree.leave(ids["n1"])
-    view = await asked(
+    view = await call(
         world, served, Verb.ROLLOUT, base.WaitRollout(rollout=served.ctx.state.rollout, by_site=True)
     )
     assert [(one["site"], one["ready"], one["reachable"], one["asked"]) for one in view["by_site"]] == [
         ("central", 1, 1, 1),
         ("north", 0, 0, 1),
     ]
-    view = await asked(world, served, Verb.ROLLOUT, base.WaitRollout(rollout=served.ctx.state.rollout))
+    view = await call(world, served, Verb.ROLLOUT, base.WaitRollout(rollout=served.ctx.state.rollout))
     assert view["by_site"] == []
 
 
@@ -187,7 +187,7 @@ async def test_a_rollout_is_found_by_its_id_its_revision_and_as_the_active_one()
         rollouts.append(served.ctx.state.rollout)
     words = {"active": rollouts[-1], "2": rollouts[1], "r2": rollouts[1], rollouts[0]: rollouts[0]}
     for word, rollout in words.items():
-        assert (await asked(world, served, Verb.ROLLOUT, base.WaitRollout(rollout=word)))["id"] == rollout
+        assert (await call(world, served, Verb.ROLLOUT, base.WaitRollout(rollout=word)))["id"] == rollout
     for unknown in ("0", "4", "r", "\u0662", "9" * 40, ""):
         code, _ = await world.ask(served, Verb.ROLLOUT, base.WaitRollout(rollout=unknown))
         assert code == "not_found", unknown
@@ -198,11 +198,11 @@ async def test_whoever_waits_for_news_is_answered_with_the_next_change(verb: Ver
     world = mic_world.World()
     async with world.running() as (served, tree):
         kind: Any = base.Status if verb is Verb.STATUS else base.History
-        first = await asked(world, served, verb, kind())
+        first = await call(world, served, verb, kind())
         news: list[Any] = []
 
         async def waits() -> None:
-            news.append(await asked(world, served, verb, kind(index=first["index"], wait_s=20.0)))
+            news.append(await call(world, served, verb, kind(index=first["index"], wait_s=20.0)))
 
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(waits)
@@ -218,7 +218,7 @@ async def test_a_status_names_no_more_servers_than_it_may(monkeypatch: pytest.Mo
     await placed(world, served, tree)
     await world.enroll(served, "spare")
     monkeypatch.setattr("coordinator.mic.views.status.DETAILED", 1)
-    status = await asked(world, served, Verb.STATUS, base.Status(details=True))
+    status = await call(world, served, Verb.STATUS, base.Status(details=True))
     named = [one["server"] for site in status["sites"] for one in site["servers"]]
     assert (named, len(status["parked"]), status["left_out"]) == (["c1"], 1, 1)
     assert sum(sum(site["counts"].values()) for site in status["sites"]) == 2
@@ -273,25 +273,25 @@ async def test_a_name_that_is_not_there_is_told_with_what_is_near(
 async def test_events_tell_what_changed_since_and_go_on_where_one_was() -> None:
     world = mic_world.World()
     async with world.running() as (served, tree):
-        first = await asked(world, served, Verb.EVENTS, LOOKING.Events())
+        first = await call(world, served, Verb.EVENTS, LOOKING.Events())
         assert (first["events"], first["reset"]) == ([], False)
         assert first["state"]["version"] == [1, 1]
         await placed(world, served, tree)
-        told = await asked(world, served, Verb.EVENTS, LOOKING.Events(after=first["last"], wait_s=5.0))
+        told = await call(world, served, Verb.EVENTS, LOOKING.Events(after=first["last"], wait_s=5.0))
         kinds = [one["kind"] for one in told["events"]]
         assert kinds[0] == "revision"
         assert set(kinds) == {"revision", "server", "rollout"}
         assert [one["id"] for one in told["events"]] == [f"1.{n}" for n in range(1, len(kinds) + 1)]
-        rest = await asked(world, served, Verb.EVENTS, LOOKING.Events(after="1.1"))
+        rest = await call(world, served, Verb.EVENTS, LOOKING.Events(after="1.1"))
         assert rest["events"] == told["events"][1:]
-        assert (await asked(world, served, Verb.EVENTS, LOOKING.Events(after=told["last"])))["events"] == []
+        assert (await call(world, served, Verb.EVENTS, LOOKING.Events(after=told["last"])))["events"] == []
 
 
 @pytest.mark.parametrize("after", ["0.7", "1.999", "nonsense", "1.-1", "\N{DEVANAGARI DIGIT ONE}.1"])
 async def test_an_event_that_is_not_known_any_more_is_a_reset_with_the_state(after: str) -> None:
     world = mic_world.World()
     served, _ = await world.open()
-    told = await asked(world, served, Verb.EVENTS, LOOKING.Events(after=after))
+    told = await call(world, served, Verb.EVENTS, LOOKING.Events(after=after))
     assert told["reset"]
     assert told["state"]["version"] == [1, 1]
 
@@ -299,12 +299,12 @@ async def test_an_event_that_is_not_known_any_more_is_a_reset_with_the_state(aft
 async def test_whoever_waits_for_events_is_woken_by_one() -> None:
     world = mic_world.World()
     async with world.running() as (served, tree):
-        first = await asked(world, served, Verb.EVENTS, LOOKING.Events())
+        first = await call(world, served, Verb.EVENTS, LOOKING.Events())
         told: list[Any] = []
 
         async def waits() -> None:
             told.append(
-                await asked(world, served, Verb.EVENTS, LOOKING.Events(after=first["last"], wait_s=20.0))
+                await call(world, served, Verb.EVENTS, LOOKING.Events(after=first["last"], wait_s=20.0))
             )
 
         async with anyio.create_task_group() as tasks:
@@ -372,11 +372,11 @@ async def test_a_difference_names_both_sides_and_what_changes() -> None:
     world = mic_world.World()
     served, tree = await world.open()
     await placed(world, served, tree)
-    told = await asked(world, served, Verb.DIFF, LOOKING.Diff(old=base.Source(revision=1), new=base.Source()))
+    told = await call(world, served, Verb.DIFF, LOOKING.Diff(old=base.Source(revision=1), new=base.Source()))
     assert (told["old"], told["new"], told["same"]) == ("revision 1", "revision 2", False)
     assert "to start" in told["text"]
     assert told["difference"]["roles"]
-    same = await asked(world, served, Verb.DIFF, LOOKING.Diff())
+    same = await call(world, served, Verb.DIFF, LOOKING.Diff())
     assert same["same"]
 
 
@@ -402,8 +402,8 @@ async def test_drafts_are_listed_newest_first() -> None:
     for number in range(3):
         world.clock.now += 1
         what = base.Upload((mic_world.file(builders.document()),), f"try {number}")
-        made.append((await asked(world, served, Verb.UPLOAD, what))["draft"])
-    listed = await asked(world, served, Verb.DRAFTS, LOOKING.Drafts())
+        made.append((await call(world, served, Verb.UPLOAD, what))["draft"])
+    listed = await call(world, served, Verb.DRAFTS, LOOKING.Drafts())
     assert [one["draft"] for one in listed["drafts"]] == made[::-1]
     assert listed["drafts"][0]["message"] == "try 2"
 
@@ -412,11 +412,11 @@ async def test_a_draft_keeps_its_text_beside_what_is_planned() -> None:
     world = mic_world.World()
     served, _ = await world.open()
     text = "# ours\n" + mic_world.file(builders.document()).text
-    uploaded = await asked(world, served, Verb.UPLOAD, base.Upload((base.File("a.yaml", text),)))
-    shown = await asked(world, served, Verb.SHOW, base.Show(draft=uploaded["draft"], document=True))
+    uploaded = await call(world, served, Verb.UPLOAD, base.Upload((base.File("a.yaml", text),)))
+    shown = await call(world, served, Verb.SHOW, base.Show(draft=uploaded["draft"], document=True))
     assert shown["files"] == [{"name": "a.yaml", "text": text}]
     assert shown["draft"]["digest"] == uploaded["digest"]
-    planned = await asked(world, served, Verb.PLAN, base.Plan(base.Source(draft=uploaded["draft"])))
+    planned = await call(world, served, Verb.PLAN, base.Plan(base.Source(draft=uploaded["draft"])))
     assert (planned["digest"], planned["verdict"]) == (uploaded["digest"], "direct")
 
 
@@ -437,7 +437,7 @@ async def test_a_finding_comes_with_the_line_that_it_stands_in() -> None:
     world = mic_world.World()
     served, _ = await world.open()
     text = "schema: tiercast/1\ngeneral: {master_domain: acme, colour: red}\n"
-    told = await asked(world, served, Verb.VALIDATE, base.Validate((base.File("a.yaml", text),)))
+    told = await call(world, served, Verb.VALIDATE, base.Validate((base.File("a.yaml", text),)))
     (finding,) = [one for one in told["findings"] if "colour" in one["message"]]
     assert finding["text"] == "general: {master_domain: acme, colour: red}"
     assert finding["text"][finding["caret"] - 1 :].startswith("colour")

@@ -59,7 +59,7 @@ def test_a_disk_is_low_by_its_share_its_size_and_its_inodes(size_gib, free_gib, 
     assert machine_facts.Disk("/", size_gib * GIB, free_gib * GIB, inodes).is_low is is_low
 
 
-def test_a_metered_or_large_site_is_asked_less_often():
+def test_a_metered_or_large_site_is_polled_less_often():
     facts = machine_facts.Facts(0.0)
     small, large, metered = (
         machine_table.interval_s(facts, *site) for site in ((2, 2.0), (20, 2.0), (2, 30.0))

@@ -19,7 +19,7 @@ class Cluster:
     def __init__(self, served: service.Mic, tree: mic_world.Tree, servers: dict[str, names.ServerId]) -> None:
         self.ctx, self.tree, self.servers = served.ctx, tree, servers
 
-    def asked(self) -> list[str]:
+    def ordered_servers(self) -> list[str]:
         """The servers that got an order about the store since the last call, by name."""
         by_id = {server: name for name, server in self.servers.items()}
         frames = [one.frame for one in self.tree.sent if isinstance(one.frame, messages.Ask)]
@@ -46,7 +46,7 @@ async def cluster() -> Cluster:
 async def test_a_server_that_is_away_drops_its_copy_when_it_is_back() -> None:
     one = await cluster()
     await prepare.prepare(one.ctx, {N1: "10.2.0.11"})
-    assert one.asked() == ["n1"]
+    assert one.ordered_servers() == ["n1"]
     one.tree.leave(one.servers["n1"])
     await prepare.cancel(one.ctx)
     assert await prepare.record(one.ctx) is not None, "n1 may still have the store"
@@ -54,7 +54,7 @@ async def test_a_server_that_is_away_drops_its_copy_when_it_is_back() -> None:
     one.tree.ack(one.servers["n1"])
     one.tree.sent.clear()
     await prepare.cancel(one.ctx)
-    assert one.asked() == ["n1"]
+    assert one.ordered_servers() == ["n1"]
     assert await prepare.record(one.ctx) is None
 
 
@@ -66,7 +66,7 @@ async def test_who_has_copied_for_another_goal_drops_that_in_the_end() -> None:
     assert move is not None
     assert one.servers["n1"] in move.former
     assert await finish.finish(one.ctx) == (), "it is not decided"
-    one.asked()
+    one.ordered_servers()
     await prepare.cancel(one.ctx)
-    assert sorted(one.asked()) == ["n1", "n2"]
+    assert sorted(one.ordered_servers()) == ["n1", "n2"]
     assert await prepare.record(one.ctx) is None

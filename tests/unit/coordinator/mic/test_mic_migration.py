@@ -282,8 +282,8 @@ async def test_a_server_that_dies_meanwhile_is_given_up_by_the_same_document(clu
 @with_cluster
 async def test_an_ordinary_change_meanwhile_is_made_on_the_way_and_at_the_goal(cluster: Cluster) -> None:
     await cluster.world.apply(cluster.served, GOAL, steps=-1)
-    asked = base.Plan(source=base.Source(files=(mic_world.file(system("10.2.0.99", "hello")),)))
-    code, planned = await cluster.world.ask(cluster.served, base.Verb.PLAN, asked)
+    request = base.Plan(source=base.Source(files=(mic_world.file(system("10.2.0.99", "hello")),)))
+    code, planned = await cluster.world.ask(cluster.served, base.Verb.PLAN, request)
     assert (code, planned["verdict"], "former" in planned["text"]) == ("", "direct", False)
     code, answer = await cluster.world.apply(cluster.served, system("10.2.0.99", "hello"))
     assert code == "", answer
@@ -357,7 +357,7 @@ async def test_a_rollback_afterwards_goes_to_the_revision_before_the_first_step(
 
 
 @with_cluster
-async def test_it_pauses_after_the_first_step_where_only_that_was_asked_for(cluster: Cluster) -> None:
+async def test_a_migration_pauses_after_the_first_step_if_only_that_was_requested(cluster: Cluster) -> None:
     await cluster.world.apply(cluster.served, GOAL, steps=1)
     cluster.ack()
     assert (await cluster.look()).state == "paused"
@@ -393,7 +393,7 @@ async def test_an_action_counts_as_a_step_and_says_what_it_waits_for(cluster: Cl
 
 
 @with_cluster
-async def test_the_last_of_the_steps_that_were_asked_for_ends_it(cluster: Cluster) -> None:
+async def test_the_last_requested_step_ends_the_migration(cluster: Cluster) -> None:
     await cluster.world.apply(cluster.served, GOAL, steps=2)
     for _ in range(2):
         cluster.ack()
@@ -431,8 +431,8 @@ async def test_nor_of_a_change_that_needs_a_confirmation(cluster: Cluster) -> No
 @with_cluster
 async def test_nothing_can_be_prepared_beside_it(cluster: Cluster) -> None:
     await cluster.world.apply(cluster.served, GOAL, steps=-1)
-    asked = base.Apply(source=base.Source(files=(mic_world.file(GOAL),)))
-    code, answer = await cluster.world.ask(cluster.served, base.Verb.PREPARE, asked)
+    request = base.Apply(source=base.Source(files=(mic_world.file(GOAL),)))
+    code, answer = await cluster.world.ask(cluster.served, base.Verb.PREPARE, request)
     assert (code, "migration m" in answer["detail"]) == ("conflict", True)
 
 

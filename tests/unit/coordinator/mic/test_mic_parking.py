@@ -79,7 +79,9 @@ def seat(served: service.Mic, server: names.ServerId) -> base.ServerView:
     return found
 
 
-async def test_one_behind_an_ic_is_shown_with_its_link_can_be_asked_and_ends_no_rotation_too_late() -> None:
+async def test_an_unassigned_server_behind_a_relay_is_shown_connected_responds_and_delays_no_rotation() -> (
+    None
+):
     world = mic_world.World()
     async with world.running() as (served, tree):
         site, at = Site(served, tree), served.ctx
@@ -145,8 +147,8 @@ async def test_a_full_table_without_it_and_one_that_is_out_show_no_link() -> Non
         site.tell(messages.Row(server, False, None))
         assert not seat(served, server).linked
         site.tell(messages.Row(server, True, None))
-        asked = servers.Expel(server="n9")
-        code, answer = await world.ask(served, base.Verb.EXPEL, asked)
+        request = servers.Expel(server="n9")
+        code, answer = await world.ask(served, base.Verb.EXPEL, request)
         assert code == "", answer
         assert served.ctx.master.sightings.way(server) is None
         site.tell(messages.Row(server, True, holding(served, server, 1)))
@@ -174,8 +176,8 @@ def test_an_ic_tells_of_a_parked_server_and_carries_its_request_for_a_certificat
     outputs += ic.handle(events.Tick(), 3.0)
     rows = [row for one in cluster.said(outputs, messages.Rollup) for row in one.rows]  # type: ignore[union-attr]
     assert messages.Row(cluster.sid("p1"), True, state) in rows
-    asked = cluster.hear(ic, 5, messages.Ask(1, requests.RENEW, "", True, b"x"))
-    (sent,) = [one for one in asked if isinstance(one, events.Send)]
+    request = cluster.hear(ic, 5, messages.Ask(1, requests.RENEW, "", True, b"x"))
+    (sent,) = [one for one in request if isinstance(one, events.Send)]
     assert sent.links == (up,)
 
 

@@ -60,8 +60,8 @@ async def test_whose_change_a_document_would_undo_is_said_before_and_after(world
     await world.apply(served, system())
     await world.apply(served, system(greeting="hello"), message="greet people")
     stale = builders.modify(lambda plain: plain["servers"]["c1"].update(labels={"rack": "a"}), system())
-    asked = base.Plan(source=base.Source(files=(mic_world.file(stale),)))
-    _, planned = await world.ask(served, base.Verb.PLAN, asked)
+    request = base.Plan(source=base.Source(files=(mic_world.file(stale),)))
+    _, planned = await world.ask(served, base.Verb.PLAN, request)
     told = "the change of revision 3 by admin (greet people) would be undone: roles.web1.params.environment"
     assert f"warning undoes: {told}" in planned["text"]
     _, answer = await world.apply(served, stale)
@@ -80,8 +80,8 @@ async def test_of_several_changes_of_one_place_the_newest_would_be_undone(world:
         await world.apply(served, system(greeting=greeting), message=greeting)
 
     async def told(document: model.Document) -> list[str]:
-        asked = base.Plan(source=base.Source(files=(mic_world.file(document),)))
-        _, planned = await world.ask(served, base.Verb.PLAN, asked)
+        request = base.Plan(source=base.Source(files=(mic_world.file(document),)))
+        _, planned = await world.ask(served, base.Verb.PLAN, request)
         return [line for line in planned["text"].splitlines() if "would be undone" in line]
 
     stale = builders.modify(lambda plain: plain["servers"]["c1"].update(labels={"rack": "a"}), system())
@@ -199,7 +199,7 @@ async def test_a_server_that_released_and_was_placed_again_has_nothing_of_before
         tree.ack(server)
         assert await refused_by(world, served, tree, without_north()) == ""
         tree.ack(server, messages.Level.RELEASED)
-        await mic_world.until(lambda: server not in served.ctx.master.convergence.asked)
+        await mic_world.until(lambda: server not in served.ctx.master.convergence.targets)
         tree.leave(server)
         tree.feed(events.Tick())
         assert await refused_by(world, served, tree, system()) == ""

@@ -27,8 +27,8 @@ def described(text: str) -> model.Document:
     return msgspec.structs.replace(basic, sites=sites)
 
 
-async def good(world: mic_world.World, at: service.Mic, verb: base.Verb, asked: msgspec.Struct) -> Any:
-    code, answer = await world.ask(at, verb, asked)
+async def good(world: mic_world.World, at: service.Mic, verb: base.Verb, request: msgspec.Struct) -> Any:
+    code, answer = await world.ask(at, verb, request)
     assert code == "", answer
     return answer
 
@@ -148,20 +148,20 @@ async def test_a_request_id_of_something_else_is_refused() -> None:
     world = mic_world.World()
     async with world.running() as (at, _tree):
         await world.ask(at, V.PREPARE, wanted("one"), request="k1")
-        for verb, asked, key in (
+        for verb, request, key in (
             (V.PREPARE, wanted("other"), "k1"),
             (V.APPLY, wanted("one"), "k1"),
             (V.WITHDRAW, prepare.Withdraw(), "k1"),
         ):
-            code, problem = await world.ask(at, verb, asked, request=key)
+            code, problem = await world.ask(at, verb, request, request=key)
             assert (code, "was already used" in problem["detail"]) == ("reused_key", True), verb
         assert shown(at).prepared is not None
         await world.ask(at, V.APPLY, wanted("one"), request="k3")
-        for verb, asked in (
+        for verb, request in (
             (V.PREPARE, wanted("one")),
             (V.WITHDRAW, prepare.Withdraw()),
         ):
-            code, problem = await world.ask(at, verb, asked, request="k3")
+            code, problem = await world.ask(at, verb, request, request="k3")
             assert (code, "the earlier request created r2" in problem["detail"]) == ("reused_key", True), (
                 verb,
                 problem,
@@ -289,17 +289,17 @@ async def test_whoever_looks_at_the_same_time_does_not_wait_for_silent_servers_t
     async with world.running() as (at, tree):
         tree.connect(mic_world.FIRST)
         await good(world, at, V.PREPARE, wanted("one"))
-        asked: list[messages.Ask] = []
+        requests: list[messages.Ask] = []
 
         def says_nothing(_link: names.LinkId, ask: messages.Ask) -> None:
             world.clock.now += 5.0
-            asked.append(ask)
+            requests.append(ask)
 
         monkeypatch.setattr(tree, "_answer", says_nothing)
         async with anyio.create_task_group() as tasks:
             for _ in range(4):
                 tasks.start_soon(good, world, at, V.PREPARED, prepare.Look())
-        assert len(asked) == 1
+        assert len(requests) == 1
         view = await good(world, at, V.PREPARED, prepare.Look())
         assert view["servers"][0]["reason"] in {"no answer yet", "timed_out"}, "it was asked"
 

@@ -96,7 +96,7 @@ async def test_a_described_role_has_the_condition_of_its_row_in_the_list():
             tree.leave(next(one for one in tree.links if one != mic_world.FIRST))
 
 
-async def test_a_log_is_asked_of_the_server_that_has_it_with_all_that_was_wanted() -> None:
+async def test_a_log_request_reaches_its_server_with_all_options() -> None:
     world, served, tree = await placed()
     wanted = programs.ReadLog(role="web1", tail=5, previous=True)
     code, found = await world.ask(served, Verb.LOG, wanted)
@@ -123,7 +123,7 @@ async def test_only_so_many_wait_at_their_servers_and_the_others_are_answered_at
 
 
 @pytest.mark.parametrize(
-    ("verb", "asked", "answer", "code", "words"),
+    ("verb", "fields", "answer", "code", "words"),
     [
         (Verb.LOG, {"role": "web11"}, None, "not_found", "did you mean 'web1'?"),
         (Verb.LOG, {"role": "web1", "on": "n11"}, None, "not_found", "did you mean 'n1'?"),
@@ -142,7 +142,7 @@ async def test_only_so_many_wait_at_their_servers_and_the_others_are_answered_at
     ],
 )  # fmt: skip
 async def test_what_cannot_be_answered_is_told_with_its_cause(
-    verb: Verb, asked: dict[str, Any], answer: str | None, code: str, words: str
+    verb: Verb, fields: dict[str, Any], answer: str | None, code: str, words: str
 ) -> None:
     world, served, tree = await placed()
     if answer is not None:
@@ -150,7 +150,7 @@ async def test_what_cannot_be_answered_is_told_with_its_cause(
     kind = {Verb.LOG: programs.ReadLog, Verb.ROLE: programs.DescribeRole, Verb.RESTART: programs.Restart}[
         verb
     ]
-    got, problem = await world.ask(served, verb, msgspec.convert(asked, kind))
+    got, problem = await world.ask(served, verb, msgspec.convert(fields, kind))
     assert got == code
     assert words in f"{problem['detail']} {problem['hint']}"
 

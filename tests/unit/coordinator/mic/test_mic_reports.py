@@ -87,23 +87,25 @@ def test_the_end_of_a_rollout_wakes_every_task() -> None:
     anyio.run(main)
 
 
-def test_the_asked_servers_are_those_of_the_present_admissions_and_places() -> None:
+def test_the_targeted_servers_follow_the_current_admissions_and_placement() -> None:
     async def main() -> None:
         world = mic_world.World()
         async with world.running() as (served, _tree):
             await world.enroll(served, "n1")
-            last, past = membership.LastAsked(), served.ctx.state
+            last, past = membership.TargetsCache(), served.ctx.state
             first = last.of(past.content, past.expanded)
             assert last.of(past.content, past.expanded) is first
             assert (await world.apply(served, builders.document()))[0] == ""
             await world.enroll(served, "n2")
             for now in (served.ctx.state, past):
-                asked = last.of(now.content, now.expanded)
+                targets = last.of(now.content, now.expanded)
                 assert (
-                    asked == membership.asked(now.content, now.expanded) == last.of(now.content, now.expanded)
+                    targets
+                    == membership.target_servers(now.content, now.expanded)
+                    == last.of(now.content, now.expanded)
                 )
-            assert asked == first
-            assert served.ctx.served().asked == membership.asked(
+            assert targets == first
+            assert served.ctx.served().asked == membership.target_servers(
                 served.ctx.state.content, served.ctx.state.expanded
             )
 

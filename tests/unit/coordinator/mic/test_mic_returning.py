@@ -25,7 +25,7 @@ def known(**rest: Any) -> Mapping[names.ServerId, server_facts.Facts]:
     return {N1: server_facts.Facts(**{"links": {}, "ack": ACK, "since": NOW - 1} | rest)}
 
 
-ASKED = {N1: server_facts.Asked(names.ServerName("n1"), names.SiteName("north"))}
+TARGETS = {N1: server_facts.TargetServer(names.ServerName("n1"), names.SiteName("north"))}
 
 
 @pytest.mark.parametrize(
@@ -40,7 +40,7 @@ ASKED = {N1: server_facts.Asked(names.ServerName("n1"), names.SiteName("north"))
     ids=["left a second ago", "linked", "away for longer", "mic has just taken office", "never heard of"],
 )
 def test_who_is_on_the_way_back(facts: Any, settled: bool, is_returning: bool) -> None:
-    assert bool(returning.returning(ASKED, facts, NOW, settled=settled)) is is_returning
+    assert bool(returning.returning(TARGETS, facts, NOW, settled=settled)) is is_returning
 
 
 def other_way(plain: Any) -> None:
@@ -75,11 +75,11 @@ class Linked:
         """The answer to a request during which something else happens; it must not come before that."""
         answers: list[Any] = []
 
-        async def asked() -> None:
+        async def request() -> None:
             answers.append(await ask())
 
         async with anyio.create_task_group() as tasks:
-            tasks.start_soon(asked)
+            tasks.start_soon(request)
             await anyio.wait_all_tasks_blocked()
             assert not answers
             meanwhile()

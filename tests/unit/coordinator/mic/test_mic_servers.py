@@ -40,7 +40,7 @@ def test_an_enrolled_server_waits_parked_and_is_placed_by_the_revision_that_name
     anyio.run(main)
 
 
-def test_a_server_that_the_document_names_before_it_is_enrolled_is_asked_and_unknown() -> None:
+def test_a_server_that_the_document_names_before_it_is_enrolled_is_targeted_and_unknown() -> None:
     async def main() -> None:
         world = mic_world.World()
         served, _ = await world.open()
@@ -51,8 +51,8 @@ def test_a_server_that_the_document_names_before_it_is_enrolled_is_asked_and_unk
         assert north["servers"][0]["reason"] == "not installed"
         server = await world.enroll(served, "n1")
         assert mic_world.state_of(served, "n1") is State.PLACED
-        assert server in served.ctx.master.convergence.asked
-        assert len(served.ctx.master.convergence.asked) == 2
+        assert server in served.ctx.master.convergence.targets
+        assert len(served.ctx.master.convergence.targets) == 2
 
     anyio.run(main)
 
@@ -63,8 +63,8 @@ def test_a_name_is_given_once_but_the_same_key_may_ask_again() -> None:
         served, _ = await world.open()
         pem = mic_world.signing_request()
         assert await world.enroll(served, "n1", pem) == await world.enroll(served, "n1", pem)
-        asked = base.Enroll("n1", mic_world.signing_request())
-        code, _ = await world.ask(served, Verb.ENROLL, asked)
+        request = base.Enroll("n1", mic_world.signing_request())
+        code, _ = await world.ask(served, Verb.ENROLL, request)
         assert code == "conflict"
         for bad in (base.Enroll("1 1", pem), base.Enroll("n2", "nonsense")):
             code, _ = await world.ask(served, Verb.ENROLL, bad)
@@ -89,11 +89,11 @@ def test_a_server_that_no_revision_names_any_more_is_parked_once_it_has_released
             tree.ack(server)
             code, _ = await world.apply(served, builders.document())
             assert code == ""
-            assert served.ctx.master.convergence.asked[server].leaving
+            assert served.ctx.master.convergence.targets[server].leaving
             assert mic_world.state_of(served, "n2") is State.PLACED
             tree.ack(server, messages.Level.RELEASED)
             await mic_world.until(lambda: mic_world.state_of(served, "n2") is State.PARKED)
-            assert server not in served.ctx.master.convergence.asked
+            assert server not in served.ctx.master.convergence.targets
             item = await world.store.get(keys.admission(server))
             assert item is not None
             assert item.value == served.ctx.state.content.admissions[server].raw
@@ -113,8 +113,8 @@ def test_a_rollout_is_waited_for_and_its_end_is_committed_once() -> None:
             found = []
 
             async def wait() -> None:
-                asked = base.WaitRollout(rollout=rollout, index=view["index"], wait_s=20)
-                found.append(await world.ask(served, Verb.ROLLOUT, asked))
+                request = base.WaitRollout(rollout=rollout, index=view["index"], wait_s=20)
+                found.append(await world.ask(served, Verb.ROLLOUT, request))
 
             async with anyio.create_task_group() as tasks:
                 tasks.start_soon(wait)
@@ -179,8 +179,8 @@ def test_the_first_rollout_is_timed_from_the_first_office_and_not_from_init() ->
         world.clock.now += 3600.0
         served, _ = await world.open()
         world.clock.now += 2.0
-        asked = base.WaitRollout(rollout=served.ctx.state.rollout)
-        _, view = await world.ask(served, Verb.ROLLOUT, asked)
+        request = base.WaitRollout(rollout=served.ctx.state.rollout)
+        _, view = await world.ask(served, Verb.ROLLOUT, request)
         assert 1.9 < view["elapsed_s"] < 2.1
 
     anyio.run(main)
@@ -294,12 +294,12 @@ def test_a_server_lost_during_apply_is_lost_to_the_next_mic_too() -> None:
         served.ctx.settled = True
         tree.connect(mic_world.FIRST)
         tree.ack(mic_world.FIRST)
-        asked = base.WaitRollout(rollout=answer["rollout"])
-        _, early = await world.ask(served, Verb.ROLLOUT, asked)
+        request = base.WaitRollout(rollout=answer["rollout"])
+        _, early = await world.ask(served, Verb.ROLLOUT, request)
         assert (early["state"], early["ready"], early["reachable"]) == ("running", 1, 2)
         world.clock.now += limits.SILENT_S
         tree.feed(events.Tick())
-        _, later = await world.ask(served, Verb.ROLLOUT, asked)
+        _, later = await world.ask(served, Verb.ROLLOUT, request)
         assert (later["state"], later["blocking"][0]["sync"]) == ("failed", "lost")
 
     nobody = records.SiteSeen({})
@@ -314,11 +314,11 @@ def test_a_new_mic_calls_nobody_absent_before_they_had_the_time_to_come() -> Non
         _, answer = await world.apply(served, builders.document())
         tree.connect(mic_world.FIRST)
         tree.ack(mic_world.FIRST)
-        asked = base.WaitRollout(rollout=answer["rollout"])
-        _, early = await world.ask(served, Verb.ROLLOUT, asked)
+        request = base.WaitRollout(rollout=answer["rollout"])
+        _, early = await world.ask(served, Verb.ROLLOUT, request)
         assert (early["state"], early["ready"], early["reachable"], early["asked"]) == ("running", 1, 1, 2)
         served.ctx.settled = True
-        _, later = await world.ask(served, Verb.ROLLOUT, asked)
+        _, later = await world.ask(served, Verb.ROLLOUT, request)
         assert later["state"] == "reached"
         assert later["index"] > early["index"]
 
@@ -336,11 +336,11 @@ def test_a_rollout_that_was_reached_stays_so_after_a_restart_of_mic_and_in_the_h
         served.ctx.settled = True
         assert await last_seen.Watcher(served.ctx).commit()
         served, tree = await world.open()
-        asked = base.WaitRollout(rollout=answer["rollout"])
+        request = base.WaitRollout(rollout=answer["rollout"])
         for linked in (False, True):
             if linked:
                 tree.connect(mic_world.FIRST)
-            _, view = await world.ask(served, Verb.ROLLOUT, asked)
+            _, view = await world.ask(served, Verb.ROLLOUT, request)
             assert view["state"] == "reached"
         reached = served.ctx.state.version.revision
         await world.apply(served, builders.modify(lambda plain: plain["roles"]["web1"].update(order=7)))
@@ -355,8 +355,8 @@ def test_an_overtaken_rollout_is_superseded_and_waiting_on_it_ends() -> None:
         served, _ = await world.open()
         before = served.ctx.state.rollout
         await world.apply(served, builders.document())
-        asked = base.WaitRollout(rollout=before, index=10**15, wait_s=20)
-        _, view = await world.ask(served, Verb.ROLLOUT, asked)
+        request = base.WaitRollout(rollout=before, index=10**15, wait_s=20)
+        _, view = await world.ask(served, Verb.ROLLOUT, request)
         assert view["state"] == "superseded"
         code, _ = await world.ask(served, Verb.ROLLOUT, base.WaitRollout(rollout="r99-x"))
         assert code == "not_found"
@@ -368,14 +368,14 @@ def test_a_server_describes_itself_over_its_link_and_says_why_it_cannot() -> Non
     async def main() -> None:
         world = mic_world.World()
         served, tree = await world.open()
-        asked = base.Describe("c1")
-        _, away = await world.ask(served, Verb.DESCRIBE, asked)
+        request = base.Describe("c1")
+        _, away = await world.ask(served, Verb.DESCRIBE, request)
         assert (away["nodes"], away["reason"]) == ([], "the status request to the server failed: unreachable")
         node = base.NodeView("ws1@10.1.0.11", "running", 7, 0, ())
         said = {"accepted": "r1", "parent": "mic1", "boot": 3, "nodes": [msgspec.to_builtins(node)]}
         tree.connect(mic_world.FIRST)
         tree.answers["status"] = ("", agent_status.encoded(said))
-        _, there = await world.ask(served, Verb.DESCRIBE, asked)
+        _, there = await world.ask(served, Verb.DESCRIBE, request)
         assert (there["boot"], there["nodes"][0]["pid"], there["reason"]) == (3, 7, "")
         assert there["address"] == "10.1.0.11"
         code, _ = await world.ask(served, Verb.DESCRIBE, base.Describe("nobody"))

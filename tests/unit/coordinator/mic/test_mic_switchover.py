@@ -54,15 +54,15 @@ def do(mic: service.Mic, redis1: str, redis2: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("asked", "to"),
+    ("api_request", "to"),
     [(("cache", "redis2"), "redis2"), (("cache", "n2"), "redis2"), (("moved1", "n2"), "moved1")],
 )
 async def test_a_forced_switchover_needs_only_its_target_and_says_what_may_be_lost(
-    asked: Any, to: str
+    api_request: Any, to: str
 ) -> None:
     world, mic = await served()
     do(mic, "unknown", "stopped")
-    code, answer = await world.ask(mic, Verb.SWITCHOVER, programs.Switchover(*asked, force=True))
+    code, answer = await world.ask(mic, Verb.SWITCHOVER, programs.Switchover(*api_request, force=True))
     assert (code, answer["to"], answer["to_server"]) == ("", to, "n2")
     assert "may be lost" in answer["warning"]
     assert [one.request for one in mic.ctx.component(failover.Board).requests.values()] == [
@@ -83,7 +83,7 @@ async def test_the_standby_that_has_everything_takes_over_and_that_is_audited() 
 
 
 @pytest.mark.parametrize(
-    ("states", "asked", "code", "words"),
+    ("states", "api_request", "code", "words"),
     [
         (("active", "standby"), ("cache",), "refused", "no standby is synced with redis1 on n1: redis2 on n2 is not synced"),
         (("active", "unknown"), ("cache",), "refused", "redis2 on n2 is offline"),
@@ -99,13 +99,13 @@ async def test_the_standby_that_has_everything_takes_over_and_that_is_audited() 
     ],
 )  # fmt: skip
 async def test_each_refusal_has_its_reason(
-    monkeypatch: pytest.MonkeyPatch, states: Any, asked: Any, code: str, words: str
+    monkeypatch: pytest.MonkeyPatch, states: Any, api_request: Any, code: str, words: str
 ) -> None:
     monkeypatch.setattr(switchover, "SYNCED_WITHIN_S", 0.0)
     world, mic = await served()
     if states:
         do(mic, *states)
-    got, problem = await world.ask(mic, Verb.SWITCHOVER, programs.Switchover(*asked))
+    got, problem = await world.ask(mic, Verb.SWITCHOVER, programs.Switchover(*api_request))
     assert got == code
     assert words in f"{problem['detail']} {problem['hint']}"
     assert not mic.ctx.component(failover.Board).requests

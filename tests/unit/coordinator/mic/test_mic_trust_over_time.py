@@ -52,9 +52,9 @@ async def test_the_same_key_gets_another_certificate_and_nothing_is_written() ->
         server = await enrolled(world, served)
         world.clock.now += 200 * 86_400
         before = len(world.store.commits)
-        asked = certificate_renewal.request(mic_world.CLUSTER, server, KEY, KEY, uses=True)
-        await renewed(served, asked)
-        code, answer = await renewed(served, asked)
+        request = certificate_renewal.request(mic_world.CLUSTER, server, KEY, KEY, uses=True)
+        await renewed(served, request)
+        code, answer = await renewed(served, request)
         assert code == "", answer
         written = [
             c
@@ -72,9 +72,9 @@ async def test_a_new_key_counts_beside_the_old_one_until_the_server_says_that_it
     async with world.running() as (served, tree):
         server = await enrolled(world, served)
         tree.connect(server)
-        asked = certificate_renewal.request(mic_world.CLUSTER, server, KEY, new, uses=False)
-        await renewed(served, asked)  # the answer is lost
-        code, answer = await renewed(served, asked)
+        request = certificate_renewal.request(mic_world.CLUSTER, server, KEY, new, uses=False)
+        await renewed(served, request)  # the answer is lost
+        code, answer = await renewed(served, request)
         assert code == "", answer
         held = admission(served, server)
         assert (held.key_digest, held.former) == (public_digest(new), public_digest(KEY))
@@ -101,23 +101,23 @@ async def test_a_certificate_is_issued_to_nobody_else(whose: str) -> None:
     world, new, third = mic_world.World(), certificates.new_key(), certificates.new_key()
     async with world.running() as (served, _tree):
         server = await enrolled(world, served)
-        asked = certificate_renewal.request(mic_world.CLUSTER, server, KEY, KEY, uses=True)
+        request = certificate_renewal.request(mic_world.CLUSTER, server, KEY, KEY, uses=True)
         match whose:
             case "nobody's":
-                asked = certificate_renewal.request(
+                request = certificate_renewal.request(
                     mic_world.CLUSTER, names.ServerId("id-x"), KEY, KEY, uses=True
                 )
             case "another key's":
-                asked = certificate_renewal.request(mic_world.CLUSTER, server, new, new, uses=True)
+                request = certificate_renewal.request(mic_world.CLUSTER, server, new, new, uses=True)
             case "expelled":
                 await revoke.revoke(served.ctx, CALLER, server)
             case _:
                 await renewed(
                     served, certificate_renewal.request(mic_world.CLUSTER, server, KEY, new, uses=False)
                 )
-                asked = certificate_renewal.request(mic_world.CLUSTER, server, KEY, third, uses=False)
+                request = certificate_renewal.request(mic_world.CLUSTER, server, KEY, third, uses=False)
         before = served.ctx.state.content
-        code, answer = await renewed(served, asked)
+        code, answer = await renewed(served, request)
         assert code == "unauthenticated", answer
         assert served.ctx.state.content == before
 
@@ -127,8 +127,8 @@ async def test_certificates_are_renewed_over_the_links_of_servers_alone(over: st
     world = mic_world.World()
     async with world.running() as (served, _tree):
         server = await enrolled(world, served)
-        asked = certificate_renewal.request(mic_world.CLUSTER, server, KEY, KEY, uses=True)
-        assert (await renewed(served, asked, over))[0] == "not_allowed"
+        request = certificate_renewal.request(mic_world.CLUSTER, server, KEY, KEY, uses=True)
+        assert (await renewed(served, request, over))[0] == "not_allowed"
 
 
 # --- revoked ------------------------------------------------------------------------------------------------------------
@@ -242,7 +242,7 @@ async def test_a_mic_without_the_newest_signing_key_is_not_believed_and_says_so(
         await world.open()
 
 
-async def test_a_member_that_cannot_be_asked_stops_a_rotation_before_it_begins() -> None:
+async def test_an_unreachable_member_stops_a_rotation_before_it_begins() -> None:
     world = mic_world.World()
     async with world.running() as (served, tree):
         server = await enrolled(world, served)
@@ -292,13 +292,13 @@ async def test_two_machines_with_one_identity_stand_in_status() -> None:
     async with world.running() as (served, tree):
         tree.connect(mic_world.FIRST)
         tree.ack(mic_world.FIRST)
-        asked = base.Status(not_converged=True)
-        _, calm = await world.ask(served, base.Verb.STATUS, asked)
+        request = base.Status(not_converged=True)
+        _, calm = await world.ask(served, base.Verb.STATUS, request)
         assert [one["servers"] for one in calm["sites"]] == [[]]
         for _ in range(5):  # each of the two takes the other's place
             tree.connect(mic_world.FIRST)
             tree.ack(mic_world.FIRST)
-        _, told = await world.ask(served, base.Verb.STATUS, asked)
+        _, told = await world.ask(served, base.Verb.STATUS, request)
         (server,) = told["sites"][0]["servers"]
         assert (server["sync"], server["reason"]) == ("converged", children.TWINS)
         for _ in range(32):  # one of them was stopped: it clears by itself, within a minute
@@ -307,15 +307,15 @@ async def test_two_machines_with_one_identity_stand_in_status() -> None:
             beat = messages.Heartbeat(b"", objects.Numbers(), 0)
             tree.feed(events.Heard(tree.links[mic_world.FIRST], beat))
         tree.ack(mic_world.FIRST)
-        _, calm = await world.ask(served, base.Verb.STATUS, asked)
+        _, calm = await world.ask(served, base.Verb.STATUS, request)
         assert [one["servers"] for one in calm["sites"]] == [[]]
 
 
 async def test_two_machines_at_two_ics_are_told_too_and_cleared_when_one_is_gone() -> None:
     """Each IC held one of them, and neither noticed; the one that changes its parent is none of them."""
     picture, server = convergence.Convergence(), names.ServerId("id-n1")
-    asked = {server: convergence.Asked(names.ServerName("n1"), names.SiteName("north"))}
-    picture.activate(names.RolloutId("r1"), names.Version(1, 1), names.Digest("d"), asked, 0.0)
+    targets = {server: convergence.TargetServer(names.ServerName("n1"), names.SiteName("north"))}
+    picture.activate(names.RolloutId("r1"), names.Version(1, 1), names.Digest("d"), targets, 0.0)
     ready = messages.AckState(
         names.Version(1, 1), names.Digest("d"), messages.Level.READY, messages.Outcome.OK, names.Epoch(1, 1)
     )

@@ -39,9 +39,12 @@ def document(
 async def apply_by(
     world: mic_world.World, served: service.Mic, wanted: model.Document, entry: document_pair.Entry
 ) -> tuple[str, Any]:
-    asked = base.Apply(source=base.Source(files=(mic_world.file(wanted),)))
+    request = base.Apply(source=base.Source(files=(mic_world.file(wanted),)))
     call = base.Call(
-        world.token.text, "10.9.9.9", entry.through.role if entry.through else "", msgspec.json.encode(asked)
+        world.token.text,
+        "10.9.9.9",
+        entry.through.role if entry.through else "",
+        msgspec.json.encode(request),
     )
     code, data = await served.answered(Verb.APPLY, messages.ChildKind.WS, msgspec.msgpack.encode(call), entry)
     return code, msgspec.json.decode(data)
@@ -110,22 +113,24 @@ async def test_an_override_lets_it_pass_and_is_told_of() -> None:
     assert any(one.startswith("D12: ") and "overridden by ann" in one for one in answer["warnings"])
 
 
-async def ask_through(world: mic_world.World, served: service.Mic, verb: Verb, asked: Any, role: str) -> Any:
-    call = base.Call(world.token.text, "10.9.9.9", "", msgspec.json.encode(asked))
+async def ask_through(
+    world: mic_world.World, served: service.Mic, verb: Verb, request: Any, role: str
+) -> Any:
+    call = base.Call(world.token.text, "10.9.9.9", "", msgspec.json.encode(request))
     code, data = await served.answered(verb, messages.ChildKind.WS, msgspec.msgpack.encode(call), by(role))
     assert code == "", data
     return msgspec.json.decode(data)
 
 
-async def test_the_old_port_goes_once_an_administrator_has_asked_at_the_new_one() -> None:
+async def test_the_old_port_is_removed_once_an_administrator_has_used_the_new_one() -> None:
     world = mic_world.World()
     served, tree = await world.open()
     served.ctx.settled = True
     tree.connect(mic_world.FIRST)
     tree.ack(mic_world.FIRST)
     wanted = document(port=9443)
-    asked = base.Apply(source=base.Source(files=(mic_world.file(wanted),)), steps=-1)
-    await ask_through(world, served, Verb.APPLY, asked, "ws1")
+    request = base.Apply(source=base.Source(files=(mic_world.file(wanted),)), steps=-1)
+    await ask_through(world, served, Verb.APPLY, request, "ws1")
     tree.ack(mic_world.FIRST)
     await mic_world.reconcile(served)
     view = await ask_through(world, served, Verb.MIGRATION, migration.Look(), "ws1")

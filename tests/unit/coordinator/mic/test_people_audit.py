@@ -27,8 +27,8 @@ async def begun() -> tuple[people_world.World, service.Mic]:
     return world, served
 
 
-async def page(world: people_world.World, served: service.Mic, **asked: Any) -> Any:
-    code, answer = await world.ask(served, Verb.AUDIT, apitypes_people.ListAudit(**asked))
+async def page(world: people_world.World, served: service.Mic, **fields: Any) -> Any:
+    code, answer = await world.ask(served, Verb.AUDIT, apitypes_people.ListAudit(**fields))
     assert code == "", answer
     return answer
 
@@ -124,22 +124,22 @@ async def test_pages_hold_everything_once_in_both_orders() -> None:
     world, served = await begun()
     await filled(world, served, 25)
     newest: list[int] = []
-    asked: dict[str, Any] = {"limit": 7}
+    fields: dict[str, Any] = {"limit": 7}
     while True:
-        found = await page(world, served, **asked)
+        found = await page(world, served, **fields)
         newest += [one["number"] for one in found["entries"]]
         if not found["more"]:
             break
-        asked["before"] = found["next"]
+        fields["before"] = found["next"]
     assert newest == list(range(25, -1, -1))
     oldest: list[int] = []
-    asked = {"limit": 7, "oldest_first": True}
+    fields = {"limit": 7, "oldest_first": True}
     while True:
-        found = await page(world, served, **asked)
+        found = await page(world, served, **fields)
         oldest += [one["number"] for one in found["entries"]]
         if not found["more"]:
             break
-        asked["after"] = found["next"]
+        fields["after"] = found["next"]
     assert oldest == list(range(26))
 
 
@@ -159,21 +159,21 @@ async def test_one_answer_passes_over_so_many_and_says_where_to_go_on(
     monkeypatch.setattr(limits, "AUDIT_LOOKED_AT", 200)
     world, served = await begun()
     await filled(world, served, 500)
-    asked: dict[str, Any] = {"who": "admin"}
+    fields: dict[str, Any] = {"who": "admin"}
     answers = 0
     while True:
-        found = await page(world, served, **asked)
+        found = await page(world, served, **fields)
         answers += 1
         if not found["more"]:
             break
         assert found["entries"] == []
-        asked["before"] = found["next"]
+        fields["before"] = found["next"]
     assert [one["verb"] for one in found["entries"]] == ["cfg.apply"]
     assert answers == 3
 
 
 @pytest.mark.parametrize(
-    ("asked", "verbs"),
+    ("fields", "verbs"),
     [
         ({"who": "vic"}, ["people.tokens"]),
         ({"outcome": "refused"}, ["people.tokens"]),
@@ -183,12 +183,12 @@ async def test_one_answer_passes_over_so_many_and_says_where_to_go_on(
         ({"before": 1}, ["cfg.apply"]),
     ],
 )
-async def test_a_filter_leaves_what_it_names(asked: dict[str, Any], verbs: list[str]) -> None:
+async def test_a_filter_leaves_what_it_names(fields: dict[str, Any], verbs: list[str]) -> None:
     world, served = await begun()
     await world.add(served, "vic")
     vic = await world.new_token(served, "vic")
     await world.ask(served, Verb.TOKENS, token=vic)
-    found = await page(world, served, **asked)
+    found = await page(world, served, **fields)
     assert [one["verb"] for one in found["entries"] if one["verb"] in {"people.tokens", "cfg.apply"}] == verbs
 
 

@@ -28,8 +28,8 @@ async def begun() -> tuple[people_world.World, service.Mic, mic_world.Tree]:
 
 
 async def attach(world: people_world.World, served: service.Mic, role: str, **how: Any) -> Any:
-    asked = apitypes_people.Attach(name="users", domain=BRANCH, role=role)
-    return await world.ask(served, Verb.ATTACH, asked, **how)
+    request = apitypes_people.Attach(name="users", domain=BRANCH, role=role)
+    return await world.ask(served, Verb.ATTACH, request, **how)
 
 
 # --- sites of other domains -------------------------------------------------------------------------------------------
@@ -55,8 +55,8 @@ async def test_people_of_another_domain_see_the_sites_that_serve_it_and_nothing_
     assert code == ""
     assert [site["site"] for site in seen["sites"]] == ["north"]
     assert (seen["rollout"], seen["parked"]) == (None, [])
-    for asked, wanted in (("north", ""), ("central", "not_found"), ("nowhere", "not_found")):
-        assert (await world.ask(served, Verb.STATUS, base.Status(site=asked), token=bea))[0] == wanted
+    for request, wanted in (("north", ""), ("central", "not_found"), ("nowhere", "not_found")):
+        assert (await world.ask(served, Verb.STATUS, base.Status(site=request), token=bea))[0] == wanted
     for server, wanted in (("n1", ""), ("c1", "not_found"), ("spare", "not_found")):
         assert (await world.ask(served, Verb.DESCRIBE, base.Describe(server), token=bea))[0] == wanted
     _, servers = await world.ask(served, Verb.SERVERS, views.Servers(), token=bea)

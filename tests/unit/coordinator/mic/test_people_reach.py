@@ -35,14 +35,14 @@ async def test_whoever_lets_somebody_in_can_let_in_nobody_of_a_higher_rank(scope
     token = await world.new_token(served, "boss", scopes=(scope,))
     for rank in R:
         name = f"a-{rank.word}"
-        for verb, asked in (
+        for verb, request in (
             (V.PERSON_ADD, apitypes_people.AddPerson(name=f"new-{rank.word}", role=rank.word)),
             (V.PERSON_ROLE, apitypes_people.SetRole(name="base", role=rank.word)),
             (V.PERSON_PASSWORD, apitypes_people.SetPassword(name=name, password=NEW_WORDS)),
             (V.TOKEN_CREATE, apitypes_people.CreateToken(name=name, scopes=(scope,))),
             (V.PERSON_REMOVE, apitypes_people.RemovePerson(name)),
         ):
-            code, answer = await world.ask(served, verb, asked, token=token)
+            code, answer = await world.ask(served, verb, request, token=token)
             assert code == ("" if rank <= most else "not_allowed"), (verb, rank, answer)
 
 
@@ -69,11 +69,11 @@ async def test_a_program_that_is_an_administrator_sets_itself_no_password_by_a_n
     world = World()
     served = await world.filled()
     await world.add(served, "ci", "administrator", password="")
-    asked = apitypes_people.SetPassword(password=NEW_WORDS)
+    request = apitypes_people.SetPassword(password=NEW_WORDS)
     narrow = await world.new_token(served, "ci", scopes=("people:operator",))
-    assert (await world.ask(served, V.PERSON_PASSWORD, asked, token=narrow))[0] == "not_allowed"
+    assert (await world.ask(served, V.PERSON_PASSWORD, request, token=narrow))[0] == "not_allowed"
     wide = await world.new_token(served, "ci")
-    assert (await world.ask(served, V.PERSON_PASSWORD, asked, token=wide))[0] == ""
+    assert (await world.ask(served, V.PERSON_PASSWORD, request, token=wide))[0] == ""
     mine = apitypes_people.SetPassword(password=people_world.OTHER_WORDS, present=NEW_WORDS)
     assert (await world.ask(served, V.PERSON_PASSWORD, mine, token=narrow))[0] == "", (
         "whoever knows it may change it"
@@ -93,8 +93,8 @@ async def test_a_file_of_a_domain_is_taken_in_and_out_by_those_who_keep_its_peop
         token = await world.new_token(served, "boss", scopes=scopes)
         code, answer = await world.ask(served, V.DOMAIN_EXPORT, apitypes_people.ExportDomain(), token=token)
         assert code == wanted, answer
-        asked = apitypes_people.ImportDomain(file=carried, domain=people_world.BRANCH)
-        code, answer = await world.ask(served, V.DOMAIN_IMPORT, asked, token=token)
+        request = apitypes_people.ImportDomain(file=carried, domain=people_world.BRANCH)
+        code, answer = await world.ask(served, V.DOMAIN_IMPORT, request, token=token)
         assert code == wanted, answer
 
 

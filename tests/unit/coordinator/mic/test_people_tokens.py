@@ -33,8 +33,8 @@ async def tokens(world: people_world.World, served: service.Mic, **how: Any) -> 
 
 async def test_a_token_has_an_end_and_what_it_was_made_for_and_its_secret_is_nowhere() -> None:
     world, served = await begun()
-    asked = Create(name="ci", ttl_s=3600.0, scopes=("cfg:r",), note="nightly report")
-    code, made = await world.ask(served, Verb.TOKEN_CREATE, asked)
+    request = Create(name="ci", ttl_s=3600.0, scopes=("cfg:r",), note="nightly report")
+    code, made = await world.ask(served, Verb.TOKEN_CREATE, request)
     assert code == ""
     (shown,) = await tokens(world, served)
     assert (shown["id"], shown["role"], shown["scopes"], shown["note"], shown["by"]) == (
@@ -131,8 +131,8 @@ async def test_the_one_time_secret_is_not_revoked_while_nobody_else_can_enter() 
 )  # fmt: skip
 async def test_a_token_that_cannot_be_is_not_made(wrong: dict[str, Any], code: str) -> None:
     world, served = await begun()
-    asked = Create(**{"name": "ci", **wrong})
-    assert (await world.ask(served, Verb.TOKEN_CREATE, asked))[0] == code
+    request = Create(**{"name": "ci", **wrong})
+    assert (await world.ask(served, Verb.TOKEN_CREATE, request))[0] == code
     assert await tokens(world, served) == []
 
 

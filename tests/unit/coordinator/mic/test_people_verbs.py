@@ -152,8 +152,8 @@ async def test_an_administrator_of_another_domain_keeps_its_people_and_nobody_el
         (Verb.PEOPLE, apitypes_people.ListPeople("acme")),
         (Verb.PEOPLE, apitypes_people.ListPeople("nowhere")),
     ]
-    for verb, asked in refused:
-        code, answer = await world.ask(served, verb, asked, token=bea)
+    for verb, request in refused:
+        code, answer = await world.ask(served, verb, request, token=bea)
         assert code == "not_allowed", verb
         assert BRANCH in answer["detail"], "both domains are named"
         assert "acme" in answer["detail"]
@@ -172,11 +172,11 @@ async def test_who_is_in_another_domain_cannot_configure_and_is_told_both_domain
 
 async def test_a_name_is_given_once_per_domain_and_a_repeated_request_is_harmless() -> None:
     world, served = await begun()
-    asked = apitypes_people.AddPerson(name="vic", password=WORDS)
+    request = apitypes_people.AddPerson(name="vic", password=WORDS)
     for unchanged in (False, True):
-        code, answer = await world.ask(served, Verb.PERSON_ADD, asked, request="same")
+        code, answer = await world.ask(served, Verb.PERSON_ADD, request, request="same")
         assert (code, answer["unchanged"]) == ("", unchanged)
-    code, _ = await world.ask(served, Verb.PERSON_ADD, asked)
+    code, _ = await world.ask(served, Verb.PERSON_ADD, request)
     assert code == "conflict"
     await world.add(served, "vic", domain=BRANCH)
 
@@ -223,8 +223,8 @@ async def test_whoever_proved_a_password_does_not_undo_the_one_that_was_set_mean
 
     async def after_the_administrator(password: bytes) -> str:
         monkeypatch.setattr(served.ctx.password_workers, "hashed", hashed)
-        asked = apitypes_people.SetPassword(name="vic", password=OTHER)
-        assert (await world.ask(served, Verb.PERSON_PASSWORD, asked))[0] == ""
+        request = apitypes_people.SetPassword(name="vic", password=OTHER)
+        assert (await world.ask(served, Verb.PERSON_PASSWORD, request))[0] == ""
         return await hashed(password)
 
     monkeypatch.setattr(served.ctx.password_workers, "hashed", after_the_administrator)
@@ -239,21 +239,21 @@ async def test_a_token_makes_no_password_for_whoever_has_none() -> None:
     served, _ = await world.begun()
     await world.add(served, "robot", "administrator", password="")
     viewer = await world.new_token(served, "robot", role="viewer")
-    asked = apitypes_people.SetPassword(password=OTHER)
-    code, _ = await world.ask(served, Verb.PERSON_PASSWORD, asked, token=viewer)
+    request = apitypes_people.SetPassword(password=OTHER)
+    code, _ = await world.ask(served, Verb.PERSON_PASSWORD, request, token=viewer)
     assert code == "not_allowed"
     assert (await world.login(served, "robot", password=OTHER))[0] == "unauthenticated"
     whole = await world.new_token(served, "robot")
-    assert (await world.ask(served, Verb.PERSON_PASSWORD, asked, token=whole))[0] == ""
+    assert (await world.ask(served, Verb.PERSON_PASSWORD, request, token=whole))[0] == ""
 
 
 async def test_the_password_of_another_is_set_by_an_administrator_alone() -> None:
     world, served = await begun()
     oli = await world.entered(served, "oli", "", accounts.Rank.OPERATOR)
     await world.add(served, "vic")
-    asked = apitypes_people.SetPassword(name="vic", password=OTHER)
-    assert (await world.ask(served, Verb.PERSON_PASSWORD, asked, token=oli))[0] == "not_allowed"
-    assert (await world.ask(served, Verb.PERSON_PASSWORD, asked))[0] == ""
+    request = apitypes_people.SetPassword(name="vic", password=OTHER)
+    assert (await world.ask(served, Verb.PERSON_PASSWORD, request, token=oli))[0] == "not_allowed"
+    assert (await world.ask(served, Verb.PERSON_PASSWORD, request))[0] == ""
     assert (await world.login(served, "vic", password=OTHER))[0] == ""
 
 
@@ -264,8 +264,8 @@ async def test_the_last_administrator_of_the_master_domain_is_neither_removed_no
     world, served, token = await claimed()
     gone = apitypes_people.RemovePerson("admin")
     lower = apitypes_people.SetRole(name="admin", role="operator")
-    for verb, asked in ((Verb.PERSON_REMOVE, gone), (Verb.PERSON_ROLE, lower)):
-        code, answer = await world.ask(served, verb, asked, token=token)
+    for verb, request in ((Verb.PERSON_REMOVE, gone), (Verb.PERSON_ROLE, lower)):
+        code, answer = await world.ask(served, verb, request, token=token)
         assert (code, answer["detail"]) == (
             "refused",
             "admin is the last administrator of acme who can log in",
@@ -312,8 +312,8 @@ async def test_the_way_back_in_makes_an_administrator_and_ends_what_was_known_of
 )  # fmt: skip
 async def test_a_person_that_cannot_be_is_not_added(wrong: dict[str, str]) -> None:
     world, served = await begun()
-    asked = apitypes_people.AddPerson(**{"name": "vic", "password": WORDS, **wrong})
-    code, answer = await world.ask(served, Verb.PERSON_ADD, asked)
+    request = apitypes_people.AddPerson(**{"name": "vic", "password": WORDS, **wrong})
+    code, answer = await world.ask(served, Verb.PERSON_ADD, request)
     assert code == "usage"
     assert wrong.get("password", "-") not in answer["detail"]
     assert await accounts.known(served.ctx.store) == ()

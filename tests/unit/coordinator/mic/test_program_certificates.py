@@ -25,15 +25,15 @@ async def made(**how: Any) -> tuple[people_world.World, service.Mic, Any]:
     world = people_world.World()
     served, _ = await world.begun()
     await world.add(served, "ci", "operator", password="")
-    asked = apitypes_people.CreateToken(name="ci", ttl_s=10 * DAY_S, **how)
-    code, answer = await world.ask(served, Verb.TOKEN_CREATE, asked)
+    request = apitypes_people.CreateToken(name="ci", ttl_s=10 * DAY_S, **how)
+    code, answer = await world.ask(served, Verb.TOKEN_CREATE, request)
     assert code == "", answer
     return world, served, answer
 
 
 async def renewed(world: people_world.World, served: service.Mic, token: str, pem: str) -> tuple[str, Any]:
-    asked = apitypes_people.RenewToken(REQUEST, pem)
-    code, answer = await world.ask(served, Verb.TOKEN_RENEW, asked, token=token)
+    request = apitypes_people.RenewToken(REQUEST, pem)
+    code, answer = await world.ask(served, Verb.TOKEN_RENEW, request, token=token)
     return code, answer
 
 
@@ -87,7 +87,7 @@ async def test_a_request_that_cannot_be_used_makes_no_token() -> None:
     world = people_world.World()
     served, _ = await world.begun()
     await world.add(served, "ci", "operator", password="")
-    asked = apitypes_people.CreateToken(name="ci", request_pem="no PEM")
-    assert (await world.ask(served, Verb.TOKEN_CREATE, asked))[0] == "usage"
+    request = apitypes_people.CreateToken(name="ci", request_pem="no PEM")
+    assert (await world.ask(served, Verb.TOKEN_CREATE, request))[0] == "usage"
     _, listed = await world.ask(served, Verb.TOKENS, apitypes_people.ListTokens(name="ci"))
     assert listed["tokens"] == []

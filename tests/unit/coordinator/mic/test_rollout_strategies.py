@@ -443,7 +443,7 @@ async def test_an_aborted_migration_ends_although_its_window_is_closed(chain):
 
 async def test_a_finished_rollout_does_not_count_a_server_that_has_left_as_offline(chain, monkeypatch):
     await chain.change(document("v2"), 60, auto_revert=True, stage_s=1.0)
-    monkeypatch.delitem(chain.ctx.master.convergence.asked, chain.agents["d2"].id)
+    monkeypatch.delitem(chain.ctx.master.convergence.targets, chain.agents["d2"].id)
     view = await chain.view()
     (stage,) = view["stages"]
     assert (view["state"], stage["servers"], stage["ready"], stage["absent"]) == ("done", 5, 5, 0)

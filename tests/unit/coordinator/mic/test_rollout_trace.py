@@ -58,14 +58,14 @@ def test_a_tier_counts_from_the_offer_and_only_the_first_time() -> None:
     watch = stopwatch.Stopwatch()
     watch.offered(10.0)
     watch.stored(V1, 10.5)
-    assert watch.took(stopwatch.Asked(V1)) is None, "not ready yet"
+    assert watch.took(stopwatch.TraceRequest(V1)) is None, "not ready yet"
     for name, at in (("web1", 11.0), ("web2", 12.0), ("", 12.5), ("web1", 90.0), ("", 91.0)):
         watch.ready(V1, name, at)
-    assert watch.took(stopwatch.Asked(V1)) == Took(500.0, 2500.0, "web2", 2000.0)
-    assert watch.took(stopwatch.Asked(V1, "web1")) == Took(500.0, 1000.0)
-    assert watch.took(stopwatch.Asked(V2)) is None
+    assert watch.took(stopwatch.TraceRequest(V1)) == Took(500.0, 2500.0, "web2", 2000.0)
+    assert watch.took(stopwatch.TraceRequest(V1, "web1")) == Took(500.0, 1000.0)
+    assert watch.took(stopwatch.TraceRequest(V2)) is None
     watch.ready(V2, "", 13.0)
-    assert watch.took(stopwatch.Asked(V2)) is None, "an ack for what never came"
+    assert watch.took(stopwatch.TraceRequest(V2)) is None, "an ack for what never came"
 
 
 def test_a_tier_forgets_old_revisions() -> None:
@@ -73,11 +73,11 @@ def test_a_tier_forgets_old_revisions() -> None:
     for revision in range(1, stopwatch.KEPT + 2):
         watch.stored(names.Version(1, revision), float(revision))
         watch.ready(names.Version(1, revision), "", revision + 1.0)
-    assert watch.took(stopwatch.Asked(V1)) is None
-    assert watch.took(stopwatch.Asked(V2)) == Took(0.0, 1000.0)
+    assert watch.took(stopwatch.TraceRequest(V1)) is None
+    assert watch.took(stopwatch.TraceRequest(V2)) == Took(0.0, 1000.0)
     with pytest.raises(errors.NotFoundError):
-        watch.answer(stopwatch.Asked(V1))
-    assert watch.answer(stopwatch.Asked(V2)) == watch.took(stopwatch.Asked(V2))
+        watch.answer(stopwatch.TraceRequest(V1))
+    assert watch.answer(stopwatch.TraceRequest(V2)) == watch.took(stopwatch.TraceRequest(V2))
 
 
 # --- put together -----------------------------------------------------------------------------------------------------
@@ -126,7 +126,7 @@ def test_a_machine_that_tells_too_much_makes_no_step_negative() -> None:
     assert sum(one.took_ms for one in found) == 400.0
 
 
-async def asked(world: mic_world.World, served: service.Mic, rollout: str = "active") -> Any:
+async def get_trace(world: mic_world.World, served: service.Mic, rollout: str = "active") -> Any:
     code, answer = await world.ask(served, Verb.TRACE, traces.Trace(rollout=rollout))
     assert code == "", answer
     return answer
@@ -154,7 +154,7 @@ async def test_an_apply_is_traced_kept_and_found_by_the_pipeline_that_began_it()
         tree.answers[operations.TRACE.name] = "", msgspec.json.encode(Took(100.0, 900.0, "web1", 800.0))
         world.clock.now += 1.0
         tree.ack(ids["c1"])
-        assert (await asked(world, served))["state"] == "running"
+        assert (await get_trace(world, served))["state"] == "running"
         world.clock.now += 1.0
         tree.ack(ids["n1"])
         served.ctx.settled = True
@@ -164,7 +164,7 @@ async def test_an_apply_is_traced_kept_and_found_by_the_pipeline_that_began_it()
                 "/private/traces/" in txn and "converged" in txn for txn in map(str, world.store.commits)
             )
         )
-        view = await asked(world, served, "2")
+        view = await get_trace(world, served, "2")
         assert (view["state"], view["traceparent"], view["caused_by"]) == (
             "converged",
             told["traceparent"],
@@ -176,7 +176,7 @@ async def test_an_apply_is_traced_kept_and_found_by_the_pipeline_that_began_it()
         ]
         assert [one["what"] for one in view["critical"]] == ["plan", "commit", "link", "store", "start"]
         tree.leave(ids["n1"])
-        assert await asked(world, served, "2") == view, "what happens later changes nothing"
+        assert await get_trace(world, served, "2") == view, "what happens later changes nothing"
         audit = await world.ask(served, Verb.AUDIT)
         assert any("(trace 4bf92f3577b34da6a3ce929d0e0e4736)" in one["detail"] for one in audit[1]["entries"])
         happened = await world.ask(served, Verb.PAST_EVENTS, views.PastEvents())
@@ -219,7 +219,7 @@ async def test_a_revision_that_was_overtaken_or_applied_before_has_no_trace() ->
     assert (code, problem["hint"]) == ("not_found", "to see its outcome, run `tiercast rollout status 1`")
     told = await applied(world, served, "nonsense")
     assert told["traceparent"] == ""
-    assert (await asked(world, served))["caused_by"] == ""
+    assert (await get_trace(world, served))["caused_by"] == ""
 
 
 def test_spans_lie_within_the_whole_and_name_their_cause() -> None:

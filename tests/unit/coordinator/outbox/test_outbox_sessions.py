@@ -257,7 +257,7 @@ async def test_an_entry_counts_from_its_arrival_until_it_is_taken(monkeypatch):
         assert not list(untaken.found_problems(ctx))
 
 
-async def test_a_server_that_has_never_sent_has_an_unknown_backlog_if_it_cannot_be_asked(monkeypatch):
+async def test_an_unreachable_server_that_has_never_sent_has_an_unknown_backlog(monkeypatch):
     async def time_out(operation, *_arguments):
         return server_requests.Failure(operation, "timed_out")
 

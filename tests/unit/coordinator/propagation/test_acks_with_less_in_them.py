@@ -24,8 +24,8 @@ BY_RELEASED = msgspec.structs.replace(WHOLE, program="", speaks=1)
 
 def picture() -> convergence.Convergence:
     made = convergence.Convergence()
-    asked = {SERVER: convergence.Asked(names.ServerName("n1"), names.SiteName("north"))}
-    made.activate(names.RolloutId("r4"), VERSION, DIGEST, asked, 1.0)
+    targets = {SERVER: convergence.TargetServer(names.ServerName("n1"), names.SiteName("north"))}
+    made.activate(names.RolloutId("r4"), VERSION, DIGEST, targets, 1.0)
     return made
 
 

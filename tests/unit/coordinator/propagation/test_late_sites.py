@@ -14,7 +14,7 @@ def test_a_stale_server_fails_the_rollout_unless_it_keeps_a_newer_revision(seq, 
     view, pointer = convergence.Convergence(), objects.Pointer(VERSION.revision, DIGEST)
     view.expect(objects.Target(2, 1, pointer, None, ROLLOUT, 0, recovered=(names.Serial(1, 7),)))
     view.activate(
-        ROLLOUT, VERSION, DIGEST, {name: convergence.Asked(name, name) for name in ("hq", "b1")}, 0.0
+        ROLLOUT, VERSION, DIGEST, {name: convergence.TargetServer(name, name) for name in ("hq", "b1")}, 0.0
     )
     ready = (messages.Level.READY, messages.Outcome.OK, names.Epoch(1, 1))
     held = objects.Numbers(target=names.Serial(1, seq))

@@ -119,7 +119,7 @@ def test_a_body_that_is_on_the_shelf_is_on_the_disk() -> None:
     assert MADE.digest in tier.disk
 
 
-def test_a_piece_that_never_fits_is_asked_for_by_the_heartbeat_and_not_at_once() -> None:
+def test_a_chunk_that_never_fits_is_requested_by_the_heartbeat_and_not_at_once() -> None:
     tier = Tier()
     first = tier.pointer("first", 2)
     outputs = tier.intake.offered(PARENT, tier.moves(prepared=first))

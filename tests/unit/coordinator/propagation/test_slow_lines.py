@@ -7,7 +7,7 @@ import pytest
 from coordinator import errors, limits, names
 from coordinator.propagation.child import freshness
 from coordinator.propagation.protocol import events, messages, objects, packing, wire
-from tests.unit.coordinator.propagation import test_parents_asked, test_propagation_children
+from tests.unit.coordinator.propagation import test_parent_polling, test_propagation_children
 
 LINK = names.LinkId(1)
 IC = messages.ChildKind.IC
@@ -84,7 +84,7 @@ def test_after_the_setting_is_removed_a_relay_has_the_usual_time_to_respond():
 
 
 def test_a_child_waits_for_a_slow_frame_without_asking_for_it_again():
-    child = test_parents_asked.Child("elsewhere", theirs=0).machine
+    child = test_parent_polling.Child("elsewhere", theirs=0).machine
     sent = []
     for second in range(1, 21):
         child.handle(events.Receiving(LINK), float(second))
@@ -116,7 +116,7 @@ def test_an_invalid_packed_frame_is_a_protocol_error(payload):
 
 
 def test_the_server_of_a_metered_relay_waits_longer_before_it_asks_other_sites():
-    child = test_parents_asked.Child("n1", theirs=7)
+    child = test_parent_polling.Child("n1", theirs=7)
     child.machine.freshness.interval_s = 30
     child.passes(freshness.QUIET_S + 30)
-    assert list(child.asked) == ["n1"]
+    assert list(child.polled_at) == ["n1"]

@@ -114,8 +114,8 @@ def test_the_passphrase_comes_from_a_file_or_standard_input_and_nobody_is_waited
     kept.write_text(PASSPHRASE + "\n")
     for number, words in enumerate((["--passphrase-file", str(kept)], ["--passphrase-file", "-"])):
         output = tmp_path / f"{number}.keys"
-        asked = [*where, "-o", str(output), *words]
-        done = runner.invoke(keys.export_keys, asked, input=PASSPHRASE + "\n")
+        argv = [*where, "-o", str(output), *words]
+        done = runner.invoke(keys.export_keys, argv, input=PASSPHRASE + "\n")
         assert done.exit_code == 0, done.output
         assert PASSPHRASE not in done.output
         back = settings.Layout(tmp_path / f"back{number}")

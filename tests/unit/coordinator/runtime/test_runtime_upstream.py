@@ -83,7 +83,9 @@ def test_an_ask_ends_with_its_answer_with_its_link_or_with_its_time() -> None:
 @pytest.mark.parametrize(
     ("speaks", "most"), [(1, limits.ASKS_UNDER_WAY), (2, limits.ASKS_UNDER_WAY + limits.ASKS_WAITING)]
 )
-def test_a_mic_is_asked_no_more_at_once_than_its_version_takes(speaks: int, most: int) -> None:
+def test_concurrent_requests_to_a_coordinator_stay_within_the_limit_of_its_version(
+    speaks: int, most: int
+) -> None:
     asker, _ = linked(content(), speaks)
     sent = [asker.ask(number, "kv.watch", b"x", 1.0) for number in range(most + 1)]
     assert all(isinstance(one, events.Send) for (one,) in sent[:most])

@@ -85,7 +85,7 @@ async def test_whoever_takes_its_own_ws_away_is_answered_before_that_is_publishe
 
 
 def served_by(undone: local_rollback.Undone | errors.TiercastError) -> control_socket.Served:
-    async def rollback(_asked: base.Rollback) -> local_rollback.Undone:
+    async def rollback(_request: base.Rollback) -> local_rollback.Undone:
         if isinstance(undone, errors.TiercastError):
             raise undone
         return undone
@@ -102,7 +102,7 @@ UNDONE = local_rollback.Undone(base.Applied(names.Version(1, 3), "d", "r3-a", un
 ASK = control_socket.Ask("rollback", back=base.Rollback())
 
 
-async def asked(path: str, ask: control_socket.Ask) -> control_socket.Answer | None:
+async def send_request(path: str, ask: control_socket.Ask) -> control_socket.Answer | None:
     while not conditions.listens(path):  # noqa: ASYNC110 the kernel tells nobody
         await anyio.sleep(0.005)
     return await anyio.to_thread.run_sync(control_socket.ask, path, ask)
@@ -118,14 +118,14 @@ async def test_an_answer_and_a_refusal_with_its_hint_come_over_the_socket(tmp_pa
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(control_socket.serve, path, served_by(what))
             if number == 0:
-                answer = await asked(path, ASK)
+                answer = await send_request(path, ASK)
                 assert answer is not None
                 assert answer.undone == UNDONE
                 with pytest.raises(errors.UsageError):
-                    await asked(path, control_socket.Ask("rollback"))
+                    await send_request(path, control_socket.Ask("rollback"))
             else:
                 with pytest.raises(errors.RefusedError) as refused:
-                    await asked(path, ASK)
+                    await send_request(path, ASK)
                 assert refused.value.hint == "steps"
             tasks.cancel_scope.cancel()
 
@@ -141,7 +141,7 @@ async def test_what_the_disk_of_mic_refuses_comes_over_the_socket_as_a_sentence(
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(control_socket.serve, path, served)
         with pytest.raises(errors.TiercastError, match="permission denied"):
-            await asked(path, control_socket.Ask("snapshot", "/x/snapshot"))
+            await send_request(path, control_socket.Ask("snapshot", "/x/snapshot"))
         tasks.cancel_scope.cancel()
 
 
@@ -150,8 +150,8 @@ async def test_an_overlong_request_ends_only_its_own_connection(tmp_path):
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(control_socket.serve, path, served_by(UNDONE))
         with pytest.raises(errors.TiercastError):
-            await asked(path, control_socket.Ask("snapshot", "x" * 32 * control_socket.LINE_BYTES))
-        assert (await asked(path, ASK)).undone == UNDONE
+            await send_request(path, control_socket.Ask("snapshot", "x" * 32 * control_socket.LINE_BYTES))
+        assert (await send_request(path, ASK)).undone == UNDONE
         tasks.cancel_scope.cancel()
 
 
@@ -164,7 +164,7 @@ async def test_another_user_is_not_answered(tmp_path: pathlib.Path, monkeypatch:
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(control_socket.serve, path, served_by(UNDONE))
         with pytest.raises(errors.TiercastError):
-            await asked(path, ASK)
+            await send_request(path, ASK)
         tasks.cancel_scope.cancel()
 
 

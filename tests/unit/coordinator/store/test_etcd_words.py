@@ -95,17 +95,17 @@ def test_value_that_tiercast_did_not_write_is_reported_as_damage() -> None:
             large_values.opened(broken)
 
 
-def allowed(asked: messages.Message, room: int = transactions.MAX_OPERATIONS) -> bool:
+def allowed(request: messages.Message, room: int = transactions.MAX_OPERATIONS) -> bool:
     """Apply etcd's rule: the operations of one nesting level reduce the limit of the levels below it."""
-    branches = [asked.get("success", []), asked.get("failure", [])]
-    width = max(len(asked.get("compare", [])), *map(len, branches))
+    branches = [request.get("success", []), request.get("failure", [])]
+    width = max(len(request.get("compare", [])), *map(len, branches))
     below = [one["request_txn"] for one in itertools.chain(*branches) if "request_txn" in one]
     return width <= room and all(allowed(one, room - width) for one in below)
 
 
-def puts_in(asked: list[messages.Message]) -> list[bytes]:
+def puts_in(requests: list[messages.Message]) -> list[bytes]:
     found = []
-    for one in asked:
+    for one in requests:
         if "request_put" in one:
             found.append(one["request_put"]["key"])
         elif "request_txn" in one and not one["request_txn"].get("compare"):
@@ -125,19 +125,19 @@ def test_many_operations_are_nested_within_etcds_limits(
     success = tuple(commands.put(b"s%d" % at, b"") for at in range(done))
     failure = tuple(commands.put(b"f%d" % at, b"") for at in range(else_done))
     try:
-        asked = transactions.encoded(
+        query = transactions.encoded(
             large_values.Parted(commands.Txn(compare, success, failure, request)), OURS
         )
     except errors.TooLargeError:
         assert compared > 40
         return
-    assert allowed(asked)
+    assert allowed(query)
     root = keys.Root("/p", "root")
-    assert puts_in(asked["success"])[known:] == [root.data(put.key) for put in success]
-    inner = asked["failure"][-1]["request_txn"]["success"]
+    assert puts_in(query["success"])[known:] == [root.data(put.key) for put in success]
+    inner = query["failure"][-1]["request_txn"]["success"]
     assert puts_in(inner)[known:] == [root.data(put.key) for put in failure]
     # etcd's quota check ignores nested transactions.
-    assert not done or "request_put" in asked["success"][known]
+    assert not done or "request_put" in query["success"][known]
 
 
 def test_etcd_error_shows_whether_the_request_may_have_been_executed() -> None:

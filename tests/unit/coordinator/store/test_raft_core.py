@@ -179,7 +179,7 @@ def test_leader_counts_its_own_entry_only_after_it_is_durable() -> None:
     assert any(isinstance(o, messages.Commit) for o in lone.handle(messages.Persisted(lone.log.last), 9.1))
 
 
-def test_a_read_waits_for_a_majority_that_answered_after_it_was_asked() -> None:
+def test_a_read_waits_for_a_quorum_that_responded_after_the_request() -> None:
     chief = leader()
     got(chief, TWO, messages.Appended(chief.term, success=True, index=1, round=0))
     outputs = chief.handle(messages.Read(7), 9.1)

@@ -64,7 +64,7 @@ class Following:
                 self.heartbeat()
                 await asyncio.sleep(0.005)
 
-    async def asked(self, kind: type[messages.Frame]) -> messages.Frame:
+    async def next_sent(self, kind: type[messages.Frame]) -> messages.Frame:
         """Return the first frame of that kind that the follower sends."""
         async with asyncio.timeout(50):
             while True:
@@ -98,7 +98,7 @@ async def test_response_lost_with_its_connection_leaves_no_caller_waiting() -> N
     following = Following()
     await following.led()
     waiting = asyncio.ensure_future(following.route.carry(commands.encode(PUT)))
-    await following.asked(messages.Forward)
+    await following.next_sent(messages.Forward)
     following.route.understands("a", None)
     await following.doubts(waiting)
     await following.close()
@@ -108,7 +108,7 @@ async def test_an_answer_said_while_there_was_no_link_leaves_nobody_waiting() ->
     following = Following()
     await following.led()
     waiting = asyncio.ensure_future(following.route.carry(commands.encode(PUT)))
-    await following.asked(messages.Forward)
+    await following.next_sent(messages.Forward)
     following.route.understands("b", 1)
     following.route.understands("a", 1)
     await following.doubts(waiting)
@@ -119,9 +119,9 @@ async def test_whoever_waits_for_an_entry_that_a_snapshot_stands_for_is_told_tha
     following = Following()
     await following.led()
     waiting = asyncio.ensure_future(following.route.carry(commands.encode(PUT)))
-    asked = await following.asked(messages.Forward)
-    assert isinstance(asked, messages.Forward)
-    following.said(messages.Forwarded(asked.ticket, log.Position(5, 1)))
+    request = await following.next_sent(messages.Forward)
+    assert isinstance(request, messages.Forward)
+    following.said(messages.Forwarded(request.ticket, log.Position(5, 1)))
     following.said(messages.Install(1, log.Position(9, 1), 0, a_snapshot(9), last=True))
     await following.doubts(waiting)
     async with asyncio.timeout(50):
@@ -136,7 +136,7 @@ async def test_snapshot_that_does_not_fit_on_the_disk_stops_no_member_and_is_res
     data, end = a_snapshot(9), log.Position(9, 1)
     half = len(data) // 2
     following.said(messages.Install(1, end, 0, data[:half], last=False))
-    assert await following.asked(messages.Installed) == messages.Installed(1, end, half)
+    assert await following.next_sent(messages.Installed) == messages.Installed(1, end, half)
     following.links.sent.clear()
     following.disk.full = True
     following.said(messages.Install(1, end, half, data[half:], last=True))
@@ -145,7 +145,7 @@ async def test_snapshot_that_does_not_fit_on_the_disk_stops_no_member_and_is_res
             await asyncio.sleep(0.005)
     following.disk.full = False
     following.said(messages.Install(1, end, half, data[half:], last=True))
-    assert await following.asked(messages.Installed) == messages.Installed(1, end, 0)
+    assert await following.next_sent(messages.Installed) == messages.Installed(1, end, 0)
     following.said(messages.Install(1, end, 0, data, last=True))
     async with asyncio.timeout(50):
         while following.member.applied < 9:  # noqa: ASYNC110 a member tells nobody
@@ -175,7 +175,7 @@ class Route:
     def __init__(self) -> None:
         self.sessions = 0
         self.forgotten: set[int] = set()
-        self.asked: list[commands.RequestId] = []
+        self.request_ids: list[commands.RequestId] = []
         self.answered: set[int] = set()
         """The sessions whose requests get a response."""
 
@@ -186,7 +186,7 @@ class Route:
             return mvcc.Applied(self.sessions)
         assert isinstance(command, commands.Txn)
         assert command.request is not None
-        self.asked.append(command.request)
+        self.request_ids.append(command.request)
         if command.request.session in self.forgotten:
             return mvcc.Rejected("session_unknown")
         while command.request.session not in self.answered:  # noqa: ASYNC110 no time passes
@@ -198,18 +198,20 @@ async def test_what_is_under_way_in_a_session_is_not_settled_by_one_of_an_older_
     route = Route()
     through = client_calls.GroupCalls(cast("forwarding.Forwarding", route), store_writer.RealClock())
     first = asyncio.ensure_future(through.carry(PUT))
-    while not route.asked:  # noqa: ASYNC110 no time passes
+    while not route.request_ids:  # noqa: ASYNC110 no time passes
         await asyncio.sleep(0)
     route.forgotten.add(1)
     others = [asyncio.ensure_future(through.carry(PUT)) for _ in range(2)]
-    while len([one for one in route.asked if one.session == 2]) < 2:  # noqa: ASYNC110 no time passes
+    while len([one for one in route.request_ids if one.session == 2]) < 2:  # noqa: ASYNC110 no time passes
         await asyncio.sleep(0)
     route.answered.add(1)
     await first
     others.append(asyncio.ensure_future(through.carry(PUT)))
-    while route.asked[-1].number < 3:  # noqa: ASYNC110 no time passes
+    while route.request_ids[-1].number < 3:  # noqa: ASYNC110 no time passes
         await asyncio.sleep(0)
-    assert route.asked[-1] == commands.RequestId(2, 3, 1), "the first of this session has not been answered"
+    assert route.request_ids[-1] == commands.RequestId(2, 3, 1), (
+        "the first of this session has not been answered"
+    )
     route.answered.add(2)
     await asyncio.gather(*others)
 
@@ -217,8 +219,8 @@ async def test_what_is_under_way_in_a_session_is_not_settled_by_one_of_an_older_
 async def test_a_seal_in_doubt_is_made_good_with_the_revision_that_it_has() -> None:
     class Doubting(Route):
         async def carry(self, data: bytes) -> mvcc.Result:
-            if not self.asked:
-                self.asked.append(commands.RequestId(0, 0))
+            if not self.request_ids:
+                self.request_ids.append(commands.RequestId(0, 0))
                 raise pending.InDoubtError
             return mvcc.Rejected("sealed")
 

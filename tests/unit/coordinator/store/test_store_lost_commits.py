@@ -93,7 +93,7 @@ def denied(leads: core.Core, round_: int) -> list[tuple[str, messages.Frame]]:
     return [(to, one) for to, one in sent(got(leads, TWO, answer, 9.2)) if to == TWO]
 
 
-def test_a_member_that_comes_back_with_other_entries_is_asked_once_more_and_then_told() -> None:
+def test_a_member_that_returns_with_other_entries_is_probed_again_and_then_notified() -> None:
     """The member's log is at least as long as what it acknowledged, so its log summary reveals no loss."""
     leads = leader(1, 1)
     got(leads, TWO, messages.Appended(leads.term, success=True, index=3, round=0), 9.0)

@@ -134,7 +134,7 @@ async def test_an_entry_that_cannot_be_read_stops_the_member_and_is_never_skippe
         await running.member.close()
 
 
-async def test_a_store_rises_when_asked_and_keeps_a_copy_that_older_programs_read(
+async def test_the_feature_level_rises_on_request_and_a_copy_for_older_versions_is_kept(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     disk = store_disk.FakeFiles()

@@ -87,7 +87,7 @@ def test_message_of_the_adopted_revision_has_no_suffix_if_the_original_is_empty(
     assert adoption._message(names.Version(1, 1), before) == after
 
 
-def test_a_person_reads_who_is_asked_and_how_long_that_takes() -> None:
+def test_the_output_names_the_queried_servers_and_the_timeout() -> None:
     places = [fleet_query.Place(names.ServerName(f"n{number}"), "10.1.0.1") for number in range(65)]
     assert fleet_query.announced(places[:2]) == "querying n0, n1; this takes at most 15.0 s"
     assert (

@@ -19,7 +19,9 @@ def rows(
 ) -> dict[str, check_machine.Row]:
     clock = mic_world.Clock()
     clock.now = wall - 1_700_000_000.0
-    return {one.what: one for one in check_machine.look(check_machine.Asked(root, address, None), clock)}
+    return {
+        one.what: one for one in check_machine.look(check_machine.CheckOptions(root, address, None), clock)
+    }
 
 
 def test_a_good_machine_is_good_and_nothing_is_left_of_the_look(tmp_path: pathlib.Path) -> None:
@@ -85,9 +87,9 @@ def test_too_few_descriptors_fail(tmp_path: pathlib.Path) -> None:
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
 
 
-def test_a_server_that_is_asked_for_its_clock_and_does_not_answer_fails(tmp_path: pathlib.Path) -> None:
-    asked = check_machine.Asked(tmp_path, None, join_client.place(f"{ADDRESS}:1"))
-    found = {one.what: one for one in check_machine.look(asked, mic_world.Clock())}
+def test_a_server_that_does_not_answer_the_clock_query_fails_the_check(tmp_path: pathlib.Path) -> None:
+    request = check_machine.CheckOptions(tmp_path, None, join_client.place(f"{ADDRESS}:1"))
+    found = {one.what: one for one in check_machine.look(request, mic_world.Clock())}
     assert found[f"clock of {ADDRESS}:1"].state == check_machine.FAIL
 
 

@@ -92,7 +92,7 @@ def test_a_trial_shows_new_files_beside_what_the_program_keeps_and_goes(tmp_path
     assert (files.directory / "certs").is_dir()
 
 
-def test_a_file_has_the_mode_that_was_asked_for_and_a_change_of_it_is_seen(tmp_path: pathlib.Path) -> None:
+def test_a_file_has_the_requested_mode_and_a_change_of_it_is_seen(tmp_path: pathlib.Path) -> None:
     files = program_files.Files(tmp_path, "app")
     wanted = {"run.sh": program_files.Text(b"#!/bin/sh\n", 0o750)}
     files.stage(wanted)

@@ -113,7 +113,7 @@ async def test_no_shell_interprets_the_arguments_and_excess_output_is_counted(se
     assert (await server.finish(await server.start("sleep", "60", timeout_s=0.01)))[1].state == "timed-out"
 
 
-async def test_an_order_starts_nothing_twice_late_or_after_the_coordinator_has_asked_about_it(
+async def test_an_order_starts_nothing_twice_late_or_after_the_coordinator_has_queried_it(
     server, monkeypatch
 ):
     used = await server.start("true")

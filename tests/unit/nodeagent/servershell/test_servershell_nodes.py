@@ -78,14 +78,14 @@ def test_a_worker_process_that_cannot_read_the_document_is_replaced_if_its_roles
 # --- retry ----------------------------------------------------------------------------------------------------------
 
 
-def test_retry_is_asked_of_every_node_that_can_be_heard(made: cluster.Cluster) -> None:
+def test_retry_is_sent_to_every_connected_worker(made: cluster.Cluster) -> None:
     shell = with_node(made)
     cluster.come(shell, 2, "process 8", made.hello(cluster.KINDS.LOCAL, "command"))
     outputs = cluster.hear(shell, 2, messages.Ask(1, "retry", "", True, b""))
-    asked = [
+    sent = [
         one.links for one in outputs if isinstance(one, events.Send) and isinstance(one.frame, messages.Ask)
     ]
-    assert asked == [(LINK,)]
+    assert sent == [(LINK,)]
     (ask,) = cluster.said(outputs, messages.Ask)
     assert isinstance(ask, messages.Ask)
     assert ask.verb == operations.RETRY.name
@@ -105,7 +105,7 @@ def linked_follower(made: cluster.Cluster) -> follower.Follower:
     return one
 
 
-def test_a_node_is_asked_by_its_servershell_alone_and_only_to_retry(made: cluster.Cluster) -> None:
+def test_a_worker_accepts_only_retry_and_only_from_its_agent(made: cluster.Cluster) -> None:
     for verb in ("retry", "status", "stop", "boot", ""):
         one = linked_follower(made)
         outputs = one.handle(events.Heard(LINK, messages.Ask(1, verb, "", True, b"")), 1.0)
@@ -116,7 +116,7 @@ def test_a_node_is_asked_by_its_servershell_alone_and_only_to_retry(made: cluste
         assert not one.handle(events.Heard(names.LinkId(2), messages.Ask(1, verb, "", True, b"")), 1.0)
 
 
-def test_a_node_that_is_asked_to_retry_tells_its_roles(made: cluster.Cluster, tmp_path: pathlib.Path) -> None:
+def test_a_worker_passes_retry_to_its_roles(made: cluster.Cluster, tmp_path: pathlib.Path) -> None:
     given = spec.Spec(
         cluster=cluster.CLUSTER,
         server=names.ServerName("n1"),

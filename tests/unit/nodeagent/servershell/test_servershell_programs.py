@@ -30,8 +30,8 @@ class Server:
         nodes = cast("dict[names.NodeName, node.Node]", {NODE: one})
         self.programs = programs.Programs(settings.Layout(root), lambda: nodes)
 
-    async def ask(self, verb: str, **asked: Any) -> tuple[str, Any]:
-        data = msgspec.json.encode(asked)
+    async def ask(self, verb: str, **fields: Any) -> tuple[str, Any]:
+        data = msgspec.json.encode(fields)
         operation = operations.TABLE[verb]
         try:
             response = await getattr(self.programs, verb)(operation.decode_request(data))

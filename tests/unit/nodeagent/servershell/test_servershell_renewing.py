@@ -61,7 +61,7 @@ class Stand:
         self.made = cluster.Cluster()
         self.clock = Clock()
         self.keys = self.made.authority
-        self.asked: list[certificate_renewal.Wanted] = []
+        self.requests: list[certificate_renewal.Wanted] = []
         self.answer: Callable[[certificate_renewal.Wanted], tuple[str, bytes]] = self.granted
         self.made.identity("n1", cluster.WALL).save(self.disk)
         self.seat = self.made.admissions[ME].content
@@ -86,7 +86,7 @@ class Stand:
     async def ask(self, verb: str, data: bytes) -> tuple[str, bytes]:
         assert verb == requests.RENEW
         wanted = certificate_renewal.read(cluster.CLUSTER, join_messages.carried(data).body)
-        self.asked.append(wanted)
+        self.requests.append(wanted)
         return self.answer(wanted)
 
     @asynccontextmanager
@@ -122,10 +122,10 @@ async def test_it_is_renewed_from_half_its_life_on_and_once(stand: Stand, days: 
     async with stand.running() as own:
         if renewed:
             await mic_world.until(
-                lambda: own.identity != stand.made.identity("n1", cluster.WALL) and stand.asked
+                lambda: own.identity != stand.made.identity("n1", cluster.WALL) and stand.requests
             )
         await anyio.sleep(0.1)
-        assert len(stand.asked) == renewed
+        assert len(stand.requests) == renewed
     after = authority.Identity.load(stand.disk)
     ahead = certificates.validity(after.cert_pem)[1] - stand.clock.wall()
     assert (ahead > 363 * DAY_S) == (renewed or days == 1)
@@ -134,13 +134,13 @@ async def test_it_is_renewed_from_half_its_life_on_and_once(stand: Stand, days: 
 async def test_another_key_is_used_and_then_said_to_be(stand: Stand) -> None:
     before = authority.Identity.load(stand.disk)
     async with stand.running(new_key=True) as own:
-        await mic_world.until(lambda: len(stand.asked) == 2)
+        await mic_world.until(lambda: len(stand.requests) == 2)
         await mic_world.until(lambda: not stand.seat.former)
         assert own.identity.key_pem != before.key_pem
-    first, second = stand.asked
+    first, second = stand.requests
     assert (first.uses, second.uses) == (False, True)
     assert first.digest == second.digest == second.signer != first.signer
-    assert authority.Identity.load(stand.disk) == own.identity or stand.asked
+    assert authority.Identity.load(stand.disk) == own.identity or stand.requests
     assert stand.disk.read(authority.NEXT_KEY_FILE) is None
 
 
@@ -155,9 +155,9 @@ async def test_a_lost_answer_costs_nothing(stand: Stand) -> None:
     stand.answer = losing
     async with stand.running(new_key=True) as own:
         await mic_world.until(
-            lambda: own.identity.key_digest == stand.seat.key_digest and len(stand.asked) >= 4
+            lambda: own.identity.key_digest == stand.seat.key_digest and len(stand.requests) >= 4
         )
-    assert len({one.digest for one in stand.asked[:4]}) == 1, "one key, however often it is asked for"
+    assert len({one.digest for one in stand.requests[:4]}) == 1, "one key, however often it is asked for"
 
 
 @pytest.mark.parametrize("cut", range(4))
@@ -218,13 +218,13 @@ async def test_an_answer_that_somebody_made_up_changes_nothing(stand: Stand, lie
 
     stand.answer = lying
     async with stand.running(new_key=False) as own:
-        await mic_world.until(lambda: len(stand.asked) >= 2)
+        await mic_world.until(lambda: len(stand.requests) >= 2)
         assert own.identity == before
     assert authority.Identity.load(stand.disk) == before
     assert stand.disk.read(authority.CURRENT_FILE) is None
 
 
-async def test_another_ca_is_asked_for_as_soon_as_trust_names_it(stand: Stand) -> None:
+async def test_a_certificate_of_another_ca_is_requested_as_soon_as_trust_names_it(stand: Stand) -> None:
     stand.keys = stand.made.authority.with_new_ca(cluster.WALL)
     body = msgspec.structs.replace(
         stand.made.trust.content, seq=9, roots=(stand.made.authority.ca_pem, stand.keys.ca_pem)
@@ -234,10 +234,10 @@ async def test_another_ca_is_asked_for_as_soon_as_trust_names_it(stand: Stand) -
     async with stand.running() as own:
         await mic_world.until(lambda: own.identity.ca_pem == stand.keys.ca_pem)
     assert signing.root_id(authority.Identity.load(stand.disk).ca_pem) == signing.root_id(stand.keys.ca_pem)
-    assert len(stand.asked) == 1
+    assert len(stand.requests) == 1
 
 
-async def test_a_mic_without_the_newest_ca_is_asked_once_and_not_for_ever(stand: Stand) -> None:
+async def test_a_coordinator_without_the_newest_ca_gets_one_request_only(stand: Stand) -> None:
     newer = stand.made.authority.with_new_ca(cluster.WALL)
     body = msgspec.structs.replace(
         stand.made.trust.content, seq=9, roots=(stand.made.authority.ca_pem, newer.ca_pem)
@@ -245,9 +245,9 @@ async def test_a_mic_without_the_newest_ca_is_asked_once_and_not_for_ever(stand:
     stand.made.trust = mirror.SignedTrust(stand.made.sign(objects.Kind.TRUST, body), body)
     stand.made.content = msgspec.structs.replace(stand.made.content, trust=stand.made.trust)
     async with stand.running():
-        await mic_world.until(lambda: stand.asked)
+        await mic_world.until(lambda: stand.requests)
         await anyio.sleep(0.1)
-    assert len(stand.asked) == 1
+    assert len(stand.requests) == 1
 
 
 @pytest.mark.parametrize(

@@ -23,7 +23,7 @@ class Child:
         self.machine = subscriber.Subscriber(me, taking, 1)
         self.numbers = objects.Numbers(names.Serial(1, theirs) if theirs else names.NO_SERIAL)
         self.links = 0
-        self.asked: dict[str, float] = {}
+        self.polled_at: dict[str, float] = {}
         """The time of the first request to each address."""
         self._carry_out(self.machine.follow((IC, OTHER, LAST), 0.0), names.ServerId(peer), 0.0)
 
@@ -31,7 +31,7 @@ class Child:
         for dial in [output for output in outputs if isinstance(output, events.Dial)]:
             self.links += 1
             link = names.LinkId(self.links)
-            self.asked.setdefault(dial.parent.address, now)
+            self.polled_at.setdefault(dial.parent.address, now)
             self.machine.handle(events.Opened(dial.dial, link, peer, events.NO_PROOF), now)
             numbers = objects.Numbers() if dial.parent == IC else self.numbers
             welcome = messages.Welcome(messages.GREETING, CLUSTER, 0, numbers, b"", b"")
@@ -58,12 +58,12 @@ def test_a_server_asks_all_others_and_stays_if_none_has_a_newer_target() -> None
     child = Child("n1", theirs=0)
     child.passes(limits.STALE_S - 1)
     assert child.machine.parent == IC
-    assert set(child.asked) == {one.address for one in (IC, OTHER, LAST)}
-    assert min(at for address, at in child.asked.items() if address != IC.address) > freshness.QUIET_S
+    assert set(child.polled_at) == {one.address for one in (IC, OTHER, LAST)}
+    assert min(at for address, at in child.polled_at.items() if address != IC.address) > freshness.QUIET_S
 
 
 @pytest.mark.parametrize("theirs", [0, 7])
 def test_the_other_servers_of_the_relays_site_do_not_ask(theirs: int) -> None:
     child = Child("another server", theirs)
     child.passes(limits.STALE_S - 1)
-    assert set(child.asked) == {IC.address}
+    assert set(child.polled_at) == {IC.address}
