@@ -129,7 +129,7 @@ def save(result: saved.Saved, wanted: tuple[pathlib.Path | None, pathlib.Path | 
     page, picture = wanted
     rows = results.rows(result.revisions)
     if page is not None:
-        content = html_page.Told(
+        content = html_page.ReportContent(
             rows=rows,
             missing=result.missing,
             figures=[(measure.bench, *measure.cells) for measure in measures.medians(result.figures)],

@@ -507,7 +507,7 @@ ATTRIBUTES: dict[str, str] = {
     "nodeagent.servershell.status:Status": "coordinator.propagation.protocol.server_status:Status",
     "nodeagent.servershell.status:NodeStatus": "coordinator.propagation.protocol.server_status:NodeStatus",
     "nodeagent.servershell.status:RoleStatus": "coordinator.propagation.protocol.server_status:RoleStatus",
-    "coordinator.mic.state.prepare_answers:Answer": "coordinator.propagation.child.prepared_body:Told",
+    "coordinator.mic.state.prepare_answers:Answer": "coordinator.propagation.child.prepared_body:PrepareStatus",
     "coordinator.propagation.protocol.activity:Sequence": "coordinator.propagation.protocol.orders:Orders",
     "coordinator.config.rollout_settings:Window": "coordinator.config.maintenance_windows:Window",
     "coordinator.cli.rollout_wait:retrying": "coordinator.cli.polling:retrying",

@@ -130,8 +130,8 @@ class SuiteTable:
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    told = "of the `seed` fixture, printed at the start of every run; another than usual: other examples, too"
-    parser.addoption("--seed", type=int, default=SEED, help=told)
+    text = "of the `seed` fixture, printed at the start of every run; another than usual: other examples, too"
+    parser.addoption("--seed", type=int, default=SEED, help=text)
     parser.addoption("--soak", action="store_true", help="also run the tests that are marked `soak`")
 
 

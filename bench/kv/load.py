@@ -117,14 +117,14 @@ async def events(system: systems.System, count: int) -> list[measures.Measure]:
     """
     seen, begun, done = [0] * WATCHERS, [asyncio.Event() for _ in range(WATCHERS)], asyncio.Event()
 
-    def told(watcher: int, some: int) -> None:
+    def on_events(watcher: int, some: int) -> None:
         seen[watcher] += some
         begun[watcher].set()
         if min(seen) >= count:
             done.set()
 
     following = [
-        asyncio.create_task(system.follow(lambda some, number=number: told(number, some)))  # type: ignore[misc]  # a default binds it
+        asyncio.create_task(system.follow(lambda some, number=number: on_events(number, some)))  # type: ignore[misc]  # a default binds it
         for number in range(WATCHERS)
     ]
     try:

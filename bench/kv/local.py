@@ -16,7 +16,7 @@ from coordinator import names
 from coordinator.host import event_loop
 from nodeagent.servershell.local import local_view, view_socket
 
-TOLD_S = 60.0
+EVENT_TIMEOUT_S = 60.0
 _ROLES = 10
 
 
@@ -37,7 +37,7 @@ async def measure(watchers: int, changes: int) -> list[measures.Measure]:
             sys.executable, "-P", "-m", "bench.kv.local", path, stdin=asyncio.subprocess.PIPE
         )
         try:
-            async with asyncio.timeout(TOLD_S):
+            async with asyncio.timeout(EVENT_TIMEOUT_S):
                 while not await _listens(path):  # noqa: ASYNC110 another process does
                     await asyncio.sleep(0.01)
             return await _measure_watchers(server, path, watchers, changes)
@@ -75,7 +75,7 @@ async def _measure_watchers(
     for _ in range(changes):
         began = time.monotonic()
         server.stdin.write(b"\n")
-        async with asyncio.timeout(TOLD_S):
+        async with asyncio.timeout(EVENT_TIMEOUT_S):
             await asyncio.gather(*(reader.readline() for reader, _writer in links))
         durations_s.append(time.monotonic() - began)
     figures = {

@@ -35,7 +35,7 @@ AGAIN_S = 0.05
 PREFIX = "bench/"
 KV = "/api/admin/v1/kv"
 
-Told = Callable[[int], None]
+OnEvents = Callable[[int], None]
 """A callback that a watch calls with the number of events that it has just received."""
 
 DOCUMENT = f"""
@@ -65,7 +65,7 @@ class System(Protocol):
 
     async def get(self, key: str) -> bytes | None: ...
 
-    async def follow(self, content: Told) -> None:
+    async def follow(self, content: OnEvents) -> None:
         """Watch all changes below `PREFIX` until cancelled. Call `content` with 0 as soon as the watch is open, and
         then with the number of events in each response.
         """
@@ -152,7 +152,7 @@ class Http:
                     )
             await asyncio.sleep(AGAIN_S)
 
-    async def follow(self, on_change: Told) -> None:
+    async def follow(self, on_change: OnEvents) -> None:
         revision = 0
         while True:
             query = {
@@ -191,7 +191,7 @@ class Grpc:
     async def get(self, key: str) -> bytes | None:
         return await self._client.get((PREFIX + key).encode())
 
-    async def follow(self, on_change: Told) -> None:
+    async def follow(self, on_change: OnEvents) -> None:
         await self._client.follow(PREFIX.encode(), commands.prefix_end(PREFIX.encode()), on_change)
 
 

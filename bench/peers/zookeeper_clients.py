@@ -26,7 +26,7 @@ STARTED_S = 60.0  # a Java process on a busy machine
 GREETED_S = 5.0
 PING_S = 20.0  # a third of the session timeout, as other clients do
 _CREATE, _GET, _SET, _PING, _MULTI, _ADD_WATCH = 1, 4, 5, 11, 14, 106
-_TOLD, _PONG = -1, -2  # xids of unsolicited messages
+_NOTIFICATION, _PONG = -1, -2  # xids of unsolicited messages
 _CREATED, _CHANGED = 1, 3
 _RECURSIVE = 1
 _NODE_EXISTS = -110
@@ -122,7 +122,7 @@ class Session(asyncio.Protocol):
             return
         xid, _, error_code = _REPLY.unpack_from(frame)
         body = frame[_REPLY.size :]
-        if xid == _TOLD:
+        if xid == _NOTIFICATION:
             kind, _ = _HEADER.unpack_from(body)
             path, _ = taken(body, _HEADER.size)
             self.notified(kind, path)

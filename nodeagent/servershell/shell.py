@@ -336,7 +336,7 @@ class ServerShell:
             target is not None and prepared is not None and prepared.revision in target.content.second_schema
         )
 
-    async def _check(self, _request: None) -> prepared_body.Told:
+    async def _check(self, _request: None) -> prepared_body.PrepareStatus:
         """Report this server's progress with the prepared revision. The report also lists any roles of the revision
         that cannot work on this server.
         """

@@ -93,7 +93,7 @@ class State(msgspec.Struct, frozen=True):
     position: int | None = None
     """The instance's replication position, such as a PostgreSQL log position.
 
-    Like `crashed` and `stop_problem`, the value is copied to the corresponding field of `activity.Told`.
+    Like `crashed` and `stop_problem`, the value is copied to the corresponding field of `activity.InstanceReport`.
     """
     directory: str | None = None
     """The `directory` with which the program runs. Role hosts before release 0.4.0 do not report it."""

@@ -193,7 +193,7 @@ def operation(step: Step, leases: dict[int, int]) -> commands.Operation:
             return commands.Range(name, base64.b64decode(more[0]), more[1])
 
 
-def told(result: port.TxnResult, leases: dict[int, int], base: int) -> Any:
+def describe_result(result: port.TxnResult, leases: dict[int, int], base: int) -> Any:
     done: list[Any] = []
     for one in result.responses:
         match one:
@@ -202,11 +202,11 @@ def told(result: port.TxnResult, leases: dict[int, int], base: int) -> Any:
             case port.Deleted(count):
                 done.append(["delete", count])
             case port.Ranged(items, more):
-                done.append(items_told(items, leases, base, more=more))
+                done.append(describe_items(items, leases, base, more=more))
     return ["txn", result.succeeded, result.revision - base, done]
 
 
-def items_told(
+def describe_items(
     items: Sequence[port.KeyValue], leases: dict[int, int], base: int, *, more: bool = False
 ) -> Any:
     names = {real: ours for ours, real in leases.items()}
@@ -246,7 +246,7 @@ class Machine:
                 if state is None or (revision or self.state.revision) < self.state.compacted:
                     return ["error", "compacted"]
                 names = base64.b64decode(start), base64.b64decode(end)
-                return items_told(mvcc.select(state.keys, *names, 0)[0], self._leases, 0)
+                return describe_items(mvcc.select(state.keys, *names, 0)[0], self._leases, 0)
             case ["compact", revision]:
                 return self._applied(commands.Compact(revision))
             case ["grant", number, ttl_s]:
@@ -264,7 +264,11 @@ class Machine:
         if isinstance(result, mvcc.Rejected):
             return ["error", result.code]
         self.events += result.events
-        return told(result.answer, self._leases, 0) if isinstance(result.answer, port.TxnResult) else ["done"]
+        return (
+            describe_result(result.answer, self._leases, 0)
+            if isinstance(result.answer, port.TxnResult)
+            else ["done"]
+        )
 
 
 class Backend:
@@ -289,12 +293,12 @@ class Backend:
         match step:
             case ["txn", *_]:
                 result = await self._store.commit(command_of(step, self._leases, self._base))
-                return told(result, self._leases, self._base)
+                return describe_result(result, self._leases, self._base)
             case ["scan", start, end, revision]:
                 at = revision + self._base if revision else 0
                 found = await self._store.scan(b"", revision=at)
                 low, high = base64.b64decode(start), base64.b64decode(end)
-                return items_told(
+                return describe_items(
                     [one for one in found.items if low <= one.key < high], self._leases, self._base
                 )
             case ["compact", revision]:

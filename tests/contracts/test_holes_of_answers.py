@@ -80,13 +80,13 @@ async def test_an_error_that_says_that_nothing_was_done_is_true(
         request = next(name for name in trio.stores if name != leader)
         await stores.put(trio.stores[request], b"/before")
         trio.deafen(request)
-        with pytest.raises((errors.NoQuorumError, errors.UnknownOutcomeError)) as told:
+        with pytest.raises((errors.NoQuorumError, errors.UnknownOutcomeError)) as raised:
             await stores.put(trio.stores[request], b"/k")
         assert await groups.read(trio.stores[leader], b"/k") is not None, (
             "it was done, and only the answer was lost"
         )
         with holes.decisive():
-            assert isinstance(told.value, errors.UnknownOutcomeError)
+            assert isinstance(raised.value, errors.UnknownOutcomeError)
 
 
 @pytest.mark.usefixtures("patient_store")

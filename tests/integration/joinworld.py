@@ -83,9 +83,9 @@ class System:
     def line(self, server: str = "", *more: str) -> str:
         """A new join line."""
         bound = ["--server", server] if server else []
-        return self.told("token", "create", *bound, *more, "-o", "name").last
+        return self.run_when_ready("token", "create", *bound, *more, "-o", "name").last
 
-    def told(self, *words: str) -> cluster.Ran:
+    def run_when_ready(self, *words: str) -> cluster.Ran:
         """As `run`, once the web role is back: a revision may restart it."""
         ran = [self.world.run(*words)]
 
@@ -125,16 +125,16 @@ class System:
         """As the API gives it. Raises `TiercastError`."""
         known = contexts.read(self.world.context_file)
         client = https.HttpsClient(known.contexts[known.current])
-        told: dict[str, Any] = msgspec.json.decode(
+        response: dict[str, Any] = msgspec.json.decode(
             client.call(api_client.Ask(path=f"{api_client.CFG}/status?details=true", timeout_s=10.0)).body
         )
-        return told
+        return response
 
     def known(self, server: str) -> dict[str, Any]:
         """What status says of a server by name, wherever it says it; empty where it says nothing."""
         with contextlib.suppress(errors.TiercastError):
-            told = self.status()
-            every = [*(one for site in told["sites"] for one in site["servers"]), *told["parked"]]
+            status = self.status()
+            every = [*(one for site in status["sites"] for one in site["servers"]), *status["parked"]]
             return next((one for one in every if one["server"] == server), {})
         return {}
 

@@ -151,10 +151,10 @@ def test_every_response_matches_the_openapi_document(
         assert "X-Evil" not in headers
         assert b"Traceback" not in body
         if status >= 400:
-            told = msgspec.json.decode(body, type=problems.Document)
+            problem_document = msgspec.json.decode(body, type=problems.Document)
             assert headers.get_content_type() == problems.MEDIA_TYPE
-            assert told.code in statuses.BY_CODE
-            assert told.detail
+            assert problem_document.code in statuses.BY_CODE
+            assert problem_document.detail
         elif route is not None and not route.streams and _same(made.path, path):
             msgspec.json.decode(body, type=route.answer, strict=False)
 
@@ -199,9 +199,9 @@ def test_a_hostile_document_is_refused_with_code_and_hint_and_leaves_nothing(
 ) -> None:
     body, kind, status, code = BOMBS[name]
     before = (len(running.served.ctx.state.drafts), running.served.ctx.state.version)
-    got, told = running.post(f"{CFG}/{verb}", body, kind=kind)
-    assert (got, told.code) == (status, code)
-    assert told.hint or all(one.message for one in told.errors)
+    got, response = running.post(f"{CFG}/{verb}", body, kind=kind)
+    assert (got, response.code) == (status, code)
+    assert response.hint or all(one.message for one in response.errors)
     assert (len(running.served.ctx.state.drafts), running.served.ctx.state.version) == before
 
 
@@ -219,19 +219,19 @@ FILE = {"name": "a.yaml", "text": "schema: tiercast/1\n"}
     ],
     ids=["twice", "none", "lines", "long", "many"],
 )
-def test_files_that_cannot_be_told_apart_or_shown_are_refused(files: list[Any], running: Running) -> None:
+def test_files_with_duplicate_or_unprintable_names_are_rejected(files: list[Any], running: Running) -> None:
     """Of two with one name the first would have been lost without a word."""
     for path, body in (("revisions", {"files": files}), ("plan", {"source": {"files": files}})):
-        got, told = running.post(f"{CFG}/{path}", msgspec.json.encode(body), kind="application/json")
-        assert (got, told.code, bool(told.hint)) == (400, "usage", True)
+        got, response = running.post(f"{CFG}/{path}", msgspec.json.encode(body), kind="application/json")
+        assert (got, response.code, bool(response.hint)) == (400, "usage", True)
 
 
 def test_findings_come_with_their_line_and_a_near_name(running: Running) -> None:
     text = mic_world.file(builders.document()).text.replace('"mic1"', '"mic9"', 1)
-    _, told = running.post(f"{CFG}/apply", text.encode(), kind="application/json")
-    assert told.code == "invalid"
-    assert any("did you mean" in one.hint for one in told.errors)
-    assert all(one.line >= 1 and one.text and one.caret for one in told.errors if one.file)
+    _, response = running.post(f"{CFG}/apply", text.encode(), kind="application/json")
+    assert response.code == "invalid"
+    assert any("did you mean" in one.hint for one in response.errors)
+    assert all(one.line >= 1 and one.text and one.caret for one in response.errors if one.file)
 
 
 @pytest.mark.parametrize(
@@ -244,12 +244,14 @@ def test_findings_come_with_their_line_and_a_near_name(running: Running) -> None
         ({"draft": "d-1", "revision": 1}, 400, "usage"),
     ],
 )
-def test_a_source_that_is_not_there_is_told_so(
+def test_a_missing_source_is_reported(
     source: dict[str, Any], status: int, code: str, running: Running
 ) -> None:
-    got, told = running.post(f"{CFG}/apply", msgspec.json.encode({"source": source}), kind="application/json")
-    assert (got, told.code) == (status, code)
-    assert told.hint or told.detail
+    got, response = running.post(
+        f"{CFG}/apply", msgspec.json.encode({"source": source}), kind="application/json"
+    )
+    assert (got, response.code) == (status, code)
+    assert response.hint or response.detail
 
 
 def test_two_administrators_at_once_do_not_overwrite_each_other(running: Running) -> None:
@@ -262,9 +264,9 @@ def test_two_administrators_at_once_do_not_overwrite_each_other(running: Running
     )
     headers = {"If-Match": etag, "kind": "application/json"}
     assert running.post(f"{CFG}/apply", mic_world.file(first).text.encode(), **headers)[0] == 202
-    got, told = running.post(f"{CFG}/apply", mic_world.file(second).text.encode(), **headers)
-    assert (got, told.code) == (412, "precondition")
-    assert "tiercast plan" in told.hint
+    got, response = running.post(f"{CFG}/apply", mic_world.file(second).text.encode(), **headers)
+    assert (got, response.code) == (412, "precondition")
+    assert "tiercast plan" in response.hint
     stale = msgspec.json.encode({"source": {"revision": 1}, "if_revision": version.revision})
     assert running.post(f"{CFG}/apply", stale, kind="application/json")[1].code == "conflict"
 
@@ -292,8 +294,8 @@ def test_a_key_with_another_body_is_refused_and_with_the_same_repeated(path: str
     first = running.post(f"{CFG}/{path}", said[0], **headers)
     again = running.post(f"{CFG}/{path}", said[0], **headers)
     assert first[0] == again[0] in {200, 201, 202}
-    got, told = running.post(f"{CFG}/{path}", said[1], **headers)
-    assert (got, told.code, bool(told.hint)) == (422, "reused_key", True)
+    got, response = running.post(f"{CFG}/{path}", said[1], **headers)
+    assert (got, response.code, bool(response.hint)) == (422, "reused_key", True)
     assert running.served.ctx.state.version.revision <= version + 2
 
 

@@ -41,10 +41,10 @@ async def serving(behind: server.Upstream, *, ready: bool = True) -> AsyncIterat
 
 async def problem(response: aiohttp.ClientResponse) -> problems.Document:
     assert response.content_type == problems.MEDIA_TYPE
-    told = msgspec.json.decode(await response.read(), type=problems.Document)
-    assert told.status == response.status
-    assert told.request_id == response.headers["X-Request-Id"]
-    return told
+    problem_document = msgspec.json.decode(await response.read(), type=problems.Document)
+    assert problem_document.status == response.status
+    assert problem_document.request_id == response.headers["X-Request-Id"]
+    return problem_document
 
 
 async def test_what_mic_answers_is_what_the_client_gets() -> None:
@@ -94,14 +94,14 @@ async def test_mics_refusals_become_problem_documents(code: str, status: int) ->
     mic = fake_mic.FakeUpstream()
     mic.answers[base.Verb.APPLY] = base.Problem(code, "it cannot be", "do otherwise", (fake_mic.FINDING,))
     async with serving(mic) as client, client.post(f"{CFG}/apply", data=b"a: 1", headers=YAML) as response:
-        told = await problem(response)
-        assert (response.status, told.code, told.detail, told.hint) == (
+        problem_document = await problem(response)
+        assert (response.status, problem_document.code, problem_document.detail, problem_document.hint) == (
             status,
             code,
             "it cannot be",
             "do otherwise",
         )
-        assert told.errors == (fake_mic.FINDING,)
+        assert problem_document.errors == (fake_mic.FINDING,)
         assert ("WWW-Authenticate" in response.headers) == (status == 401)
 
 
@@ -177,7 +177,7 @@ OFF = [
 
 
 @pytest.mark.parametrize(("method", "path", "headers", "body", "status", "code"), OFF)
-async def test_a_request_that_is_off_is_told_so(
+async def test_a_malformed_request_gets_an_error_with_the_cause(
     method: str, path: str, headers: dict[str, str], body: bytes, status: int, code: str
 ) -> None:
     mic = fake_mic.FakeUpstream()
@@ -222,7 +222,7 @@ async def test_a_body_that_grows_too_large_on_the_way_is_refused() -> None:
         assert (await raw(client, head, f"{size:x}\r\n".encode() + b" " * size)).startswith(b"HTTP/1.1 413 ")
 
 
-async def test_a_client_that_asks_first_is_told_to_go_on() -> None:
+async def test_a_client_that_expects_100_continue_receives_it() -> None:
     mic = fake_mic.FakeUpstream()
     async with (
         serving(mic) as client,
@@ -267,10 +267,10 @@ async def test_no_token_is_logged_or_measured(caplog: pytest.LogCaptureFixture) 
         async with client.get("/metrics") as response:
             measured = await response.text()
     assert "tiercast_http_requests_total" in measured
-    told = measured + "".join(str(record.__dict__) for record in caplog.records)
-    assert "request answered" in told
-    assert TOKEN not in told
-    assert "hidden-site" not in told
+    reported = measured + "".join(str(record.__dict__) for record in caplog.records)
+    assert "request answered" in reported
+    assert TOKEN not in reported
+    assert "hidden-site" not in reported
 
 
 async def test_metrics_of_the_system_are_for_those_with_a_token() -> None:

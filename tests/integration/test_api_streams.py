@@ -162,8 +162,8 @@ async def test_a_stream_begins_with_the_state_and_goes_on_with_what_happens() ->
         assert stream.response.headers["X-Request-Id"]
         mic.happens("n1")
         mic.happens("n2")
-        told = [await stream.next(), await stream.next()]
-    assert [(number, kind, data["server"]) for number, kind, data in told] == [
+        reported = [await stream.next(), await stream.next()]
+    assert [(number, kind, data["server"]) for number, kind, data in reported] == [
         ("1.1", "server", "n1"),
         ("1.2", "server", "n2"),
     ]
@@ -209,7 +209,7 @@ async def test_a_stream_is_resumed_after_the_last_event_that_was_seen() -> None:
             assert (await Stream(response).next())[0] == "1.3"
 
 
-async def test_whoever_is_too_far_behind_is_told_to_begin_anew() -> None:
+async def test_a_subscriber_that_is_too_far_behind_gets_a_reset() -> None:
     mic = Mic()
     async with serving(mic) as session, following(session, "0.12345") as stream:
         assert (await stream.next())[:2] == ("1.0", "reset")
@@ -308,7 +308,7 @@ async def _ended(stream: Stream) -> None:
             await stream.next()
 
 
-async def test_mic_going_away_and_coming_back_is_told_and_ends_nothing(
+async def test_a_stream_reports_a_coordinator_outage_and_continues(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(event_stream, "AGAIN_S", 0.05)
@@ -390,9 +390,9 @@ def test_a_ring_takes_no_event_twice_and_none_out_of_order() -> None:
     ring = event_stream.Ring()
     ring.begin("1.5")
     ring.add((event(6), event(6), event(5), event(8), event(7), event(8)))
-    told = ring.after("1.5")
-    assert told is not None
-    assert [line for line in told.split(b"\n") if line.startswith(b"id")] == [
+    reported = ring.after("1.5")
+    assert reported is not None
+    assert [line for line in reported.split(b"\n") if line.startswith(b"id")] == [
         b"id: 1.6",
         b"id: 1.7",
         b"id: 1.8",

@@ -19,7 +19,7 @@ class Memory:
 
     def __init__(self) -> None:
         self.puts = 0
-        self.followed: list[systems.Told] = []
+        self.followed: list[systems.OnEvents] = []
 
     def pids(self) -> list[int]:
         return [os.getpid()]
@@ -29,12 +29,12 @@ class Memory:
         assert value == load.VALUE
         await asyncio.sleep(0)
         self.puts += 1
-        for told in self.followed:
-            told(1)
+        for callback in self.followed:
+            callback(1)
 
-    async def follow(self, told: systems.Told) -> None:
-        self.followed.append(told)
-        told(0)
+    async def follow(self, callback: systems.OnEvents) -> None:
+        self.followed.append(callback)
+        callback(0)
         await asyncio.Event().wait()
 
 
@@ -46,21 +46,21 @@ def figures(found: list[measures.Measure]) -> dict[str, float]:
 
 def test_puts_are_counted_by_the_clock() -> None:
     system, began = Memory(), time.monotonic()
-    told = figures(asyncio.run(load.puts(system, 4, 0.1)))
+    result = figures(asyncio.run(load.puts(system, 4, 0.1)))
     span_ms = (time.monotonic() - began) * 1000
-    assert 0 < told["per_put_ms"] * system.puts <= span_ms
-    assert told["put_p50_ms"] <= told["put_p99_ms"]
+    assert 0 < result["per_put_ms"] * system.puts <= span_ms
+    assert result["put_p50_ms"] <= result["put_p99_ms"]
 
 
-def test_every_watcher_is_told_of_every_put() -> None:
+def test_every_watcher_receives_every_put() -> None:
     system = Memory()
-    told = figures(asyncio.run(load.events(system, 50)))
+    result = figures(asyncio.run(load.events(system, 50)))
     assert system.puts == 50
     assert len(system.followed) == load.WATCHERS
-    assert told["per_event_ms"] > 0
-    assert told["server_rss_bytes"] > 1e6
+    assert result["per_event_ms"] > 0
+    assert result["server_rss_bytes"] > 1e6
 
 
-def test_local_watchers_are_all_told() -> None:
-    told = figures(asyncio.run(local.measure(20, 2)))
-    assert told["all_told_ms"] > 0
+def test_all_local_watchers_are_notified() -> None:
+    result = figures(asyncio.run(local.measure(20, 2)))
+    assert result["all_told_ms"] > 0

@@ -127,7 +127,7 @@ async def test_a_context_is_enough_to_ask_a_system(tmp_path: pathlib.Path) -> No
     assert running.mic.calls[0][1].token == "token"
 
 
-async def test_a_system_that_cannot_prove_itself_is_not_told_the_token(tmp_path: pathlib.Path) -> None:
+async def test_the_token_is_not_sent_to_an_unverified_system(tmp_path: pathlib.Path) -> None:
     stranger = authority.create_authority(names.ClusterId("other"), clock.SystemClock().wall())
     async with system(tmp_path) as running:
         running.known_as(running.url, ca_pem=stranger.ca_pem)
@@ -218,7 +218,7 @@ async def test_waiting_outlives_the_restart_of_whoever_answers(tmp_path: pathlib
         with ended(running.popen("apply", "d-7f3a", "--yes")) as process:
             await conditions.eventually(lambda: any(verb == ROLLOUT for verb, _ in running.mic.calls))
             await runner.cleanup()
-            told = await anyio.to_thread.run_sync(_until_told, process, "retrying")
+            text = await anyio.to_thread.run_sync(_read_until, process, "retrying")
             running.mic.answers[ROLLOUT] = fake_mic.rollout()
             runner = await running.start()
             try:
@@ -227,17 +227,17 @@ async def test_waiting_outlives_the_restart_of_whoever_answers(tmp_path: pathlib
                 await runner.cleanup()
     assert process.returncode == 0
     assert out == "converged: revision 42, 2 sites, 6 servers, 14 roles, 412 ms (6/6 servers ready)\n"
-    assert f"no answer from {running.url}: " in told + stderr
-    assert ", retrying" in told + stderr
+    assert f"no answer from {running.url}: " in text + stderr
+    assert ", retrying" in text + stderr
 
 
-def _until_told(process: subprocess.Popen[str], word: str) -> str:
+def _read_until(process: subprocess.Popen[str], word: str) -> str:
     """What it says up to the line with the word."""
     assert process.stderr is not None
-    told = ""
-    while word not in told and (line := process.stderr.readline()):
-        told += line
-    return told
+    text = ""
+    while word not in text and (line := process.stderr.readline()):
+        text += line
+    return text
 
 
 class Screen:

@@ -42,12 +42,12 @@ def started(temporary: pathlib.Path, *words: str) -> "subprocess.Popen[str]":
 def read_until(running: "subprocess.Popen[str]", word: str) -> str:
     """What it has printed when a line with the word comes."""
     assert running.stdout is not None
-    told = ""
+    text = ""
     for line in running.stdout:
-        told += line
+        text += line
         if word in line:
-            return told
-    raise AssertionError(f"{word!r} never came:\n{told}")
+            return text
+    raise AssertionError(f"{word!r} never came:\n{text}")
 
 
 def run(temporary: pathlib.Path, *words: str) -> tuple[int, str]:
@@ -68,9 +68,9 @@ def test_ctrl_c_in_the_middle_leaves_nothing(temporary: pathlib.Path) -> None:
 @pytest.mark.system
 def test_it_shows_everything_says_how_to_look_and_ends_in_order(temporary: pathlib.Path) -> None:
     running = started(temporary, "--keep")
-    told = read_until(running, "curl ")
-    context = re.search(r"export TIERCAST_CONTEXT_FILE=(\S+)", told)
-    assert context is not None, told
+    text = read_until(running, "curl ")
+    context = re.search(r"export TIERCAST_CONTEXT_FILE=(\S+)", text)
+    assert context is not None, text
     command = str(pathlib.Path(sys.executable).with_name("tiercast"))
     environment = {**os.environ, "TIERCAST_CONTEXT_FILE": context[1]}
     looked = subprocess.run(

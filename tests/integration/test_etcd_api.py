@@ -220,9 +220,9 @@ async def test_leases_are_granted_kept_looked_at_and_revoked(tmp_path: pathlib.P
         granted = await shop.good("lease", "grant", "60")
         number = granted.split()[1]
         await shop.good("put", "eph", "1", f"--lease={number}")
-        told = await shop.good("lease", "timetolive", number, "--keys")
-        assert "granted with TTL(60s)" in told
-        assert "attached keys([eph])" in told
+        reported = await shop.good("lease", "timetolive", number, "--keys")
+        assert "granted with TTL(60s)" in reported
+        assert "attached keys([eph])" in reported
         assert f"lease {number} keepalived with TTL(60)" in await shop.good(
             "lease", "keep-alive", "--once", number
         )

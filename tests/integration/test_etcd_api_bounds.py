@@ -142,7 +142,7 @@ def event(revision: int, size: int) -> watches.Change:
     return watches.Change(port.Event(item), item)
 
 
-def test_events_are_told_in_parts_of_whole_transactions() -> None:
+def test_events_are_sent_in_batches_of_whole_transactions() -> None:
     big = watches.PART_BYTES // 2
     events = [event(1, big), event(1, big), event(2, 10), event(3, big), event(3, big), event(4, 1)]
     parts = [[one.event.item.mod_revision for one in part] for part in watches.parts(events)]

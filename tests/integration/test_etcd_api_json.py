@@ -152,10 +152,14 @@ async def test_errors_have_the_status_and_the_form_that_clients_know(tmp_path: p
             assert (await ask(session, "/v3/kv/range", {"key": "app/a"}))[0] == 400
             assert (await ask(session, "/v3/maintenance/snapshot", {}))[1]["code"] == 12
             assert (await ask(session, "/v3/nothing", {}))[0] == 404
-            status, told = await ask(session, "/v3/kv/put", {**PUT, "value": "A" * (4 * 2**20)})
-            assert (status, told["code"]) == (400, 3)
-            status, told = await ask(session, "/v3/watch", "{")
-            assert (status, told["error"]["grpc_code"], told["error"]["http_code"]) == (400, 3, 400)
+            status, current_status = await ask(session, "/v3/kv/put", {**PUT, "value": "A" * (4 * 2**20)})
+            assert (status, current_status["code"]) == (400, 3)
+            status, current_status = await ask(session, "/v3/watch", "{")
+            assert (status, current_status["error"]["grpc_code"], current_status["error"]["http_code"]) == (
+                400,
+                3,
+                400,
+            )
         for token, refused in (("", 400), ("wrong", 401)):
             async with asking(shop, token) as session:
                 assert (await ask(session, "/v3/kv/put", PUT))[0] == refused

@@ -81,9 +81,9 @@ async def test_each_mistake_of_an_address_is_named_with_the_option_that_mends_it
         "serves only gRPC": ((strict.grpc, ca, cert, key), "--listen-client-http-urls"),
         "requires TLS": ((strict.http,), "--store-ca"),
     }
-    for told, (used, hint) in cases.items():
+    for reported, (used, hint) in cases.items():
         found = await refused(strict.opened(*used))
-        assert told in found.message, found.message
+        assert reported in found.message, found.message
         assert hint in found.hint
 
 

@@ -186,7 +186,7 @@ async def test_a_refusal_that_shows_that_an_earlier_try_did_it_is_no_refusal() -
             )
 
 
-async def test_nobody_leads_is_told_within_two_seconds() -> None:
+async def test_a_missing_leader_is_reported_within_two_seconds() -> None:
     nobody = refusal(14, "etcdserver: no leader")
     with idle_time.at_most(2.0 + 2.0):
         async with cluster(Member(nobody), Member(nobody)) as through:
@@ -267,7 +267,7 @@ async def test_an_answer_older_than_one_before_is_the_last(older: Reply) -> None
     assert member.count(messages.TXN) == 2
 
 
-async def test_what_is_no_etcd_is_told_so() -> None:
+async def test_a_server_that_is_not_etcd_is_reported() -> None:
     page: Reply = lambda _: web.Response(text="<html>", status=502)  # noqa: E731
     async with cluster(Member(page)) as through:
         with pytest.raises(errors.NoQuorumError, match="does not serve etcd's JSON API"):
@@ -312,7 +312,7 @@ async def test_a_refusal_in_a_stream_that_had_begun_is_no_lease_without_time() -
             await through.call(messages.KEEP_ALIVE, {"ID": 9}, messages.Kept)
 
 
-async def test_what_only_root_is_told_is_named_and_not_invented() -> None:
+async def test_values_that_only_root_may_read_are_reported_as_unknown() -> None:
     member = Guarded(good(), version="3.6.0")
     async with cluster(member, user="mic") as through:
         found = await status.read(through, transactions.Ours("/x", "root", 1), 0)
@@ -324,7 +324,7 @@ async def test_what_only_root_is_told_is_named_and_not_invented() -> None:
     assert "bytes" not in shown
 
 
-async def test_an_authority_for_an_etcd_without_tls_is_told_at_once() -> None:
+async def test_a_ca_for_an_etcd_without_tls_is_rejected_immediately() -> None:
     async with cluster(Member(good())) as clear:
         used = access.Access(clear.access.address, trustme.CA().cert_pem.bytes().decode())
         through = gateway.Gateway(used, etcd_cluster.CLOCK)

@@ -122,7 +122,7 @@ class System:
         return found
 
     def active(self) -> list[str]:
-        return [name for name, told in self.mics().items() if told == "active"]
+        return [name for name, reported in self.mics().items() if reported == "active"]
 
 
 @pytest.fixture(scope="module")
@@ -176,9 +176,9 @@ def test_a_first_server_is_made_only_where_its_store_can_be(system: System) -> N
         "etcd requires a user": init(system, address, *engine[:2]),
         "permission denied": init(system, address.replace("/mine/", "/others/"), *engine),
     }
-    for told, ran in refused.items():
+    for reported, ran in refused.items():
         assert ran.code != 0
-        assert told in ran.stderr, ran
+        assert reported in ran.stderr, ran
         assert "Traceback" not in ran.stderr
     assert not system.world.directory("c1").exists()
     made = init(system, address, *engine)
@@ -198,11 +198,11 @@ def test_a_first_server_is_made_only_where_its_store_can_be(system: System) -> N
     assert f"etcd      {address}  (TLS)" in shown
     assert "source    the running coordinator (active)" in shown
     processes = [one.pid for one in cleanup.belonging(system.world.root)]
-    told = [files_in_use.of_process(pid, word) for pid in processes for word in ("cmdline", "environ")]
+    reported = [files_in_use.of_process(pid, word) for pid in processes for word in ("cmdline", "environ")]
     logs = [data for path, data in files_in_use.contents(system.world.root) if path.suffix == ".log"]
-    assert any(told)
+    assert any(reported)
     assert any(logs)
-    assert not [data for data in (*told, *logs) if PASSWORD.encode() in data]
+    assert not [data for data in (*reported, *logs) if PASSWORD.encode() in data]
 
 
 def _stranger(system: System) -> pathlib.Path:

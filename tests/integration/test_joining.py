@@ -74,8 +74,8 @@ def test_a_lost_answer_costs_nothing_and_the_same_line_gives_the_same_server(
     once_more = system.run(*system.join_words("n1", line))
     assert once_more.last == again.last
     assert "already joined with this token" in once_more.stderr
-    told = msgspec.json.decode(system.run(*system.join_words("n1", line, "", "-o", "json")).out)
-    assert told == {"server_id": used[0]["server_id"], "name": "n1", "state": "parked", "again": True}
+    response = msgspec.json.decode(system.run(*system.join_words("n1", line, "", "-o", "json")).out)
+    assert response == {"server_id": used[0]["server_id"], "name": "n1", "state": "parked", "again": True}
 
 
 def lines(system: joinworld.System) -> list[dict[str, str]]:
@@ -131,8 +131,8 @@ def test_a_machine_joins_through_any_server_and_gets_its_name_later(system: join
     server_id = ran.last.split()[3]
     assert f"tiercast server accept {server_id} NAME" in ran.stderr
     two_site_cluster.until(lambda: system.known(f"unnamed:{server_id}"), "it waits without a name")
-    told = system.told("server", "accept", server_id, "n3")
-    assert "unassigned until the document lists it" in told.stderr
+    report = system.run_when_ready("server", "accept", server_id, "n3")
+    assert "unassigned until the document lists it" in report.stderr
     two_site_cluster.until(lambda: system.own("n3").get("server") == "n3", "it has heard its name")
     system.apply("n2", "n3")
     two_site_cluster.until(lambda: system.greets("n3"), "n3 runs what the revision names")
@@ -152,15 +152,15 @@ def test_who_is_removed_stops_everything_and_is_parked_again(system: joinworld.S
 
 def test_who_is_expelled_is_out_at_once_everywhere_and_its_name_is_free(system: joinworld.System) -> None:
     two_site_cluster.until(lambda: system.own("n2").get("parent"), "it has a parent")
-    ran = system.told("server", "expel", "n2", "--yes", "-m", "stolen")
+    ran = system.run_when_ready("server", "expel", "n2", "--yes", "-m", "stolen")
     assert "expelled" in ran.stderr
     two_site_cluster.until(lambda: system.own("n2").get("parent") == "", "its link has ended")
     two_site_cluster.until(
         lambda: refusers(system) >= {"c1", "c2", "n1"}, lambda: f"all refuse it: {refusers(system)}"
     )
-    told = ": this identity is revoked"
+    text = ": this identity is revoked"
     two_site_cluster.until(
-        lambda: system.own("n2").get("turned_away", "").endswith(told), lambda: system.own("n2")
+        lambda: system.own("n2").get("turned_away", "").endswith(text), lambda: system.own("n2")
     )
     assert system.own("n2")["parent"] == ""
     two_site_cluster.until(

@@ -112,8 +112,10 @@ class Field:
     def state(self) -> str:
         """Of the rollout of the last revision; empty where nobody says."""
         ran = self.world.run("status", "-o", "json")
-        told = msgspec.json.decode(ran.out) if ran.code == 0 else {}
-        return str(told["rollout"]["state"]) if told and told["version"][1] == self.revision else ""
+        response = msgspec.json.decode(ran.out) if ran.code == 0 else {}
+        return (
+            str(response["rollout"]["state"]) if response and response["version"][1] == self.revision else ""
+        )
 
     def counts(self) -> Mapping[str, int]:
         return {name: clusters.count_processes(self.world.directory(name)) for name in PLACES}
@@ -210,8 +212,8 @@ def test_who_was_away_for_400_days_and_three_rotations_comes_back_by_itself(fiel
     field.apply("afterwards")
     assert field.pids()["c1"] == pids
     assert "afterwards" in field.run("show", "active", "--document")
-    told = field.run("server", "status", "--dir", str(field.world.directory("n2")))
-    assert "identity  until" in told
+    status = field.run("server", "status", "--dir", str(field.world.directory("n2")))
+    assert "identity  until" in status
 
 
 def test_who_is_expelled_loses_its_link_at_once_and_gets_nothing(field: Field) -> None:

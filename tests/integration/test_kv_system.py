@@ -195,12 +195,12 @@ def test_a_killed_mic_loses_no_acknowledged_put_and_its_watch_goes_on(pair: Pair
     assert observe.holder(MIC).pid != before
     clusters.until(lambda: watching.saw("/kv/run/39", "39"), "the watch has gone on")
     stderr = watching.end()
-    told = {one["item"]["key"]: one["item"]["value"] for one in watching.lines}
+    reported = {one["item"]["key"]: one["item"]["value"] for one in watching.lines}
     revisions = [one["item"]["mod_revision"] for one in watching.lines]
     assert revisions == sorted(revisions)
     acked = {f"/kv/{key}": value for key, value in pair.acked.items()}
     if "have been removed" not in stderr:
-        assert told == acked
+        assert reported == acked
     kept = json.loads(pair.good("kv", "get", "run/", "--prefix", "-o", "json"))["items"]
     assert {one["key"]: one["value"] for one in kept} == acked
     assert all(one["version"] == 1 for one in kept if one["key"] != "/kv/run/begin"), "nothing was done twice"
@@ -266,7 +266,7 @@ def test_programs_see_their_servers_view_with_every_parent_away(pair: Pair) -> N
     )
     pair.world.cut_power(["c1"])
     assert pair.good(*here).startswith("revision 2 ")
-    told = pair.log("follow").count(seen)
+    reported = pair.log("follow").count(seen)
     shell = pair.world.shells.pop("n1")
     shell.kill()
     shell.wait(clusters.WAIT_S)
@@ -278,7 +278,7 @@ def test_programs_see_their_servers_view_with_every_parent_away(pair: Pair) -> N
         if str(FOLLOWS).encode() in _command(pathlib.Path(f"/proc/{one.pid}"))
     )
     os.kill(program, signal.SIGKILL)
-    clusters.until(lambda: pair.log("follow").count(seen) > told, "the program is back and looks again")
+    clusters.until(lambda: pair.log("follow").count(seen) > reported, "the program is back and looks again")
     assert "follow" in pair.good(*here)
 
 

@@ -265,7 +265,7 @@ class Kept:
             self.launcher, clock.SystemClock(), lambda: work, self.notices.append, policy=policy
         )
 
-    def told(self, kind: type[supervisor.Notice]) -> list[supervisor.Notice]:
+    def notices_of(self, kind: type[supervisor.Notice]) -> list[supervisor.Notice]:
         return [notice for notice in self.notices if isinstance(notice, kind)]
 
 
@@ -290,11 +290,11 @@ async def test_a_crash_loop_is_announced_and_a_stop_ends_it(tmp_path: pathlib.Pa
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(kept.keeper.run)
         kept.keeper.want(machine.Wanted.RUNNING)
-        await conditions.eventually(lambda: kept.told(machine.CrashLooping))
+        await conditions.eventually(lambda: kept.notices_of(machine.CrashLooping))
         kept.keeper.want(machine.Wanted.STOPPED)
         await kept.keeper.until(machine.State.STOPPED)
         tasks.cancel_scope.cancel()
-    assert kept.told(machine.CrashLooping) == [machine.CrashLooping(3, "exited with status 7")]
+    assert kept.notices_of(machine.CrashLooping) == [machine.CrashLooping(3, "exited with status 7")]
 
 
 @asynchronous

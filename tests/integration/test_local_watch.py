@@ -130,7 +130,9 @@ async def test_whoever_does_not_read_gets_the_newest_and_delays_nobody(tmp_path:
         await program.stream.aclose()
 
 
-async def test_two_hundred_programs_are_told_and_forgotten_when_they_go(tmp_path: pathlib.Path) -> None:
+async def test_two_hundred_watchers_are_notified_and_removed_when_they_disconnect(
+    tmp_path: pathlib.Path,
+) -> None:
     async with serving(tmp_path) as server:
         programs = [await asking(server.path, b'{"watch": "view"}') for _ in range(200)]
         for one in programs:

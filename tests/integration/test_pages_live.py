@@ -18,8 +18,8 @@ pytestmark = pytest.mark.skipif(not browser.CHROMIUM, reason="needs chromium")
 
 
 def mic_pid(running):
-    told = running.run("server", "status", "--dir", str(running.directory("c1"))).out
-    found = re.search(r"mic1@\S+ +running +pid (\d+)", told)
+    status = running.run("server", "status", "--dir", str(running.directory("c1"))).out
+    found = re.search(r"mic1@\S+ +running +pid (\d+)", status)
     return int(found[1]) if found else 0
 
 

@@ -71,8 +71,8 @@ class Server:
     def command(self) -> list[str]:
         code = "import signal; from coordinator import limits; "
         for number, patience_s in PATIENCE_S.items():
-            told = f"lambda *_: setattr(limits, 'READY_TIMEOUT_S', {patience_s})"
-            code += f"signal.signal({number:d}, {told}); "
+            text = f"lambda *_: setattr(limits, 'READY_TIMEOUT_S', {patience_s})"
+            code += f"signal.signal({number:d}, {text}); "
         code += "from nodeagent.supervision import reaping; reaping.ROUND_S = 0.5; "
         code += "from nodeagent.main.commands import server; server()"
         return [sys.executable, "-P", "-c", code, "run", "--dir", str(self.layout.root)]
@@ -240,11 +240,11 @@ def test_its_service_manager_hears_how_it_is_and_a_restart_keeps_the_nodes(
         def hears(word: str) -> Callable[[], bool]:
             return lambda: word in manager.recv(4096).decode()
 
-        for told in (False, True):  # as systemd restarts a service with KillMode=process
+        for is_announced in (False, True):  # as systemd restarts a service with KillMode=process
             assert server.process is not None
             server.process.terminate()
             assert server.process.wait(DEADLINE_S) == 0
-            if told:
+            if is_announced:
                 until(hears("STOPPING=1"), "it says that it stops")
             server.start(NOTIFY_SOCKET=str(tmp_path / "notify"), WATCHDOG_USEC="300000")
             until(hears("READY=1"), "it says that it serves")

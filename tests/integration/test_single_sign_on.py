@@ -153,7 +153,7 @@ async def test_an_address_that_only_the_user_information_marks_as_unverified_is_
     await system.rejects(await system.redirected("new"), "not verified")
 
 
-async def test_a_user_with_too_many_groups_is_not_told_to_join_another_one(system):
+async def test_the_error_for_too_many_groups_does_not_suggest_joining_another(system):
     system.provider.add_user("many", email="many@example.com")
     system.provider.claims = {"_claim_names": {"groups": "src1"}}
     code, answer = await system.login("many")

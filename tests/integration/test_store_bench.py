@@ -9,7 +9,7 @@ from bench.store import failover, load, ours, weight
 pytestmark = [pytest.mark.integration, pytest.mark.anyio]
 
 
-async def test_a_killed_leader_is_followed_and_what_writers_were_told_is_kept(tmp_path: pathlib.Path) -> None:
+async def test_a_killed_leader_is_replaced_and_acknowledged_writes_are_kept(tmp_path: pathlib.Path) -> None:
     system = failover.Ours(tmp_path)
     try:
         row = await failover.measure(system, kills=1)

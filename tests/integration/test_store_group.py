@@ -86,11 +86,11 @@ async def test_leader_transfers_leadership_before_it_closes(
         await group.put(leader, "/k")
         term = (await group.stores[leader].status()).term
         await group.close(leader)
-        told = [await store.status() for store in group.stores.values()]
-        led = [one for one in told if one.leader in group.stores]
+        status = [await store.status() for store in group.stores.values()]
+        led = [one for one in status if one.leader in group.stores]
         if led and led[0].term == term + 1:
             return
-        tries.append((term, told))
+        tries.append((term, status))
         await group.open(leader)
     pytest.fail(f"not one election, in which nobody is asked twice: term and then {tries}")
 
@@ -114,8 +114,8 @@ async def test_the_feature_level_rises_on_request_once_all_members_are_online(
     await group.open("m3")
 
     async def understood() -> bool:
-        told = await group.stores["m2"].status()
-        return (told.level, told.next_level) == (commands.RELEASED, level)
+        status = await group.stores["m2"].status()
+        return (status.level, status.next_level) == (commands.RELEASED, level)
 
     await conditions.eventually(understood)
     assert await group.stores["m2"].raise_level() == level

@@ -149,7 +149,7 @@ class Trio:
         return found
 
     def active(self) -> list[str]:
-        return [name for name, told in self.mics().items() if told == "active"]
+        return [name for name, reported in self.mics().items() if reported == "active"]
 
     def the_active(self) -> str:
         """Return the active coordinator once all have responded. On a busy machine, one may respond late."""

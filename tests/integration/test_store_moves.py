@@ -113,7 +113,7 @@ class Moving:
         found: list[str] = []
 
         def one() -> bool:
-            found[:] = [name for name, told in self.said().items() if told == "active"]
+            found[:] = [name for name, reported in self.said().items() if reported == "active"]
             return len(found) == 1
 
         clusters.until(one, lambda: f"one is active: {self.said()}")

@@ -79,7 +79,7 @@ async def test_returning_member_reports_and_keeps_the_entries_that_the_others_lo
         raise AssertionError("a read without a majority")
 
     await conditions.eventually(refused_by_name)
-    assert any("acknowledged changes" in told for told in (await group.stores["m2"].status()).alarms)
+    assert any("acknowledged changes" in status for status in (await group.stores["m2"].status()).alarms)
     await group.close()
     assert b"by m1 and m3 alone" in b"".join(one.read_bytes() for one in (tmp_path / "m1").glob("journal-*"))
 
@@ -110,13 +110,13 @@ async def test_a_member_with_an_older_disk_follows_without_a_vote_until_it_has_c
         held.close()
     await group.open(name)
 
-    async def told() -> bool:
+    async def has_alarm() -> bool:
         status = await group.stores[await group.leader()].status()
         return [one.note for one in status.members if one.member == name] == [
             "reconnected with an outdated disk"
         ]
 
-    await conditions.eventually(told)
+    await conditions.eventually(has_alarm)
 
     async def whole() -> bool:
         votes = not (await group.stores[name].status()).alarms

@@ -107,16 +107,16 @@ def test_a_prepared_revision_is_checked_where_it_will_run_and_activated_by_its_n
 
 
 def test_a_trace_shows_each_tier_and_the_role_that_all_waited_for(cluster: clusters.Cluster) -> None:
-    told = msgspec.json.decode(cluster.run("rollout", "trace", "-o", "json").out)
-    assert (told["state"], told["version"][1]) == ("converged", cluster.revision)
-    steps = [(step["tier"], step["what"]) for step in told["critical"]]
+    response = msgspec.json.decode(cluster.run("rollout", "trace", "-o", "json").out)
+    assert (response["state"], response["version"][1]) == ("converged", cluster.revision)
+    steps = [(step["tier"], step["what"]) for step in response["critical"]]
     assert steps[:2] == [("mic", "plan"), ("mic", "commit")]
     assert steps[-3:] == [("server", "link"), ("server", "store"), ("role", "start")]
-    last = told["sites"][0]["slowest"]
-    assert f" {told['critical'][-1]['name']} " in cluster.run("describe", last).out, (
+    last = response["sites"][0]["slowest"]
+    assert f" {response['critical'][-1]['name']} " in cluster.run("describe", last).out, (
         "a role of the slowest server"
     )
-    assert {site["site"]: site["ready"] for site in told["sites"]} == {"central": 2, "north": 2}
+    assert {site["site"]: site["ready"] for site in response["sites"]} == {"central": 2, "north": 2}
 
 
 def begun(cluster: clusters.Cluster, word: str, *options: str, document: str = "") -> int:
@@ -259,8 +259,8 @@ def acked(cluster: clusters.Cluster, server: str) -> list[str]:
     """The revisions that a ServerShell has acked, in order."""
     whole, _, _being_written = cluster.world.log(server).read_text(errors="replace").rpartition("\n")
     lines = whole.splitlines()
-    told = [msgspec.json.decode(line) for line in lines if '"server acks"' in line]
-    return [revision for revision, _ in itertools.groupby(one["revision"] for one in told)]
+    response = [msgspec.json.decode(line) for line in lines if '"server acks"' in line]
+    return [revision for revision, _ in itertools.groupby(one["revision"] for one in response)]
 
 
 @pytest.mark.system
@@ -273,8 +273,8 @@ def test_a_change_that_cuts_off_its_own_sites_is_taken_back_there_without_a_pare
     file = cluster.world.root / "cut.yaml"
     file.write_text(document.replace("type: mic,", f"type: mic, params: {{port: {WRONG_PORT}}},"))
     with socket.create_server((clusters.MIC[0], WRONG_PORT)):
-        told = cluster.run("apply", str(file), "--yes", "--confirm", "5s", "--wait", "none")
-        assert "tiercast rollout confirm" in told.stderr
+        result = cluster.run("apply", str(file), "--yes", "--confirm", "5s", "--wait", "none")
+        assert "tiercast rollout confirm" in result.stderr
         cluster.revision = held + 2
         cluster.settled()
     assert acked(cluster, "n1")[before:] == [f"r{held + 1}", f"r{held}", f"r{held + 2}"]

@@ -121,8 +121,8 @@ def test_the_wheel_holds_no_benchmark_results(installed: pathlib.Path) -> None:
 
 
 def test_the_demo_of_the_wheel_has_its_document_there(installed: pathlib.Path) -> None:
-    told = ran(installed, "python", "-c", "from bench.demo import place; print(place.document())")
-    found = pathlib.Path(told.strip())
+    reported = ran(installed, "python", "-c", "from bench.demo import place; print(place.document())")
+    found = pathlib.Path(reported.strip())
     assert found.is_relative_to(installed.parent)
     assert found.read_bytes() == (tree.ROOT / "examples" / "two-sites.yaml").read_bytes()
 
@@ -159,13 +159,13 @@ def test_the_tour_works_outside_of_a_checkout(installed: pathlib.Path, short: pa
 
 def typed_through(screen: process.Screen, running: "subprocess.Popen[str]") -> str:
     """Answer every question until the script ends; all that it showed."""
-    told, ends = "", time.monotonic() + TOUR_S
+    reported, ends = "", time.monotonic() + TOUR_S
     while running.poll() is None:
-        assert time.monotonic() < ends, f"the tour has not ended:\n{told}{screen.seen}"
+        assert time.monotonic() < ends, f"the tour has not ended:\n{reported}{screen.seen}"
         for question, answer in TYPED.items():
             if screen.shows(question):
-                told, screen.seen = told + screen.seen, ""
+                reported, screen.seen = reported + screen.seen, ""
                 screen.type(answer)
         time.sleep(0.02)
     screen.shows("")
-    return told + screen.seen
+    return reported + screen.seen

@@ -197,7 +197,7 @@ def test_away_from_the_master_site_it_administers_only_where_the_role_says_so(tm
     anyio.run(main)
 
 
-def test_what_happens_is_told_over_the_link_of_any_web_role(tmp_path: pathlib.Path) -> None:
+def test_events_arrive_through_any_web_role(tmp_path: pathlib.Path) -> None:
     async def main() -> None:
         async with (
             two_servers(tmp_path, with_web_role()) as (c1, n1, token),

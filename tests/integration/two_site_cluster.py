@@ -170,7 +170,7 @@ class Cluster:
         """Programs that do not answer what they must."""
         expected = {role: f"{self.word} from {role} revision {self.revision}" for role in GREETERS}
         expected |= {role: self.word if role in BY_CHANGE else "stays" for role in PAGES}
-        return [f"{role}: {told}" for role, told in self.answers() if told != expected[role]]
+        return [f"{role}: {reported}" for role, reported in self.answers() if reported != expected[role]]
 
     def answers(self) -> Iterator[tuple[str, str]]:
         for ask, roles in ((observe.line, GREETERS), (observe.page, PAGES)):
@@ -192,18 +192,18 @@ class Cluster:
         """As the API gives it. Raises `TiercastError`."""
         known = contexts.read(self.world.context_file)
         client = https.HttpsClient(known.contexts[known.current])
-        told: dict[str, Any] = msgspec.json.decode(
+        response: dict[str, Any] = msgspec.json.decode(
             client.call(api_client.Ask(path=f"{api_client.CFG}/status?details=true", timeout_s=10.0)).body
         )
-        return told
+        return response
 
     def state(self) -> str:
         """Of the rollout of the last word; empty where nobody says."""
         try:
-            told = self.status()
+            status = self.status()
         except errors.TiercastError:
             return ""
-        return str(told["rollout"]["state"]) if told["version"][1] == self.revision else ""
+        return str(status["rollout"]["state"]) if status["version"][1] == self.revision else ""
 
     def sync(self, server: str) -> str:
         """What status says of one server; empty where nobody says."""

@@ -251,8 +251,8 @@ def test_any_text_like_yaml_is_a_document_or_an_error_with_a_place(text: str) ->
 def test_the_quick_reader_of_yaml_gives_what_the_other_gives_without_a_finding(text: str) -> None:
     source = yaml_text.Text("a", f"a: 1\n{text}")
     quick, parsed = yaml_values.parse(source.text), yaml_text.parse(source)
-    told = bool(source.findings.result())
-    assert quick == (None if told or parsed is None else parsed[0])
+    reported = bool(source.findings.result())
+    assert quick == (None if reported or parsed is None else parsed[0])
 
 
 @hypothesis.given(st.dictionaries(st.text(max_size=5), JSON, max_size=4))

@@ -51,7 +51,7 @@ def test_one_network_is_one_source() -> None:
     assert connection_limit.of_one("") == ""
 
 
-def test_peers_of_ipv4_are_told_apart_also_at_a_socket_that_serves_both() -> None:
+def test_ipv4_peers_are_distinguished_on_a_dual_stack_socket() -> None:
     assert (
         connection_limit.of_one("::ffff:10.0.0.1")
         == connection_limit.of_one("10.0.0.1")

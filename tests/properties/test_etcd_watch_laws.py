@@ -137,7 +137,7 @@ async def play(world: mic_world.World, at: context.RequestContext, seed: int) ->
     assert client.seen == wanted, seed
 
 
-async def test_a_client_that_goes_on_from_what_it_was_told_misses_nothing(seed: int) -> None:
+async def test_a_client_that_resumes_from_its_last_response_misses_nothing(seed: int) -> None:
     """A progress answer named the present revision while events before it waited: after a reconnect they never came."""
     async with opened() as (world, at):
         for story in range(STORIES):

@@ -154,7 +154,7 @@ def _seen(
     everyone = frozenset({*topology.places(_base())})
     live = [world.transition.Live(names.Version(1, 9), active)]
     live += [world.transition.Live(names.Version(1, 8), document, everyone) for document in older]
-    facts = {mic.FACT: mic.told(held)}
+    facts = {mic.FACT: mic.format_members(held)}
     return kinds.Observed(CATALOGUE, tuple(live), members=frozenset(held), facts=facts, today=world.TODAY)
 
 
@@ -232,7 +232,7 @@ def test_an_address_is_taken_once_the_other_server_has_left_it() -> None:
     assert isinstance(waiting, steps.Wait)
 
 
-def test_servers_that_exchange_their_addresses_are_told_the_way() -> None:
+def test_servers_that_exchange_their_addresses_get_a_migration_plan() -> None:
     def exchanged(plain: Plain) -> None:
         _address("n1", "10.2.0.12")(plain)
         _address("n2", "10.2.0.11")(plain)

@@ -59,7 +59,7 @@ REQUESTS: st.SearchStrategy[tuple[Verb, Any]] = st.one_of(
 STEPS = st.lists(st.tuples(REQUESTS, st.integers(0, 7)), min_size=5, max_size=30)
 
 
-class Told:
+class TokenHistory:
     """A world, the tokens that were handed out in it, and what must hold after every step."""
 
     def __init__(self, world: people_world.World, served: service.Mic) -> None:
@@ -118,8 +118,8 @@ def test_somebody_can_always_enter_and_nobody_is_more_than_they_are(steps: list[
     async def main() -> None:
         world = people_world.World()
         served, _ = await world.begun()
-        told = Told(world, served)
+        history = TokenHistory(world, served)
         for (verb, request), which in steps:
-            await told.step(verb, request, which)
+            await history.step(verb, request, which)
 
     anyio.run(main)

@@ -90,14 +90,14 @@ def test_the_parents_copy_equals_the_table_once_all_rollups_are_sent(
 
 @given(st.lists(st.tuples(SERVER, ACK), max_size=20))
 def test_the_table_keeps_the_newest_ack_in_any_order(
-    told: list[tuple[names.ServerId, messages.AckState]],
+    reports: list[tuple[names.ServerId, messages.AckState]],
 ) -> None:
     table = ack_table.Table()
-    for server, ack in told:
+    for server, ack in reports:
         table.take_acks(((server, ack),), 0.0)
     for server, row in table.rows.items():
         assert row.ack is not None
-        assert row.ack.epoch == max(ack.epoch for one, ack in told if one == server)
+        assert row.ack.epoch == max(ack.epoch for one, ack in reports if one == server)
 
 
 @given(ACK, ACK, st.booleans(), st.sampled_from((0, limits.ROLLUP_MANY - 1, limits.ROLLUP_MANY)))
@@ -198,16 +198,16 @@ def test_incremental_counts_equal_a_full_recount(
 
 @given(st.lists(st.tuples(st.integers(1, 3), SERVER, ACK), max_size=12), st.randoms(use_true_random=False))
 def test_rows_of_several_links_end_in_one_picture_however_they_mix(
-    told: list[tuple[int, names.ServerId, messages.AckState]], rng: random.Random
+    reports: list[tuple[int, names.ServerId, messages.AckState]], rng: random.Random
 ) -> None:
     """Each epoch has only one ack, and the order within each connection is kept."""
-    truth = {(server, ack.epoch): ack for _, server, ack in told}
-    turns = [number for number, _, _ in told]
+    truth = {(server, ack.epoch): ack for _, server, ack in reports}
+    turns = [number for number, _, _ in reports]
     rng.shuffle(turns)
-    waiting = {number: [row for row in told if row[0] == number] for number in turns}
+    waiting = {number: [row for row in reports if row[0] == number] for number in turns}
     mixed = [waiting[number].pop(0) for number in turns]
     pictures = []
-    for order in (told, mixed):
+    for order in (reports, mixed):
         picture = convergence.Convergence()
         version, targets = VERSIONS[0], targets_of(SERVERS[0], leaving=False)
         picture.activate(names.RolloutId("ro"), version, DIGESTS[version], targets, 0.0)
@@ -218,7 +218,7 @@ def test_rows_of_several_links_end_in_one_picture_however_they_mix(
     assert pictures[0] == pictures[1]
 
 
-TOLD = st.one_of(  # mostly the acks of healthy servers
+ACKS = st.one_of(  # mostly the acks of healthy servers
     ACK,
     ACK.map(lambda ack: msgspec.structs.replace(ack, code=messages.STALE)),
     *[
@@ -231,7 +231,7 @@ TOLD = st.one_of(  # mostly the acks of healthy servers
 ROLLUP_STEP = st.one_of(
     st.tuples(
         st.integers(1, 2),
-        st.lists(st.tuples(SERVER, st.sampled_from((True,) * 5 + (False,)), TOLD), min_size=1, max_size=6),
+        st.lists(st.tuples(SERVER, st.sampled_from((True,) * 5 + (False,)), ACKS), min_size=1, max_size=6),
     ),
     st.sampled_from(VERSIONS),
     st.floats(0.1, 9.0),
@@ -284,8 +284,8 @@ def test_the_rows_of_a_rollup_make_the_picture_that_they_make_one_by_one(
             case str():
                 for picture in (together, single):
                     picture.excuse(picture.excused ^ {names.ServerId(step)}, now)
-            case (int() as link, list() as told):
-                rows = [messages.Row(*row) for row in told]
+            case (int() as link, list() as reported):
+                rows = [messages.Row(*row) for row in reported]
                 for row in check_taken(together, names.LinkId(link), rows, now):
                     single.row(names.LinkId(link), row, now)
         assert {name: vars_of(facts) for name, facts in together.facts.items()} == {
@@ -295,14 +295,14 @@ def test_the_rows_of_a_rollup_make_the_picture_that_they_make_one_by_one(
         assert (together.converged_at, together.deadline) == (single.converged_at, single.deadline)
 
 
-@given(st.lists(st.tuples(st.integers(1, 2), SERVER, st.booleans(), st.none() | TOLD), max_size=12), SERVER)
+@given(st.lists(st.tuples(st.integers(1, 2), SERVER, st.booleans(), st.none() | ACKS), max_size=12), SERVER)
 def test_an_activation_judges_servers_as_their_next_rows_do(
-    told: list[tuple[int, names.ServerId, bool, messages.AckState | None]], leaving: names.ServerId
+    reports: list[tuple[int, names.ServerId, bool, messages.AckState | None]], leaving: names.ServerId
 ) -> None:
     picture = convergence.Convergence()
     old, new = VERSIONS
     picture.activate(names.RolloutId("ro-1"), old, DIGESTS[old], targets_of(leaving, leaving=False), 1.0)
-    for number, server, linked, ack in told:
+    for number, server, linked, ack in reports:
         picture.row(names.LinkId(number), messages.Row(server, linked, ack), 2.0)
     picture.excuse(frozenset(SERVERS[1:2]), 2.5)
     picture.activate(names.RolloutId("ro-2"), new, DIGESTS[new], targets_of(leaving, leaving=True), 3.0)
@@ -327,10 +327,10 @@ def test_a_server_silent_before_an_activation_is_absent_and_one_that_accepted_it
     targets = {SERVERS[0]: convergence.TargetServer(names.ServerName("n1"), names.SiteName("north"))}
 
     def ack(version: names.Version, seq: int) -> messages.Row:
-        told = messages.AckState(
+        reported = messages.AckState(
             version, DIGESTS[version], messages.Level.READY, messages.Outcome.OK, names.Epoch(1, seq)
         )
-        return messages.Row(SERVERS[0], True, told)
+        return messages.Row(SERVERS[0], True, reported)
 
     picture.activate(names.RolloutId("ro-1"), old, DIGESTS[old], targets, 1.0)
     picture.row(link, ack(old, 1), 10.0)

@@ -29,7 +29,7 @@ def signed() -> cluster.Cluster:
 
 @given(st.lists(ACK, max_size=12), st.booleans())
 def test_an_ack_without_outputs_changes_neither_what_is_due_nor_when(
-    told: list[tuple[int, messages.Level, messages.Outcome, int, float]], draining: bool
+    reports: list[tuple[int, messages.Level, messages.Outcome, int, float]], draining: bool
 ) -> None:
     made, now = signed(), 2.0
     machine = made.ic()
@@ -40,7 +40,7 @@ def test_an_ack_without_outputs_changes_neither_what_is_due_nor_when(
     if draining:
         machine.drain(now)
     reported: dict[names.ServerId, messages.AckState | None] = {}
-    for link, level, outcome, seq, later in told:
+    for link, level, outcome, seq, later in reports:
         now += later
         ack, due = made.ack(level=level, outcome=outcome, epoch=names.Epoch(1, seq)), machine.deadline
         outputs = machine.take_acks([(names.LinkId(link), ack, now)], now)
@@ -55,7 +55,7 @@ def test_an_ack_without_outputs_changes_neither_what_is_due_nor_when(
         if isinstance(output, events.Send) and isinstance(output.frame, messages.Rollup):
             reported |= {row.server: row.ack for row in output.frame.rows}
     greatest = {
-        cluster.sid(name): max((seq for to, _, _, seq, _ in told if to == link), default=0)
+        cluster.sid(name): max((seq for to, _, _, seq, _ in reports if to == link), default=0)
         for link, name in CHILDREN.items()
     }
     for server, seq in greatest.items():
@@ -65,7 +65,7 @@ def test_an_ack_without_outputs_changes_neither_what_is_due_nor_when(
 
 @given(st.lists(ACK, max_size=8))
 def test_a_server_is_timed_alike_by_either_way_of_its_ack(
-    told: list[tuple[int, messages.Level, messages.Outcome, int, float]],
+    reports: list[tuple[int, messages.Level, messages.Outcome, int, float]],
 ) -> None:
     made, took = signed(), []
     for shortest in (True, False):
@@ -73,7 +73,7 @@ def test_a_server_is_timed_alike_by_either_way_of_its_ack(
         machine.watch.stored(names.Version(1, 1), now)
         for link, name in CHILDREN.items():
             cluster.come(machine, link, f"id-{name}", made.hello(cluster.KINDS.SHELL, "", name))
-        for link, level, outcome, seq, later in told:
+        for link, level, outcome, seq, later in reports:
             now += later
             ack = made.ack(level=level, outcome=outcome, epoch=names.Epoch(1, seq))
             if shortest:
@@ -89,11 +89,11 @@ def test_a_server_is_timed_alike_by_either_way_of_its_ack(
 
 @given(st.lists(ACK, max_size=12), st.lists(st.integers(1, 12), max_size=12))
 def test_batched_acks_have_the_same_result_as_sequential_acks(
-    told: list[tuple[int, messages.Level, messages.Outcome, int, float]], sizes: list[int]
+    reports: list[tuple[int, messages.Level, messages.Outcome, int, float]], sizes: list[int]
 ) -> None:
     made = signed()
     acks, now = [], 2.0
-    for link, level, outcome, seq, later in told:
+    for link, level, outcome, seq, later in reports:
         now += later
         ack = made.ack(level=level, outcome=outcome, epoch=names.Epoch(1, seq))
         acks.append((names.LinkId(link), ack, now))
@@ -114,13 +114,13 @@ BEAT = st.tuples(st.sampled_from(sorted(CHILDREN)), st.integers(0, 2), st.intege
 
 
 @given(st.lists(BEAT, max_size=8))
-def test_a_heartbeat_is_handled_alike_by_either_way(told: list[tuple[int, int, int, float]]) -> None:
+def test_a_heartbeat_is_handled_alike_by_either_way(reports: list[tuple[int, int, int, float]]) -> None:
     made, left = signed(), []
     for shortest in (True, False):
         machine, now, outputs = made.ic(), 2.0, list[object]()
         for link, name in CHILDREN.items():
             cluster.come(machine, link, f"id-{name}", made.hello(cluster.KINDS.SHELL, "", name))
-        for link, serial, acked, later in told:
+        for link, serial, acked, later in reports:
             now += later
             beat = messages.Heartbeat(b"", objects.Numbers(names.Serial(1, serial)), acked)
             if shortest:
@@ -132,14 +132,14 @@ def test_a_heartbeat_is_handled_alike_by_either_way(told: list[tuple[int, int, i
 
 
 @given(st.lists(st.tuples(st.sampled_from(sorted(CHILDREN)), *[st.booleans()] * 3), max_size=12))
-def test_heartbeats_of_servers_that_have_acked_are_handled_alike_by_either_way(told):
+def test_heartbeats_of_servers_that_have_acked_are_handled_alike_by_either_way(reports):
     made, left = signed(), []
     for shortest in (True, False):
         machine, outputs = made.ic(), []
         for link, name in CHILDREN.items():
             cluster.come(machine, link, f"id-{name}", made.hello(cluster.KINDS.SHELL, "", name))
             machine.take_acks([(link, made.ack(epoch=names.Epoch(1, 1)), 2.0)], 2.0)
-        for link, behind, lost_ack, other_body in told:
+        for link, behind, lost_ack, other_body in reports:
             child = machine.publisher.children[link]
             child.holds = "other" if other_body else child.holds
             beat = messages.Heartbeat(b"", objects.Numbers() if behind else child.sent, 1 + lost_ack)

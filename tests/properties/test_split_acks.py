@@ -72,10 +72,10 @@ def ic_states(steps, *, split):
     relay = made.ic()
     machine, parent = timed_relay.TimedRelay(relay), cluster.linked_upwards(relay, made)
     machine.watch.stored(names.Version(1, 1), now)
-    for word, changes, told in [*(("come", {}, [(link, 0, 0)]) for link in CHILDREN), *steps]:
+    for word, changes, reports in [*(("come", {}, [(link, 0, 0)]) for link in CHILDREN), *steps]:
         now += 0.1
-        shared, link = shared_with(changes), told[0][0]
-        parts = [(to, split_acks.OWN.pack(1, seq, 1, admission), now) for to, seq, admission in told]
+        shared, link = shared_with(changes), reports[0][0]
+        parts = [(to, split_acks.OWN.pack(1, seq, 1, admission), now) for to, seq, admission in reports]
         if word == "split" and split:
             outputs = machine.take_group(shared, parts, now)
         elif word in {"split", "whole"}:

@@ -153,8 +153,8 @@ def test_watcher_that_applies_its_batches_has_the_content_of_the_prefix(
             watcher = hub.open(prefix, 0)
         state, result = mvcc.apply(state, command)
         if isinstance(result, mvcc.Applied):
-            told = hub.publish(state, result.events)
-            assert (watcher in told) == (
+            reported = hub.publish(state, result.events)
+            assert (watcher in reported) == (
                 watcher is not None and any(e.item.key.startswith(prefix) for e in result.events)
             )
         if watcher is not None and source.random() < 0.3:
@@ -193,12 +193,12 @@ def published(hub: watch.Hub, state: mvcc.State, command: commands.Command, now:
 
 @settings(max_examples=200)
 @given(LOGS, st.sampled_from([b"", b"/a", b"/b"]), st.integers(1, 12), st.integers())
-def test_a_watcher_is_told_of_every_change_however_slow_it_is(
+def test_a_slow_watcher_receives_every_change(
     log: list[commands.Command | None], prefix: bytes, start: int, seed: int
 ) -> None:
     """Regression test: changes that overflowed the watcher's queue were reduced to the last change of each key."""
     source, state, hub = random.Random(seed), mvcc.State(), watch.Hub(mvcc.State())
-    told: list[port.Event] = []
+    received: list[port.Event] = []
     wanted: list[port.Event] = []
     with pytest.MonkeyPatch.context() as small:
         small.setattr(limits, "STORE_WATCH_EVENTS", 3)
@@ -213,21 +213,21 @@ def test_a_watcher_is_told_of_every_change_however_slow_it_is(
                 one for one in result.events if one.item.key.startswith(prefix) and state.revision >= start
             ]
             if source.random() < 0.1:
-                take(watcher, hub, state, told)
+                take(watcher, hub, state, received)
         while watcher.waiting:
-            take(watcher, hub, state, told)
-    lost = len(wanted) - len(told)
-    assert told == wanted[lost:]
+            take(watcher, hub, state, received)
+    lost = len(wanted) - len(received)
+    assert received == wanted[lost:]
     assert not lost or state.compacted, "only a compaction forgets"
 
 
-def take(watcher: watch.Watcher, hub: watch.Hub, state: mvcc.State, told: list[port.Event]) -> None:
+def take(watcher: watch.Watcher, hub: watch.Hub, state: mvcc.State, received: list[port.Event]) -> None:
     batch = watcher.take(state, hub.history)
     if batch.reset is not None:
-        told.clear()
+        received.clear()
         return
-    told += batch.events
-    last = told[-1].item.mod_revision if told else 0
+    received += batch.events
+    last = received[-1].item.mod_revision if received else 0
     assert last <= batch.revision <= state.revision
     assert not watcher.waiting or watcher._events[0].item.mod_revision > batch.revision
 

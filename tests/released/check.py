@@ -108,9 +108,9 @@ def run(program: str, name: str, more: fixture.Part | None = None, *, keep: bool
         system.sweep(root)
         if not keep:
             shutil.rmtree(root, ignore_errors=True)
-    told = f"FAILED, {len(differences)} differences" if differences else "ok"
+    text = f"FAILED, {len(differences)} differences" if differences else "ok"
     where = f", in {root}" if keep else ""
-    print(f"{name}: {told} ({compared} values compared, {time.monotonic() - begun:.0f} s{where})")
+    print(f"{name}: {text} ({compared} values compared, {time.monotonic() - begun:.0f} s{where})")
     for one in differences:
         print(f"  {one}"[:600])
     return not differences

@@ -33,11 +33,11 @@ def begin(check: fixture.Check) -> None:
             running.start(name, address)
     system.until(lambda: running.run("status").code != 8, "the API answers")
     if manifest.get("first"):
-        told = log_in_within(
+        reported = log_in_within(
             lambda: running.do("login", "eve", "--password-stdin", given="the first login\n")
         ).stderr
-        if "first login" not in told:
-            check.fail(f"the one-time secret does not allow the first login: {told.strip()}")
+        if "first login" not in reported:
+            check.fail(f"the one-time secret does not allow the first login: {reported.strip()}")
     else:
         log_in_within(lambda: log_in(running, manifest["logins"]["ada"]))
     running.converged(check.found["version"][1])
@@ -126,8 +126,8 @@ def people(check: fixture.Check) -> None:
         shutil.copyfile(running.root / "contexts.yaml", own["TIERCAST_CONTEXT_FILE"])
         (running.root / "others.yaml").chmod(0o600)
         log_in(running, who, environment=own)
-        told = running.ask("whoami", environment=own)
-        check.same(who[:3], [told["name"], told["domain"], told["role"]], f"login of {who[0]}")
+        response = running.ask("whoami", environment=own)
+        check.same(who[:3], [response["name"], response["domain"], response["role"]], f"login of {who[0]}")
     expires = {one["id"]: one["expires"] for one in found["tokens"]}
     for name, token in manifest.get("api_tokens", {}).items():
         ran = running.run("whoami", "-o", "json", environment={"TIERCAST_TOKEN": token})
@@ -202,8 +202,8 @@ def starts(root: pathlib.Path, name: str) -> int:
 
 def apply(running: system.System, *words: object) -> int:
     """The revision that it made; `status` may be a kept answer while no MIC is active."""
-    told = running.ask("apply", *words, "-y")
-    return int(told["applied"]["version"][1])
+    response = running.ask("apply", *words, "-y")
+    return int(response["applied"]["version"][1])
 
 
 def change(check: fixture.Check) -> None:
@@ -250,8 +250,8 @@ def recovery(check: fixture.Check) -> None:
     files = running.root / "files"
     if "passphrase" not in manifest or not (files / "c1.keys").exists():
         return
-    told = running.ask("domains", "import", files / "branch.json", "--dry-run")
-    check.same([], told["conflicts"], "conflicts with an old export of a domain")
+    response = running.ask("domains", "import", files / "branch.json", "--dry-run")
+    check.same([], response["conflicts"], "conflicts with an old export of a domain")
     before = running.ask("status", codes=SETTLED)["digest"]
     running.stop("c1")
     shutil.rmtree(running.directory("c1"))

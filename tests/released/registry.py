@@ -136,7 +136,9 @@ def formats() -> Iterator[Format]:
     yield from _tagged("artifact message", artifact_messages.Request | artifact_messages.Response)
     yield from (Format(name, type_) for name, type_ in _MSGPACK.items())
     yield from (Format(name, type_, "json") for name, type_ in _JSON.items())
-    yield from (Format(name, type_, "json", decoded=False, extensible=True) for name, type_ in _TOLD.items())
+    yield from (
+        Format(name, type_, "json", decoded=False, extensible=True) for name, type_ in _RESPONSES.items()
+    )
     for route in routes.ROUTES:
         yield Format(f"request {route.verb.value}", route.request, "json")
         yield Format(f"body of {route.method} {route.path}", route.body_type or route.request, "json")
@@ -288,7 +290,7 @@ _JSON: dict[str, Any] = {
     "leave answer": join_messages.Left,
     "renewal answer": certificate_renewal.Renewed,
     "problem": base.Problem,
-    "check answer": prepared_body.Told,
+    "check answer": prepared_body.PrepareStatus,
     "value artifact": catalogue.Record,
     "value last backup": backups.LastBackup,
     "history of releases": dict[str, retention.Ran],
@@ -354,7 +356,7 @@ _JSON: dict[str, Any] = {
     "planned stop of a role": instance_data.PlannedStop,
     "fingerprint of a data directory": instance_data.Fingerprint,
 }
-_TOLD: dict[str, Any] = {
+_RESPONSES: dict[str, Any] = {
     "view": local_view.Outlook,
     "view socket error": view_socket.Refused,
     "server status": server_status.Status,

@@ -105,12 +105,12 @@ class Rolling:
     def upgraded(self) -> None:
         """MIC knows that every server runs the new program."""
 
-        def told() -> bool:
+        def is_reported() -> bool:
             program = self.programs["new"]
             version = self.system.ask("version", program=program)["tiercast"]
             return {one["program"] for one in self.system.ask("servers", program=program)} == {version}
 
-        system.until(told, "all servers count as upgraded", WITHIN_S)
+        system.until(is_reported, "all servers count as upgraded", WITHIN_S)
 
     def read(self, program: str, url: str) -> None:
         for words in READS:

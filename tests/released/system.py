@@ -57,8 +57,8 @@ class Ran(NamedTuple):
     stderr: str
 
     def __str__(self) -> str:
-        told = (self.stderr.strip() or self.out.strip())[-600:]
-        return f"`tiercast {' '.join(self.words)[:300]}` ended with {self.code}: {told}"
+        text = (self.stderr.strip() or self.out.strip())[-600:]
+        return f"`tiercast {' '.join(self.words)[:300]}` ended with {self.code}: {text}"
 
 
 def until(look: Callable[[], _Found], what: str, within_s: float = SETTLED_S) -> _Found:
@@ -344,6 +344,6 @@ def problems(root: pathlib.Path, most: int = 5) -> list[str]:
                 continue
             if isinstance(said, dict) and said.get("level") in {"warning", "error"}:
                 facts = {key: said[key] for key in said if key not in hidden}
-                told = f"{said.get('log')}: {said.get('event')} {json.dumps(facts, ensure_ascii=False)}"
-                seen.setdefault(told[:400], where)
+                reply = f"{said.get('log')}: {said.get('event')} {json.dumps(facts, ensure_ascii=False)}"
+                seen.setdefault(reply[:400], where)
     return [f"{where}: {what}" for what, where in list(seen.items())[:most]]

@@ -160,7 +160,7 @@ class Story:
         assert stage.mic is not None
         stage.mic.check()
         stage.run(1.0)
-        return ", ".join(f"{role} {told}" for role, told in sorted(stage.mic.said.items()))
+        return ", ".join(f"{role} {reported}" for role, reported in sorted(stage.mic.said.items()))
 
     def do_again(self, server: str) -> str:
         """MIC orders the restart of the first role there; how MIC sees the server when it has its answer."""

@@ -60,7 +60,7 @@ def retold(written: str) -> str:
 @pytest.mark.parametrize("path", STORIES, ids=lambda path: path.stem)
 def test_the_story_goes_as_it_is_written(path: pathlib.Path) -> None:
     written = path.read_text(encoding="utf-8")
-    told = retold(written)
+    reported = retold(written)
     if os.environ.get("STORIES") == "rewrite":
-        path.write_text(told, encoding="utf-8")
-    assert told == path.read_text(encoding="utf-8")
+        path.write_text(reported, encoding="utf-8")
+    assert reported == path.read_text(encoding="utf-8")

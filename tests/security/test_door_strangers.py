@@ -294,13 +294,13 @@ def test_whoever_comes_in_and_asks_nothing_gives_way_to_whoever_does() -> None:
 
 def test_a_listener_that_stops_does_not_wait_for_whoever_waits_for_mic() -> None:
     async def main() -> None:
-        told: list[str] = []
+        received: list[str] = []
 
         def come(stage: Stage) -> None:
             try:
                 stage.knock()
             except errors.UnreachableError as problem:
-                told.append(problem.message)
+                received.append(problem.message)
 
         async with anyio.create_task_group() as tasks:
             async with standing() as stage:
@@ -311,19 +311,22 @@ def test_a_listener_that_stops_does_not_wait_for_whoever_waits_for_mic() -> None
                         await anyio.sleep(0.01)
                 begun = anyio.current_time()
             assert anyio.current_time() - begun < CLOSED_S
-        assert len(told) == 1
+        assert len(received) == 1
 
     anyio.run(main)
 
 
-def test_who_is_of_another_system_is_told_nothing() -> None:
+def test_a_machine_sends_nothing_to_an_endpoint_of_another_system() -> None:
     """The machine verifies its peer before it sends: what it would prove itself with never leaves it."""
 
     def act(stage: Stage) -> None:
-        with join_client.Knock(stage.place, ADDRESS) as knocked, pytest.raises(errors.IdentityError) as told:
+        with (
+            join_client.Knock(stage.place, ADDRESS) as knocked,
+            pytest.raises(errors.IdentityError) as raised,
+        ):
             knocked.vouched("0" * 64)
-        assert stage.pin in told.value.message
-        assert "0" * 64 in told.value.message
+        assert stage.pin in raised.value.message
+        assert "0" * 64 in raised.value.message
 
     assert played(act).heard == []
 
@@ -385,9 +388,9 @@ def test_texts_that_people_paste_are_read_or_refused() -> None:
     for _ in range(500):
         text = list(good)
         text[rng.randrange(len(text))] = chr(rng.choice([0, 10, 46, 0x41, 0x660, 0x1F600]))
-        with pytest.raises(errors.UsageError) as told:
+        with pytest.raises(errors.UsageError) as raised:
             join_lines.parse("".join(text)[: rng.randrange(1, len(text))])
-        assert "cccc" not in told.value.message + told.value.hint
+        assert "cccc" not in raised.value.message + raised.value.hint
         with contextlib.suppress(errors.UsageError):
             join_client.place("".join(text)[:30])
 

@@ -59,8 +59,8 @@ async def test_nothing_that_it_signs_is_heeded_once_the_command_has_returned() -
         before = served.ctx.state.content
         for verb, word in _words(server):
             code, data = await served.answered(verb, messages.ChildKind.SHELL, word)
-            told = msgspec.json.decode(data)
-            assert code == "unauthenticated" or told.get("name") == "n1", (verb, told)
+            response = msgspec.json.decode(data)
+            assert code == "unauthenticated" or response.get("name") == "n1", (verb, response)
         assert served.ctx.state.content == before
         assert (
             await served.ctx.servers.try_call(operations.STATUS, server, None)

@@ -54,8 +54,8 @@ def test_long_acks_do_not_crash_the_relay_that_rolls_them_up(made: cluster.Clust
     for rollup in rollups:
         assert len(wire.encode(rollup)) < 20_000
         assert isinstance(rollup, messages.Rollup)
-        told = [row.ack for row in rollup.rows if row.ack is not None]
-        assert all(len(ack.detail) <= limits.DETAIL_CHARACTERS for ack in told)
+        reported = [row.ack for row in rollup.rows if row.ack is not None]
+        assert all(len(ack.detail) <= limits.DETAIL_CHARACTERS for ack in reported)
 
 
 def test_acks_from_a_relay_are_truncated_too(made: cluster.Cluster) -> None:

@@ -188,7 +188,7 @@ def test_an_expired_peer_may_request_only_a_certificate(
         assert refused in (["not_allowed"], [requests.UNREACHABLE], [])
 
 
-def test_that_it_has_run_out_is_told_upwards_and_seen_in_status(made: cluster.Cluster) -> None:
+def test_an_expired_certificate_is_reported_upwards_and_shown_in_status(made: cluster.Cluster) -> None:
     relay = made.ic()
     cluster.linked_upwards(relay, made)
     shown = cluster.proof("n2", expired=True)
@@ -214,8 +214,8 @@ def test_a_revoked_identity_is_disconnected_immediately_and_receives_nothing(
     outputs = learn(served, made, revoking(made, "n2"))
     assert names.LinkId(1) not in below(served)
     assert 1 in [one.link for one in outputs if isinstance(one, events.Close)]
-    told = [one.frame for one in outputs if isinstance(one, events.Send) and 1 in one.links]
-    assert [type(one) for one in told] == [messages.Bye]
+    reported = [one.frame for one in outputs if isinstance(one, events.Send) and 1 in one.links]
+    assert [type(one) for one in reported] == [messages.Bye]
     assert cluster.hear(served, 1, messages.Newest(objects.Numbers()), 6.0) == ()
     outputs = cluster.come(served, 2, cluster.sid("n2"), made.hello(KINDS.SHELL, "", "n2"), 7.0)
     assert cluster.said(outputs, messages.Offer) == []
@@ -245,7 +245,7 @@ def test_no_peer_can_report_for_a_revoked_server(made: cluster.Cluster) -> None:
 # --- objects that do not verify -----------------------------------------------------------------------------------------
 
 
-def test_what_does_not_verify_is_told_once_and_shown_as_long_as_its_link_stands(
+def test_a_failed_verification_is_reported_once_and_shown_while_its_connection_lasts(
     made: cluster.Cluster,
 ) -> None:
     one = made.shell()

@@ -31,9 +31,9 @@ def test_a_relay_reports_rejected_servers_to_the_coordinator() -> None:
     cluster.linked_upwards(ic, made)
     hello = msgspec.structs.replace(made.hello(SHELL, "", "n2"), speaks=0)
     outputs = cluster.come(ic, 1, SID("n2"), hello, 2.0)
-    told = rows((*outputs, *ic.handle(events.Tick(), 3.5)))[SID("n2")]
-    assert (told.linked, "incompatible protocol version" in told.remark) == (False, True)
-    mic.convergence.row(names.LinkId(5), told, 12.0)
+    reported = rows((*outputs, *ic.handle(events.Tick(), 3.5)))[SID("n2")]
+    assert (reported.linked, "incompatible protocol version" in reported.remark) == (False, True)
+    mic.convergence.row(names.LinkId(5), reported, 12.0)
     assert "refused: incompatible protocol version" in mic.convergence.reason(SID("n2"))
 
 
@@ -44,10 +44,10 @@ def test_a_relays_own_rejection_is_reported_for_each_of_its_servers() -> None:
     cluster.come(ic, 1, SID("n2"), made.hello(SHELL, "", "n2"), 2.0)
     record, target = made.pair(2, names.Digest("e" * 64), limits.DOCUMENT_BYTES + 1)
     cluster.hear(ic, parent, messages.Offer((record.raw, target.raw), None), 2.5)
-    told = rows(ic.handle(events.Tick(), 3.5))[SID("n2")]
-    assert told.linked
-    assert "its site relay rejected" in told.remark
-    assert "too_large" in told.remark
+    reported = rows(ic.handle(events.Tick(), 3.5))[SID("n2")]
+    assert reported.linked
+    assert "its site relay rejected" in reported.remark
+    assert "too_large" in reported.remark
 
 
 def test_a_servers_row_keeps_its_reason_only_while_it_has_no_link() -> None:

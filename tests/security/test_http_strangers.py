@@ -220,7 +220,7 @@ async def test_a_compressed_body_is_not_unpacked(coding: str) -> None:
         b"\0",
     ],
 )
-async def test_json_that_is_none_of_ours_is_told_so(body: bytes) -> None:
+async def test_json_of_an_unknown_shape_is_rejected_with_the_cause(body: bytes) -> None:
     fields = ("Content-Type: application/json", f"Content-Length: {len(body)}", "Connection: close")
     async with serving() as served:
         answer = await served.say(head(f"POST {CFG}/revisions HTTP/1.1", *fields) + body)
@@ -360,7 +360,7 @@ async def test_a_large_body_of_somebody_unknown_is_not_read_and_takes_nobodys_ro
         assert {verb for verb, _ in served.mic.calls} == {"people.whoami"}
 
 
-async def test_a_client_that_speaks_plain_http_is_told_to_speak_https() -> None:
+async def test_a_plain_http_client_gets_a_hint_to_use_https() -> None:
     wall, key = clock.SystemClock().wall(), certificates.new_key()
     held = authority.create_authority(cluster.CLUSTER, wall)
     pem = authority.issue_https(held, certificates.public_pem(key), [ADDRESS], [], wall)

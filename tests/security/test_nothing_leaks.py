@@ -240,14 +240,14 @@ def test_a_join_line_is_hidden_while_it_is_used_and_leaves_no_trace(
             for name in ("cmdline", "environ"):
                 seen = pathlib.Path(f"/proc/{waiting.pid}/{name}").read_bytes()
                 assert not any(one in seen for one in spellings), name
-    told = waiting.communicate(timeout=DEADLINE_S)[0]
-    assert waiting.returncode == 8, told
+    text = waiting.communicate(timeout=DEADLINE_S)[0]
+    assert waiting.returncode == 8, text
     joined = joining(server, line, f"{ADDRESS}:7401", tmp_path / "n1")
-    told += joined.communicate(timeout=DEADLINE_S)[0]
-    assert joined.returncode == 0, told
+    text += joined.communicate(timeout=DEADLINE_S)[0]
+    assert joined.returncode == 0, text
     below = (server.layout.root, tmp_path)
     written = {str(path): data for root in below for path, data in files_in_use.contents(root)}
-    for where, data in {**written, "output": told, "log": server.output.read_bytes()}.items():
+    for where, data in {**written, "output": text, "log": server.output.read_bytes()}.items():
         assert not any(one in data for one in spellings), where
     assert files_in_use.open_to_others(tmp_path / "n1") == []
 

@@ -54,7 +54,7 @@ class Rotation:
         return credentials.Credentials(self.identity(of, server), clock.SystemClock(), self.roots)
 
 
-class Told:
+class LinkRecorder:
     """The events that a tier receives from its links."""
 
     def __init__(self) -> None:
@@ -113,18 +113,18 @@ def test_a_port_of_a_hop_gives_up_an_old_ca_with_all_that_it_has_opened() -> Non
         own = rotation.own(rotation.new, PARENT)
         async with parent_of(own) as (machine, server):
             old, new = (rotation.own(one, CHILD) for one in (rotation.old, rotation.new))
-            ends = [Told(), Told()]
-            for who, told in zip((old, new), ends, strict=True):
-                await dial.dial(ADDRESS, server.port, who, told)
+            ends = [LinkRecorder(), LinkRecorder()]
+            for who, reported in zip((old, new), ends, strict=True):
+                await dial.dial(ADDRESS, server.port, who, reported)
             await conditions.eventually(lambda: server.connections == 2 and not server.unknown)
             own.trust(rotation.roots[1:])
             await conditions.eventually(lambda: ends[0].reasons)
             assert machine.gone() == ["the peer's certificate was issued by a retired CA"]
-            late = Told()
+            late = LinkRecorder()
             with contextlib.suppress(errors.TiercastError):  # in TLS 1.3 the child is done first
                 await dial.dial(ADDRESS, server.port, old, late)
                 await conditions.eventually(lambda: late.reasons)
-            await dial.dial(ADDRESS, server.port, new, Told())
+            await dial.dial(ADDRESS, server.port, new, LinkRecorder())
             await conditions.eventually(lambda: server.connections == 2)
             assert ends[1].reasons == []
 
@@ -138,7 +138,7 @@ def test_a_child_leaves_a_parent_whose_certificate_is_of_a_ca_that_has_gone(
 
     async def main() -> None:
         rotation = Rotation()
-        server = await serve.serve(ADDRESS, 0, rotation.own(rotation.old, PARENT), Told())
+        server = await serve.serve(ADDRESS, 0, rotation.own(rotation.old, PARENT), LinkRecorder())
         own, machine = rotation.own(rotation.new, CHILD), Silent()
         ground = driver.DriverEnv(clock.SystemClock(), clock.SystemRandom(), own)
         one = driver.Driver(machine, ground, lambda _output: None)
@@ -164,12 +164,12 @@ def test_a_handshake_that_began_before_the_ca_went_opens_nothing_after_it() -> N
         before = own.server
         own.trust(rotation.roots[1:])
         own.__dict__["server"] = before
-        told = Told()
-        server = await serve.serve(ADDRESS, 0, own, told)
-        late = Told()
+        report = LinkRecorder()
+        server = await serve.serve(ADDRESS, 0, own, report)
+        late = LinkRecorder()
         await dial.dial(ADDRESS, server.port, rotation.own(rotation.old, CHILD), late)
         await conditions.eventually(lambda: late.reasons)
-        assert told.links == []
+        assert report.links == []
         await server.close("the test ends")
 
     asyncio.run(main())

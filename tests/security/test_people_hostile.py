@@ -114,11 +114,11 @@ async def test_a_field_of_another_type_missing_unknown_or_too_long_is_refused(me
             for value in VALUES:
                 if type(value) is type(good[field]) and value in ([], {}):
                     continue
-                status, told = await running.send(method, path, {**good, field: value})
-                assert status in {400, 401, 404, 413}, (field, value, told)
-                assert told["code"]
-        status, told = await running.send(method, path, {**good, "unknown": SECRET})
-        assert (status, told["code"]) == (400, "syntax")
+                status, current_status = await running.send(method, path, {**good, field: value})
+                assert status in {400, 401, 404, 413}, (field, value, current_status)
+                assert current_status["code"]
+        status, current_status = await running.send(method, path, {**good, "unknown": SECRET})
+        assert (status, current_status["code"]) == (400, "syntax")
         required = {"/people": "name", "/login": "password", "/login/first": "password"}.get(path)
         if required:
             status, _ = await running.send(method, path, {key: good[key] for key in good if key != required})
@@ -186,8 +186,8 @@ async def test_a_name_in_the_path_leads_to_nobody(place: str) -> None:
 )  # fmt: skip
 async def test_a_question_about_the_audit_that_cannot_be_read_is_refused(query: str) -> None:
     async with serving() as running:
-        status, told = await running.send("GET", f"/audit?{query}")
-        assert (status, bool(told["code"])) == (400, True)
+        status, current_status = await running.send("GET", f"/audit?{query}")
+        assert (status, bool(current_status["code"])) == (400, True)
 
 
 async def test_a_password_that_came_the_wrong_way_is_in_no_log_and_not_in_the_audit(

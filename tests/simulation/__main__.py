@@ -22,10 +22,10 @@ def main(words: Sequence[str]) -> int:
     one = runs.Run(int(numbers[0]))
     wrong = ""
     try:
-        told = f"converged {runs.live(one, kind=kind):.1f} s after the last fault; digest {one.stage.engine.digest}"
+        text = f"converged {runs.live(one, kind=kind):.1f} s after the last fault; digest {one.stage.engine.digest}"
     except AssertionError as problem:
-        told = wrong = f"VIOLATION {problem}"
-    print("\n".join([*world_seeds.story(one.stage.engine.story), told]))
+        text = wrong = f"VIOLATION {problem}"
+    print("\n".join([*world_seeds.story(one.stage.engine.story), text]))
     return 1 if wrong else 0
 
 

@@ -79,7 +79,7 @@ def as_release_0_3(report):
         return record and replace(record, copies=None, motive="")
 
     vote = replace(report.vote, record=old(report.vote.record), proposal=old(report.vote.proposal))
-    instances = tuple(activity.Told(*msgspec.structs.astuple(one)[:9]) for one in report.instances)
+    instances = tuple(activity.InstanceReport(*msgspec.structs.astuple(one)[:9]) for one in report.instances)
     return replace(report, vote=vote, instances=instances, departed=())
 
 
@@ -186,13 +186,13 @@ class Program:
             self.stops_at, self.stop_problem = None, "it crashed"
             self.duty.enter(duty.STOPPED)
 
-    def told(self, world):
+    def report(self, world):
         present = self.duty.present
         problem, position = self.planned or (
             self.stop_problem,
             self.data.bit_length() if world.position else None,
         )
-        return activity.Told(
+        return activity.InstanceReport(
             self.instance.role,
             activity.UNKNOWN if self.stops_at is not None else present.mode.value,
             -1.0 if self.synced_at is None else world.now - self.synced_at,
@@ -207,16 +207,16 @@ class Program:
     def inspected(self, world, record):
         """What the agent reports, after it has marked the data."""
         placed, server = self.server.roles.get(self.instance.role), self.server
-        told = replace(
-            self.told(world), marker=self.data_marker, has_run=self.has_run, planned=self.planned is not None,
+        reported = replace(
+            self.report(world), marker=self.data_marker, has_run=self.has_run, planned=self.planned is not None,
             starting=self.is_active and self.is_damaged, failing=self.duty.keeps_crashing and self.is_damaged,
         )  # fmt: skip
         if server.drops_markers:
-            return self.told(world)
-        told = placements.described(told, record.name, placed, server.revision)
-        if (marker := self.marking.due(record, self.instance, told, world.now)) is not None:
+            return self.report(world)
+        reported = placements.described(reported, record.name, placed, server.revision)
+        if (marker := self.marking.due(record, self.instance, reported, world.now)) is not None:
             self.data_marker = marker if marker.id else standby.Marker(f"{self.instance} {world.now}", 1)
-        return replace(told, marker=self.data_marker)
+        return replace(reported, marker=self.data_marker)
 
 
 class Server:
@@ -309,7 +309,9 @@ class Server:
                 if one.mode:
                     until_s = message.heard_s + one.lease_s if one.lease_s else 0.0
                     self.grant(voting.Order(one.role, one.mode, one.active, until_s))
-            return activity.Answer(world.now, tuple(self.program(one.role).told(world) for one in decisions))
+            return activity.Answer(
+                world.now, tuple(self.program(one.role).report(world) for one in decisions)
+            )
         for report in message.reports:
             record = report.vote.record
             if record.name not in self.participants:

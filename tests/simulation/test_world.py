@@ -50,11 +50,11 @@ def test_a_world_that_fails_shows_its_events_and_the_command_that_plays_it_again
     planted.ack_early(monkeypatch)
     with pytest.raises(pytest.fail.Exception, match="I5") as failed:
         play_all(range(SEEDS_FOR_A_BUG))
-    told = str(failed.value).splitlines()
-    assert any("apply" in line for line in told)
-    assert told[-1].startswith("play it again: .venv/bin/python -m tests.simulation ")
+    reported = str(failed.value).splitlines()
+    assert any("apply" in line for line in reported)
+    assert reported[-1].startswith("play it again: .venv/bin/python -m tests.simulation ")
     again = subprocess.run(
-        [sys.executable, "-m", "tests.simulation", told[-1].split()[-1]],
+        [sys.executable, "-m", "tests.simulation", reported[-1].split()[-1]],
         cwd=ROOT,
         capture_output=True,
         text=True,

@@ -234,5 +234,5 @@ class MasterProcess(process.Process):
 
 
 def _said(data: bytes) -> str:
-    told = msgspec.json.decode(data, type=prepared_body.Told)
-    return " ".join([told.stage, *(f"({one.code}: {one.message})" for one in told.troubles)])
+    response = msgspec.json.decode(data, type=prepared_body.PrepareStatus)
+    return " ".join([response.stage, *(f"({one.code}: {one.message})" for one in response.troubles)])

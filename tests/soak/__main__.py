@@ -96,11 +96,11 @@ def _row(name: str, done: Sequence[rounds.Round]) -> str:
     state = subprocess.run(git, capture_output=True, text=True, check=False).stdout.strip() or "?"
     seeds = f"{done[0].seed} to {done[-1].seed}"
     wrong = [f"seed {one.seed}: {sentence}" for one in done for sentence in one.violations]
-    told = "0" if not wrong else f"**{len(wrong)}**: " + "; ".join(wrong[:SHOWN])
+    text = "0" if not wrong else f"**{len(wrong)}**: " + "; ".join(wrong[:SHOWN])
     ran = sum(one.seconds for one in done)
     machine = f"{os.cpu_count()} cores, load {os.getloadavg()[2]:.1f}"
     counts = _words(rounds.total(done))
-    return f"| {day} | {state} | {name} | {ran:.0f} s | {seeds} | {counts} | {told} | {machine} |"
+    return f"| {day} | {state} | {name} | {ran:.0f} s | {seeds} | {counts} | {text} | {machine} |"
 
 
 def _words(counts: Mapping[str, float]) -> str:

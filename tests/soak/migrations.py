@@ -176,10 +176,10 @@ class System:
         before = self._migration().get("id")
         CHANGES[name](self.plain)
         self.file.write_text(json.dumps(self.plain))
-        told = self.run("plan", str(self.file))
-        printed = _APPLY.search(told)
-        assert printed, told
-        assert " steps:" in told, told
+        result = self.run("plan", str(self.file))
+        printed = _APPLY.search(result)
+        assert printed, result
+        assert " steps:" in result, result
         words = (*printed[1].split(), "--yes", "-m", name.replace(" ", "-"))
         started, begun = self.world.begin(*words), time.monotonic()
         suffered = self._suffered(name, rng, before, lambda: started.poll() is not None)

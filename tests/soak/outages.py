@@ -154,7 +154,7 @@ def play(seed: int, base: pathlib.Path, *, in_etcd: bool = False) -> rounds.Roun
                 conditions.until(lambda: monitor.shows(outage_system.BEGUN), "all is well at first")
                 for name, fault in CONTROL if control else FAULTS:
                     counts[rounds.TIME + name] = _suffer(system, monitor, fault, rng)
-            counts["programs compared with status"] = monitor.told
+            counts["programs compared with status"] = monitor.comparisons
             if control:
                 counts = {"controls": 1, "lies seen in controls": len(monitor.lies)}
                 violations += [] if monitor.lies else ["the monitor has not seen that MIC lies"]
@@ -163,8 +163,8 @@ def play(seed: int, base: pathlib.Path, *, in_etcd: bool = False) -> rounds.Roun
         except (AssertionError, errors.TiercastError, OSError) as wrong:
             violations.append(str(wrong)[:1000])
             logs = system.world.telling_logs()
-            told = [f"--- {log}\n{log.read_text(errors='replace')[-3000:]}" for log in logs]
-            (base / "logs").write_text("\n".join(told), encoding="utf-8")
+            text = [f"--- {log}\n{log.read_text(errors='replace')[-3000:]}" for log in logs]
+            (base / "logs").write_text("\n".join(text), encoding="utf-8")
     return rounds.Round(seed, 0.0, counts, tuple(violations))
 
 

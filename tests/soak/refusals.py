@@ -308,9 +308,9 @@ class _Refusals:
         self.system.file.write_text(json.dumps(plain))
         ran = self.system.world.run("apply", str(self.system.file), "--yes", "--allow-removals", "100")
         assert ran.code == 4, f"{case.rule}: {ran}"
-        told = ran.out + ran.stderr
-        missing = [sentence for sentence in act.printed if sentence not in told]
-        assert not missing, f"{case.rule} does not print {missing}: {told}"
+        text = ran.out + ran.stderr
+        missing = [sentence for sentence in act.printed if sentence not in text]
+        assert not missing, f"{case.rule} does not print {missing}: {text}"
 
     def _command(self, command: str, act: Act) -> None:
         words = [act.words.get(word, word) for word in command.split()]

@@ -31,8 +31,8 @@ def _lived(base: pathlib.Path, life: store_faults.Life) -> rounds.Round:
     try:
         result = asyncio.run(store_faults.lived(base, life))
     except (errors.TiercastError, OSError, AssertionError) as problem:
-        told = (f"{members} members: {problem!r}",)
-        return rounds.Round(seed, round(time.monotonic() - begun, 1), {}, told)
+        problem_document = (f"{members} members: {problem!r}",)
+        return rounds.Round(seed, round(time.monotonic() - begun, 1), {}, problem_document)
     counts = {
         f"lives of {members}": 1,
         "operations": result.operations,

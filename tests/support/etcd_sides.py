@@ -68,7 +68,7 @@ class Side:
         except grpc.aio.AioRpcError as problem:
             return [problem.code().name, problem.details()]
         if isinstance(answer, rpc_pb2.LeaseGrantResponse):
-            told = self.plain(answer)
+            response = self.plain(answer)
             self.leases[name] = answer.ID
             # Ours write it down, which raises the revision: a write of both names what follows.
             await self.ask(f"after {name}", rpc_pb2.PutRequest(key=b"after a lease"))
@@ -76,10 +76,10 @@ class Side:
             # The coordinator's own writes raise our revision at any time, so only a step that wrote names a revision.
             last = max(self.revisions.values(), default=answer.header.revision)
             self.revisions[name] = answer.header.revision if wrote(answer) else last
-            told = self.plain(answer)
+            response = self.plain(answer)
         if isinstance(answer, rpc_pb2.LeaseTimeToLiveResponse) and answer.TTL > 0:
-            told["TTL"] = "some"
-        return told
+            response["TTL"] = "some"
+        return response
 
     async def watch(self, requests: Sequence[Any], count: int) -> list[Any]:
         """The first `count` answers of a stream on which all these requests are sent, each after the first response to

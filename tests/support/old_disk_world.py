@@ -26,7 +26,7 @@ class World(raft_world.World):
         self.copies: dict[str, object] = {}
         self.restored = False
         self.greeted: set[tuple[str, str, int]] = set()
-        self.told: dict[tuple[str, str], float] = {}
+        self.claimed_at: dict[tuple[str, str], float] = {}
         """When a member sent its log summary to another member."""
         self.shown: dict[int, tuple[float, lost_commits.port.Point]] = {}
         """The newest position of each term, as the servers record it."""
@@ -63,7 +63,7 @@ class World(raft_world.World):
         if link not in self.greeted and link[:2] not in self.blocked:
             self.greeted.add(link)
             other.claims[one.name] = one.core.claim()
-            self.told[other.name, one.name] = self.now
+            self.claimed_at[other.name, one.name] = self.now
             other.give(messages.Claimed(one.name, one.core.claim()))
 
     def arrive(self, sender: str, to: str, message: messages.Message) -> None:
@@ -113,11 +113,11 @@ class World(raft_world.World):
     def has_read(self, node: raft_world.Node, read: raft_world.Read) -> None:
         self.tried(lambda: raft_world.World.has_read(self, node, read))
         claims = {
-            other: said for other, said in node.claims.items() if self.told[node.name, other] <= read.at
+            other: said for other, said in node.claims.items() if self.claimed_at[node.name, other] <= read.at
         }
         shown = [point for at, point in self.shown.values() if at <= read.at]
-        for told in lost_commits.missing(node.core, claims, shown):
-            self.noticed.setdefault(told, node.name)
+        for reported in lost_commits.missing(node.core, claims, shown):
+            self.noticed.setdefault(reported, node.name)
 
     def elected(self, node: raft_world.Node, term: int) -> None:
         self.tried(lambda: raft_world.World.elected(self, node, term))

@@ -93,7 +93,7 @@ class Monitor:
         self.lies: list[str] = []
         self.converged = 0
         """The revision on which `status` last reported all servers as converged."""
-        self.told = 0
+        self.comparisons = 0
         """How often `status` reported a server as converged and the server's program was then queried."""
         requests = [threading.Thread(target=self._ask, args=(name,), daemon=True) for name in SITES]
         self._threads = [*requests, threading.Thread(target=self._compare, daemon=True)]
@@ -123,11 +123,11 @@ class Monitor:
         enter(self._network.space(OPERATOR))
         while not self._over.wait(LOOK_S):
             try:
-                told = self._status()
+                status = self._status()
             except (errors.TiercastError, OSError):
                 continue
-            self.compare(told, time.monotonic())
-            rollout, version = told["rollout"] or {}, int(told["version"][1])
+            self.compare(status, time.monotonic())
+            rollout, version = status["rollout"] or {}, int(status["version"][1])
             whole = rollout.get("state") == "converged" and rollout.get("ready") == len(SITES)
             self.converged = version if whole else 0
 
@@ -135,17 +135,17 @@ class Monitor:
         """Whether every program says this revision, and `status` that all have converged at it."""
         return self.converged == revision and {one.revision for one in self.said.values()} == {revision}
 
-    def compare(self, told: Mapping[str, Any], now: float) -> None:
+    def compare(self, reported: Mapping[str, Any], now: float) -> None:
         """Each server that has converged must say so by itself, in an answer to a later question."""
-        if told.get("as_of"):
+        if reported.get("as_of"):
             return
-        version = int(told["version"][1])
-        rows = [row for site in told["sites"] for row in site["servers"] if row["sync"] == "converged"]
+        version = int(reported["version"][1])
+        rows = [row for site in reported["sites"] for row in site["servers"] if row["sync"] == "converged"]
         for name in (row["server"] for row in rows):
             while self.said[name].at < now and not self._over.is_set():
                 time.sleep(LOOK_S / 4)
             said = self.said[name]
-            self.told += 1
+            self.comparisons += 1
             if 0 < said.revision < version:
                 self.lies.append(f"{name} counts as converged at r{version} and runs r{said.revision}")
             elif not said.revision and now - self.alive[name] > READY_S:
@@ -282,8 +282,8 @@ class System:
         known = contexts.read(self.world.context_file)
         client = https.HttpsClient(known.contexts[known.current])
         ask = api_client.Ask(path=f"{api_client.CFG}/status?details=true", timeout_s=5.0)
-        told: dict[str, Any] = msgspec.json.decode(client.call(ask).body)
-        return told
+        response: dict[str, Any] = msgspec.json.decode(client.call(ask).body)
+        return response
 
     def converged(self) -> bool:
         """Whether `status` says so of all servers."""

@@ -59,8 +59,10 @@ class Node(raft_world.Node):
 
     def admitted(self, requests: list[tuple[int, bytes]]) -> tuple[tuple[int, bytes], ...]:
         """The commands that the leader accepts."""
-        for told in self.make_room(sum(len(data) + proposal_queue.ENTRY_BYTES for _ticket, data in requests)):
-            self.core.full = told.full  # the consequences are handled at the next heartbeat
+        for reported in self.make_room(
+            sum(len(data) + proposal_queue.ENTRY_BYTES for _ticket, data in requests)
+        ):
+            self.core.full = reported.full  # the consequences are handled at the next heartbeat
         passed, size = [], 0
         for ticket, data in requests:
             needed = size + len(data) + proposal_queue.ENTRY_BYTES

@@ -61,9 +61,9 @@ class Prometheus:
         """The data of an answer."""
         address = f"http://{self._address}/api/v1/{path}?{urllib.parse.urlencode(query)}"
         with urllib.request.urlopen(address, timeout=ANSWER_S) as answer:
-            told = json.load(answer)
-        assert told["status"] == "success", told
-        return told["data"]
+            response = json.load(answer)
+        assert response["status"] == "success", response
+        return response["data"]
 
     def targets(self) -> dict[str, str]:
         """By instance: `up`, or why not."""

@@ -61,9 +61,9 @@ class Shops:
         """The servers' responses to a query about the prepared revision."""
         prepared = self.at.ctx.state.prepared
         digest = "" if prepared is None else prepared.record.digest
-        told = [{"role": "web1", "code": "port", "message": message} for message in troubles]
+        reported = [{"role": "web1", "code": "port", "message": message} for message in troubles]
         stage = "refused" if troubles else "held"
-        answer = {"revision": 3, "digest": digest, "stage": stage, "troubles": told}
+        answer = {"revision": 3, "digest": digest, "stage": stage, "troubles": reported}
         self.tree.answers[operations.CHECK.name] = ("", json.dumps(answer).encode())
 
     @property

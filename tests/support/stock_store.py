@@ -182,29 +182,29 @@ class StockStore:
         await self._done(commands.Compact(revision))
 
     async def status(self) -> port.StoreStatus:
-        told = self.node.getStatus()
+        reported = self.node.getStatus()
         state = self._replica.state
         members = sorted(str(one) for one in (self.node.selfNode, *self.node.otherNodes))
         return port.StoreStatus(
             backend="pysyncobj",
             members=tuple(port.MemberStatus(member) for member in members),
-            leader=str(told["leader"]) if told["leader"] is not None else None,
+            leader=str(reported["leader"]) if reported["leader"] is not None else None,
             revision=state.revision,
             compacted=state.compacted,
             size_bytes=state.size_bytes,
             keys=len(state.keys),
-            term=told["raft_term"],
-            committed=told["commit_idx"],
-            applied=told["last_applied"],
+            term=reported["raft_term"],
+            committed=reported["commit_idx"],
+            applied=reported["last_applied"],
         )
 
     async def ready(self) -> None:
         """Return once the library is ready and there is a leader."""
 
-        async def told() -> bool:
+        async def is_ready() -> bool:
             return bool(self.node.isReady()) and (await self.status()).leader is not None
 
-        await conditions.eventually(told, within_s=OPENED_S)
+        await conditions.eventually(is_ready, within_s=OPENED_S)
 
     async def close(self) -> None:
         """Stop ticking. The library saves nothing when it ends, so the disk is as after a kill."""

@@ -284,8 +284,8 @@ async def lived(base: pathlib.Path, life: Life) -> Result:
         operations = [one for client in clients for one in client.operations]
         operations += await last.read_all()
         marks = await _marks(group)
-        told = await group.look(group.names[0])
-        result.elections = 0 if told is None else told[0].term
+        reported = await group.look(group.names[0])
+        result.elections = 0 if reported is None else reported[0].term
     _judge(result, operations, counts, marks)
     result.seconds = round(time.monotonic() - begun, 1)
     return result

@@ -127,19 +127,19 @@ def contradictions(operations: Iterable[Operation]) -> list[str]:
 
 def _contradictions(operations: Sequence[Operation]) -> Iterator[str]:
     # The revision of a SWAP that changed nothing is the store's, not this key's.
-    told = [one for one in operations if one.end < NEVER and one.revision and one.succeeded is not False]
-    writes = [one for one in told if one.kind is not Kind.GET]
+    reported = [one for one in operations if one.end < NEVER and one.revision and one.succeeded is not False]
+    writes = [one for one in reported if one.kind is not Kind.GET]
     values: dict[int, bytes | None] = {}
     for one in writes:
         if one.revision in values:
             yield f"two writes at revision {one.revision}: {one}"
         values[one.revision] = one.value
-    for one in told:
+    for one in reported:
         if one.kind is Kind.GET and values.setdefault(one.revision, one.value) != one.value:
             yield f"another value at that revision: {one}"
-    ends = sorted(told, key=lambda one: one.end)
+    ends = sorted(reported, key=lambda one: one.end)
     confirmed, at = 0, 0
-    for one in sorted(told, key=lambda one: one.start):
+    for one in sorted(reported, key=lambda one: one.start):
         while at < len(ends) and ends[at].end < one.start:
             confirmed = max(confirmed, ends[at].revision)
             at += 1

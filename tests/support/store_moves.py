@@ -79,8 +79,8 @@ class Group(groups.Group):
         leaves = source.choice(self.names)
         joins = source.choice([name for name in self.pool if name not in self.names])
         following = tuple(sorted({*self.names, joins} - {leaves}))
-        told = store_copier.plan(self.base)
-        copies = msgspec.structs.replace(told, following=following)
+        reported = store_copier.plan(self.base)
+        copies = msgspec.structs.replace(reported, following=following)
         (self.base / store_copier.PLAN).write_bytes(msgspec.msgpack.encode(copies))
         copiers = {name: Copier(self, name, early=early) for name in following}
         begun = time.monotonic()

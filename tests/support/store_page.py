@@ -98,6 +98,6 @@ class Operator:
         assert ran.code == 0, ran
 
     def _meant(self, word: str) -> str:
-        for told, here in self._meanings.items():
-            word = re.sub(rf"(?<![\w.]){re.escape(told)}(?![\w])", here, word)
+        for reported, here in self._meanings.items():
+            word = re.sub(rf"(?<![\w.]){re.escape(reported)}(?![\w])", here, word)
         return word

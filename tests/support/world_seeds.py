@@ -29,7 +29,7 @@ def sweep(cases: Iterable[object], quick: int) -> list[object]:
 
 def story(events: Sequence[tuple[float, str]]) -> list[str]:
     """A line for each event, with the simulated second."""
-    return [f"{at:9.2f} s  {told}" for at, told in events]
+    return [f"{at:9.2f} s  {reported}" for at, reported in events]
 
 
 def fail(world_: int, problem: AssertionError, events: Sequence[tuple[float, str]], again: str) -> None:

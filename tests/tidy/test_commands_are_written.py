@@ -116,16 +116,16 @@ def _text(command: click.Command) -> str:
     return "\n\n".join(" ".join(one.split()) for one in paragraphs)
 
 
-def told_of_themselves() -> str:
-    told, common = "", common_options()
+def render_commands() -> str:
+    reported, common = "", common_options()
     for section in main.SECTIONS:
         names = [
             name for name, listed in main.COMMANDS.items() if listed.section == section and name != BENCH
         ]
         own = [entry(words, command, common) for words, command in commands() if words[0] in names]
-        told += "".join(f"\n{one}" for one in (f"## {main.SECTIONS[section]}\n", *own) if own)
+        reported += "".join(f"\n{one}" for one in (f"## {main.SECTIONS[section]}\n", *own) if own)
     heading = "\n## Common options\n\nA command accepts these options if its entry lists them.\n\n"
-    return told + heading + "".join(f"{line}\n" for _, line in sorted(common.items()))
+    return reported + heading + "".join(f"{line}\n" for _, line in sorted(common.items()))
 
 
 def pages() -> list[pathlib.Path]:
@@ -197,11 +197,11 @@ def parse_error(words: list[str]) -> str:
 def test_the_page_of_commands_is_what_the_commands_say() -> None:
     head, mark, written = PAGE.read_text(encoding="utf-8").partition(MARK)
     assert mark
-    told = told_of_themselves()
+    reported = render_commands()
     if os.environ.get("TIERCAST_REWRITE_GOLDEN"):
-        PAGE.write_text(head + MARK + told, encoding="utf-8")
+        PAGE.write_text(head + MARK + reported, encoding="utf-8")
         return
-    assert written == told, "rewrite it: see the top of this file"
+    assert written == reported, "rewrite it: see the top of this file"
 
 
 def test_every_measurement_stands_in_the_page_of_measuring() -> None:
@@ -224,10 +224,10 @@ def test_every_command_and_option_says_what_it_is_for() -> None:
 def test_no_page_names_a_command_or_an_option_that_does_not_exist() -> None:
     known = dict(commands())
     wrong = [
-        f"{tree.place(page)}: {told}"
+        f"{tree.place(page)}: {reported}"
         for page in pages()
         for call in called(page)
-        if (told := wrong_with(call, known))
+        if (reported := wrong_with(call, known))
     ]
     assert wrong == []
 

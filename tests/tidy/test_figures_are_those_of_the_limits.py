@@ -51,7 +51,7 @@ FIGURES = [
 ]  # fmt: skip
 
 
-@pytest.mark.parametrize(("page", "told"), FIGURES)
-def test_what_a_page_says_of_a_bound_is_the_bound(page: str, told: str) -> None:
+@pytest.mark.parametrize(("page", "expected_text"), FIGURES)
+def test_what_a_page_says_of_a_bound_is_the_bound(page: str, expected_text: str) -> None:
     text = " ".join((tree.ROOT / "docs" / page).read_text(encoding="utf-8").split())
-    assert told in text, f"docs/{page} should say so"
+    assert expected_text in text, f"docs/{page} should say so"

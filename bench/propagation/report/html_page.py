@@ -35,7 +35,7 @@ svg polyline.faint { fill: none; stroke: var(--faint); stroke-dasharray: 1 3; st
 """
 
 
-class Told(msgspec.Struct, frozen=True, kw_only=True):
+class ReportContent(msgspec.Struct, frozen=True, kw_only=True):
     """The benchmark results and notes that the HTML report shows."""
 
     rows: Sequence[results.Row]
@@ -48,7 +48,7 @@ class Told(msgspec.Struct, frozen=True, kw_only=True):
     where: machine.Machine | None = None
 
 
-def page(content: Told) -> str:
+def page(content: ReportContent) -> str:
     """Render benchmark results as a complete HTML page."""
     parts = [_head(content.where), *(f"<p class='partial'>{_safe(words)}</p>" for words in content.partial)]
     groups: dict[tuple[str, int, int, int], list[results.Row]] = {}
@@ -152,7 +152,7 @@ def _table(head: Iterable[str], rows: Iterable[Iterable[str]]) -> str:
     return f"<div class='wide'><table><thead><tr>{first}</tr></thead>\n<tbody>{body}</tbody></table></div>"
 
 
-def _notes(content: Told) -> str:
+def _notes(content: ReportContent) -> str:
     present = dict.fromkeys(row.kind.system for row in content.rows)
     lines = [
         f"<li><b>{_safe(name)}</b>: {_safe(content.lacks[name])}</li>"

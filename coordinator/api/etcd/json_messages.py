@@ -16,7 +16,7 @@ from google.protobuf import descriptor, json_format
 from coordinator import errors
 
 STREAMED_BYTES: Final = 16 * 1024  # of one request of a stream: two keys as base64, and numbers
-TOLD_CHARACTERS: Final = 300  # the last ones: the field that is wrong
+ERROR_CHARACTERS: Final = 300  # the last ones: the field that is wrong
 _BLANK: Final = " \t\r\n"
 
 
@@ -46,7 +46,7 @@ def message(data: object, make: Any) -> Any:
         _check(data, empty_message.DESCRIPTOR)
         return json_format.ParseDict(data, empty_message, ignore_unknown_fields=True)
     except (json_format.ParseError, TypeError, ValueError) as error:
-        raise UnreadableError(str(error)[-TOLD_CHARACTERS:]) from None
+        raise UnreadableError(str(error)[-ERROR_CHARACTERS:]) from None
     except RecursionError:
         raise UnreadableError("the request body is nested too deeply") from None
 

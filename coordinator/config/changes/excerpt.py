@@ -37,7 +37,7 @@ class _Short(_Difference, frozen=True, kw_only=True):
     left_out: Mapping[str, int]
 
 
-class Told(msgspec.Struct, frozen=True):
+class Rendered(msgspec.Struct, frozen=True):
     """A plan or difference, formatted both as text and as JSON. Each form is within its size limit."""
 
     text: str
@@ -46,16 +46,16 @@ class Told(msgspec.Struct, frozen=True):
     data: msgspec.Raw
 
 
-def plan(made: transition.Plan, *, full: bool) -> Told:
+def plan(made: transition.Plan, *, full: bool) -> Rendered:
     """Format a plan for an API response."""
     page = rendering.plan_page(made, full=full, room=limits.PLAN_TEXT_BYTES)
-    return Told(page.text, page.left_out, of_plan(made, limits.PLAN_BYTES))
+    return Rendered(page.text, page.left_out, of_plan(made, limits.PLAN_BYTES))
 
 
-def difference(difference: diff.Difference, *, full: bool) -> Told:
+def difference(difference: diff.Difference, *, full: bool) -> Rendered:
     """Format a difference for an API response."""
     page = rendering.difference_page(difference, full=full, room=limits.PLAN_TEXT_BYTES)
-    return Told(page.text, page.left_out, of_difference(difference, limits.PLAN_BYTES))
+    return Rendered(page.text, page.left_out, of_difference(difference, limits.PLAN_BYTES))
 
 
 def of_plan(made: transition.Plan, room_bytes: int) -> msgspec.Raw:
@@ -129,7 +129,7 @@ class _SizeBudget:
         """
         fitting, share = list[text_changes.TextChange](), self._room // TEXTS_SHARE
         for change in changes:
-            item = change.told()
+            item = change.compute_diff()
             share -= len(msgspec.json.encode(item))
             if share < 0:
                 self.left_out["texts"] = len(changes) - len(fitting)

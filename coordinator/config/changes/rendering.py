@@ -121,7 +121,7 @@ def _same_fate(
     """Group the offline servers about which the plan says the same, if there are more than a few of them."""
     by_text: dict[str, list[transition.AbsentServer]] = {}
     for server in absent:
-        by_text.setdefault(server.name if single else server.told, []).append(server)
+        by_text.setdefault(server.name if single else server.description, []).append(server)
     grouped: list[list[transition.AbsentServer]] = []
     for servers in by_text.values():
         grouped += [servers] if len(servers) > OFFLINE_LINES else [[server] for server in servers]
@@ -132,9 +132,9 @@ def _offline(servers: Sequence[transition.AbsentServer]) -> str:
     if servers[0].outcome == "not enrolled yet":
         return f"not installed yet: {wording.listing(server.name for server in servers)}"
     if len(servers) == 1:
-        return f"offline {servers[0].name}: {servers[0].told}"
+        return f"offline {servers[0].name}: {servers[0].description}"
     listed = wording.listing(server.name for server in servers)
-    return f"{wording.count(len(servers), 'offline server')} ({listed}): {servers[0].told}"
+    return f"{wording.count(len(servers), 'offline server')} ({listed}): {servers[0].description}"
 
 
 def difference_page(difference: diff.Difference, *, full: bool = False, room: int = UNBOUNDED) -> Rendered:
@@ -211,7 +211,7 @@ class _Page:
         for change in changes:
             if self._texts.lines <= 0 and not self._texts.full:
                 break
-            text = text_rendering.block(change.told(), self._texts)
+            text = text_rendering.block(change.compute_diff(), self._texts)
             self._room -= len(text.encode()) + 1
             if self._room < 0:
                 break

@@ -47,7 +47,7 @@ class Shared(msgspec.Struct):
     """
     roles: list[diff.RoleChange] = []
 
-    def told(self) -> TextChange:
+    def compute_diff(self) -> TextChange:
         """Compare the old and the new text line by line, and return the differences."""
         lines = difference(self.change.old, self.change.new)
         added, removed = (sum(line.startswith(sign) for line in lines) for sign in "+-")

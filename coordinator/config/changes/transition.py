@@ -91,7 +91,7 @@ class AbsentServer(msgspec.Struct, frozen=True):
     """If the server would be unable to reconnect, the addresses that it would try."""
 
     @property
-    def told(self) -> str:
+    def description(self) -> str:
         """Describe what the change means for the server, including the reason if there is one."""
         return f"{self.outcome}: {self.why}" if self.why else self.outcome
 

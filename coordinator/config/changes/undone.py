@@ -73,7 +73,7 @@ def _differing(old: Mapping[str, Any], new: Mapping[str, Any]) -> list[str]:
     return changed + [key for key in old.keys() - new.keys() if old[key] is not None]
 
 
-def told(place: Place) -> str:
+def format_path(place: Place) -> str:
     """Format a path for a message."""
     return as_written.path(place)
 

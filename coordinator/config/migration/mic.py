@@ -42,7 +42,7 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
     if moved:  # the new addresses come first, beside the old ones
         return kinds.Proposal(draft if old.keys() == new.keys() else _keep_coordinator(turn, draft))
     listed = ", ".join(sorted(new))
-    after = {**turn.observed.facts, FACT: told(new)}
+    after = {**turn.observed.facts, FACT: format_members(new)}
     action = kinds.Action(
         ACTION, f"the store is copied to {listed}", {"members": dict(new)}, {"members": frozenset(new), "facts": after}
     )  # fmt: skip
@@ -65,7 +65,7 @@ def places(expanded: expansion.Expanded) -> dict[names.ServerName, str]:
     return {placed.server: placed.address for placed in coordinators if placed.server is not None}
 
 
-def told(members: Places) -> str:
+def format_members(members: Places) -> str:
     """Format the store's members as comma-separated `server=address` pairs. The entry `FACT` in `Observed.facts`
     uses this format.
     """
@@ -82,7 +82,7 @@ def _has_members(observed: kinds.Observed, wanted: Places) -> bool:
     fact = observed.facts.get(FACT, "")
     if "=" not in fact or len(wanted) == 1:
         return observed.members is None or observed.members == wanted.keys()
-    return fact == told(wanted)
+    return fact == format_members(wanted)
 
 
 def _keep_coordinator(turn: kinds.Turn, draft: model.Document) -> model.Document:

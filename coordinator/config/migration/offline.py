@@ -25,7 +25,7 @@ def way(old: model.Document, new: model.Document, catalogue: role.Catalogue, tod
         catalogue,
         (transition.Live(None, old),),
         members=frozenset(members),
-        facts={mic.FACT: mic.told(members)},
+        facts={mic.FACT: mic.format_members(members)},
         today=today,
     )
     return steps.way(old, new, observed)

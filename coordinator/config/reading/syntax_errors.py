@@ -50,7 +50,7 @@ _HINTS = {
 }
 
 
-class Told(msgspec.Struct, frozen=True):
+class ParseError(msgspec.Struct, frozen=True):
     """An error message with its hint and its position in the text. Lines and columns start at 1."""
 
     position: tuple[int, int]
@@ -63,7 +63,7 @@ _ODD_BLANK = re.compile("[\xa0\u1680\u2000-\u200b\u202f\u205f\u2060\u3000\ufeff]
 _OTHER_LANGUAGE = re.compile(r"\s*(?:(?P<fence>```|~~~)|(?P<comment>//|/\*))")
 
 
-def explained(error: yaml.YAMLError, text: str, lines_before: int) -> Told:
+def explained(error: yaml.YAMLError, text: str, lines_before: int) -> ParseError:
     """Convert a YAML parser error to a message with a position and a hint. `lines_before` is the number of lines in
     the file that precede `text`.
     """
@@ -73,16 +73,16 @@ def explained(error: yaml.YAMLError, text: str, lines_before: int) -> Told:
             text.count("\n", 0, forbidden.start()),
             forbidden.start() - text.rfind("\n", 0, forbidden.start()),
         )
-        return Told(
+        return ParseError(
             (line + 1, column),
             f"the control character U+{ord(forbidden[0]):04X} is not allowed in a document",
         )
     problem = getattr(error, "problem", None) or str(error)
     mark, start = getattr(error, "problem_mark", None), getattr(error, "context_mark", None)
     if mark is None:
-        return Told((1, 1), f"syntax: {_INVALID}")
+        return ParseError((1, 1), f"syntax: {_INVALID}")
     if problem == "found unexpected end of stream" and start is not None:
-        return Told(
+        return ParseError(
             _place(start),
             "syntax: the quote that opens here is not closed",
             "add the closing quote; inside single quotes, write '' for a quote character",
@@ -93,7 +93,7 @@ def explained(error: yaml.YAMLError, text: str, lines_before: int) -> Told:
     quoted = _opened_before(text, mark.line)
     if quoted is not None:
         message = f"syntax: the quote that opens here is not closed until line {mark.line + 1 + lines_before}"
-        return Told(_place(quoted), message, "add the closing quote at the end of the text")
+        return ParseError(_place(quoted), message, "add the closing quote at the end of the text")
     where = (
         ""
         if start is None or start.line == mark.line
@@ -103,10 +103,10 @@ def explained(error: yaml.YAMLError, text: str, lines_before: int) -> Told:
     lines = text.split("\n", mark.line + 1)[: mark.line + 1]
     if start is not None and "alias" in (getattr(error, "context", None) or ""):
         hint = 'put text that starts with * in quotes, as in "*/5 * * * *"'
-        return Told(_place(start), "syntax: a value cannot start with *", hint)
+        return ParseError(_place(start), "syntax: a value cannot start with *", hint)
     odd = _ODD_BLANK.search("\n".join(lines[-2:]))
     if odd is not None:
-        return Told(
+        return ParseError(
             _place(mark),
             message,
             f"the line contains the character U+{ord(odd[0]):04X}, which looks like a space; replace it with a normal space",
@@ -117,10 +117,10 @@ def explained(error: yaml.YAMLError, text: str, lines_before: int) -> Told:
     hint = _HINTS.get(problem) or _by_character(lines, mark, problem)
     if hint == _TABS:
         message = "syntax: YAML does not allow a tab here"
-    return Told(_place(mark), message, hint)
+    return ParseError(_place(mark), message, hint)
 
 
-def _without_colon(lines: Sequence[str], line: int) -> Told | None:
+def _without_colon(lines: Sequence[str], line: int) -> ParseError | None:
     """Return an error if the previous line is `key:value` or `key value` instead of `key: value`. YAML would join
     such a line and the next key into one string.
     """
@@ -130,23 +130,25 @@ def _without_colon(lines: Sequence[str], line: int) -> Told | None:
     if above is None or match is None or len(below) - len(below.lstrip(" ")) != len(match["indent"]):
         return None
     hint = f"write {match['key']}: {match['value'][:_SHOWN]}"
-    return Told(
+    return ParseError(
         (above + 1, len(match["indent"]) + 1), "syntax: a key must be followed by a colon and a space", hint
     )
 
 
-def _foreign(match: re.Match[str]) -> Told:
+def _foreign(match: re.Match[str]) -> ParseError:
     """Return the error for a text that starts with a Markdown code fence or with another language's comment
     syntax.
     """
     line = match.string.count("\n", 0, match.end()) + 1
     if match["fence"]:
-        return Told(
+        return ParseError(
             (line, 1),
             "syntax: this line is a Markdown code fence",
             "remove this line and the closing code fence at the end of the block",
         )
-    return Told((line, 1), "syntax: YAML does not allow this kind of comment", "start the comment with #")
+    return ParseError(
+        (line, 1), "syntax: YAML does not allow this kind of comment", "start the comment with #"
+    )
 
 
 def _place(mark: Any) -> tuple[int, int]:  # noqa: ANN401 PyYAML's, which counts from 0

@@ -52,8 +52,9 @@ async def ask(ctx: context.RequestContext, prepared: state_state.Prepared) -> No
 
 
 def _latest(
-    before: prepared_body.Told | str | None, response: prepared_body.Told | server_requests.Failure
-) -> prepared_body.Told | str:
+    before: prepared_body.PrepareStatus | str | None,
+    response: prepared_body.PrepareStatus | server_requests.Failure,
+) -> prepared_body.PrepareStatus | str:
     """Return a new response, or the reason why there is none. A response that is merely late leaves the previous one
     in place.
     """
@@ -61,7 +62,7 @@ def _latest(
         return response
     if not response.is_abandoned:
         return "its response cannot be read" if response.code == errors.ProtocolError.code else response.code
-    if isinstance(before, prepared_body.Told):
+    if isinstance(before, prepared_body.PrepareStatus):
         return before
     return "not asked yet" if response.code == requests.BUSY else "no answer yet"
 
@@ -75,13 +76,13 @@ def _connected_servers(ctx: context.RequestContext) -> list[names.ServerId]:
     return [server for server in _enrolled_servers(ctx) if facts[server].links]
 
 
-def _state(answer: prepared_body.Told | str | None, digest: str) -> str:
+def _state(answer: prepared_body.PrepareStatus | str | None, digest: str) -> str:
     """Classify a server's response as `silent` (no response), `refused`, `held` (revision stored) or `coming`
     (not stored yet).
 
     A server that still reports the previously prepared revision counts as `coming`.
     """
-    if not isinstance(answer, prepared_body.Told):
+    if not isinstance(answer, prepared_body.PrepareStatus):
         return "silent"
     if answer.digest != digest:
         return "coming"
@@ -132,7 +133,7 @@ def _relays(ctx: context.RequestContext, digest: str) -> list[prepare.Relayed]:
     for relay in ctx.master.relays:
         answer = ctx.component(prepare_answers.Looks).relays.get(relay.link, "not asked yet")
         state, reason = _state(answer, digest), answer if isinstance(answer, str) else ""
-        if isinstance(answer, prepared_body.Told) and state == "refused":
+        if isinstance(answer, prepared_body.PrepareStatus) and state == "refused":
             reason = "; ".join(trouble.message for trouble in answer.troubles)
         if state != "held":
             result.append(prepare.Relayed(relay.role, relay.server, relay.site, state, reason))
@@ -151,7 +152,7 @@ def _server(
         return prepare.Checked(entry.name, entry.site, "absent")
     answer = ctx.component(prepare_answers.Looks).servers.get(server)
     state = _state(answer, digest)
-    if not isinstance(answer, prepared_body.Told):
+    if not isinstance(answer, prepared_body.PrepareStatus):
         return prepare.Checked(entry.name, entry.site, state, reason=answer or "not asked yet")
     if state == "coming" and all(link in failing_relays for link in links):
         relay = failing_relays[next(reversed(links))]

@@ -21,7 +21,7 @@ def begun(revision: int, caller: context.Caller, now: float) -> commands.Put:
     return _put(revision, records.Trace("" if cause is None else str(cause), plan_ms))
 
 
-def told(caller: context.Caller) -> str:
+def format_trace_id(caller: context.Caller) -> str:
     """Return the id of the caller's trace, formatted for an audit entry."""
     cause = trace_context.read(caller.trace)
     return "" if cause is None else f" (trace {cause.trace})"

@@ -126,7 +126,7 @@ def _build_warning(
 ) -> transition.Warned:
     record = ctx.state.records[number]
     suffix = f" ({record.message})" if record.message else ""
-    listed = wording.listing(map(undone.told, places), NAMED)
+    listed = wording.listing(map(undone.format_path, places), NAMED)
     subject = f"the change of revision {number} by {record.author}{suffix}"
     if (
         record.author == context.COORDINATOR

@@ -81,7 +81,7 @@ def _find_blocking_freeze(
     current = holds.in_force(ctx.state.holds, ctx.clock.wall(), holds.FREEZE)
     for freeze in current:
         if not freeze.site:
-            return f"all changes are frozen {holds.told(freeze)}", ""
+            return f"all changes are frozen {holds.format_hold(freeze)}", ""
     if not current:
         return "", ""
     by_site = reached(ctx.state.document, document, difference)
@@ -90,7 +90,7 @@ def _find_blocking_freeze(
         if affected:
             items = wording.listing(affected, NAMED)
             return (
-                f"site {freeze.site} is frozen {holds.told(freeze)}; this would change {items}",
+                f"site {freeze.site} is frozen {holds.format_hold(freeze)}; this would change {items}",
                 freeze.site,
             )
     return "", ""

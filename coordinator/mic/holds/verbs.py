@@ -55,7 +55,9 @@ async def maintain(
             )
             for server, site in subjects
         ]
-        await _commit(ctx, caller, new, f"maintenance of {_format_subjects(subjects)} {holds.told(new[0])}")
+        await _commit(
+            ctx, caller, new, f"maintenance of {_format_subjects(subjects)} {holds.format_hold(new[0])}"
+        )
     return apitypes_holds.Holds(views(ctx))
 
 
@@ -160,7 +162,7 @@ async def freeze(
             records.Hold(holds.FREEZE, "", site, until, ctx.clock.wall(), caller.name, message=message)
             for site in sites or ("",)
         ]
-        await _commit(ctx, caller, new, f"{_subject(request.site)} frozen {holds.told(new[0])}")
+        await _commit(ctx, caller, new, f"{_subject(request.site)} frozen {holds.format_hold(new[0])}")
     return apitypes_holds.Holds(
         views(ctx), tuple(site for site in _offline_sites(ctx) if site in (sites or (site,)))
     )
@@ -266,7 +268,7 @@ async def _commit(
         operations.append(commands.put(keys.TARGET, target.raw))
     change = context.Change(tuple(operations), after, caller=caller, detail=detail, publish=True)
     by = "" if caller is None else caller.name
-    announcements = [(item.subject, f"{_describe_start(item)} {holds.told(item)}") for item in added]
+    announcements = [(item.subject, f"{_describe_start(item)} {holds.format_hold(item)}") for item in added]
     announcements += [(item, f"{_describe_end(*item)} by {by}") for item in ended]
     await change_events.commit(ctx, change, tuple(_event(ctx, by, *item) for item in announcements))
 

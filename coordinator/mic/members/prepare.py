@@ -408,4 +408,4 @@ async def fact(ctx: context.RequestContext, _goal: model.Document) -> Mapping[st
         addresses = dict.fromkeys(addresses, "")
     known = ctx.state.content.admissions
     by_name = {known[one].content.name: address for one, address in addresses.items() if one in known}
-    return {mic.FACT: mic.told(by_name)}
+    return {mic.FACT: mic.format_members(by_name)}

@@ -13,7 +13,7 @@ from coordinator.support import wording
 NAMED = 10
 
 
-async def told(
+async def describe_clients(
     ctx: context.RequestContext, base: model.Document | None, goal: model.Document
 ) -> tuple[str, ...]:
     """Describe the CLI contexts and the unused join tokens that need a new address after a migration from `base` to

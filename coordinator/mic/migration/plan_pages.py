@@ -19,7 +19,7 @@ async def page(
     """Format the steps of a migration as text. Return the text, and a list of the join tokens and CLI contexts that
     will need a new address. The same list also appears at the end of the text.
     """
-    stale = await outdated.told(ctx, ctx.state.document, way.steps[-1].document)
+    stale = await outdated.describe_clients(ctx, ctx.state.document, way.steps[-1].document)
     rendered = await plan.beside(ctx.state, way_rendering.page, way, full=full, room=limits.PLAN_TEXT_BYTES)
     heading = f"after step {len(way.steps)}, these join tokens or CLI contexts need a new address:"
     text = "\n    ".join((f"{rendered.text}\n{heading}", *stale)) if stale else rendered.text

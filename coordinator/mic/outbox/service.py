@@ -88,7 +88,7 @@ class _Session:
             raise errors.ProtocolError("the server did not send its membership record")
         self._ctx, self._child, self._senders = ctx, child, ctx.component(senders.Senders)
         self._server, self._claim = signed.content.server_id, hello.claim
-        self._told = messages.Receipt(hello.nonce, ctx.deps.random.token(16), 0, (0, 0), {}, {})
+        self._last_receipt = messages.Receipt(hello.nonce, ctx.deps.random.token(16), 0, (0, 0), {}, {})
         self._responding = anyio.Lock()
 
     def member(self) -> objects.Admission:
@@ -108,7 +108,7 @@ class _Session:
         return own.content
 
     async def run(self) -> None:
-        ctx, connected, challenge = self._ctx, self._senders.connected, self._told.challenge
+        ctx, connected, challenge = self._ctx, self._senders.connected, self._last_receipt.challenge
         ctx.may_change()
         assert ctx.kv is not None
         await ctx.kv.usage.counted()
@@ -128,7 +128,7 @@ class _Session:
         if statement.server_id != self._server or not self.member().names_key(statement.key_digest):
             raise errors.SignatureError("the batch is not signed by its server")
         batch = messages.unpack(statement.payload)
-        if (batch.challenge, batch.index) != (self._told.challenge, self._told.index + 1):
+        if (batch.challenge, batch.index) != (self._last_receipt.challenge, self._last_receipt.index + 1):
             raise errors.ProtocolError("the batch belongs to another session or is out of order")
         return batch
 
@@ -141,31 +141,36 @@ class _Session:
                 member, office = self.member(), ctx.may_change()
                 if not office.left_s:
                     raise errors.NoCoordinatorError("this coordinator is no longer the leader")
-                table.connected.setdefault(self._server, self._told.challenge)
-                self._told = msgspec.structs.replace(
-                    self._told,
-                    refusal=self._told.refusal if batch is None else await table.commit(ctx, member, batch),
-                    index=self._told.index if batch is None else batch.index,
+                table.connected.setdefault(self._server, self._last_receipt.challenge)
+                self._last_receipt = msgspec.structs.replace(
+                    self._last_receipt,
+                    refusal=self._last_receipt.refusal
+                    if batch is None
+                    else await table.commit(ctx, member, batch),
+                    index=self._last_receipt.index if batch is None else batch.index,
                     leader=(ctx.state.version.generation, office.term),
                     outboxes=table.outboxes(ctx, member),
                     reports=table.reports(ctx, member),
                 )
-            await self._child.send(ctx.signer.sign(messages.RECEIPT_KIND, msgspec.msgpack.encode(self._told)))
+            await self._child.send(
+                ctx.signer.sign(messages.RECEIPT_KIND, msgspec.msgpack.encode(self._last_receipt))
+            )
 
     async def _announce_room(self) -> None:
         ctx = self._ctx
         assert ctx.kv is not None
         while True:
-            member, told = self.member(), self._told
+            member, last_receipt = self.member(), self._last_receipt
             outboxes = self._senders.outboxes(ctx, member)
             prefixes = (upward_keys.prefix(template, member.site, member.name) for template in outboxes)
             deletion = ctx.kv.server_keys.next_deletion(prefixes)
             is_outdated = (outboxes.keys(), self._senders.reports(ctx, member).keys()) != (
-                told.outboxes.keys(),
-                told.reports.keys(),
+                last_receipt.outboxes.keys(),
+                last_receipt.reports.keys(),
             )
             if is_outdated or any(
-                receiving.has_grown(told.outboxes[key].room, one.room) for key, one in outboxes.items()
+                receiving.has_grown(last_receipt.outboxes[key].room, one.room)
+                for key, one in outboxes.items()
             ):
                 await self._respond(None)
             with anyio.move_on_after(ROOM_S):

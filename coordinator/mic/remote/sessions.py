@@ -99,7 +99,7 @@ class Session(msgspec.Struct, eq=False, kw_only=True):
     is_connected: bool = True
     is_half_closed: bool = False
     """Whether the data of a connection ends at `size`."""
-    has_told_half_close: bool = False
+    has_reported_half_close: bool = False
     written: exec_messages.Written = exec_messages.Written(0, pace.LARGEST_BYTES)
     """The server's latest report about the input."""
     opened: anyio.Event = msgspec.field(default_factory=anyio.Event)
@@ -123,7 +123,7 @@ class Session(msgspec.Struct, eq=False, kw_only=True):
     @property
     def has_news(self) -> bool:
         """Whether a read should return without waiting."""
-        has_ended = self.is_half_closed and self.received == self.size and not self.has_told_half_close
+        has_ended = self.is_half_closed and self.received == self.size and not self.has_reported_half_close
         return bool(self.buffer or self.outcome or has_ended)
 
     def stop(self, reason: str) -> None:
@@ -145,7 +145,7 @@ class Session(msgspec.Struct, eq=False, kw_only=True):
         data, outcome = bytes(self.buffer[:max_bytes]), self.outcome
         if outcome is None or len(data) < len(self.buffer):
             is_last = self.is_half_closed and self.confirmed + len(data) == self.size
-            self.has_told_half_close |= is_last
+            self.has_reported_half_close |= is_last
             return remote.Session(
                 self.key, exec_messages.RUNNING, data, self.size, self.is_connected, half_closed=is_last
             )

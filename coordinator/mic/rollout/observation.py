@@ -344,10 +344,10 @@ async def _no_freeze(
     pending_sites = {server.site for server in observed.servers.values() if not server.has_started}
     for hold in holds.in_force(ctx.state.holds, ctx.clock.wall(), holds.FREEZE) if observed.servers else ():
         if not hold.site:
-            return decide.Wait("freeze", f"all changes are frozen {holds.told(hold)}", hint)
+            return decide.Wait("freeze", f"all changes are frozen {holds.format_hold(hold)}", hint)
         if hold.site in pending_sites and not (record.policy.skip_frozen and record.migration is None):
             hint = f"end the freeze with `tiercast thaw --site {hold.site}`"
-            return decide.Wait("freeze", f"site {hold.site} is frozen {holds.told(hold)}", hint)
+            return decide.Wait("freeze", f"site {hold.site} is frozen {holds.format_hold(hold)}", hint)
     return None
 
 

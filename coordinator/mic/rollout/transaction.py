@@ -346,7 +346,7 @@ class Transaction:
 
     @property
     def _trace(self) -> str:
-        return "" if self.caller is None else revision_traces.told(self.caller)
+        return "" if self.caller is None else revision_traces.format_trace_id(self.caller)
 
     async def _store(self, revision: Revision) -> tuple[mirror.SignedRecord, change_summary.Summary]:
         """Write the record, the document and the summary of a revision.

@@ -312,9 +312,11 @@ async def migration_view(ctx: context.RequestContext) -> migration.MigrationView
         )
     progress, waiting = record.migration, _waiting(ctx, record)
     if documents is not None:
-        stale = await outdated.told(ctx, documents.base, documents.ends(progress)[1])
+        stale = await outdated.describe_clients(ctx, documents.base, documents.ends(progress)[1])
     else:
-        stale = await outdated.told(ctx, await ctx.document(record.base.revision), ctx.state.document)
+        stale = await outdated.describe_clients(
+            ctx, await ctx.document(record.base.revision), ctx.state.document
+        )
     ids = {name: admission.server_id for name, admission in membership.by_name(ctx.state.content).items()}
     gated = sorted({server for gate in waiting.gates for server in gate.servers})
     blocking = [name for name in gated if name not in ids or not _has_converged(ctx, ids[name])]

@@ -67,7 +67,7 @@ def over(held: Iterable[records.Hold], item: convergence.TargetServer, wall: flo
     return next(own, next((one for one in current if not one.server and one.site == item.site), None))
 
 
-def told(one: records.Hold) -> str:
+def format_hold(one: records.Hold) -> str:
     """Describe a maintenance period or freeze, for example `until 2026-12-18 18:00:00Z by ann: reason`."""
     suffix = f": {one.message}" if one.message else ""
     return f"until {dt.datetime.fromtimestamp(one.until, dt.UTC):%Y-%m-%d %H:%M:%SZ} by {one.author}{suffix}"

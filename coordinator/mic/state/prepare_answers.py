@@ -13,9 +13,9 @@ class Looks:
 
     def __init__(self) -> None:
         self.digest = ""
-        self.servers: dict[names.ServerId, prepared_body.Told | str] = {}
+        self.servers: dict[names.ServerId, prepared_body.PrepareStatus | str] = {}
         """Each server's response, or the reason why there is none."""
-        self.relays: dict[names.LinkId, prepared_body.Told | str] = {}
+        self.relays: dict[names.LinkId, prepared_body.PrepareStatus | str] = {}
         """Each connected site relay's response, or the reason why there is none."""
         self.time = float("-inf")
         """The monotonic time of the last request, in seconds."""

@@ -111,14 +111,14 @@ async def differ(ctx: context.RequestContext, _caller: context.Caller, request: 
     are_sources = kept_source.is_source(old.texts) and kept_source.is_source(new.texts)
     source_differs = are_sources and kept_source.differ(old.texts, new.texts)
 
-    def told() -> excerpt.Told:
+    def render() -> excerpt.Rendered:
         difference = diff.difference(old.document, new.document, ctx.catalogue)
         if source_differs:
             change = diff.Change("source", kept_source.joined(old.texts), kept_source.joined(new.texts))
             difference = msgspec.structs.replace(difference, settings=(change, *difference.settings))
         return excerpt.difference(difference, full=request.full)
 
-    result = await plan.beside(max(old, new, key=lambda prepared: len(prepared.body)), told)
+    result = await plan.beside(max(old, new, key=lambda prepared: len(prepared.body)), render)
     return views.Differs(
         old=old_name,
         new=new_name,

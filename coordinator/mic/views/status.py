@@ -197,7 +197,7 @@ def reason(ctx: context.RequestContext, server: names.ServerId) -> str:
     observed = ctx.master.convergence
     if observed.facts[server].sync is convergence.Sync.MAINTENANCE:
         maintenance = holds.over(ctx.state.holds, observed.targets[server], ctx.clock.wall())
-        return "" if maintenance is None else holds.told(maintenance)
+        return "" if maintenance is None else holds.format_hold(maintenance)
     if observed.facts[server].links:
         timers = (
             tracks.progress(ctx, name)

@@ -50,7 +50,7 @@ class Trouble(msgspec.Struct, frozen=True):
     message: str
 
 
-class Told(msgspec.Struct, frozen=True):
+class PrepareStatus(msgspec.Struct, frozen=True):
     """The status of the prepared revision on one server or relay."""
 
     revision: int = 0
@@ -201,11 +201,11 @@ class Holding:
         """Record that the document of the prepared revision has been stored durably."""
         self.stage, self.refusal = Stage.HELD, None
 
-    def status(self) -> Told:
+    def status(self) -> PrepareStatus:
         """Return the download status of the prepared revision. The caller may add problems that it finds on the
         local machine.
         """
         refusal = self.refusal
         result = () if refusal is None else (Trouble("", refusal.code, refusal.detail),)
         revision = 0 if self.pointer is None else self.pointer.revision
-        return Told(revision, self.digest, self.stage.value, result)
+        return PrepareStatus(revision, self.digest, self.stage.value, result)

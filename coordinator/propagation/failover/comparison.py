@@ -31,7 +31,9 @@ class Verdict(enum.Enum):
     OUTDATED = enum.auto()
 
 
-def checked_standby(own: activity.Told, holder: activity.Told | None, *, is_listed: bool) -> activity.Told:
+def checked_standby(
+    own: activity.InstanceReport, holder: activity.InstanceReport | None, *, is_listed: bool
+) -> activity.InstanceReport:
     """Return the state of a standby, which is not synced if it lacks a `synced` command and has shown no data.
     `is_listed` says whether the record lists the standby as synced.
     """
@@ -48,7 +50,7 @@ def checked_standby(own: activity.Told, holder: activity.Told | None, *, is_list
     return replace(own, synced_ago_s=-1.0, detail=f"it has shown no data: {problem}") if problem else own
 
 
-def size_doubt(own: activity.Told, holder: activity.Told) -> str:
+def size_doubt(own: activity.InstanceReport, holder: activity.InstanceReport) -> str:
     """Return why the files of a standby suggest that it lacks the active instance's data, or an empty string."""
     # Many programs create a few files when they start, whether or not they have received anything.
     has_files = 2 * own.size_bytes >= holder.size_bytes
@@ -57,8 +59,8 @@ def size_doubt(own: activity.Told, holder: activity.Told) -> str:
 
 def judge_holder(
     record: records.Record,
-    own: activity.Told,
-    others: Mapping[standby.Instance, activity.Told],
+    own: activity.InstanceReport,
+    others: Mapping[standby.Instance, activity.InstanceReport],
     waited_s: float,
 ) -> Verdict:
     """Decide whether a lease holder whose data has regressed may start. `others` has the states of the reachable
@@ -70,33 +72,37 @@ def judge_holder(
     for instance in record.instances:
         if instance == record.holder:
             continue
-        told, is_listed = others.get(instance), instance in record.synced
-        verdict = Verdict.PENDING if told is None else _compare(own, told, is_listed=is_listed)
+        instance_state, is_listed = others.get(instance), instance in record.synced
+        verdict = (
+            Verdict.PENDING if instance_state is None else _compare(own, instance_state, is_listed=is_listed)
+        )
         if verdict is Verdict.PENDING and waited_s >= WAIT_S:
-            is_doubtful = is_listed and (told is not None or own.setback_s > SLIGHT_S)
+            is_doubtful = is_listed and (instance_state is not None or own.setback_s > SLIGHT_S)
             verdict = Verdict.OUTDATED if is_doubtful else Verdict.CURRENT
         verdicts.add(verdict)
     return next((one for one in (Verdict.OUTDATED, Verdict.PENDING) if one in verdicts), Verdict.CURRENT)
 
 
 def expects_files(
-    record: records.Record, instance: standby.Instance, states: Mapping[standby.Instance, activity.Told]
+    record: records.Record,
+    instance: standby.Instance,
+    states: Mapping[standby.Instance, activity.InstanceReport],
 ) -> bool:
     """Return whether another instance with the current data has files. If so, the files of `instance` may have been
     deleted by someone other than its program.
     """
     return any(
-        one != instance and one in {record.holder, *record.synced} and told.size_bytes
-        for one, told in states.items()
+        one != instance and one in {record.holder, *record.synced} and instance_state.size_bytes
+        for one, instance_state in states.items()
     )
 
 
-def outdated(own: activity.Told) -> activity.Told:
+def outdated(own: activity.InstanceReport) -> activity.InstanceReport:
     """Return the state of an instance with the marker of an old image of its data."""
     return replace(own, marker=standby.Marker("" if own.marker is None else own.marker.id, 0))
 
 
-def _compare(own: activity.Told, other: activity.Told, *, is_listed: bool) -> Verdict:
+def _compare(own: activity.InstanceReport, other: activity.InstanceReport, *, is_listed: bool) -> Verdict:
     if own.position is None:
         is_ahead = is_listed and other.size_bytes > 0 and (not own.size_bytes or own.setback_s > SLIGHT_S)
     elif other.position is None or other.position < 0:

@@ -26,7 +26,10 @@ Each advance costs one round of voting.
 
 
 def has_data(
-    record: records.Record, instance: standby.Instance, told: activity.Told, server_id: names.ServerId
+    record: records.Record,
+    instance: standby.Instance,
+    told: activity.InstanceReport,
+    server_id: names.ServerId,
 ) -> bool:
     """Return whether an instance still has the data that the record attributes to it. `server_id` identifies the
     machine that reports the instance, and is empty if that is unknown.
@@ -88,7 +91,7 @@ class Marking:
         self._written: tuple[tuple[str, int], float] | None = None
 
     def due(
-        self, record: records.Record, instance: standby.Instance, told: activity.Told, now: float
+        self, record: records.Record, instance: standby.Instance, told: activity.InstanceReport, now: float
     ) -> standby.Marker | None:
         """Return the marker to write with the instance's data, or None if nothing must be written. A marker
         without an id stands for a new marker, to which the caller gives a random id.

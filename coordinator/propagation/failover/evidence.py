@@ -24,7 +24,7 @@ cause an outage.
 class Seen(msgspec.Struct, frozen=True):
     """The recently reported state of one program instance in a failover set."""
 
-    told: activity.Told
+    told: activity.InstanceReport
     current: bool
     """Whether this state was read after the instance had received the current failover record."""
     electable: bool

@@ -51,15 +51,15 @@ def begin(record: records.Record, view: evidence.View, intent: evidence.Intent) 
 def _vacancy(record: records.Record, holder: evidence.Seen, view: evidence.View) -> str:
     """Return why the lease holder cannot stay active although its server responds, or an empty string if it can."""
     assert record.holder is not None
-    told = holder.told
-    if not holder.has_data and told.mode == activity.STOPPED:
+    holder_state = holder.told
+    if not holder.has_data and holder_state.mode == activity.STOPPED:
         return holders.LOST_DATA
-    if record.member(record.holder) is None or told.placement == activity.ABSENT:
+    if record.member(record.holder) is None or holder_state.placement == activity.ABSENT:
         return holders.REMOVAL
     # Before release 0.4.0, a role host reports an unclean stop as a crash until it has started the program again.
-    if told.failing or (told.crashed and (record.started or record.cause != holders.RESTART)):
+    if holder_state.failing or (holder_state.crashed and (record.started or record.cause != holders.RESTART)):
         return holders.CRASH
-    is_stopping = record.holder.server in view.departed and told.placement != activity.PLAIN
+    is_stopping = record.holder.server in view.departed and holder_state.placement != activity.PLAIN
     return holders.SHUTDOWN if is_stopping and record.settings.lease_s != records.INDEFINITE else ""
 
 
@@ -69,8 +69,8 @@ def _give_way(
     """Begin the handover from a lease holder that cannot stay active. If the holder was stopped on request, the
     standby must pass the checks of a switchover.
     """
-    told, candidates = holder.told, holders.candidates(record, view)
-    if motive == holders.CRASH and not told.failing:
+    holder_state, candidates = holder.told, holders.candidates(record, view)
+    if motive == holders.CRASH and not holder_state.failing:
         # A standby that has restarted too has no better data than the holder.
         candidates = [one for one in candidates if view.seen[one].told.synced_ago_s >= 0]
     if motive == holders.SHUTDOWN:
@@ -80,9 +80,9 @@ def _give_way(
         return changed if record.synced else None
     if not candidates:
         return None
-    is_old_image = not holder.has_data and told.marker is not None and bool(told.marker.id)
-    is_removed = told.placement == activity.ABSENT and holder.has_data
-    verify = (told.planned and not is_old_image) or is_removed
+    is_old_image = not holder.has_data and holder_state.marker is not None and bool(holder_state.marker.id)
+    is_removed = holder_state.placement == activity.ABSENT and holder.has_data
+    verify = (holder_state.planned and not is_old_image) or is_removed
     return replace(record, successor=candidates[0], verify=verify, motive=motive)
 
 
@@ -138,11 +138,13 @@ def finish(record: records.Record, view: evidence.View, _intent: evidence.Intent
     return replace(restarted, failure=failure)
 
 
-def _stop_problem(told: activity.Told) -> str:
+def _stop_problem(holder_state: activity.InstanceReport) -> str:
     """Return why the lease holder did not stop cleanly. A crash after a planned stop does not count, because the
     program has not been ready since that stop.
     """
-    return told.stop_problem or ("it crashed" if told.crashed and not told.planned else "")
+    return holder_state.stop_problem or (
+        "it crashed" if holder_state.crashed and not holder_state.planned else ""
+    )
 
 
 def unproven(record: records.Record, view: evidence.View) -> str:
@@ -172,7 +174,10 @@ def unproven(record: records.Record, view: evidence.View) -> str:
 
 
 def _position_problem(
-    holder: standby.Instance, old: activity.Told, successor: standby.Instance, new: activity.Told
+    holder: standby.Instance,
+    old: activity.InstanceReport,
+    successor: standby.Instance,
+    new: activity.InstanceReport,
 ) -> str:
     for instance, status in ((holder, old), (successor, new)):
         if status.position is None or status.position < 0:

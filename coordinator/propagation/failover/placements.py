@@ -14,8 +14,8 @@ from coordinator.propagation.protocol import activity
 
 
 def described(
-    told: activity.Told, name: str, placed: expansion.PlacedRole | None, revision: int
-) -> activity.Told:
+    told: activity.InstanceReport, name: str, placed: expansion.PlacedRole | None, revision: int
+) -> activity.InstanceReport:
     """Add the server's running revision to the state of an instance of the failover set `name`. `placed` is the
     instance's role in that revision, or None if the revision does not run the role on this server.
     """
@@ -36,7 +36,9 @@ def described(
     )
 
 
-def departing(told: activity.Told, departure: departures.Departure | None) -> activity.Told:
+def departing(
+    told: activity.InstanceReport, departure: departures.Departure | None
+) -> activity.InstanceReport:
     """Add to the state of an instance what its server needs before it starts the next revision. A holder that is about
     to run without a lease is reported as if it did already, so that the voters stop replacing it.
     """
@@ -47,7 +49,7 @@ def departing(told: activity.Told, departure: departures.Departure | None) -> ac
     )
 
 
-def awaits_secret(follower: activity.Told, holder: activity.Told) -> bool:
+def awaits_secret(follower: activity.InstanceReport, holder: activity.InstanceReport) -> bool:
     """Return whether a rollout has given new secrets to only one of two instances. The standby may then be unable
     to replicate until the rollout reaches the other instance.
     """

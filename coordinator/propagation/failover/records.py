@@ -174,7 +174,7 @@ class Report(msgspec.Struct, frozen=True, array_like=True):
 
     vote: Vote
     stamp: Stamp
-    instances: tuple[activity.Told, ...] = ()
+    instances: tuple[activity.InstanceReport, ...] = ()
     """The state of the instances on the sender's server."""
     current: bool = False
     """Whether the states in `instances` are up to date, which means that the sender read them after it had applied

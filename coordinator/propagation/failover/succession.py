@@ -52,7 +52,7 @@ def mode(record: records.Record, instance: standby.Instance, state: str) -> str:
     return "" if state in {activity.STANDBY, ""} else activity.STOPPED
 
 
-def is_synced(told: activity.Told) -> bool:
+def is_synced(told: activity.InstanceReport) -> bool:
     """Return whether the instance is a standby whose `synced` command has succeeded recently."""
     return told.is_synced
 
@@ -132,9 +132,9 @@ def _note_start(record: records.Record, view: View, _intent: Intent) -> records.
 def _copies(instances: list[standby.Instance], view: View) -> Iterator[records.Copy]:
     """Yield the current data of those instances that have a marker, or whose release keeps no markers."""
     for instance in instances:
-        told = view.seen[instance].told
-        if told.marker is None or told.marker.id:
-            yield records.Copy(instance, view.seen[instance].server_id, told.marker)
+        instance_state = view.seen[instance].told
+        if instance_state.marker is None or instance_state.marker.id:
+            yield records.Copy(instance, view.seen[instance].server_id, instance_state.marker)
 
 
 def _note_sync(record: records.Record, view: View, _intent: Intent) -> records.Record | None:

@@ -117,7 +117,7 @@ class Participant:
         """The length of the lease that ends at `_until_s`. A longer lease counts only once the voters have granted it."""
         self._passed_on_s = 0.0
         self._heard: dict[names.ServerName, _Heard] = {}
-        self._instances: tuple[activity.Told, ...] = ()
+        self._instances: tuple[activity.InstanceReport, ...] = ()
         self._observed: records.Version | None = None
         self._ballot = records.NO_BALLOT
         """The Paxos round that this participant is leading."""
@@ -173,9 +173,11 @@ class Participant:
                 return False
         states = self.states(now)
         return all(
-            (told := states.get(one)) is not None
+            (instance_state := states.get(one)) is not None
             and (
-                told.mode == activity.ACTIVE and not told.starting if one == record.holder else told.is_synced
+                instance_state.mode == activity.ACTIVE and not instance_state.starting
+                if one == record.holder
+                else instance_state.is_synced
             )
             for one in record.instances
         )
@@ -206,12 +208,14 @@ class Participant:
             self._grant_lease(sender, report.stamp, now)
         self._learn_if_accepted(now)
 
-    def observe(self, orders: Orders, instances: tuple[activity.Told, ...], now: float = 0.0) -> None:
+    def observe(
+        self, orders: Orders, instances: tuple[activity.InstanceReport, ...], now: float = 0.0
+    ) -> None:
         """Record the state of the local program instances. The caller must first pass `orders` to the instances,
         and only then read their state.
         """
         self._observed, self._instances = orders.version, instances
-        self._instances = tuple(self._compared(told, now) for told in instances)
+        self._instances = tuple(self._compared(instance_state, now) for instance_state in instances)
         self._passed_on_s = max((order.until_s for order in orders.items), default=0.0)
 
     def tick(self, now: float, intent: succession.Intent = succession.NO_INTENT) -> None:
@@ -278,12 +282,12 @@ class Participant:
         record, states = self.record, {status.role: status for status in self._instances}
         followed, orders = record.member(record.holder), []
         for instance in self.local_instances():
-            told = states.get(instance.role)
-            mode = succession.mode(record, instance, "" if told is None else told.mode)
+            instance_state = states.get(instance.role)
+            mode = succession.mode(record, instance, "" if instance_state is None else instance_state.mode)
             handover = record.verify and instance in {record.holder, record.successor}
             if instance != record.holder:
                 follows = followed.address if followed is not None and mode == activity.STANDBY else ""
-                excuse, holder = self._excuse(told, now), self._holder_state()
+                excuse, holder = self._excuse(instance_state, now), self._holder_state()
                 # In a handover, an instance reports its position.
                 handover |= holder is not None and 0 < holder.setback_s < math.inf
                 orders += (
@@ -291,7 +295,7 @@ class Participant:
                 )
                 continue
             mode = activity.STOPPED if self._holder_lacks_data() else mode
-            if mode == activity.STOPPED or (self._until_s > now and self._may_start(told, now)):
+            if mode == activity.STOPPED or (self._until_s > now and self._may_start(instance_state, now)):
                 copy, lease_s = record.copy_of(instance), self._held_lease_s
                 order = Order(
                     instance.role, mode, "", self._until_s, record.fence, handover, self._has_spare(now),
@@ -311,13 +315,13 @@ class Participant:
         """
         return (self.me, *(server for server, received in self._heard.items() if now - received.at < FRESH_S))
 
-    def states(self, now: float) -> dict[standby.Instance, activity.Told]:
+    def states(self, now: float) -> dict[standby.Instance, activity.InstanceReport]:
         """Return the states of the local instances, and of those that have been reported recently."""
         remote = ((server, report.instances) for server, report in self._recent_reports(now))
         return {
-            standby.Instance(server, told.role): told
+            standby.Instance(server, instance_state.role): instance_state
             for server, instances in ((self.me, self._instances), *remote)
-            for told in instances
+            for instance_state in instances
         }
 
     def has_majority(self, now: float) -> bool:
@@ -537,7 +541,7 @@ class Participant:
     def _identity(self, server: names.ServerName) -> names.ServerId:
         return self.identities.get(server) or self._recorded_identity(server)
 
-    def _holder_state(self) -> activity.Told | None:
+    def _holder_state(self) -> activity.InstanceReport | None:
         """Return the lease holder's latest known state, however old it is."""
         holder = self.record.holder
         if holder is None:
@@ -550,52 +554,60 @@ class Participant:
             if received is None
             else received.report.instances
         )
-        return next((told for told in states if told.role == holder.role), None)
+        return next((instance_state for instance_state in states if instance_state.role == holder.role), None)
 
     def _holder_lacks_data(self) -> bool:
         """Return whether the lease holder must not start, because it does not have its data. A program that is
         still running is left alone, since it may have the only copy in its memory.
         """
-        holder, told = self.record.holder, self._holder_state()
-        if holder is None or told is None or told.mode == activity.ACTIVE:
+        holder, instance_state = self.record.holder, self._holder_state()
+        if holder is None or instance_state is None or instance_state.mode == activity.ACTIVE:
             return False
-        return not copies.has_data(self.record, holder, told, self._identity(holder.server))
+        return not copies.has_data(self.record, holder, instance_state, self._identity(holder.server))
 
-    def _compared(self, told: activity.Told, now: float) -> activity.Told:
+    def _compared(self, instance_state: activity.InstanceReport, now: float) -> activity.InstanceReport:
         """Return the state of a local instance after comparing its data with that of the other instances."""
-        record, instance = self.record, standby.Instance(self.me, told.role)
+        record, instance = self.record, standby.Instance(self.me, instance_state.role)
         if instance != record.holder:
-            return comparison.checked_standby(told, self._holder_state(), is_listed=instance in record.synced)
-        if not told.setback_s:
+            return comparison.checked_standby(
+                instance_state, self._holder_state(), is_listed=instance in record.synced
+            )
+        if not instance_state.setback_s:
             self._setback_since, self._is_cleared = math.inf, False
-            return told
+            return instance_state
         self._setback_since = min(self._setback_since, now)
         silent_s = min(
             (self.silent_s(one.server, now) for one in record.instances if one.server != self.me), default=0.0
         )
         verdict = comparison.judge_holder(
-            record, told, self.states(now), max(now - self._setback_since, silent_s)
+            record, instance_state, self.states(now), max(now - self._setback_since, silent_s)
         )
         self._is_cleared = verdict is not comparison.Verdict.PENDING  # an outdated holder is ordered to stop
-        return comparison.outdated(told) if verdict is comparison.Verdict.OUTDATED else told
+        return (
+            comparison.outdated(instance_state) if verdict is comparison.Verdict.OUTDATED else instance_state
+        )
 
-    def _may_start(self, told: activity.Told | None, now: float) -> bool:
+    def _may_start(self, instance_state: activity.InstanceReport | None, now: float) -> bool:
         """Return whether the local lease holder may be given its lease. Its data must have been inspected first. A
         server that is the only voter also listens for a moment after its start, in case it has been overridden.
         """
         settings = self.record.settings
-        if told is None or told.mode == activity.ACTIVE or settings.voters != (self.me,):
-            return told is not None
+        if instance_state is None or instance_state.mode == activity.ACTIVE or settings.voters != (self.me,):
+            return instance_state is not None
         return now >= self._began + SETTLE_S or len(self.reachable(now)) >= len(settings.contacts)
 
-    def _excuse(self, own: activity.Told | None, now: float) -> str:
-        holder, told = self.record.holder, self._holder_state()
-        if own is None or holder is None or told is None or self.heard(holder.server, now) is None:
+    def _excuse(self, own: activity.InstanceReport | None, now: float) -> str:
+        holder, instance_state = self.record.holder, self._holder_state()
+        if own is None or holder is None or instance_state is None or self.heard(holder.server, now) is None:
             return ""
-        if placements.awaits_secret(own, told):
+        if placements.awaits_secret(own, instance_state):
             return standby.NEW_SECRET
-        is_starting = told.mode != activity.ACTIVE or told.starting
-        return standby.STARTING if is_starting and not told.failing and not self._holder_lacks_data() else ""
+        is_starting = instance_state.mode != activity.ACTIVE or instance_state.starting
+        return (
+            standby.STARTING
+            if is_starting and not instance_state.failing and not self._holder_lacks_data()
+            else ""
+        )
 
     def _recent_reports(self, now: float) -> Iterator[tuple[names.ServerName, records.Report]]:
         return (

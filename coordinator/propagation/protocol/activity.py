@@ -89,7 +89,7 @@ class Decisions(msgspec.Struct, frozen=True, array_like=True):
     """
 
 
-class Told(msgspec.Struct, frozen=True, array_like=True):
+class InstanceReport(msgspec.Struct, frozen=True, array_like=True):
     """The state of one program instance in a failover set, as its server reports it."""
 
     role: names.RoleName
@@ -161,7 +161,7 @@ class Answer(msgspec.Struct, frozen=True, array_like=True):
 
     at_s: float
     """The time on the server's own clock just before the server read the states of its roles."""
-    roles: tuple[Told, ...]
+    roles: tuple[InstanceReport, ...]
     follows: bool = False
     """Whether the server has stored `Decisions.followed`."""
     reports: bytes | None = None

@@ -28,7 +28,7 @@ ANSWER_S = 15.0  # connection, handshake and a large document over a slow line
 AT_ONCE = 64
 
 
-class Told(msgspec.Struct, frozen=True):
+class QueryResult(msgspec.Struct, frozen=True):
     """The configuration and membership record that one queried server returned. The server's name comes from its
     membership record.
     """
@@ -85,11 +85,11 @@ class _RecordingSubscriber:
 
 async def ask(
     here: server_state.Home, clock: effects.Clock, random: effects.Random, places: Sequence[Place]
-) -> Mapping[Place, Told]:
+) -> Mapping[Place, QueryResult]:
     """Query the servers concurrently for their newest configuration, allowing `ANSWER_S` seconds for each server.
     Servers that did not respond are missing from the result.
     """
-    result: dict[Place, Told] = {}
+    result: dict[Place, QueryResult] = {}
     slots = anyio.Semaphore(AT_ONCE)
 
     async def one(place: Place) -> None:
@@ -106,7 +106,7 @@ async def ask(
 
 async def _query(
     home: server_state.Home, clock: effects.Clock, random: effects.Random, place: Place
-) -> Told | None:
+) -> QueryResult | None:
     content = msgspec.structs.replace(home.content, target=None, record=None)
     body_cache = encoding.BodyCache()
     config_intake = intake.Intake(
@@ -137,4 +137,4 @@ async def _query(
         "a subscriber only accepts a parent that has a membership record"
     )
     body = body_cache.get(config_intake.content.digest) if config_intake.content.target is not None else None
-    return Told(own.content.name, config_intake.content, body, own)
+    return QueryResult(own.content.name, config_intake.content, body, own)

@@ -69,7 +69,7 @@ class Receiving:
         self._taken_all = anyio.Event()
         """Set when the copy is complete."""
         self._trouble = ""
-        self._told = ""
+        self._reported_problem = ""
         self._looked = False
         """Whether the checks of disk space and connectivity have run at least once."""
         self._local = order.address if order.address.startswith("127.") else None
@@ -152,9 +152,9 @@ class Receiving:
         """Log why copying the store cannot continue, and write the reason to the file named by `SAID`. If the disk
         is full, the file may not be updated.
         """
-        if problem == self._told:
+        if problem == self._reported_problem:
             return
-        self._told = problem
+        self._reported_problem = problem
         _LOG.info("waiting to copy the store", waits=problem)
         try:
             (self._layout.root / SAID).write_text(problem, encoding="utf-8")

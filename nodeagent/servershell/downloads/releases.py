@@ -108,7 +108,7 @@ class Releases:
                 self._report_progress()
             await self._wake.wait()
 
-    async def of_prepared(self, status: prepared_body.Told) -> prepared_body.Told | None:
+    async def of_prepared(self, status: prepared_body.PrepareStatus) -> prepared_body.PrepareStatus | None:
         """Check whether the server has all artifacts of the prepared revision. If it does, return None. Otherwise,
         return a copy of `status` that includes the download progress.
         """

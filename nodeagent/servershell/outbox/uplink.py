@@ -164,13 +164,13 @@ class Uplink:
 
     async def _send(self, parent: pipe.Pipe, session: sending.Session, route: Route) -> None:
         """Send batches until there has been nothing to do for `LINGER_S`, or until the route has changed."""
-        told, told_at = None, -BACKLOG_S
+        reported, reported_at = None, -BACKLOG_S
         while self._route is not None and self._route.is_covered_by(route):
             changed, now = self._spool.changed, self._ground.clock.monotonic()
-            next_batch = functools.partial(self._next_batch, session, told, now - told_at)
+            next_batch = functools.partial(self._next_batch, session, reported, now - reported_at)
             batch = await self._spool.use(next_batch) if session.may_send else None
             if batch is not None:
-                told, told_at = batch.remaining, now
+                reported, reported_at = batch.remaining, now
                 await parent.send(
                     statements.sign(route.identity(), messages.BATCH_KIND, messages.pack(batch))
                 )
@@ -188,7 +188,7 @@ class Uplink:
             await self._spool.awaited.wait()
 
     def _next_batch(
-        self, session: sending.Session, told: backlog.Backlog | None, since_told_s: float
+        self, session: sending.Session, reported: backlog.Backlog | None, since_report_s: float
     ) -> messages.Batch | None:
         """Return the next batch, or None if there is nothing to send now. The outboxes and reports take turns."""
         stored, now, entries, report = self._spool, self._ground.clock.monotonic(), None, None
@@ -207,9 +207,11 @@ class Uplink:
                 break
         remaining = self._backlog(positions)
         if entries is None and report is None:
-            is_known = told is not None and msgspec.structs.replace(told, age_s=remaining.age_s) == remaining
-            is_urgent = told is None or bool(told.entries) != bool(remaining.entries)
-            if is_known or session.is_waiting or not (is_urgent or since_told_s >= BACKLOG_S):
+            is_known = (
+                reported is not None and msgspec.structs.replace(reported, age_s=remaining.age_s) == remaining
+            )
+            is_urgent = reported is None or bool(reported.entries) != bool(remaining.entries)
+            if is_known or session.is_waiting or not (is_urgent or since_report_s >= BACKLOG_S):
                 return None
         return session.send(remaining, entries, report, now)
 

@@ -107,7 +107,7 @@ def carry_out(
         applies = decision.mode and (decisions.heard_s or not decision.lease_s)
         if applies and not write(layout, present, order):
             instances.append(
-                activity.Told(
+                activity.InstanceReport(
                     decision.role,
                     activity.UNKNOWN,
                     detail="the server cannot write the file that sets the instance's mode",
@@ -189,8 +189,8 @@ def state(
     present: Sequence[Home],
     role: names.RoleName,
     directory: Storage | str | None = None,
-    due: Callable[[activity.Told], standby.Marker | None] | None = None,
-) -> activity.Told:
+    due: Callable[[activity.InstanceReport], standby.Marker | None] | None = None,
+) -> activity.InstanceReport:
     """Return the failover state of a role's instance on this server. If several worker processes report a state for
     the role, prefer active, then changing, then standby, then stopped.
 
@@ -205,7 +205,7 @@ def state(
     reported = next((states[mode] for mode in _WORDS if mode in states), None)
     if reported is not None:
         ago_s = active_state.now_s() - reported.synced_s if reported.synced_s else -1.0
-        told = activity.Told(
+        instance_report = activity.InstanceReport(
             role, _WORDS[reported.mode], ago_s, reported.detail, reported.crashed, reported.stop_problem,
             reported.position, follows=reported.follows, planned=reported.planned, starting=reported.starting,
             failing=reported.failing or 0 < reported.blocked_s < active_state.now_s() - BLOCKED_S,
@@ -215,55 +215,71 @@ def state(
             kept = replace(kept, directory=reported.directory, data_directory=reported.data_directory or "")
     else:
         may_run = any(not home.stopped and (role in home.roles or not home.roles) for home in present)
-        told = activity.Told(role, activity.UNKNOWN if may_run else activity.STOPPED)
+        instance_report = activity.InstanceReport(role, activity.UNKNOWN if may_run else activity.STOPPED)
         if (stop := instance_data.read_stop(folder)) is not None:
-            told = replace(told, stop_problem=stop.problem, position=stop.position, planned=True)
+            instance_report = replace(
+                instance_report, stop_problem=stop.problem, position=stop.position, planned=True
+            )
         elif safe_files.exists(folder / active_state.RUNNING, folder):
-            told = replace(told, stop_problem=active_state.INTERRUPTED)
-    told = replace(
-        told, was_active=safe_files.exists(active_state.path_in(folder, active_state.FENCE), folder)
+            instance_report = replace(instance_report, stop_problem=active_state.INTERRUPTED)
+    instance_report = replace(
+        instance_report,
+        was_active=safe_files.exists(active_state.path_in(folder, active_state.FENCE), folder),
     )
     if due is None:
-        return told
+        return instance_report
     data = instance_data.Data(folder, kept.directory, kept.data_directory)
-    has_run = told.was_active or data.has_content() or exits.place(str(layout.logs / f"{role}.log")).exists()
+    has_run = (
+        instance_report.was_active
+        or data.has_content()
+        or exits.place(str(layout.logs / f"{role}.log")).exists()
+    )
     is_running = reported is not None and reported.mode is not Mode.STOPPED and not reported.is_idle
     # A stateful program has data even if that data is in a place that the document does not name.
     size_bytes = max(
-        data.size_bytes(is_exact=kept.is_unchecked), int(kept.is_stateful and told.was_active and is_running)
+        data.size_bytes(is_exact=kept.is_unchecked),
+        int(kept.is_stateful and instance_report.was_active and is_running),
     )
-    told = replace(
-        told, marker=data.marker(is_running=is_running), has_run=has_run, unchecked=kept.is_unchecked,
+    instance_report = replace(
+        instance_report, marker=data.marker(is_running=is_running), has_run=has_run, unchecked=kept.is_unchecked,
         size_bytes=size_bytes, declares_data=kept.declares_data,
     )  # fmt: skip
     # Some programs must find their data directory empty when they first start.
-    is_early = bool(kept.data_directory) and told.starting and not (told.marker and told.marker.id)
-    return _marked(data, told, due, kept, may_write=is_running and not is_early)
+    is_early = (
+        bool(kept.data_directory)
+        and instance_report.starting
+        and not (instance_report.marker and instance_report.marker.id)
+    )
+    return _marked(data, instance_report, due, kept, may_write=is_running and not is_early)
 
 
 def _marked(
     data: instance_data.Data,
-    told: activity.Told,
-    due: Callable[[activity.Told], standby.Marker | None],
+    instance_report: activity.InstanceReport,
+    due: Callable[[activity.InstanceReport], standby.Marker | None],
     kept: Storage,
     *,
     may_write: bool,
-) -> activity.Told:
+) -> activity.InstanceReport:
     """Write the marker that is due, and return the instance's state with that marker. A standby whose data
     cannot be marked does not count as synced.
     """
-    assert told.marker is not None
-    marker = due(told if may_write else replace(told, mode=activity.STOPPED))
+    assert instance_report.marker is not None
+    marker = due(instance_report if may_write else replace(instance_report, mode=activity.STOPPED))
     if not may_write:
-        return told
+        return instance_report
     if marker is not None and not marker.id:
         marker = standby.Marker(secrets.token_hex(8), 1)
     try:
-        if marker is not None or told.marker.id:  # the file also notes whether the folders contain data
-            data.mark(marker or told.marker, expects_files=kept.expects_files)
+        if (
+            marker is not None or instance_report.marker.id
+        ):  # the file also notes whether the folders contain data
+            data.mark(marker or instance_report.marker, expects_files=kept.expects_files)
     except OSError as error:
-        return replace(told, synced_ago_s=-1.0, detail=f"cannot mark the data: {redaction.reason(error)}")
-    return told if marker is None else replace(told, marker=marker)
+        return replace(
+            instance_report, synced_ago_s=-1.0, detail=f"cannot mark the data: {redaction.reason(error)}"
+        )
+    return instance_report if marker is None else replace(instance_report, marker=marker)
 
 
 def _folders(layout: settings.Layout, present: Sequence[Home], role: names.RoleName) -> list[pathlib.Path]:

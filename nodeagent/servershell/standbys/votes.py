@@ -261,7 +261,7 @@ class Votes:
                 return
             homes, known = self._homes(), {name: one[0].states(now) for name, one in work.items()}
 
-            def write() -> dict[str, tuple[activity.Told, ...]]:
+            def write() -> dict[str, tuple[activity.InstanceReport, ...]]:
                 # A holder whose lease has expired has no grant to write, but must not ask for a lease again.
                 blocked = (
                     self._unwritable if self._unwritable and not active_roles.can_write(self._layout) else ()
@@ -303,21 +303,21 @@ class Votes:
         homes: Sequence[active_roles.Home],
         record: records.Record,
         instance: standby.Instance,
-        known: Mapping[standby.Instance, activity.Told],
-    ) -> activity.Told:
+        known: Mapping[standby.Instance, activity.InstanceReport],
+    ) -> activity.InstanceReport:
         """Read the state of a local instance, and mark its data if that is due. This method blocks."""
         revision = self.revision
         placed = None if revision is None else standby.role_of(revision.expanded, instance)
         marking = self._markings.setdefault((record.name, instance.role), copies.Marking())
 
-        def described(told: activity.Told) -> activity.Told:
+        def described(instance_report: activity.InstanceReport) -> activity.InstanceReport:
             if revision is not None:
                 number = revision.numbers.get(instance.role, revision.number)
-                told = placements.described(told, record.name, placed, number)
-            return placements.departing(told, self.departures.get(record.name))
+                instance_report = placements.described(instance_report, record.name, placed, number)
+            return placements.departing(instance_report, self.departures.get(record.name))
 
-        def due(told: activity.Told) -> standby.Marker | None:
-            return marking.due(record, instance, described(told), active_state.now_s())
+        def due(instance_report: activity.InstanceReport) -> standby.Marker | None:
+            return marking.due(record, instance, described(instance_report), active_state.now_s())
 
         storage = active_roles.storage(
             placed,

@@ -43,9 +43,9 @@ def test_too_few_descriptors_are_said_with_the_command_that_helps(monkeypatch: p
     limited(monkeypatch, 300)
     with pytest.raises(
         errors.UsageError, match=r"open-file limit is too low: 300 \(one process needs 356\)"
-    ) as told:
+    ) as raised:
         checks.check(NEED)
-    assert told.value.hint.startswith("run `ulimit -n 356`")
+    assert raised.value.hint.startswith("run `ulimit -n 356`")
     assert "open-file limit" in refused("propagation", "--servers", "1000", "--sites", "2").message
     assert "open-file limit" in refused("herd", "--servers", "1000").message
     assert "open-file limit" in refused("growth", "--servers", "10,1000").message
@@ -211,9 +211,9 @@ class Gone:
 async def test_a_server_that_has_ended_is_not_waited_for() -> None:
     made = running_system.Stand()
     made.servers.append(cast("programs.Program", Gone()))
-    with pytest.raises(programs.FailedError, match="redis-server exited unexpectedly") as told:
+    with pytest.raises(programs.FailedError, match="redis-server exited unexpectedly") as raised:
         await made.served(anyio.sleep_forever())
-    assert told.value.hint == "address already in use"
+    assert raised.value.hint == "address already in use"
 
 
 class Broken:

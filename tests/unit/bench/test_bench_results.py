@@ -54,7 +54,9 @@ def test_a_page_shows_every_row_and_what_the_machine_was() -> None:
     )  # fmt: skip
     rows = results.rows([result(), result("tree-c", convergence_ms=1.0), result(foreign=0.5, mode="full")])
     away = [results.Missing(system="nats", missing="not installed")]
-    made = html_page.page(html_page.Told(rows=rows, missing=away, lacks={"tree-c": "no names"}, where=where))
+    made = html_page.page(
+        html_page.ReportContent(rows=rows, missing=away, lacks={"tree-c": "no names"}, where=where)
+    )
     assert "an &lt;old&gt; one" in made
     assert "not installed" in made
     assert "no names" in made

@@ -56,16 +56,16 @@ def event(kind: int, path: bytes) -> bytes:
     return answer(-1, struct.pack(">ii", kind, 3) + clients.buffer(path))
 
 
-def test_an_agent_reads_again_when_told_and_acks_by_name_what_it_read() -> None:
+def test_a_notified_agent_reads_again_and_acks_by_name_what_it_read() -> None:
     receipts = crowd.Receipts()
     agent = clients.Agent(12, receipts)
     wire = plugged(agent)
     agent.read()
     agent.data_received(answer(1, clients.buffer(bytes(4)) + STAT))
     assert agent.watching.is_set()
-    told = event(3, b"/config")
-    agent.data_received(told[:9])
-    agent.data_received(told[9:])  # bytes come as they come
+    reported = event(3, b"/config")
+    agent.data_received(reported[:9])
+    agent.data_received(reported[9:])  # bytes come as they come
     assert wire.frames()[-1] == struct.pack(">ii", 2, 4) + clients.buffer(b"/config") + b"\1"
     agent.data_received(answer(2, clients.buffer(struct.pack(">i", 5) + b"body") + STAT))
     (made,) = wire.frames()

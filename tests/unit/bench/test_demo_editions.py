@@ -39,7 +39,7 @@ def test_the_revisions_follow_the_basic_document_one_by_one() -> None:
     assert [edition.revision for edition in EDITIONS] == list(range(documents.BASIC + 1, documents.BASIC + 5))
 
 
-def test_an_edit_that_does_not_fit_is_told() -> None:
+def test_an_edit_that_does_not_fit_is_reported() -> None:
     with pytest.raises(errors.UsageError, match="occurs 0 times"):
         documents.edited("a: 1\n", [documents.Edit("b: 1", "b: 2")])
 
@@ -58,7 +58,7 @@ def test_a_private_etcd_stands_where_nothing_else_of_the_demo_does() -> None:
     assert engine.words(engine.Kind.ETCD3)[1].count(":2379") == 3
 
 
-def test_a_machine_without_etcd_has_the_demo_all_the_same_and_is_told_what_else_to_install(
+def test_the_demo_runs_without_etcd_and_lists_what_else_to_install(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setenv("PATH", "/nowhere")

@@ -90,7 +90,7 @@ def test_the_schema_of_the_document_has_the_fields_of_a_pydantic_model():
     assert made["$defs"]["ticker.Line"]["properties"]["port"]["description"] == "Where it listens."
 
 
-def test_what_is_no_role_type_is_told_of_and_left_out_and_the_others_work(monkeypatch):
+def test_an_invalid_role_type_is_reported_and_left_out_and_the_others_work(monkeypatch):
     bad = role.RoleType("bad", int, load)
     points = [
         Point("ticker", TICKER),
@@ -99,9 +99,9 @@ def test_what_is_no_role_type_is_told_of_and_left_out_and_the_others_work(monkey
         Point("gone", ImportError("x")),
     ]
     monkeypatch.setattr(importlib.metadata, "entry_points", lambda group: points)
-    told = {}
-    assert role_types.load(tell=told.__setitem__) == {"ticker": TICKER}
-    assert "must be a subclass of coordinator.role.Params" in told["bad"]
-    assert "must be a coordinator.role.RoleType" in told["odd"]
-    assert "ImportError" in told["gone"]
-    assert schema.json_schema(role_types.load(tell=told.__setitem__))
+    received = {}
+    assert role_types.load(tell=received.__setitem__) == {"ticker": TICKER}
+    assert "must be a subclass of coordinator.role.Params" in received["bad"]
+    assert "must be a coordinator.role.RoleType" in received["odd"]
+    assert "ImportError" in received["gone"]
+    assert schema.json_schema(role_types.load(tell=received.__setitem__))

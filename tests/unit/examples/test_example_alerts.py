@@ -66,9 +66,9 @@ def rules() -> dict[str, Any]:
 
 def promtool_tests(alert: str, case: Case) -> list[dict[str, Any]]:
     """Two tests of promtool's: it comes, and it does not."""
-    told = {key: text for key, text in rules()[alert]["annotations"].items() if key == "description"}
-    told |= {"summary": case.summary, "command": case.command}
-    comes = [{"exp_labels": dict(case.labels), "exp_annotations": told}]
+    reported = {key: text for key, text in rules()[alert]["annotations"].items() if key == "description"}
+    reported |= {"summary": case.summary, "command": case.command}
+    comes = [{"exp_labels": dict(case.labels), "exp_annotations": reported}]
     return [
         {
             "interval": "1m",
@@ -156,4 +156,4 @@ def test_every_alert_names_a_command_that_exists() -> None:
         alert: commands.wrong_with(case.command.removeprefix("tiercast "), known)
         for alert, case in CASES.items()
     }
-    assert {alert: told for alert, told in wrong.items() if told} == {}
+    assert {alert: reported for alert, reported in wrong.items() if reported} == {}

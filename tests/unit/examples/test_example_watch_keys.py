@@ -34,5 +34,5 @@ def test_the_example_reads_every_page_and_change_as_bytes() -> None:
             rest = [item for item, (key, _) in zip(items, PAIRS, strict=True) if key > after]
             return {"revision": 8, "items": rest[:1], "more": len(rest) > 1}
 
-    told = list(itertools.islice(Answered().changes(b"/kv/"), 4))
-    assert told == [*PAIRS, (b"/kv/b\xff", None)]
+    reported = list(itertools.islice(Answered().changes(b"/kv/"), 4))
+    assert reported == [*PAIRS, (b"/kv/b\xff", None)]

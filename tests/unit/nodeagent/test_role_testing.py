@@ -73,7 +73,7 @@ def free() -> int:
         return int(found.getsockname()[1])
 
 
-def test_refusals_and_faults_are_told_apart_and_leave_what_ran(node: testing.Node) -> None:
+def test_refusals_and_faults_are_distinguished_and_leave_what_ran(node: testing.Node) -> None:
     with pytest.raises(role.RoleRefusedError, match="not here"):
         node.start({"word": "refuse"})
     with pytest.raises(testing.FailedError, match="exception: the role failed unexpectedly: odd"):

@@ -43,11 +43,11 @@ def outcome(base: pathlib.Path, text: str) -> str:
 
 
 @pytest.mark.parametrize(
-    ("mark", "told"),
+    ("mark", "expected_text"),
     [("", "3 failed, 1 passed"), ("pytestmark = pytest.mark.story", "1 failed, 1 passed, 2 skipped")],
 )
-def test_one_failure_of_a_story_is_one_failure(tmp_path: pathlib.Path, mark: str, told: str) -> None:
-    assert told in outcome(tmp_path, STORY.format(mark=mark))
+def test_one_failure_of_a_story_is_one_failure(tmp_path: pathlib.Path, mark: str, expected_text: str) -> None:
+    assert expected_text in outcome(tmp_path, STORY.format(mark=mark))
 
 
 def test_what_is_left_out_in_ci_is_a_failure(tmp_path: pathlib.Path) -> None:

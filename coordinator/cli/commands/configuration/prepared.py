@@ -17,7 +17,7 @@ from coordinator.support import wording
 
 LOOK_S = 1.0
 PREPARED = waiting.PREPARED
-TOLD = 10  # servers with problems that are listed, one line each
+MAX_LISTED = 10  # servers with problems that are listed, one line each
 _STATES = {
     "refused": "cannot run it",
     "coming": "downloading",
@@ -158,16 +158,16 @@ def _numbers(view: apitypes_prepare.PreparedView) -> str:
 def _lines(view: apitypes_prepare.PreparedView) -> Iterator[str]:
     yield _numbers(view)
     bad = [*_relays(view), *_servers(view), *(f"  {line}" for line in _downloads(view))]
-    yield from bad[:TOLD]
-    if len(bad) > TOLD:
-        yield f"  {wording.and_more(len(bad) - TOLD)}; -o json lists them"
+    yield from bad[:MAX_LISTED]
+    if len(bad) > MAX_LISTED:
+        yield f"  {wording.and_more(len(bad) - MAX_LISTED)}; -o json lists them"
     for state, words in (
         ("blocked", "waiting for their site relay"),
         ("absent", "offline, and will check the revision when they reconnect"),
     ):
         servers = [checked.server for checked in view.servers if checked.state == state]
         if servers:
-            yield f"  {words}: {wording.listing(servers, TOLD, total=view.counts.get(state, 0))}"
+            yield f"  {words}: {wording.listing(servers, MAX_LISTED, total=view.counts.get(state, 0))}"
 
 
 def _downloads(view: apitypes_prepare.PreparedView) -> list[str]:

@@ -20,7 +20,7 @@ _CERTIFICATE: Final = ("CERTIFICATE", "UNKNOWN_CA", "HANDSHAKE_FAILURE", "ACCESS
 _NO_TLS: Final = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE", "HTTP_REQUEST")
 
 
-def told_by_tls(
+def explain_tls_failure(
     wrong: BaseException | None, endpoint: str, *, certified: bool
 ) -> errors.TiercastError | None:
     """Translate the TLS failure `wrong` into an error that explains how the etcd connection is misconfigured.
@@ -66,7 +66,7 @@ async def cause(
             try:
                 head = await _greeting(endpoint, tls)
             except ssl.SSLError as error:
-                return told_by_tls(error, endpoint, certified=certified)
+                return explain_tls_failure(error, endpoint, certified=certified)
             if head[3:4] == bytes((_SETTINGS,)):
                 return errors.RefusedError(
                     f"etcd at {endpoint} serves only gRPC on that port, but Tiercast needs etcd's JSON API",

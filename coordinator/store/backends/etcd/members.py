@@ -169,7 +169,9 @@ class Members:
             ) from None
         except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError) as error:
             text = f"etcd at {member.endpoint} cannot be reached"
-            tiercast_error = broken_connections.told_by_tls(error, member.endpoint, certified=self._certified)
+            tiercast_error = broken_connections.explain_tls_failure(
+                error, member.endpoint, certified=self._certified
+            )
             raise NotSentError(tiercast_error or errors.NoQuorumError(f"{text}: {_reason(error)}")) from None
 
     async def look(self, member: Member, limit_s: float) -> None:
@@ -185,7 +187,9 @@ class Members:
             try:
                 version = await self._version(member, limit_s)
             except BrokenOffError as error:
-                cause = broken_connections.told_by_tls(error, member.endpoint, certified=self._certified)
+                cause = broken_connections.explain_tls_failure(
+                    error, member.endpoint, certified=self._certified
+                )
                 cause = cause or await self._cause(member, limit_s)
                 if cause is None:
                     raise

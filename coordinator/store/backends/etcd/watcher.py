@@ -61,7 +61,7 @@ class EtcdWatch:
         self._whole = from_revision == 0
         """Whether the next batch must be the whole content of the prefix."""
         self._seen = max(from_revision - 1, 0)
-        self._told = self._seen
+        self._delivered_revision = self._seen
         """The revision up to which all changes have been delivered to the caller. It advances only after a batch
         has been returned.
         """
@@ -82,7 +82,7 @@ class EtcdWatch:
         """Return the revision up to which all changes have been delivered. If no watched key changes, the revision
         still advances with etcd's progress notifications, which arrive every ten minutes.
         """
-        return self._told
+        return self._delivered_revision
 
     async def next(self) -> port.Batch:
         """Wait for the next batch. Raises `NoQuorumError` once the store has closed or its data was replaced."""
@@ -90,7 +90,7 @@ class EtcdWatch:
             raise _ended()
         if self._kept is not None:
             saved_batch, self._kept = self._kept, None
-            self._told = saved_batch.revision
+            self._delivered_revision = saved_batch.revision
             return saved_batch
         waiting = self._waiting = asyncio.ensure_future(self._advance())
         try:
@@ -108,7 +108,7 @@ class EtcdWatch:
             raise errors.NoQuorumError(error.message, hint=error.hint) from error
         finally:
             self._waiting = None
-        self._told = batch.revision
+        self._delivered_revision = batch.revision
         return batch
 
     async def __aiter__(self) -> AsyncIterator[port.Batch]:
@@ -154,7 +154,7 @@ class EtcdWatch:
                     return await self._batch_or_restart(opened, events)
                 else:
                     idle_at = opened.root.store_revision(self._stream.idle_at)
-                    self._seen = self._told = max(self._seen, idle_at)
+                    self._seen = self._delivered_revision = max(self._seen, idle_at)
             except _LOST:
                 self._drop()
                 await asyncio.sleep(AGAIN_S)

@@ -20,7 +20,7 @@ from coordinator.store.backends.raft.disk import files, journal
 MARK: Final = "catching-up"
 RETRY_S: Final = 0.25
 _POSITION = msgspec.msgpack.Decoder(log.Position | None)
-TOLD: Final = "this member's disk lost acknowledged entries: it has no vote until it has caught up"
+ALARM: Final = "this member's disk lost acknowledged entries: it has no vote until it has caught up"
 
 
 def marked(directory: files.Files) -> bool:

@@ -59,7 +59,7 @@ def alarms(held: core.Core, lost: tuple[str, ...]) -> tuple[str, ...]:
     """Return this member's data-loss alarms for `tiercast store status`. `lost` lists the losses that have been
     proven.
     """
-    own = ((refusal().message,) if held.outvoted else ()) + (() if held.votes else (catching_up.TOLD,))
+    own = ((refusal().message,) if held.outvoted else ()) + (() if held.votes else (catching_up.ALARM,))
     return (*own, *lost)
 
 

@@ -39,8 +39,8 @@ def test_an_answer_has_room_for_fields_and_words_of_a_newer_server(shape):
 
 def test_the_command_line_reads_an_unknown_word_and_passes_over_an_unknown_field():
     body = b'{"revision": 7, "colour": "red", "events": [{"type": "expire", "item": {"key": "a", "encoding": "zip85"}}]}'
-    told = api_client.Answer(200, body).as_(kv.Watched)
-    assert (told.revision, told.events[0].type) == (7, "expire")
+    reported = api_client.Answer(200, body).as_(kv.Watched)
+    assert (reported.revision, reported.events[0].type) == (7, "expire")
 
 
 def test_a_finding_of_a_new_severity_is_read():
@@ -51,7 +51,7 @@ def test_a_finding_of_a_new_severity_is_read():
 
 
 @pytest.mark.parametrize(
-    ("path", "code", "told"),
+    ("path", "code", "reported"),
     [
         (
             "/api/admin/v1/cfg/stages",
@@ -62,16 +62,16 @@ def test_a_finding_of_a_new_severity_is_read():
         ("/api/admin/v1/cfg/servers/", "usage", "a name in the command's arguments must not be empty"),
     ],
 )
-def test_a_path_that_a_server_lacks_is_explained_to_people(path, code, told):
+def test_a_path_that_a_server_lacks_is_explained_to_people(path, code, reported):
     lacks = base.Problem("not_found", f"there is nothing at {path}", "the paths stand in /api/openapi.json")
     with pytest.raises(api_client.ProblemError) as caught:
         api_client.answered(404, msgspec.json.encode(problems.document(lacks, "rq-1")))
-    assert (caught.value.problem.code, caught.value.message) == (code, told)
+    assert (caught.value.problem.code, caught.value.message) == (code, reported)
     assert "openapi" not in caught.value.hint
 
 
 @pytest.mark.parametrize(
-    ("detail", "told"),
+    ("detail", "reported"),
     [
         (
             "no such verb (got 'cfg.stages')",
@@ -80,7 +80,7 @@ def test_a_path_that_a_server_lacks_is_explained_to_people(path, code, told):
         ("the request cannot be used: Object contains unknown field `stages`", None),
     ],
 )
-def test_a_web_role_says_that_the_coordinator_is_older(detail, told):
+def test_a_web_role_says_that_the_coordinator_is_older(detail, reported):
     given = problems.answered("usage", msgspec.json.encode(base.Problem("usage", detail)))
-    assert given.detail == (told or detail)
+    assert given.detail == (reported or detail)
     assert "upgrade the servers that run the mic role" in given.hint

@@ -40,7 +40,7 @@ def test_the_document_itself_can_be_uploaded() -> None:
     )
 
 
-def test_a_document_in_json_is_told_from_a_request_about_one() -> None:
+def test_a_json_document_is_distinguished_from_a_request_about_one() -> None:
     text = '{"schema": "tiercast/1"}'
     validated = built("VALIDATE", parameters.Given(media_type=parameters.JSON, body=text.encode()))
     assert validated.files == (base.File("document.json", text),)
@@ -94,7 +94,7 @@ def test_a_page_of_the_history_is_bounded() -> None:
 
 
 @pytest.mark.parametrize(
-    ("form", "code", "told"),
+    ("form", "code", "expected_text"),
     [
         (
             lambda: built("UPLOAD", given(["no"])),
@@ -171,11 +171,11 @@ def test_a_page_of_the_history_is_bounded() -> None:
         (lambda: parameters.known_query({"site": ["a", "b"]}, ("site",)), "usage", "site is given 2 times"),
     ],
 )
-def test_a_form_that_is_off_is_told_what_is_wrong(form: Any, code: str, told: str) -> None:
+def test_a_malformed_form_is_rejected_with_the_cause(form: Any, code: str, expected_text: str) -> None:
     with pytest.raises(errors.TiercastError) as caught:
         form()
     assert caught.value.code == code
-    assert told in caught.value.message
+    assert expected_text in caught.value.message
 
 
 def test_a_misspelt_parameter_is_shown_its_neighbour() -> None:

@@ -40,7 +40,7 @@ def way(link: Link) -> forwarding.Upward:
     return forwarding.Upward(link, mic_world.Clock(), answer_cache.Kept(answer_cache.no_own))
 
 
-async def told(way: forwarding.Upward, who: forwarding.Asking, verb: Verb) -> str:
+async def response_source(way: forwarding.Upward, who: forwarding.Asking, verb: Verb) -> str:
     """`now`, `before`, or the code."""
     request: Any = {
         STATUS: base.Status(),
@@ -60,27 +60,31 @@ async def told(way: forwarding.Upward, who: forwarding.Asking, verb: Verb) -> st
         ("busy", "before", "before"),
     ],
 )
-async def test_whom_mic_has_refused_since_is_told_nothing(
+async def test_a_caller_that_the_coordinator_has_since_rejected_gets_no_cached_response(
     link: Link, way: forwarding.Upward, code: str, status: str, history: str
 ) -> None:
     for who in (ANN, BOB):
-        assert [await told(way, who, verb) for verb in (STATUS, HISTORY)] == ["now", "now"]
+        assert [await response_source(way, who, verb) for verb in (STATUS, HISTORY)] == ["now", "now"]
     link.code = code
-    assert await told(way, ANN, STATUS) == code
+    assert await response_source(way, ANN, STATUS) == code
     link.code = "no_coordinator"
-    assert [await told(way, ANN, verb) for verb in (STATUS, HISTORY)] == [status, history]
-    assert [await told(way, BOB, verb) for verb in (STATUS, HISTORY)] == ["before", "before"], "nobody else"
+    assert [await response_source(way, ANN, verb) for verb in (STATUS, HISTORY)] == [status, history]
+    assert [await response_source(way, BOB, verb) for verb in (STATUS, HISTORY)] == ["before", "before"], (
+        "nobody else"
+    )
     link.code = ""
-    assert await told(way, ANN, STATUS) == "now"
+    assert await response_source(way, ANN, STATUS) == "now"
     link.code = "no_coordinator"
-    assert await told(way, ANN, STATUS) == "before", "let in again"
+    assert await response_source(way, ANN, STATUS) == "before", "let in again"
 
 
-async def test_whoever_has_logged_out_is_told_nothing(link: Link, way: forwarding.Upward) -> None:
-    assert await told(way, ANN, STATUS) == "now"
-    assert await told(way, ANN, LOGOUT) == "now"
+async def test_a_caller_that_has_logged_out_gets_no_cached_response(
+    link: Link, way: forwarding.Upward
+) -> None:
+    assert await response_source(way, ANN, STATUS) == "now"
+    assert await response_source(way, ANN, LOGOUT) == "now"
     link.code = "unreachable"
-    assert await told(way, ANN, STATUS) == "unreachable"
+    assert await response_source(way, ANN, STATUS) == "unreachable"
 
 
 async def test_while_the_certificate_of_a_web_role_is_renewed_no_coordinator_answers(
@@ -93,4 +97,4 @@ async def test_while_the_certificate_of_a_web_role_is_renewed_no_coordinator_ans
 
     monkeypatch.setattr(link, "ask", refuse)
     with pytest.raises(errors.NoCoordinatorError, match="is being renewed"):
-        await told(way, ANN, STATUS)
+        await response_source(way, ANN, STATUS)

@@ -131,8 +131,8 @@ def test_an_answer_tells_where_it_is_or_of_which_revision(verb: base.Verb, heade
 
 
 def test_a_problem_says_all_that_the_page_about_errors_promises() -> None:
-    told = base.Problem("invalid", "the document has 1 error", "mend it", (fake_mic.FINDING,))
-    assert msgspec.to_builtins(problems.document(told, "rq-1")) == {
+    problem_document = base.Problem("invalid", "the document has 1 error", "mend it", (fake_mic.FINDING,))
+    assert msgspec.to_builtins(problems.document(problem_document, "rq-1")) == {
         "type": "urn:tiercast:problem:invalid",
         "title": "The document is invalid",
         "status": 422,
@@ -159,9 +159,9 @@ def test_a_problem_says_all_that_the_page_about_errors_promises() -> None:
 
 @pytest.mark.parametrize("code", ["unreachable", "timed_out", "busy", "too_large", "something_else"])
 def test_an_answer_that_is_nothing_but_a_code_still_says_something(code: str) -> None:
-    told = problems.answered(code, b"")
-    assert told.code == code
-    assert told.detail
+    problem_document = problems.answered(code, b"")
+    assert problem_document.code == code
+    assert problem_document.detail
 
 
 @pytest.mark.parametrize("route", routes.ROUTES, ids=lambda one: f"{one.method} {one.path}")

@@ -16,7 +16,7 @@ def test_it_names_every_path_that_is_open_and_fits_on_a_terminal() -> None:
 
 
 @pytest.mark.anyio
-async def test_whoever_comes_without_a_token_is_told_where_to_go() -> None:
+async def test_a_visitor_without_a_token_gets_directions() -> None:
     app = server.application(
         fake_mic.FakeUpstream(), clock.SystemClock(), clock.SystemRandom(), metrics.Metrics()
     )

@@ -22,7 +22,7 @@ def test_fields_are_read_under_both_of_their_names_and_numbers_also_as_strings()
 
 
 @pytest.mark.parametrize(
-    ("body", "told"),
+    ("body", "expected_text"),
     [
         ('{"compare": [{"key": "app/leader"}]}', "key is not base64"),
         ('{"compare": [{"key": "YQ"}]}', "key is not base64"),
@@ -38,10 +38,10 @@ def test_fields_are_read_under_both_of_their_names_and_numbers_also_as_strings()
         ('{"success": [{"request_txn": ' * 150 + "{}" + "}]}" * 150, "deep"),
     ],
 )
-def test_what_does_not_fit_is_refused_by_its_name(body: str, told: str) -> None:
+def test_what_does_not_fit_is_refused_by_its_name(body: str, expected_text: str) -> None:
     with pytest.raises(json_messages.UnreadableError) as refused:
         json_messages.read(body.encode(), rpc_pb2.TxnRequest)
-    assert told in refused.value.message
+    assert expected_text in refused.value.message
 
 
 def test_an_answer_has_strings_for_long_numbers_and_leaves_out_what_is_not_set() -> None:

@@ -102,7 +102,7 @@ def test_a_pack_with_an_unsafe_manifest_writes_nothing(tmp_path):
 
 
 @pytest.mark.parametrize("name", ["app.bin", "same"])
-def test_a_modified_base_is_told_apart_from_a_damaged_pack(pair, name):
+def test_a_modified_base_is_distinguished_from_a_damaged_pack(pair, name):
     artifact_trees.overwrite(pair.receiver.files(pair.old) / name, bytes(len(OLD[name])))
     with pytest.raises(pack.DamagedBaseError):
         pair.ship(pair.new, pair.old)

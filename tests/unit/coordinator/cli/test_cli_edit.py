@@ -75,7 +75,7 @@ def test_findings_stand_above_their_line_and_are_gone_from_what_is_applied(
 
 
 @pytest.mark.parametrize(
-    ("edit", "plan", "exit_code", "told"),
+    ("edit", "plan", "exit_code", "expected_text"),
     [
         ("pass", None, 0, "nothing was changed"),
         ("text += '#'", base.Problem("invalid", "no", "", (fake_mic.FINDING,)), 3, "invalid: 1 error"),
@@ -85,13 +85,18 @@ def test_findings_stand_above_their_line_and_are_gone_from_what_is_applied(
     ],
 )
 def test_what_is_not_applied_is_never_lost(
-    cli: terminal.Terminal, tmp_path: pathlib.Path, edit: str, plan: object, exit_code: int, told: str
+    cli: terminal.Terminal,
+    tmp_path: pathlib.Path,
+    edit: str,
+    plan: object,
+    exit_code: int,
+    expected_text: str,
 ) -> None:
     if plan is not None:
         cli.system.answers[Verb.PLAN] = plan
     editor(cli, tmp_path, edit, "pass")
     done = cli.run("edit", "--yes")
-    assert (done.exit, told in done.stderr) == (exit_code, True), done
+    assert (done.exit, expected_text in done.stderr) == (exit_code, True), done
     assert Verb.APPLY not in [verb for verb, _ in cli.system.requests]
     kept = re.search(r"your text is saved in (\S+)", done.stderr)
     assert (kept is not None) == ("'#'" in edit)

@@ -73,18 +73,20 @@ def test_an_empty_list_says_that_the_site_does_not_exist(
     assert done.stderr.endswith("there is no site nrth\n  hint: did you mean 'north'?\n")
 
 
-def test_a_name_in_place_of_an_address_is_told_what_to_write(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_name_in_place_of_an_address_gets_a_hint(monkeypatch: pytest.MonkeyPatch) -> None:
     def unknown(*_: object, **__: object) -> None:
         raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
 
     monkeypatch.setattr(socket, "create_connection", unknown)
     monkeypatch.setattr(https, "_pinned", lambda _ca: None)
-    with pytest.raises(errors.UnreachableError) as told:
+    with pytest.raises(errors.UnreachableError) as raised:
         https.HttpsClient(contexts.Context("c1", "ca")).call(api_client.Ask(path="/"))
-    assert told.value.hint.startswith("check the host name, or use an address such as https://10.1.0.11:8443")
+    assert raised.value.hint.startswith(
+        "check the host name, or use an address such as https://10.1.0.11:8443"
+    )
 
 
-def test_a_file_that_does_not_exist_is_told_before_the_missing_confirmation(
+def test_a_missing_file_is_reported_before_the_missing_confirmation(
     cli: terminal.Terminal,
 ) -> None:
     done = cli.run("apply", "other.yaml")
@@ -92,7 +94,7 @@ def test_a_file_that_does_not_exist_is_told_before_the_missing_confirmation(
     assert done.stderr.startswith("error: cannot read other.yaml: no such file or directory\n")
 
 
-def test_a_password_that_is_too_short_is_told_before_it_is_typed_again(cli: terminal.Terminal) -> None:
+def test_a_short_password_is_rejected_before_it_is_typed_again(cli: terminal.Terminal) -> None:
     done = cli.run("admin", "add", "ci", typed="short\n")
     assert (done.exit, cli.system.requests) == (64, [])
     assert "again" not in done.stderr.partition("error: ")[0]
@@ -107,7 +109,7 @@ def test_options_of_a_local_watch_mean_a_local_watch(
     assert (done.exit, done.stderr.startswith("error: cannot reach the server agent at ")) == (8, True)
 
 
-def test_what_is_odd_in_a_document_is_told_before_the_question_and_once(cli: terminal.Terminal) -> None:
+def test_warnings_of_a_document_are_printed_once_before_the_prompt(cli: terminal.Terminal) -> None:
     said = "no role type 'Process' is known here"
     fault = base.Fault(
         "S18", "warning", ("roles", "web1", "type"), said, "did you mean 'process'?", "old.yaml", 2, 7,

@@ -86,7 +86,7 @@ def test_an_offline_site_is_named_before_the_sites_that_have_not_joined() -> Non
         max_size=60,
     )
 )
-def test_everybody_is_told_of_or_counted(counts: list[dict[str, int]]) -> None:
+def test_every_server_is_listed_or_counted(counts: list[dict[str, int]]) -> None:
     named = [
         late(f"{site}-{word}-{index}", f"s{site}", word)
         for site, one in enumerate(counts)

@@ -102,13 +102,13 @@ DRAFT = base.Shown(
 def streamed(cli: terminal.Terminal) -> None:
     """The state, what happens, a coordinator that goes away, a stream that ends, a reset, and Ctrl-C."""
     state = msgspec.json.encode(fake_mic.STATUS)
-    told = [
+    reported = [
         event_stream.encoded(one.kind, one.id, msgspec.json.encode(one))
         for one in fake_mic.GOOD[Verb.EVENTS].events
     ]
     gone = errors.UnreachableError("no answer from https://127.0.0.1:8443: connection refused")
     cli.system.streams = [
-        [event_stream.encoded("state", "3.10", state), *told, b": keep-alive\n\n"],
+        [event_stream.encoded("state", "3.10", state), *reported, b": keep-alive\n\n"],
         [gone],
         [gone],
         [
@@ -420,7 +420,7 @@ def cli(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> terminal.Ter
     return made
 
 
-def told(words: list[str], done: terminal.Done) -> str:
+def transcript(words: list[str], done: terminal.Done) -> str:
     return f"$ tiercast {' '.join(words)}\n{done.out}--- talk\n{done.stderr}--- exit {done.exit}\n"
 
 
@@ -428,7 +428,7 @@ def told(words: list[str], done: terminal.Done) -> str:
 def test_a_command_prints_what_it_always_printed(name: str, cli: terminal.Terminal) -> None:
     words, typed, prepare = CASES[name]
     prepare(cli)
-    shown = told(words, cli.run(*words, typed=typed))
+    shown = transcript(words, cli.run(*words, typed=typed))
     golden = GOLDEN / f"{name}.txt"
     if REWRITE:
         golden.write_bytes(shown.encode())

@@ -160,7 +160,7 @@ def test_leases_are_granted_kept_listed_and_ended(cli: terminal.Terminal) -> Non
         (base.Problem("unknown_outcome", "the store did not say whether it was done"), 6),
     ],
 )
-def test_a_refusal_is_told_with_its_exit_code(cli: terminal.Terminal, problem: Any, code: int) -> None:
+def test_a_rejection_is_reported_with_its_exit_code(cli: terminal.Terminal, problem: Any, code: int) -> None:
     cli.system.answers[Verb.KV_PUT] = problem
     done = cli.run("kv", "put", "k", "v")
     assert (done.exit, done.stderr.startswith(f"error: {problem.detail}")) == (code, True)

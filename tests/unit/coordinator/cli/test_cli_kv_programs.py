@@ -61,8 +61,8 @@ def test_a_command_gets_each_change_as_data(
     first, second = seen.read_bytes().split(b";")[:2]
     assert first.startswith(b"put|/kv/`a`\xfe|43|")
     assert second.startswith(b"delete|/kv/b|44|")
-    told = first.split(b"|", 3)[3]
-    assert told == value if form == "plain" else json.loads(told)["item"]["value"] == coded(value)
+    reported = first.split(b"|", 3)[3]
+    assert reported == value if form == "plain" else json.loads(reported)["item"]["value"] == coded(value)
 
 
 def test_a_command_that_fails_ends_the_watch_and_names_where_to_go_on(cli: terminal.Terminal) -> None:
@@ -216,11 +216,11 @@ def test_exported_keys_are_imported_byte_for_byte(cli: terminal.Terminal, tmp_pa
 
 
 @pytest.mark.parametrize(
-    ("key", "code", "told"),
+    ("key", "code", "expected_text"),
     [("/config/a", 9, "line 2 is not below /kv/"), ("k" * 1021, 3, "line 2 is too long: 1025 bytes")],
 )
 def test_a_key_that_mic_would_refuse_is_refused_before_the_others_are_written(
-    cli: terminal.Terminal, key: str, code: int, told: str
+    cli: terminal.Terminal, key: str, code: int, expected_text: str
 ) -> None:
     done = cli.run(
         "kv",
@@ -228,7 +228,7 @@ def test_a_key_that_mic_would_refuse_is_refused_before_the_others_are_written(
         "--yes",
         stdin=json.dumps({"key": "a"}).encode() + b"\n" + json.dumps({"key": key}).encode(),
     )
-    assert (done.exit, told in done.stderr) == (code, True), done.stderr
+    assert (done.exit, expected_text in done.stderr) == (code, True), done.stderr
     assert not cli.system.requests
 
 
@@ -250,7 +250,7 @@ def test_an_import_names_what_it_would_overwrite_and_asks(cli: terminal.Terminal
 
 
 @pytest.mark.parametrize(
-    ("data", "told"),
+    ("data", "expected_text"),
     [
         (b'{"key": "a"}\nnothing\n', "line 2"),
         (b'{"key": "a"}\n{"key": "a"}\n', "line 2 of the file repeats the key"),
@@ -265,8 +265,10 @@ def test_an_import_names_what_it_would_overwrite_and_asks(cli: terminal.Terminal
         (b'{"key": "a", "value": "' + b"v" * (limits.STORE_VALUE_BYTES + 1) + b'"}', "too large"),
     ],
 )
-def test_the_whole_file_is_checked_before_any_request(cli: terminal.Terminal, data: bytes, told: str) -> None:
+def test_the_whole_file_is_checked_before_any_request(
+    cli: terminal.Terminal, data: bytes, expected_text: str
+) -> None:
     done = cli.run("kv", "import", stdin=data)
     assert done.exit == 64
-    assert told in done.stderr, done.stderr
+    assert expected_text in done.stderr, done.stderr
     assert not cli.system.requests

@@ -34,8 +34,8 @@ def cli(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> terminal.Ter
 def test_a_script_gets_the_change_in_steps_and_waits_for_the_last(cli: terminal.Terminal) -> None:
     done = cli.run("apply", "system.yaml", "--yes")
     assert done.exit == 0
-    told = "step 3 of 5: waiting for w1, w2 (offline since "
-    assert told in done.stderr
+    text = "step 3 of 5: waiting for w1, w2 (offline since "
+    assert text in done.stderr
     assert "; `tiercast rollout abort` restores revision 59" in done.stderr
     assert "done: 5 steps; revision 61 is active" in done.stderr
     assert cli.system.request(Verb.APPLY).steps == -1
@@ -121,7 +121,7 @@ def test_the_migration_is_shown_and_changed(cli: terminal.Terminal) -> None:
         assert cli.system.request(Verb.MIGRATE).act == act
 
 
-def test_who_is_away_is_told_apart_from_what_takes_long(cli: terminal.Terminal) -> None:
+def test_an_offline_server_is_distinguished_from_a_slow_step(cli: terminal.Terminal) -> None:
     cli.system.answers[Verb.MIGRATION] = fake_mic_migration.WAITING
     done = cli.run("migration", "show", "--watch", "--timeout", "3s")
     assert done.exit == 7

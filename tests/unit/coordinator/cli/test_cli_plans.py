@@ -67,20 +67,22 @@ def test_a_plan_is_not_applied_without_a_word(cli: terminal.Terminal) -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "exit_code", "told"),
+    ("text", "exit_code", "expected_text"),
     [
         ('{"tiercast_plan":3}', 64, "written by a newer version"),
         ('{"tiercast_plan":', 64, "is damaged"),
         ('{"tiercast_plan":"x"}', 64, "is damaged"),
     ],
 )
-def test_a_plan_that_is_none_is_told_so(cli: terminal.Terminal, text: str, exit_code: int, told: str) -> None:
+def test_a_file_that_is_not_a_plan_is_rejected(
+    cli: terminal.Terminal, text: str, exit_code: int, expected_text: str
+) -> None:
     pathlib.Path("bad.plan").write_text(text)
     done = cli.run("apply", "bad.plan", "--yes")
-    assert (done.exit, told in done.stderr) == (exit_code, True)
+    assert (done.exit, expected_text in done.stderr) == (exit_code, True)
 
 
-def test_a_plan_of_another_version_is_told_so(cli: terminal.Terminal) -> None:
+def test_a_plan_of_another_version_is_rejected(cli: terminal.Terminal) -> None:
     plain = json.loads(pathlib.Path("change.plan").read_text())
     pathlib.Path("new.plan").write_text(json.dumps({**plain, "tiercast_plan": 3}, separators=(",", ":")))
     done = cli.run("apply", "new.plan", "--yes")

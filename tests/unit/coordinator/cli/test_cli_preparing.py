@@ -126,8 +126,8 @@ def test_an_ic_that_cannot_hold_it_is_named_with_those_behind_it(cli: terminal.T
 
 def test_programs_get_one_answer_whatever_comes_of_it(cli: terminal.Terminal) -> None:
     done = cli.run("apply", "--prepare", "system.yaml", "--yes", "-o", "json")
-    told = msgspec.json.decode(done.out)
-    assert (told["prepared"]["version"], told["view"]["counts"]["held"]) == ([1, 43], 1)
+    response = msgspec.json.decode(done.out)
+    assert (response["prepared"]["version"], response["view"]["counts"]["held"]) == ([1, 43], 1)
     done = cli.run("apply", "--prepare", "system.yaml", "--dry-run", "-o", "json")
     assert msgspec.json.decode(done.out)["view"] is None
 

@@ -57,7 +57,7 @@ def test_a_certificate_is_renewed_with_the_same_key_and_the_programs_own_token(
     assert (folder / "cert.pem").read_text() == fake_mic.GOOD[RENEW].certificate_pem
 
 
-def test_a_directory_without_a_certificate_is_told_how_to_get_one(
+def test_a_directory_without_a_certificate_gets_a_hint_on_creating_one(
     cli: terminal.Terminal, tmp_path: pathlib.Path
 ) -> None:
     done = cli.run("admin", "token", "renew", str(tmp_path))

@@ -64,7 +64,7 @@ def test_the_request_follows_from_the_options(cli: terminal.Terminal) -> None:
 
 
 @pytest.mark.parametrize(
-    ("options", "told"),
+    ("options", "expected_text"),
     [
         ("", "web1: no lines on n1\n  hint: a Python program buffers its output "),
         ("-f", "web1: no lines yet on n1\n  hint: a Python program buffers its output "),
@@ -72,13 +72,13 @@ def test_the_request_follows_from_the_options(cli: terminal.Terminal) -> None:
         ("-f --tail 0", ""),
     ],
 )
-def test_a_program_without_lines_is_told_with_the_usual_cause(
-    cli: terminal.Terminal, options: str, told: str
+def test_a_program_without_output_is_reported_with_the_usual_cause(
+    cli: terminal.Terminal, options: str, expected_text: str
 ) -> None:
     cli.system.answers[Verb.LOG] = [page(), KeyboardInterrupt()]
     stderr = cli.run("logs", "web1", *options.split()).stderr
-    assert stderr.startswith(told)
-    assert ("hint" in stderr) == ("hint" in told)
+    assert stderr.startswith(expected_text)
+    assert ("hint" in stderr) == ("hint" in expected_text)
 
 
 def test_follow_waits_at_the_server_over_its_absence_and_a_move(cli: terminal.Terminal) -> None:

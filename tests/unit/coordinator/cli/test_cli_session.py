@@ -151,7 +151,7 @@ def test_what_comes_from_elsewhere_cannot_take_over_a_terminal(cli: terminal.Ter
     assert "\x1b" in cli.run("show", "active", "--document").out
 
 
-def test_a_context_is_told_at_which_servers_its_system_is_asked(cli: terminal.Terminal) -> None:
+def test_the_servers_of_a_context_can_be_set(cli: terminal.Terminal) -> None:
     done = cli.run("context", "servers", "https://10.1.0.11:8443", "https://10.2.0.11:8443")
     assert (done.exit, done.stderr) == (
         0,

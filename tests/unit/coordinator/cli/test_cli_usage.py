@@ -109,7 +109,7 @@ START = "import sys; from coordinator.cli import start; start.main()"
         ),
     ],
 )
-def test_what_is_mistyped_is_told_in_our_voice(
+def test_a_typo_is_reported_in_the_usual_error_format(
     tmp_path: pathlib.Path, words: str, message: str, hint: str
 ) -> None:
     done = terminal.Terminal(tmp_path).run(*words.split())
@@ -129,7 +129,7 @@ def test_a_file_of_somebody_elses_is_no_bug_of_ours(tmp_path: pathlib.Path) -> N
 
 
 @pytest.mark.parametrize(
-    ("text", "told"),
+    ("text", "expected_text"),
     [
         ("Say it. Then more.", "Say it"),
         ("Short; and both halves matter.", "Short; and both halves matter"),
@@ -139,8 +139,8 @@ def test_a_file_of_somebody_elses_is_no_bug_of_ours(tmp_path: pathlib.Path) -> N
         ("", ""),
     ],
 )
-def test_a_list_of_commands_has_whole_clauses(text: str, told: str) -> None:
-    assert command_group.summary(click.Command("one", help=text)) == told
+def test_a_list_of_commands_has_whole_clauses(text: str, expected_text: str) -> None:
+    assert command_group.summary(click.Command("one", help=text)) == expected_text
 
 
 def test_no_list_of_commands_is_cut_off_on_a_narrow_terminal() -> None:
@@ -194,7 +194,7 @@ def test_no_sentence_of_ours_ends_with_a_full_stop() -> None:
 
 
 @pytest.mark.parametrize(
-    ("hint", "words", "told"),
+    ("hint", "words", "expected_text"),
     [
         ("`tiercast server stop`, or", "server run --dir a", "`tiercast server stop --dir a`, or"),
         ("`tiercast server stop`, or", "server run", "`tiercast server stop`, or"),
@@ -213,5 +213,7 @@ def test_no_sentence_of_ours_ends_with_a_full_stop() -> None:
         ("`tiercast servers` names all", "server expel --dir a", "`tiercast servers` names all"),
     ],
 )
-def test_a_hint_names_the_directory_of_the_addressed_server(hint: str, words: str, told: str) -> None:
-    assert usage_hints.in_directory(hint, words.split()) == told
+def test_a_hint_names_the_directory_of_the_addressed_server(
+    hint: str, words: str, expected_text: str
+) -> None:
+    assert usage_hints.in_directory(hint, words.split()) == expected_text

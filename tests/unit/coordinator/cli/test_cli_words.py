@@ -132,7 +132,7 @@ def test_a_file_that_is_not_utf8_is_shown_where(folder: pathlib.Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("words", "told"),
+    ("words", "expected_text"),
     [
         (("plan",), "needs exactly one document"),
         (("apply", "a.yaml", "--draft", "d-1", "--yes"), "needs exactly one document"),
@@ -145,11 +145,11 @@ def test_a_file_that_is_not_utf8_is_shown_where(folder: pathlib.Path) -> None:
     ],
 )
 def test_words_that_are_off_are_a_matter_of_usage(
-    folder: pathlib.Path, words: tuple[str, ...], told: str
+    folder: pathlib.Path, words: tuple[str, ...], expected_text: str
 ) -> None:
     done = terminal.Terminal(folder).run(*words)
     assert done.exit == 64
-    assert told in done.stderr
+    assert expected_text in done.stderr
     assert done.out == ""
 
 
@@ -224,11 +224,11 @@ def test_no_text_of_a_parameter_changes_its_meaning_when_written(params: dict[st
     assert model.canonical(read.document) == model.canonical(document)
 
 
-def test_role_types_that_cannot_be_loaded_are_told_of_and_left_out() -> None:
-    told: list[str] = []
-    known = session._installed(told.append)
+def test_role_types_that_cannot_be_loaded_are_reported_and_left_out() -> None:
+    received: list[str] = []
+    known = session._installed(received.append)
     names = {entry.name for entry in importlib.metadata.entry_points(group="nodeagent.roles")}
-    broken = {name for name in names if any(f"{name!r}" in line for line in told)}
+    broken = {name for name in names if any(f"{name!r}" in line for line in received)}
     assert set(known) == names - broken
 
 

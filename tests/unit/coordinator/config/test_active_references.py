@@ -90,11 +90,11 @@ def test_the_instances_refer_to_each_other_as_they_are_written() -> None:
     assert words(document(), "redis2", SECOND) == ["10.2.0.11:6379"]
 
 
-def test_only_servers_with_such_programs_are_told() -> None:
+def test_only_servers_with_such_programs_are_notified() -> None:
     assert active_references.by_server(expansion.expand(document())) == {"c1": {"group:cache", "redis1"}}
 
 
-def test_a_server_keeps_what_it_was_told_and_goes_by_the_document_where_that_is_damaged(
+def test_a_server_stores_the_notice_and_uses_the_document_if_that_is_damaged(
     tmp_path: pathlib.Path,
 ) -> None:
     assert active_state.read_followed(tmp_path) == {}

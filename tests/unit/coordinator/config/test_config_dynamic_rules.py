@@ -246,7 +246,7 @@ def override(rule: str, expires: str) -> Change:
     return lambda plain: plain.update(overrides={rule: written})
 
 
-def test_a_server_that_is_not_enrolled_is_told_as_such_and_runs_nothing_twice() -> None:
+def test_a_server_that_is_not_enrolled_is_reported_and_runs_nothing_twice() -> None:
     both_gone = frozenset({N1, N2})
     made = plan(move("store1", "north.n1", "north.n2"), absent=both_gone, unenrolled=both_gone)
     assert [(one.name, one.outcome) for one in made.absent] == [

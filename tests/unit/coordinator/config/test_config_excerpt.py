@@ -37,17 +37,17 @@ def test_what_fits_is_answered_as_it_is() -> None:
 @pytest.mark.parametrize("room", [0, 1000, 20_000])
 def test_what_does_not_fit_is_counted(room: int) -> None:
     for body in (excerpt.of_plan(PLAN, room), excerpt.of_difference(PLAN.difference, room)):
-        told = msgspec.json.decode(body)
-        roles = told.get("difference", told)["roles"]
+        response = msgspec.json.decode(body)
+        roles = response.get("difference", response)["roles"]
         assert len(bytes(body)) < room + 500
-        assert told["left_out"] == {"roles": CHANGED - len(roles)}
+        assert response["left_out"] == {"roles": CHANGED - len(roles)}
 
 
 def test_rules_that_refuse_have_room_before_what_changes() -> None:
     refusals = tuple(transition.Refusal("D4", f"number {number}", ("do this",)) for number in range(9))
     plan = transition.Plan("refused", PLAN.difference, refusals)
-    told = msgspec.json.decode(excerpt.of_plan(plan, 1000))
-    assert len(told["refusals"]) == len(refusals)
+    response = msgspec.json.decode(excerpt.of_plan(plan, 1000))
+    assert len(response["refusals"]) == len(refusals)
     text = rendering.render_plan(plan, full=True, room=1000)
     assert text.count("refused D4: ") == len(refusals)
     assert text.splitlines()[-1].startswith("refused: 0 to start")

@@ -31,7 +31,7 @@ def check(*texts: str | bytes) -> reading.Reading:
     )
 
 
-def told(read: reading.Reading) -> list[tuple[str, int, int, str]]:
+def findings_of(read: reading.Reading) -> list[tuple[str, int, int, str]]:
     return [(one.rule, one.line, one.column, one.message) for one in read.findings]
 
 
@@ -89,7 +89,7 @@ BAD_TEXTS: list[tuple[str | bytes, int, int, str]] = [
 
 
 @pytest.mark.parametrize(("text", "line", "column", "said"), BAD_TEXTS)
-def test_a_text_that_cannot_be_taken_is_told_with_its_place(
+def test_an_unreadable_text_is_reported_with_its_position(
     text: str | bytes, line: int, column: int, said: str
 ) -> None:
     read = check(text)
@@ -99,7 +99,7 @@ def test_a_text_that_cannot_be_taken_is_told_with_its_place(
     assert (line, column) in {*places, (line - 1, column)}  # the end of a text has no line of its own
 
 
-def test_all_faults_of_a_text_are_told_at_once() -> None:
+def test_all_errors_of_a_text_are_reported_together() -> None:
     said = " ".join(one.message for one in check("a: &x 1\nb: *x\nc: !t 2\n<<: {}\n1: 2\nb: 3\n").findings)
     for part in (
         "anchors",
@@ -206,7 +206,7 @@ def test_plain_scalars_are_those_of_yaml_1_2_core(plain: str, value: Any) -> Non
     assert type(resolved) is type(value)
 
 
-def test_a_number_where_text_belongs_is_told_to_go_in_quotes() -> None:
+def test_a_number_in_place_of_text_gets_a_hint_to_quote_it() -> None:
     text = PLAIN.replace("  n1:\n    interfaces", "  n1:\n    labels: {rack: 7}\n    interfaces")
     assert [one.hint for one in check(text).findings] == ['write it in quotes: "7"']
 

@@ -114,7 +114,7 @@ def test_a_text_from_an_older_base_takes_back_what_came_since(
     base = builders.modify(web(TEXT))
     active, new = builders.modify(changed, base), builders.modify(target, base)
     bodies = [model.canonical(one) for one in (base, active, active, new)]
-    assert tuple(map(undone.told, undone.places(*bodies).undone)) == places
+    assert tuple(map(undone.format_path, undone.places(*bodies).undone)) == places
 
 
 def test_what_was_overwritten_since_is_not_taken_back() -> None:

@@ -168,7 +168,7 @@ BREAKING: list[tuple[str, str, Change]] = [
 
 
 @pytest.mark.parametrize(("rule", "path", "change"), BREAKING)
-def test_a_document_that_breaks_a_rule_is_told_so_at_the_place(rule: str, path: str, change: Change) -> None:
+def test_a_broken_rule_is_reported_at_its_path(rule: str, path: str, change: Change) -> None:
     errors = [(one.rule, findings.dotted(one.path)) for one in judge(change) if one.severity == "error"]
     assert (rule, path) in errors
 
@@ -334,7 +334,7 @@ def test_all_faults_are_found_at_once_with_the_nearest_name_as_hint() -> None:
     ]
 
 
-def test_a_fault_of_a_template_is_told_once() -> None:
+def test_an_error_in_a_template_is_reported_once() -> None:
     def change(plain: Any) -> None:
         plain["templates"] = {"t": web(ready={"tcp": "80"})}
         for number in range(50):
@@ -415,7 +415,7 @@ def test_no_text_of_a_document_is_longer_than_what_is_carried(part: Any, path: t
     assert [one.path for one in found if one.rule == "S19"] == [path]
 
 
-def test_a_parameter_without_a_value_is_told_where_it_takes_nothing_away() -> None:
+def test_a_null_parameter_that_removes_nothing_is_reported() -> None:
     document = builders.document(
         templates={
             "web": {"type": "process", "params": {"command": ["x"], "environment": {"A": "1", "T": None}}}

@@ -33,7 +33,7 @@ def lines(old: Any, new: Any, *, full: bool = False) -> list[str]:
     return rendering.render_difference(difference(old, new), full=full).splitlines()
 
 
-def test_a_changed_file_is_told_once_for_its_template() -> None:
+def test_a_changed_file_is_listed_once_for_its_template() -> None:
     new = CONF.replace("/srv/150;", "/data/150;")
     shown = lines({"files": {"web.conf": CONF}}, {"files": {"web.conf": new}})
     assert shown[:4] == [f"restart web-{name}: params.files.web.conf" for name in (
@@ -114,9 +114,9 @@ def test_a_long_difference_is_bounded_and_says_how_much_is_left_out() -> None:
 def test_as_data_the_texts_stand_beside_what_was_there_before() -> None:
     made = difference({"files": {"web.conf": CONF}}, {"files": {"web.conf": CONF.replace("/srv/9;", "/9;")}})
     data = excerpt.of_difference(made, 10_000_000)
-    told = msgspec.json.decode(data)
-    assert told["roles"][0]["changes"][0]["old"] == CONF
-    (text,) = told["texts"]
+    response = msgspec.json.decode(data)
+    assert response["roles"][0]["changes"][0]["old"] == CONF
+    (text,) = response["texts"]
     assert (text["template"], text["roles"], text["sites"], text["added"], text["removed"]) == (
         "web",
         4,
@@ -126,7 +126,7 @@ def test_as_data_the_texts_stand_beside_what_was_there_before() -> None:
     )
 
 
-def test_what_no_running_role_meets_is_told_too() -> None:
+def test_a_change_that_affects_no_running_role_is_listed_too() -> None:
     def build(word: str, site: str) -> model.Document:
         def change(plain: Any) -> None:
             plain["templates"] = {"spare": {"type": "process", "params": {"command": [word]}}}

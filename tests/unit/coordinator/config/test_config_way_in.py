@@ -173,7 +173,7 @@ def test_nobody_takes_away_the_way_by_which_they_came() -> None:
     )
 
 
-def test_an_override_is_told_of_and_so_is_who_is_on_the_machine() -> None:
+def test_an_override_and_a_local_caller_get_a_warning() -> None:
     for world in ({"entry": document_pair.Entry(local=True)}, {}):
         changes = (removed,) if world else (removed, overridden)
         made = plan(document(), document(*changes), **world)

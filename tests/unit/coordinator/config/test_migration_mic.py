@@ -84,7 +84,7 @@ def test_a_move_of_mic_goes_on_from_each_of_its_documents_and_back(change: world
         rest = way(step.document, goal)
         assert not rest.refusals, rest.refusals
         assert rest.steps[-1].document == goal
-    members = mic.told(mic.places(steps.expansion.expand(goal)))
+    members = mic.format_members(mic.places(steps.expansion.expand(goal)))
     back = way(goal, world.base(), members)
     assert not back.refusals, back.refusals
     assert back.steps[-1].document == world.base()

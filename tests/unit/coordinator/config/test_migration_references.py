@@ -116,7 +116,7 @@ def renamed(address: str) -> Change:
     return change
 
 
-def test_a_new_server_with_the_address_of_one_that_goes_is_told_the_way_that_leads_there() -> None:
+def test_a_new_server_with_the_address_of_a_removed_one_gets_a_migration_plan() -> None:
     before, goal = system(), system(renamed("10.2.0.12"))
     found = offline.way(before, goal, CATALOGUE, world.TODAY)
     made = transition.plan((transition.Live(None, before),), goal, CATALOGUE)

@@ -137,7 +137,7 @@ def test_an_old_address_stays_while_a_member_of_the_store_has_no_other() -> None
 
     before, goal = world.base(three), world.base(moved)
     members = {name: before.servers[names.ServerName(name)].interfaces["lan"] for name in ("c1", "c2", "c3")}
-    facts = {mic.FACT: mic.told({names.ServerName(name): at for name, at in members.items()})}
+    facts = {mic.FACT: mic.format_members({names.ServerName(name): at for name, at in members.items()})}
     there = frozenset(names.ServerName(name) for name in members)
     made = steps.way(before, goal, seen(before, facts=facts, members=there))
     assert not made.refusals, made.refusals

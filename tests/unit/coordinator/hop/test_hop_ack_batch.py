@@ -32,7 +32,7 @@ class Machine:
 
     def __init__(self, awaited: int) -> None:
         self.awaited = awaited
-        self.told: list[object] = []
+        self.received: list[object] = []
         self.taken = anyio.Event()
 
     @property
@@ -44,20 +44,22 @@ class Machine:
             case events.Arrived(number):
                 return (events.Authenticated(number),)
             case events.Heard(number, frame):
-                self.told.append((number, frame))
+                self.received.append((number, frame))
             case events.Gone(number):
-                self.told.append((number, "gone"))
+                self.received.append((number, "gone"))
         return ()
 
     def take_acks(self, acks: ack_batch.Acks, _now: float) -> None:
-        self.told.append([(number, state.epoch.seq) for number, state, _ in acks])
+        self.received.append([(number, state.epoch.seq) for number, state, _ in acks])
         self.taken.set()
 
     def take_group(self, shared, parts, _now):
-        self.told.append((shared.level, [(number, split_acks.epoch_of(own).seq) for number, own, _ in parts]))
+        self.received.append(
+            (shared.level, [(number, split_acks.epoch_of(own).seq) for number, own, _ in parts])
+        )
 
     def take_beats(self, beats: ack_batch.Beats) -> None:
-        self.told.append([(number, beat) for number, beat, _ in beats])
+        self.received.append([(number, beat) for number, beat, _ in beats])
         self.taken.set()
 
     def drained(self, _link: names.LinkId, _now: float) -> tuple[object, ...]:
@@ -99,9 +101,9 @@ def test_acks_are_handled_as_one_batch_once_all_awaited_acks_have_arrived() -> N
         made, (a, b, c) = linked(machine, 3)
         received(c, 1)
         received(a, 2)
-        assert machine.told == []
+        assert machine.received == []
         received(b, 3)
-        assert machine.told == [[(c.id, 1), (a.id, 2), (b.id, 3)]]
+        assert machine.received == [[(c.id, 1), (a.id, 2), (b.id, 3)]]
         assert made.traffic.frames_in == 3
         assert made.traffic.bytes_in == 3 * len(wire.encode(messages.Ack(ack(1))))
 
@@ -113,7 +115,7 @@ def test_an_ack_that_is_not_awaited_does_not_wait() -> None:
         machine = Machine(awaited=0)
         _, (a,) = linked(machine, 1)
         received(a, 1)
-        assert machine.told == [[(a.id, 1)]]
+        assert machine.received == [[(a.id, 1)]]
 
     anyio.run(main)
 
@@ -125,7 +127,7 @@ def test_acks_do_not_wait_for_a_server_that_does_not_answer() -> None:
         received(a, 1)
         with anyio.fail_after(60):
             await machine.taken.wait()
-        assert machine.told == [[(a.id, 1)]]
+        assert machine.received == [[(a.id, 1)]]
 
     anyio.run(main)
 
@@ -141,7 +143,7 @@ def test_an_input_that_arrives_after_an_ack_is_handled_after_it() -> None:
         received(a, 3)
         a.connection_lost(None)
         first, then = (b.id, SIGN), (a.id, "gone")
-        assert machine.told == [[(a.id, 1)], first, [(a.id, 2)], first, [(a.id, 3)], then]
+        assert machine.received == [[(a.id, 1)], first, [(a.id, 2)], first, [(a.id, 3)], then]
 
     anyio.run(main)
 
@@ -153,13 +155,13 @@ def test_a_heartbeat_waits_with_the_acks_and_keeps_its_order_within_its_connecti
         received(a, 1)
         b.data_received(wire.encode(BEAT))
         a.data_received(wire.encode(BEAT))
-        assert machine.told == []
+        assert machine.received == []
         received(c, 2)
         received(b, 3)
         received(c, 4)
         received(a, 5)
         beats = [(b.id, BEAT), (a.id, BEAT)]
-        assert machine.told == [[(a.id, 1), (c.id, 2)], beats, [(b.id, 3), (c.id, 4), (a.id, 5)]]
+        assert machine.received == [[(a.id, 1), (c.id, 2)], beats, [(b.id, 3), (c.id, 4), (a.id, 5)]]
         assert made.traffic.frames_in == 7
 
     anyio.run(main)
@@ -171,14 +173,14 @@ def test_heartbeats_wait_for_those_of_others_and_come_before_any_other_input() -
         made, (a, b, *_) = linked(machine, ack_batch.FEW + 1)
         a.data_received(wire.encode(BEAT))
         b.data_received(wire.encode(BEAT))
-        assert machine.told == []
+        assert machine.received == []
         with anyio.fail_after(60):
             await machine.taken.wait()
         both = [(a.id, BEAT), (b.id, BEAT)]
-        assert machine.told == [both]
+        assert machine.received == [both]
         b.data_received(wire.encode(BEAT))
         made.feed(events.Heard(a.id, SIGN))
-        assert machine.told == [both, [(b.id, BEAT)], (a.id, SIGN)]
+        assert machine.received == [both, [(b.id, BEAT)], (a.id, SIGN)]
 
     anyio.run(main)
 
@@ -188,7 +190,7 @@ def test_the_heartbeats_of_a_few_children_need_no_timer() -> None:
         machine = Machine(awaited=0)
         _, (a, _b) = linked(machine, 2)
         a.data_received(wire.encode(BEAT))
-        assert machine.told == [[(a.id, BEAT)]]
+        assert machine.received == [[(a.id, BEAT)]]
 
     anyio.run(main)
 
@@ -203,7 +205,7 @@ def test_waiting_heartbeats_do_not_extend_the_wait_of_acks(monkeypatch: pytest.M
         received(a, 1)
         with anyio.fail_after(60):
             await machine.taken.wait()
-        assert machine.told == [[(a.id, 1)], [(b.id, BEAT)]]
+        assert machine.received == [[(a.id, 1)], [(b.id, BEAT)]]
 
     anyio.run(main)
 
@@ -216,7 +218,7 @@ def test_two_heartbeats_of_a_link_are_both_handled() -> None:
         b.data_received(wire.encode(BEAT))
         b.data_received(wire.encode(BEAT))
         made.feed(events.Tick())
-        assert machine.told == [[(a.id, 1)], [(b.id, BEAT)], [(b.id, BEAT)]]
+        assert machine.received == [[(a.id, 1)], [(b.id, BEAT)], [(b.id, BEAT)]]
 
     anyio.run(main)
 
@@ -231,7 +233,7 @@ def test_an_ack_that_arrives_in_two_parts_or_with_another_frame_is_handled_in_or
         a.data_received(whole[20:])
         a.data_received(wire.encode(BEAT) + whole)
         second = (a.id, messages.Ack(ack(2)))
-        assert machine.told == [[(a.id, 1)], second, (a.id, BEAT), second]
+        assert machine.received == [[(a.id, 1)], second, (a.id, BEAT), second]
 
     anyio.run(main)
 
@@ -241,9 +243,9 @@ def test_acks_of_a_link_that_arrive_at_once_wait_with_the_others():
         machine = Machine(awaited=4)
         _, (a, b) = linked(machine, 2)
         a.data_received(b"".join(wire.encode(messages.Ack(ack(seq))) for seq in (1, 2, 3)))
-        assert machine.told == []
+        assert machine.received == []
         received(b, 4)
-        assert machine.told == [[(a.id, 1), (a.id, 2), (a.id, 3), (b.id, 4)]]
+        assert machine.received == [[(a.id, 1), (a.id, 2), (a.id, 3), (b.id, 4)]]
 
     anyio.run(main)
 
@@ -262,7 +264,7 @@ def test_data_that_only_starts_like_an_ack_ends_its_link_and_no_other() -> None:
         received(a, 1)
         b.data_received(NO_ACK)
         received(c, 2)
-        assert machine.told == [[(a.id, 1)], [(c.id, 2)]]
+        assert machine.received == [[(a.id, 1)], [(c.id, 2)]]
         c.data_received(NO_BEAT)
         made.feed(events.Tick())
         assert (a.open, b.open, c.open) == (True, False, False)
@@ -283,7 +285,7 @@ def test_split_acks_go_to_the_machine_by_their_shared_part_and_ready_servers_las
         b.data_received(wire.encode(split(4, applied)))
         b.data_received(wire.encode(split(5)))
         groups = [(applied, [(a.id, 2), (b.id, 4)]), (messages.Level.READY, [(a.id, 1), (b.id, 5)])]
-        assert machine.told == [[(c.id, 3)], *groups]
+        assert machine.received == [[(c.id, 3)], *groups]
 
     anyio.run(main)
 
@@ -300,7 +302,7 @@ def test_a_split_ack_in_parts_or_with_a_field_of_a_newer_program_is_handled_whol
         a.data_received(framed(13, split(1).shared, split(1).own, split(99).own))
         a.data_received(wire.encode(split(2))[:20])
         a.data_received(wire.encode(split(2))[20:])
-        assert machine.told == [(a.id, messages.Ack(ack(seq))) for seq in (1, 2)]
+        assert machine.received == [(a.id, messages.Ack(ack(seq))) for seq in (1, 2)]
 
     anyio.run(main)
 
@@ -315,15 +317,15 @@ def test_a_malformed_split_ack_ends_its_link_and_no_other(fields):
         _, (a, b) = linked(machine, 2)
         b.data_received(wire.encode(split(1)))
         a.data_received(framed(13, *fields))
-        assert machine.told == [(messages.Level.READY, [(b.id, 1)])]
+        assert machine.received == [(messages.Level.READY, [(b.id, 1)])]
         assert (a.open, b.open) == (False, True)
 
     anyio.run(main)
 
 
-def flat(told: list[object]) -> list[tuple[names.LinkId, int]]:
+def flat(received: list[object]) -> list[tuple[names.LinkId, int]]:
     """Return the inputs by connection and number, in the order in which the state machine received them."""
-    entries = [one for some in told for one in (some if isinstance(some, list) else [some])]
+    entries = [one for some in received for one in (some if isinstance(some, list) else [some])]
     return [(link, getattr(what, "told", what)) for link, what in entries]
 
 
@@ -346,11 +348,11 @@ def test_in_every_history_each_link_keeps_its_order_and_nothing_overtakes_anothe
                 wire.encode(messages.Heartbeat(b"s" if what == "sign" else b"", objects.Numbers(), number))
             )
             if what == "sign":
-                assert flat(machine.told)[-1] == sent[number]
-                assert sorted(flat(machine.told)) == sorted(sent[: number + 1])
+                assert flat(machine.received)[-1] == sent[number]
+                assert sorted(flat(machine.received)) == sorted(sent[: number + 1])
         made.feed(events.Tick())
         for one in links:
-            assert [entry for entry in flat(machine.told) if entry[0] == one.id] == [
+            assert [entry for entry in flat(machine.received) if entry[0] == one.id] == [
                 entry for entry in sent if entry[0] == one.id
             ]
 

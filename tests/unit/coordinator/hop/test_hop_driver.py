@@ -57,9 +57,9 @@ class Own:
     def counts(self, _peer: peers.PeerIdentity) -> bool:
         return True
 
-    def watch(self, told: object) -> None: ...
+    def watch(self, reported: object) -> None: ...
 
-    def unwatch(self, told: object) -> None: ...
+    def unwatch(self, reported: object) -> None: ...
 
 
 def test_a_dial_that_breaks_in_an_unforeseen_way_has_failed() -> None:
@@ -157,9 +157,9 @@ def test_a_full_disk_is_tolerated_only_for_a_body_that_is_not_to_run_yet(
         one = cli(machine, ledger.Ledger(FullDisk(number)))
         body = (names.Digest(hashlib.sha256(BODY).hexdigest()), BODY)
         one.act((events.Store(1, {}, body, (), spare=spare),))
-        told = list(machine.heard), one.failed.done()
+        reported = list(machine.heard), one.failed.done()
         await one.close("the test ends")
-        return told
+        return reported
 
     assert anyio.run(store) == (heard, failed)
 
@@ -177,8 +177,8 @@ def test_no_output_is_carried_out_after_a_nested_output_has_failed() -> None:
         ground = driver.DriverEnv(clock.SystemClock(), clock.SystemRandom(), Own())
         one = driver.Driver(Machine(), ground, perform, ledger.Ledger(FullDisk(errno.EIO)))
         one.act(("first", "second"))
-        told = performed, one.failed.done()
+        reported = performed, one.failed.done()
         await one.close("the test ends")
-        return told
+        return reported
 
     assert anyio.run(act) == (["first"], True)

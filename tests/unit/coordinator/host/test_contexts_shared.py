@@ -160,10 +160,10 @@ def test_an_empty_part_is_as_if_it_were_not_there(tmp_path: pathlib.Path) -> Non
         "{geheim",
     ],
 )
-def test_a_broken_file_is_told_without_what_stands_in_it(text: str, tmp_path: pathlib.Path) -> None:
-    with pytest.raises(errors.UsageError, match=r"cannot be used: line \d+, column \d+") as told:
+def test_the_error_for_a_broken_file_omits_its_content(text: str, tmp_path: pathlib.Path) -> None:
+    with pytest.raises(errors.UsageError, match=r"cannot be used: line \d+, column \d+") as raised:
         contexts.read(private(tmp_path / "contexts.yaml", text))
-    assert "geheim" not in told.value.message
+    assert "geheim" not in raised.value.message
 
 
 def test_the_token_is_saved_for_the_system_that_issued_it(tmp_path: pathlib.Path) -> None:

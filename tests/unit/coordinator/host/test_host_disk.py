@@ -51,7 +51,7 @@ def test_what_was_staged_needs_no_room_to_replace_the_old_file(
 @pytest.mark.parametrize(
     ("files", "free", "said"), [(100, 0, "No inode left"), (100, 7, "No space left"), (0, 0, "No space left")]
 )
-def test_a_disk_without_inodes_is_told_from_one_without_room(
+def test_a_disk_without_inodes_is_distinguished_from_one_without_space(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch, files: int, free: int, said: str
 ) -> None:
     one, real = disk.DirectoryDisk(tmp_path), os.open
@@ -135,7 +135,7 @@ def test_bytes_are_synced_before_the_rename_and_the_directory_after(
     assert calls == ["file", "rename", "directory"]
 
 
-def test_a_failing_fsync_is_told_not_retried_and_the_old_bytes_stand(
+def test_a_failing_fsync_is_reported_not_retried_and_keeps_the_old_content(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     one, calls = disk.DirectoryDisk(tmp_path), []

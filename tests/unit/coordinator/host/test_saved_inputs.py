@@ -117,7 +117,7 @@ def test_a_secret_is_what_was_meant(kind: str, form: str, given: Given) -> None:
 
 
 @pytest.mark.parametrize("text", [f"{PASSWORD} ", f" {PASSWORD}", PASSWORD.replace(" ", "\xa0")])
-def test_a_blank_that_nobody_sees_is_told_of(text: str, given: Given) -> None:
+def test_invisible_whitespace_is_reported(text: str, given: Given) -> None:
     done = given.cli.run("admin", "add", "bob", "--password-stdin", stdin=text.encode())
     assert done.exit == 0
     assert "have to type that whitespace too" in done.stderr
@@ -145,10 +145,10 @@ def test_the_user_of_etcd_is_who_was_meant(form: str, given: Given) -> None:
 def test_a_secret_that_is_no_text_is_refused_and_not_shown(kind: str, data: bytes, given: Given) -> None:
     given.file.write_bytes(data)
     why = r" (is not (UTF-8|UTF-16|text) \(line 1,|contains a control character \().*column \d+\)"
-    with pytest.raises(errors.UsageError, match=why) as told:
+    with pytest.raises(errors.UsageError, match=why) as raised:
         SECRETS[kind](given)
-    assert "Katze" not in told.value.message
-    assert "two" not in told.value.message
+    assert "Katze" not in raised.value.message
+    assert "two" not in raised.value.message
 
 
 @pytest.mark.parametrize("form", FORMS)

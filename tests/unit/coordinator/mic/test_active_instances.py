@@ -37,42 +37,44 @@ def wanted(
     return machine.wanted(now_s, 10.0, has_rivals=params.lease is not None)
 
 
-def told(
+def carry_out_decision(
     nodes: pathlib.Path, *homes: active_roles.Home, mode: str = "", heard_s: float = 0.0, lease_s: float = 0.0
-) -> protocol.Told:
+) -> protocol.InstanceReport:
     decision = protocol.Decision(REDIS, mode, "10.2.0.12", lease_s)
     decisions = protocol.Decisions(ID, 1, orders.Number(), heard_s, (decision,))
     (answer,) = active_roles.carry_out(settings.Layout(nodes.parent), homes, decisions).roles
     return answer
 
 
-def test_a_decision_is_written_and_the_state_of_a_running_node_told(nodes: pathlib.Path) -> None:
-    assert told(nodes, HOME, mode="standby").mode == protocol.UNKNOWN, "it runs, and has said nothing"
+def test_a_decision_is_written_and_the_state_of_a_running_worker_is_reported(nodes: pathlib.Path) -> None:
+    assert carry_out_decision(nodes, HOME, mode="standby").mode == protocol.UNKNOWN, (
+        "it runs, and has said nothing"
+    )
     assert active_state.read_grant(nodes / NODE, REDIS) == Grant(
         Mode.STANDBY, "10.2.0.12", 0.0, procfs.boot_id()
     )
     own = active_state.own_process()
     for mode, word in (("active", "active"), ("changing", "unknown"), ("stopped", "stopped")):
         active_state.write_state(nodes / NODE, REDIS, State(Mode(mode), own))
-        assert told(nodes, HOME).mode == word
+        assert carry_out_decision(nodes, HOME).mode == word
     gone = effects.ProcessId(own.pid, own.start_ticks + 1, own.boot_id)
     active_state.write_state(nodes / NODE, REDIS, State(Mode.STOPPED, gone))
-    assert told(nodes, HOME).mode == protocol.UNKNOWN, "another process wrote that"
+    assert carry_out_decision(nodes, HOME).mode == protocol.UNKNOWN, "another process wrote that"
 
 
 def test_a_role_is_stopped_only_where_no_node_can_run_it(nodes: pathlib.Path) -> None:
     other = active_roles.Home(names.NodeName("web1@10.2.0.11"), (names.RoleName("web1"),), stopped=False)
     leaving = active_roles.Home(NODE, (), stopped=False)
-    assert told(nodes).mode == protocol.STOPPED
-    assert told(nodes, other).mode == protocol.STOPPED
-    assert told(nodes, other, leaving).mode == protocol.UNKNOWN
-    assert told(nodes, msgspec.structs.replace(HOME, stopped=True)).mode == protocol.STOPPED
+    assert carry_out_decision(nodes).mode == protocol.STOPPED
+    assert carry_out_decision(nodes, other).mode == protocol.STOPPED
+    assert carry_out_decision(nodes, other, leaving).mode == protocol.UNKNOWN
+    assert carry_out_decision(nodes, msgspec.structs.replace(HOME, stopped=True)).mode == protocol.STOPPED
 
 
 def test_a_lease_counts_from_what_the_server_has_said_itself(nodes: pathlib.Path) -> None:
-    told(nodes, HOME, mode="active", lease_s=30.0)
+    carry_out_decision(nodes, HOME, mode="active", lease_s=30.0)
     assert active_state.read_grant(nodes / NODE, REDIS) is None, "nothing was heard from it yet"
-    told(nodes, HOME, mode="active", lease_s=30.0, heard_s=100.0)
+    carry_out_decision(nodes, HOME, mode="active", lease_s=30.0, heard_s=100.0)
     grant = active_state.read_grant(nodes / NODE, REDIS)
     assert grant is not None
     assert grant.until_s == 130.0
@@ -84,7 +86,10 @@ def test_a_lease_counts_from_what_the_server_has_said_itself(nodes: pathlib.Path
 
 def test_a_decision_that_cannot_be_written_leaves_the_state_unknown(nodes: pathlib.Path) -> None:
     (nodes / NODE).write_text("in the way", encoding="utf-8")
-    assert told(nodes, msgspec.structs.replace(HOME, stopped=True), mode="stopped").mode == protocol.UNKNOWN
+    assert (
+        carry_out_decision(nodes, msgspec.structs.replace(HOME, stopped=True), mode="stopped").mode
+        == protocol.UNKNOWN
+    )
 
 
 @pytest.mark.parametrize(

@@ -15,7 +15,7 @@ from tests.unit.coordinator.config import test_migration_stateful as documents
 
 
 @pytest.mark.anyio
-async def test_a_server_is_told_of_a_holder_once_it_has_started_and_until_the_server_has_stored_it() -> None:
+async def test_a_server_is_notified_of_a_started_holder_until_it_has_stored_the_notice() -> None:
     heard, link, now = [], types.SimpleNamespace(is_up=True), [0.0]
 
     async def call_each(_operation: Any, targets: Any, _within_s: float) -> Any:

@@ -30,7 +30,7 @@ def look(version: names.Version, state: str, **servers: str) -> event_log.Look:
     )
 
 
-def told(log: kept_events.Log, now: event_log.Look) -> list[tuple[str, str, str]]:
+def new_events(log: kept_events.Log, now: event_log.Look) -> list[tuple[str, str, str]]:
     """What is new, taken as if it were in the store."""
     events = log.look(now, {}, "start web1")
     if events:
@@ -40,19 +40,23 @@ def told(log: kept_events.Log, now: event_log.Look) -> list[tuple[str, str, str]
 
 def test_a_change_is_two_lines_and_a_server_in_trouble_two_more() -> None:
     log = kept_events.Log(())
-    assert told(log, look(V2, "running", n1="applying", n2="held")) == [("revision", "", "")]
-    assert told(log, look(V2, "running", n1="converged", n2="applying")) == []
-    assert told(log, look(V2, "converged", n1="converged", n2="converged")) == [("rollout", "", "converged")]
-    assert told(log, look(V2, "reached", n1="converged", n2="pending")) == [("server", "n2", "pending")]
-    assert told(log, look(V2, "converged", n1="converged", n2="converged")) == [("server", "n2", "converged")]
+    assert new_events(log, look(V2, "running", n1="applying", n2="held")) == [("revision", "", "")]
+    assert new_events(log, look(V2, "running", n1="converged", n2="applying")) == []
+    assert new_events(log, look(V2, "converged", n1="converged", n2="converged")) == [
+        ("rollout", "", "converged")
+    ]
+    assert new_events(log, look(V2, "reached", n1="converged", n2="pending")) == [("server", "n2", "pending")]
+    assert new_events(log, look(V2, "converged", n1="converged", n2="converged")) == [
+        ("server", "n2", "converged")
+    ]
 
 
 def test_another_mic_goes_on_where_the_log_ends() -> None:
     log = kept_events.Log(())
-    told(log, look(V2, "failed", n1="failed", n2="pending", n3="converged"))
+    new_events(log, look(V2, "failed", n1="failed", n2="pending", n3="converged"))
     again = kept_events.Log(log.batches)
-    assert told(again, look(V2, "failed", n1="failed", n2="pending", n3="converged")) == []
-    assert told(again, look(V3, "running", n1="applying", n2="pending", n3="lost")) == [
+    assert new_events(again, look(V2, "failed", n1="failed", n2="pending", n3="converged")) == []
+    assert new_events(again, look(V3, "running", n1="applying", n2="pending", n3="lost")) == [
         ("revision", "", ""),
         ("server", "n3", "lost"),
     ]
@@ -62,8 +66,8 @@ def test_another_mic_goes_on_where_the_log_ends() -> None:
 def test_a_thousand_at_once_are_counted_by_site() -> None:
     log = kept_events.Log(())
     many = {f"n{number}": "pending" for number in range(1000)}
-    assert told(log, look(V2, "running", **many)) == [("revision", "", ""), ("site", "", "")]
-    assert told(log, look(V2, "running", **many)) == []
+    assert new_events(log, look(V2, "running", **many)) == [("revision", "", ""), ("site", "", "")]
+    assert new_events(log, look(V2, "running", **many)) == []
 
 
 def test_of_converged_servers_the_log_needs_those_alone_that_it_mentions() -> None:
@@ -77,17 +81,17 @@ def test_of_converged_servers_the_log_needs_those_alone_that_it_mentions() -> No
             for server, one in now.servers.items()
             if one.sync != "converged" or one.name in partial.unwell
         }
-        assert told(partial, msgspec.structs.replace(now, servers=left)) == told(whole, now)
+        assert new_events(partial, msgspec.structs.replace(now, servers=left)) == new_events(whole, now)
     assert len(whole.batches) > 100
 
 
 def test_a_server_that_has_recovered_costs_no_more_than_one_without_trouble() -> None:
     log = kept_events.Log(())
     many = {f"n{number}": "pending" for number in range(1000)}
-    told(log, look(V2, "running", **many))
-    told(log, look(V2, "running", n1="lost"))
+    new_events(log, look(V2, "running", **many))
+    new_events(log, look(V2, "running", n1="lost"))
     assert len(log.unwell) == 1000
-    told(log, look(V2, "converged", **dict.fromkeys(many, "converged")))
+    new_events(log, look(V2, "converged", **dict.fromkeys(many, "converged")))
     assert not log.unwell
 
 

@@ -92,12 +92,12 @@ async def test_a_server_answers_for_itself_or_it_is_said_why_not() -> None:
     assert (code, answer["code"]) == ("unreachable", "unreachable")
     tree.connect(mic_world.FIRST)
     assert await scraped(world, served, server="c1") == {"tiercast_server_ready": 1}
-    for told, expected in (
+    for reported, expected in (
         (("not_allowed", b""), "refused"),
         (("", b"[{"), "protocol"),
         (("", b"\xff"), "protocol"),
     ):
-        tree.answers[operations.METRICS.name] = told
+        tree.answers[operations.METRICS.name] = reported
         code, answer = await world.ask(served, Verb.METRICS, views.Metrics(server="c1"))
         assert code == expected, answer
     code, answer = await world.ask(served, Verb.METRICS, views.Metrics(server="c2"))
@@ -177,5 +177,5 @@ def test_what_the_machine_does_not_tell_is_left_out(tmp_path: Any) -> None:
 
 def test_every_state_of_a_server_says_something_about_its_roles() -> None:
     moving = {str(sync) for sync in sync_words.MOVING}
-    told = {str(sync) for sync in convergence.Sync} - moving - {convergence.Sync.CONVERGED}
-    assert told <= monitoring_metrics.ROLE_STATES_BY_WORD.keys()
+    reported = {str(sync) for sync in convergence.Sync} - moving - {convergence.Sync.CONVERGED}
+    assert reported <= monitoring_metrics.ROLE_STATES_BY_WORD.keys()

@@ -109,7 +109,7 @@ async def test_an_address_in_another_notation_is_unchanged(world: mic_world.Worl
 
 
 @world_of
-async def test_of_two_applies_upon_one_revision_one_wins_and_the_other_is_told(
+async def test_of_two_applies_on_one_revision_one_wins_and_the_other_gets_a_conflict(
     world: mic_world.World,
 ) -> None:
     served, _ = await world.open()
@@ -321,14 +321,16 @@ async def test_a_rollback_goes_to_the_last_revision_that_is_known_to_run(world: 
         await world.apply(served, document)
         tree.ack(mic_world.FIRST, outcome=messages.Outcome(outcome))
     served, tree = await world.open()  # a new MIC knows it too
-    _, told = await world.ask(served, Verb.HISTORY, base.History())
-    ended = {one["version"][1]: one["outcome"] for one in told["revisions"]}
-    assert (ended[2], ended[3], told["back"]) == ("reached", "failed", 2)
+    _, response = await world.ask(served, Verb.HISTORY, base.History())
+    ended = {one["version"][1]: one["outcome"] for one in response["revisions"]}
+    assert (ended[2], ended[3], response["back"]) == ("reached", "failed", 2)
     code, answer = await world.ask(served, Verb.ROLLBACK, base.Rollback())
     assert (code, answer["version"]) == ("", [1, 5])
     assert served.ctx.state.document == builders.document()
-    _, told = await world.ask(served, Verb.HISTORY, base.History())
-    assert told["back"] == 4  # of no other document it is known that it ran; not 2 again, which is this one
+    _, response = await world.ask(served, Verb.HISTORY, base.History())
+    assert (
+        response["back"] == 4
+    )  # of no other document it is known that it ran; not 2 again, which is this one
 
 
 @world_of
@@ -348,7 +350,7 @@ async def test_a_draft_is_saved_shown_planned_and_applied(world: mic_world.World
 
 
 @world_of
-async def test_history_is_told_in_pages_the_newest_first(world: mic_world.World) -> None:
+async def test_history_is_paged_newest_first(world: mic_world.World) -> None:
     served, _ = await world.open()
     await world.apply(served, builders.document())
     await world.apply(served, hot())
@@ -383,8 +385,8 @@ async def test_every_change_and_every_refusal_is_in_the_audit(world: mic_world.W
     await world.apply(served, builders.document(), if_revision=7)
     await world.ask(served, Verb.STATUS, base.Status(), token="tca_nonsense")
     items = (await world.store.scan(keys.AUDIT)).items
-    told = [records.AUDIT_ENTRY.decode(item.value) for item in items]
-    assert [(one.who, one.verb, one.outcome) for one in told] == [
+    reported = [records.AUDIT_ENTRY.decode(item.value) for item in items]
+    assert [(one.who, one.verb, one.outcome) for one in reported] == [
         ("admin", "cfg.apply", "ok"),
         ("admin", "cfg.apply", "conflict"),
         ("", "cfg.status", "unauthenticated"),

@@ -116,8 +116,11 @@ async def test_it_is_in_the_store_and_can_be_ended_early() -> None:
     assert again is not None
     assert again.holds == at.ctx.state.holds
     at, tree = await world.open()
-    told = await call(world, at, Verb.HOLDS, holds.ListHolds())
-    assert [(one["kind"], one["server"]) for one in told["holds"]] == [("freeze", ""), ("maintenance", "n1")]
+    response = await call(world, at, Verb.HOLDS, holds.ListHolds())
+    assert [(one["kind"], one["server"]) for one in response["holds"]] == [
+        ("freeze", ""),
+        ("maintenance", "n1"),
+    ]
     assert at.ctx.master.convergence.excused
     await call(world, at, Verb.END_MAINTENANCE, holds.EndMaintenance(("n1",)))
     assert not at.ctx.master.convergence.excused
@@ -260,14 +263,14 @@ async def test_maintenance_and_freezes_are_among_the_events() -> None:
     await call(world, at, Verb.MAINTAIN, holds.Maintain(names=("n1", "central"), seconds=60.0))
     await call(world, at, Verb.END_MAINTENANCE, holds.EndMaintenance(names=("n1",)))
 
-    async def told(**of: str) -> list[str]:
+    async def received(**of: str) -> list[str]:
         found = await call(world, at, Verb.PAST_EVENTS, views.PastEvents(**of))
         return [one["reason"].partition(" until")[0] for one in found["events"] if one["kind"] == "hold"]
 
     frozen, n1 = ["site north frozen", "site north thawed by admin"], "maintenance of server n1"
-    assert await told() == [*frozen, n1, "maintenance of site central", f"{n1} ended by admin"]
-    assert await told(site="north") == [*frozen, n1, f"{n1} ended by admin"]
-    assert await told(site="central") == ["maintenance of site central"]
-    assert await told(server="n1") == [*frozen, n1, f"{n1} ended by admin"]
-    assert await told(server="c1") == ["maintenance of site central"]
+    assert await received() == [*frozen, n1, "maintenance of site central", f"{n1} ended by admin"]
+    assert await received(site="north") == [*frozen, n1, f"{n1} ended by admin"]
+    assert await received(site="central") == ["maintenance of site central"]
+    assert await received(server="n1") == [*frozen, n1, f"{n1} ended by admin"]
+    assert await received(server="c1") == ["maintenance of site central"]
     assert (await world.ask(at, Verb.PAST_EVENTS, views.PastEvents(server="n7")))[0] == "not_found"

@@ -57,7 +57,7 @@ def test_a_changed_value_is_named_by_its_key(prefix: bytes, word: str) -> None:
     assert any(word in finding for finding in found.findings), found.findings
 
 
-def test_what_is_missing_or_misplaced_is_told() -> None:
+def test_missing_and_misplaced_keys_are_reported() -> None:
     held = items()
     without = [item for item in held if not item.key.startswith(consistency_check.BODIES)]
     assert any(

@@ -109,7 +109,7 @@ def test_the_same_key_may_ask_again_and_is_the_same_server_even_after_the_line_e
     anyio.run(main)
 
 
-def test_another_key_is_told_who_used_the_line_and_changes_nothing() -> None:
+def test_another_key_learns_who_used_the_join_token_and_changes_nothing() -> None:
     async def main() -> None:
         world = mic_world.World()
         served, _ = await world.open()

@@ -256,15 +256,15 @@ async def test_a_watch_returns_past_changes_and_waits_for_new_ones() -> None:
         first = await good(world, at, V.KV_PUT, put("w/a", "1"))
         await good(world, at, V.KV_DELETE, K.Delete(key="w/", prefix=True))
         request = K.Watch(key="w/", prefix=True, revision=first["revision"])
-        told = await good(world, at, V.KV_WATCH, msgspec.structs.replace(request, wait_s=5.0))
-        assert [(one["type"], one["item"]["key"]) for one in told["events"]] == [
+        response = await good(world, at, V.KV_WATCH, msgspec.structs.replace(request, wait_s=5.0))
+        assert [(one["type"], one["item"]["key"]) for one in response["events"]] == [
             ("put", "/kv/w/a"),
             ("delete", "/kv/w/a"),
         ]
         answers: list[Any] = []
 
         async def wait() -> None:
-            later = K.Watch(key="w/b", revision=told["revision"] + 1, wait_s=20.0)
+            later = K.Watch(key="w/b", revision=response["revision"] + 1, wait_s=20.0)
             answers.append(await good(world, at, V.KV_WATCH, later))
 
         async with anyio.create_task_group() as tasks:
@@ -279,8 +279,8 @@ async def test_a_watch_from_a_compacted_revision_reports_the_compaction() -> Non
     async with served() as (world, at):
         await good(world, at, V.KV_PUT, put("a"))
         await world.store.compact((await world.store.status()).revision)
-        told = await good(world, at, V.KV_WATCH, K.Watch(key="a", revision=1, wait_s=5.0))
-        assert told["reset"]
+        response = await good(world, at, V.KV_WATCH, K.Watch(key="a", revision=1, wait_s=5.0))
+        assert response["reset"]
 
 
 async def test_leased_keys_expire_with_the_lease_and_only_user_leases_can_be_revoked() -> None:

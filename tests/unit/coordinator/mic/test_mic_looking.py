@@ -224,7 +224,7 @@ async def test_a_status_names_no_more_servers_than_it_may(monkeypatch: pytest.Mo
     assert sum(sum(site["counts"].values()) for site in status["sites"]) == 2
 
 
-async def test_whoever_sees_some_sites_only_is_told_nothing_of_the_others(
+async def test_a_caller_limited_to_some_sites_sees_nothing_of_the_others(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     world = mic_world.World()
@@ -257,7 +257,7 @@ async def test_whoever_sees_some_sites_only_is_told_nothing_of_the_others(
         ),
     ],
 )
-async def test_a_name_that_is_not_there_is_told_with_what_is_near(
+async def test_an_unknown_name_is_reported_with_similar_names(
     verb: Verb, what: msgspec.Struct, hint: str
 ) -> None:
     world = mic_world.World()
@@ -277,33 +277,35 @@ async def test_events_tell_what_changed_since_and_go_on_where_one_was() -> None:
         assert (first["events"], first["reset"]) == ([], False)
         assert first["state"]["version"] == [1, 1]
         await placed(world, served, tree)
-        told = await call(world, served, Verb.EVENTS, LOOKING.Events(after=first["last"], wait_s=5.0))
-        kinds = [one["kind"] for one in told["events"]]
+        response = await call(world, served, Verb.EVENTS, LOOKING.Events(after=first["last"], wait_s=5.0))
+        kinds = [one["kind"] for one in response["events"]]
         assert kinds[0] == "revision"
         assert set(kinds) == {"revision", "server", "rollout"}
-        assert [one["id"] for one in told["events"]] == [f"1.{n}" for n in range(1, len(kinds) + 1)]
+        assert [one["id"] for one in response["events"]] == [f"1.{n}" for n in range(1, len(kinds) + 1)]
         rest = await call(world, served, Verb.EVENTS, LOOKING.Events(after="1.1"))
-        assert rest["events"] == told["events"][1:]
-        assert (await call(world, served, Verb.EVENTS, LOOKING.Events(after=told["last"])))["events"] == []
+        assert rest["events"] == response["events"][1:]
+        assert (await call(world, served, Verb.EVENTS, LOOKING.Events(after=response["last"])))[
+            "events"
+        ] == []
 
 
 @pytest.mark.parametrize("after", ["0.7", "1.999", "nonsense", "1.-1", "\N{DEVANAGARI DIGIT ONE}.1"])
 async def test_an_event_that_is_not_known_any_more_is_a_reset_with_the_state(after: str) -> None:
     world = mic_world.World()
     served, _ = await world.open()
-    told = await call(world, served, Verb.EVENTS, LOOKING.Events(after=after))
-    assert told["reset"]
-    assert told["state"]["version"] == [1, 1]
+    response = await call(world, served, Verb.EVENTS, LOOKING.Events(after=after))
+    assert response["reset"]
+    assert response["state"]["version"] == [1, 1]
 
 
 async def test_whoever_waits_for_events_is_woken_by_one() -> None:
     world = mic_world.World()
     async with world.running() as (served, tree):
         first = await call(world, served, Verb.EVENTS, LOOKING.Events())
-        told: list[Any] = []
+        received: list[Any] = []
 
         async def waits() -> None:
-            told.append(
+            received.append(
                 await call(world, served, Verb.EVENTS, LOOKING.Events(after=first["last"], wait_s=20.0))
             )
 
@@ -311,7 +313,7 @@ async def test_whoever_waits_for_events_is_woken_by_one() -> None:
             tasks.start_soon(waits)
             await anyio.wait_all_tasks_blocked()
             tree.connect(mic_world.FIRST)
-        assert told[0]["events"][0]["kind"] == "server"
+        assert received[0]["events"][0]["kind"] == "server"
 
 
 def look(**changes: Any) -> event_log.Look:
@@ -341,9 +343,9 @@ def test_very_many_servers_at_once_are_counted_by_site() -> None:
     book.look(many, {})
     gone = {server: msgspec.structs.replace(one, sync="lost") for server, one in many.servers.items()}
     book.look(msgspec.structs.replace(many, servers=gone), {})
-    told = book.after("4.0")
-    assert told is not None
-    (event,) = told
+    reported = book.after("4.0")
+    assert reported is not None
+    (event,) = reported
     assert (event.kind, event.site, event.counts) == (
         "site",
         "north",
@@ -351,7 +353,7 @@ def test_very_many_servers_at_once_are_counted_by_site() -> None:
     )
 
 
-def test_only_the_last_events_are_kept_and_who_is_behind_them_is_told_so() -> None:
+def test_only_the_last_events_are_kept_and_a_lagging_reader_gets_a_reset() -> None:
     book = event_log.Journal(4)
     for number in range(event_log.KEPT + 2):
         book.look(look(numbers=(number, 3, 3)), {})
@@ -372,10 +374,12 @@ async def test_a_difference_names_both_sides_and_what_changes() -> None:
     world = mic_world.World()
     served, tree = await world.open()
     await placed(world, served, tree)
-    told = await call(world, served, Verb.DIFF, LOOKING.Diff(old=base.Source(revision=1), new=base.Source()))
-    assert (told["old"], told["new"], told["same"]) == ("revision 1", "revision 2", False)
-    assert "to start" in told["text"]
-    assert told["difference"]["roles"]
+    response = await call(
+        world, served, Verb.DIFF, LOOKING.Diff(old=base.Source(revision=1), new=base.Source())
+    )
+    assert (response["old"], response["new"], response["same"]) == ("revision 1", "revision 2", False)
+    assert "to start" in response["text"]
+    assert response["difference"]["roles"]
     same = await call(world, served, Verb.DIFF, LOOKING.Diff())
     assert same["same"]
 
@@ -437,8 +441,8 @@ async def test_a_finding_comes_with_the_line_that_it_stands_in() -> None:
     world = mic_world.World()
     served, _ = await world.open()
     text = "schema: tiercast/1\ngeneral: {master_domain: acme, colour: red}\n"
-    told = await call(world, served, Verb.VALIDATE, base.Validate((base.File("a.yaml", text),)))
-    (finding,) = [one for one in told["findings"] if "colour" in one["message"]]
+    response = await call(world, served, Verb.VALIDATE, base.Validate((base.File("a.yaml", text),)))
+    (finding,) = [one for one in response["findings"] if "colour" in one["message"]]
     assert finding["text"] == "general: {master_domain: acme, colour: red}"
     assert finding["text"][finding["caret"] - 1 :].startswith("colour")
 

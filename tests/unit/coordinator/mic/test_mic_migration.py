@@ -248,22 +248,22 @@ async def test_a_migration_names_join_lines_and_contexts_that_hold_an_old_addres
     _, made = await cluster.world.ask(cluster.served, base.Verb.LINE_CREATE, line)
     cluster.world.clock.now += 1
     _, answer = await cluster.world.apply(cluster.served, other_ways_in(), steps=-1)
-    told = (
+    reported = (
         f"join token {made['id']} for n5 (valid for 59 m 59 s): use --at 10.1.0.99:7401 on that machine",
         (
             "contexts with https://10.1.0.11:8443 (contexts that are used before the last step are updated automatically): "
             "tiercast context servers https://10.1.0.99:8443"
         ),
     )
-    assert all(one in answer["plan_text"] for one in told)
+    assert all(one in answer["plan_text"] for one in reported)
     for _ in range(3):
-        assert (await cluster.view()).outdated == told
+        assert (await cluster.view()).outdated == reported
         cluster.ack()
         await cluster.look()
     assert (await cluster.view()).state == "done"
     _, later = await cluster.world.ask(cluster.served, base.Verb.LINE_CREATE, servers.CreateLine(server="n6"))
     assert later["at"] == ["10.1.0.99:7401"]
-    assert (await cluster.view()).outdated == told, "a line that was made since has the new address"
+    assert (await cluster.view()).outdated == reported, "a line that was made since has the new address"
 
 
 @with_cluster

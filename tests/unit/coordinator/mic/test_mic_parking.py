@@ -182,7 +182,7 @@ def test_an_ic_tells_of_a_parked_server_and_carries_its_request_for_a_certificat
 
 
 @pytest.mark.parametrize(
-    ("waited", "told"),
+    ("waited", "expected_text"),
     [
         (rotate_keys.Waited("n1", names.ServerId("i1"), False, ""), "tiercast server expel n1"),
         (rotate_keys.Waited("n2", names.ServerId("i2"), True, ""), "tiercast server expel i2"),
@@ -193,9 +193,9 @@ def test_an_ic_tells_of_a_parked_server_and_carries_its_request_for_a_certificat
     ],
 )
 def test_a_rotation_that_waits_says_for_whom_and_what_to_do(
-    waited: rotate_keys.Waited, told: str, capsys: pytest.CaptureFixture[str]
+    waited: rotate_keys.Waited, expected_text: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     trust._show(rotate_keys.Progress(2, 1, (waited,), 1))
     out = capsys.readouterr().out
     assert f"waiting for   {waited.name}\n" in out
-    assert told in out
+    assert expected_text in out

@@ -62,10 +62,10 @@ async def test_whose_change_a_document_would_undo_is_said_before_and_after(world
     stale = builders.modify(lambda plain: plain["servers"]["c1"].update(labels={"rack": "a"}), system())
     request = base.Plan(source=base.Source(files=(mic_world.file(stale),)))
     _, planned = await world.ask(served, base.Verb.PLAN, request)
-    told = "the change of revision 3 by admin (greet people) would be undone: roles.web1.params.environment"
-    assert f"warning undoes: {told}" in planned["text"]
+    text = "the change of revision 3 by admin (greet people) would be undone: roles.web1.params.environment"
+    assert f"warning undoes: {text}" in planned["text"]
     _, answer = await world.apply(served, stale)
-    assert f"undoes: {told}" in answer["warnings"]
+    assert f"undoes: {text}" in answer["warnings"]
     _, again = await world.apply(served, system(greeting="hello"))
     assert [one for one in again["warnings"] if "revision 4" in one]
     _, back = await world.ask(served, base.Verb.ROLLBACK, base.Rollback(to=2))
@@ -79,15 +79,15 @@ async def test_of_several_changes_of_one_place_the_newest_would_be_undone(world:
     for greeting in ("hello", "good day"):
         await world.apply(served, system(greeting=greeting), message=greeting)
 
-    async def told(document: model.Document) -> list[str]:
+    async def received(document: model.Document) -> list[str]:
         request = base.Plan(source=base.Source(files=(mic_world.file(document),)))
         _, planned = await world.ask(served, base.Verb.PLAN, request)
         return [line for line in planned["text"].splitlines() if "would be undone" in line]
 
     stale = builders.modify(lambda plain: plain["servers"]["c1"].update(labels={"rack": "a"}), system())
-    (line,) = await told(stale)
+    (line,) = await received(stale)
     assert "the change of revision 4 by admin (good day) would be undone: roles.web1.params" in line
-    assert await told(system(greeting="good night")) == [], "that is new"
+    assert await received(system(greeting="good night")) == [], "that is new"
 
 
 @world_of
@@ -163,10 +163,10 @@ def test_a_server_never_heard_of_may_have_whatever_was_issued_since_it_was_place
 
 
 @world_of
-async def test_a_server_that_is_not_enrolled_has_nothing_and_is_told_as_such(world: mic_world.World) -> None:
+async def test_a_server_that_is_not_enrolled_has_no_revision_and_is_reported(world: mic_world.World) -> None:
     served, tree = await open_mic(world)
-    _, told = await world.apply(served, system(NORTH), dry_run=True)
-    assert "not installed yet: n1" in told["plan_text"]
+    _, response = await world.apply(served, system(NORTH), dry_run=True)
+    assert "not installed yet: n1" in response["plan_text"]
     for document in (system(NORTH), system(), system(CENTRAL)):
         assert await refused_by(world, served, tree, document) == ""
 

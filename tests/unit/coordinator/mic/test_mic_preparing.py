@@ -44,20 +44,20 @@ def shown(at: service.Mic) -> objects.Target:
 
 
 def checked(digest: str, stage: str, *troubles: tuple[str, str]) -> bytes:
-    told = [{"role": role, "code": "port", "message": message} for role, message in troubles]
-    return json.dumps({"revision": 2, "digest": digest, "stage": stage, "troubles": told}).encode()
+    reported = [{"role": role, "code": "port", "message": message} for role, message in troubles]
+    return json.dumps({"revision": 2, "digest": digest, "stage": stage, "troubles": reported}).encode()
 
 
 async def test_it_is_shown_beside_the_active_one_and_becomes_active_under_its_own_number() -> None:
     world = mic_world.World()
     async with world.running() as (at, _tree):
-        told = await good(world, at, V.PREPARE, wanted("one", message="why"))
-        assert (told["version"], told["unchanged"]) == ([1, 2], False)
+        response = await good(world, at, V.PREPARE, wanted("one", message="why"))
+        assert (response["version"], response["unchanged"]) == ([1, 2], False)
         target = shown(at)
         assert target.version == names.Version(1, 1)
         assert target.prepared is not None
-        assert (target.prepared.revision, target.prepared.digest) == (2, told["digest"])
-        assert at.ctx.bodies.get(told["digest"]) is not None
+        assert (target.prepared.revision, target.prepared.digest) == (2, response["digest"])
+        assert at.ctx.bodies.get(response["digest"]) is not None
         again = await good(world, at, V.PREPARE, wanted("one"))
         assert again["unchanged"]
         source = base.Source(revision=2)
@@ -70,31 +70,31 @@ async def test_it_is_shown_beside_the_active_one_and_becomes_active_under_its_ow
 async def test_the_next_mic_finds_it_in_the_store_as_it_was() -> None:
     world = mic_world.World()
     async with world.running() as (at, _tree):
-        told = await good(world, at, V.PREPARE, wanted("one"))
+        response = await good(world, at, V.PREPARE, wanted("one"))
     async with world.running() as (at, _tree):
         history = await good(world, at, V.HISTORY, base.History())
         assert [one["state"] for one in history["revisions"]] == ["prepared", "active"]
-        assert at.ctx.bodies.get(told["digest"]) is not None
+        assert at.ctx.bodies.get(response["digest"]) is not None
         applied = await good(world, at, V.APPLY, wanted("one"))
-        assert (applied["version"], applied["digest"]) == ([1, 2], told["digest"])
+        assert (applied["version"], applied["digest"]) == ([1, 2], response["digest"])
 
 
 async def test_another_apply_overtakes_it_and_its_number_is_never_used() -> None:
     world = mic_world.World()
     async with world.running() as (at, _tree):
-        told = await good(world, at, V.PREPARE, wanted("one"))
+        response = await good(world, at, V.PREPARE, wanted("one"))
         applied = await good(world, at, V.APPLY, wanted("other"))
         assert applied["version"] == [1, 3]
         assert shown(at).prepared is None
         assert sorted(at.ctx.state.records) == [1, 3]
-        assert (await world.store.scan(keys.body(told["digest"]))).items == ()
+        assert (await world.store.scan(keys.body(response["digest"]))).items == ()
         assert await world.store.get(keys.record(2)) is None
 
 
 async def test_withdrawn_it_is_gone_and_its_number_is_never_used() -> None:
     world = mic_world.World()
     async with world.running() as (at, _tree):
-        told = await good(world, at, V.PREPARE, wanted("one"))
+        response = await good(world, at, V.PREPARE, wanted("one"))
         assert (await good(world, at, V.WITHDRAW, prepare.Withdraw()))["revision"] == 2
         assert shown(at).prepared is None
         code, _answer = await world.ask(at, V.WITHDRAW, prepare.Withdraw())
@@ -102,8 +102,8 @@ async def test_withdrawn_it_is_gone_and_its_number_is_never_used() -> None:
         code, _answer = await world.ask(at, V.APPLY, base.Apply(source=base.Source(revision=2)))
         assert code == "not_found", "somebody else was still asked whether to activate it"
         again = await good(world, at, V.PREPARE, wanted("one"))
-        assert (again["version"], again["digest"]) == ([1, 3], told["digest"])
-        assert (await world.store.scan(keys.body(told["digest"]))).items != ()
+        assert (again["version"], again["digest"]) == ([1, 3], response["digest"])
+        assert (await world.store.scan(keys.body(response["digest"]))).items != ()
         assert sorted(at.ctx.state.records) == [1, 3]
         applied = await good(world, at, V.APPLY, wanted("one"))
         assert applied["version"] == [1, 3]
@@ -175,7 +175,7 @@ async def test_it_waits_for_no_rollout_and_disturbs_none() -> None:
         applied = await good(world, at, V.APPLY, wanted("one"))
         begun = await good(world, at, V.ROLLOUT, base.WaitRollout(rollout=applied["rollout"]))
         assert begun["state"] == "running"
-        told = await good(world, at, V.PREPARE, wanted("two"))
+        response = await good(world, at, V.PREPARE, wanted("two"))
         after = await good(world, at, V.ROLLOUT, base.WaitRollout(rollout=applied["rollout"]))
         assert (after["state"], after["asked"], after["reachable"]) == ("running", 1, 1)
         tree.ack(mic_world.FIRST)
@@ -183,7 +183,7 @@ async def test_it_waits_for_no_rollout_and_disturbs_none() -> None:
         assert after["state"] == "converged"
         assert shown(at).prepared is not None
         activated = await good(world, at, V.APPLY, base.Apply(source=base.Source(revision=3)))
-        assert activated["version"] == told["version"] == [1, 3]
+        assert activated["version"] == response["version"] == [1, 3]
         code, _answer = await world.ask(at, V.WITHDRAW, prepare.Withdraw(3))
         assert code == "not_found", "it runs, and nothing is prepared any more"
 
@@ -209,16 +209,16 @@ async def test_a_stale_base_is_refused() -> None:
         assert code == "conflict", "also where that document is prepared already"
 
 
-async def test_what_every_server_found_is_told_the_worst_first_and_the_absent_by_name() -> None:
+async def test_check_results_are_listed_worst_first_and_offline_servers_by_name() -> None:
     world = mic_world.World()
     async with world.running() as (at, tree):
-        told = await good(world, at, V.PREPARE, wanted("one"))
+        response = await good(world, at, V.PREPARE, wanted("one"))
         view = await good(world, at, V.PREPARED, prepare.Look())
         assert [(one["server"], one["state"]) for one in view["servers"]] == [("c1", "absent")]
         tree.connect(mic_world.FIRST)
-        tree.answers[operations.CHECK.name] = ("", checked(told["digest"], "coming"))
+        tree.answers[operations.CHECK.name] = ("", checked(response["digest"], "coming"))
         assert await seen(world, at) == [("c1", "coming", [])]
-        tree.answers[operations.CHECK.name] = ("", checked(told["digest"], "held", ("ws1", "in use")))
+        tree.answers[operations.CHECK.name] = ("", checked(response["digest"], "held", ("ws1", "in use")))
         assert await seen(world, at) == [("c1", "refused", ["in use"])]
         tree.answers[operations.CHECK.name] = ("unreachable", b"")
         assert await seen(world, at) == [("c1", "silent", [])]
@@ -228,7 +228,7 @@ async def test_what_every_server_found_is_told_the_worst_first_and_the_absent_by
         assert await seen(world, at) == [("c1", "coming", [])], "what it holds is another one"
         tree.answers[operations.CHECK.name] = ("", checked("0" * 64, "held", ("ws1", "in use")))
         assert await seen(world, at) == [("c1", "coming", [])], "what it complains of is another one"
-        tree.answers[operations.CHECK.name] = ("", checked(told["digest"], "held"))
+        tree.answers[operations.CHECK.name] = ("", checked(response["digest"], "held"))
         assert await seen(world, at) == [("c1", "held", [])]
 
 
@@ -251,8 +251,8 @@ async def test_an_ic_that_cannot_hold_it_is_named_and_nobody_waits_for_those_beh
         tree.connect_relay("icn1", behind, behind)
         other = builders.modify(lambda plain: plain["sites"]["north"].update(description="new"))
         source = base.Source(files=(mic_world.file(other),))
-        told = await good(world, at, V.PREPARE, base.Apply(source=source))
-        digest = told["digest"]
+        response = await good(world, at, V.PREPARE, base.Apply(source=source))
+        digest = response["digest"]
         tree.answers[operations.CHECK.name] = ("", checked(digest, "coming"))
         tree.relayed = ("", checked(digest, "coming"))
         assert await relayed(world, at) == ([("icn1", "n1", "coming", "")], {"c1": "coming", "n1": "coming"})

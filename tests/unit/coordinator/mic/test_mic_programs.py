@@ -141,7 +141,7 @@ async def test_only_so_many_wait_at_their_servers_and_the_others_are_answered_at
         (Verb.RESTART, {"role": "web1"}, "conflict", "conflict", "n1 has just restarted"),
     ],
 )  # fmt: skip
-async def test_what_cannot_be_answered_is_told_with_its_cause(
+async def test_a_request_that_cannot_be_served_is_reported_with_its_cause(
     verb: Verb, fields: dict[str, Any], answer: str | None, code: str, words: str
 ) -> None:
     world, served, tree = await placed()

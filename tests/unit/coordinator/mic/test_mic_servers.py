@@ -224,8 +224,8 @@ def test_a_revision_that_is_failing_when_it_is_superseded_stays_failed() -> None
             assert second["version"] == [1, 3]
             _, history = await world.ask(served, Verb.HISTORY, base.History())
             _, view = await world.ask(served, Verb.ROLLOUT, base.WaitRollout(rollout=ran))
-            told = {one["version"][1]: one["outcome"] for one in history["revisions"]}
-            assert (told[2], history["back"], view["outcome"]) == ("failed", 1, "failed")
+            reported = {one["version"][1]: one["outcome"] for one in history["revisions"]}
+            assert (reported[2], history["back"], view["outcome"]) == ("failed", 1, "failed")
 
     anyio.run(main)
 

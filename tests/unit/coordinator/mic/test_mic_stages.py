@@ -83,8 +83,8 @@ async def test_the_trace_of_a_rollout_in_stages_is_that_of_its_apply() -> None:
         assert (code, view["caused_by"]) == ("", cause)
         assert view["critical"][0]["what"] == "commit", "the plan was made before the first stage"
         assert answer["traceparent"] == view["traceparent"] != ""
-        told = (await world.ask(at, Verb.PAST_EVENTS, views.PastEvents()))[1]["events"]
-        assert [one.get("trace") for one in told if one["kind"] == "stages"] == [cause.split("-")[1]]
+        response = (await world.ask(at, Verb.PAST_EVENTS, views.PastEvents()))[1]["events"]
+        assert [one.get("trace") for one in response if one["kind"] == "stages"] == [cause.split("-")[1]]
 
 
 async def test_it_stops_at_a_failure_and_an_abort_brings_the_active_one_back() -> None:
@@ -99,8 +99,8 @@ async def test_it_stops_at_a_failure_and_an_abort_brings_the_active_one_back() -
         await mic_world.until(lambda: shop.record.state == "stopped")
         view = await shop.look()
         assert view["reason"].startswith(f"{first} (north): failed")
-        told = (await world.ask(at, Verb.PAST_EVENTS, views.PastEvents()))[1]["events"]
-        assert ("stages", "stopped") in [(one["kind"], one.get("now")) for one in told]
+        response = (await world.ask(at, Verb.PAST_EVENTS, views.PastEvents()))[1]["events"]
+        assert ("stages", "stopped") in [(one["kind"], one.get("now")) for one in response]
         code, answer = await world.apply(at, shops.document(82))
         assert code == "conflict"
         assert "staged rollout of revision 3" in answer["detail"]
@@ -123,22 +123,22 @@ async def test_a_failure_in_a_stage_is_none_of_the_active_revision() -> None:
         shop = shops.Shops(world, at, tree)
         await shop.open()
 
-        async def told() -> tuple[Any, Any]:
+        async def reported() -> tuple[Any, Any]:
             code, view = await world.ask(at, Verb.STATUS, base.Status())
             assert code == ""
             return view["rollout"], view["next_revision"]
 
-        rollout, following = await told()
+        rollout, following = await reported()
         assert (rollout["state"], rollout["asked"], following) == ("converged", 5, None)
         await shop.apply(81, "1", "rest", message="why")
         await shop.until_new(1)
         (first,) = shop.new()
-        rollout, following = await told()
+        rollout, following = await reported()
         assert (rollout["state"], rollout["ready"], rollout["asked"]) == ("converged", 4, 4)
         assert (following["version"], following["sync"], following["ready"]) == ([1, 3], "applying", 0)
         shop.obey(first)
         await mic_world.until(lambda: shop.record.state == "stopped")
-        rollout, following = await told()
+        rollout, following = await reported()
         assert (rollout["state"], rollout["outcome"], rollout["blocking"]) == ("converged", "converged", [])
         assert (following["state"], following["sync"], following["asked"]) == ("stopped", "failed", 1)
         assert [one["server"] for one in following["blocking"]] == [first]
@@ -148,10 +148,10 @@ async def test_a_failure_in_a_stage_is_none_of_the_active_revision() -> None:
         assert [one["outcome"] for one in history["revisions"]][:2] == ["stopped", "converged"]
         await shop.steer("abort")
         shop.obey()
-        rollout, following = await told()
+        rollout, following = await reported()
         assert (rollout["state"], rollout["asked"], following) == ("converged", 5, None)
-        told_events = (await world.ask(at, Verb.PAST_EVENTS, views.PastEvents()))[1]["events"]
-        (begun,) = [one for one in told_events if one.get("now") == "begun"]
+        past_events = (await world.ask(at, Verb.PAST_EVENTS, views.PastEvents()))[1]["events"]
+        (begun,) = [one for one in past_events if one.get("now") == "begun"]
         assert (begun["reason"], begun["message"]) == ("stages 1, rest", "why")
         assert "web (4 roles)" in begun["changed"]
 

@@ -298,8 +298,8 @@ async def test_two_machines_with_one_identity_stand_in_status() -> None:
         for _ in range(5):  # each of the two takes the other's place
             tree.connect(mic_world.FIRST)
             tree.ack(mic_world.FIRST)
-        _, told = await world.ask(served, base.Verb.STATUS, request)
-        (server,) = told["sites"][0]["servers"]
+        _, response = await world.ask(served, base.Verb.STATUS, request)
+        (server,) = response["sites"][0]["servers"]
         assert (server["sync"], server["reason"]) == ("converged", children.TWINS)
         for _ in range(32):  # one of them was stopped: it clears by itself, within a minute
             world.clock.now += 2.0
@@ -311,7 +311,7 @@ async def test_two_machines_with_one_identity_stand_in_status() -> None:
         assert [one["servers"] for one in calm["sites"]] == [[]]
 
 
-async def test_two_machines_at_two_ics_are_told_too_and_cleared_when_one_is_gone() -> None:
+async def test_duplicate_machines_at_two_relays_are_reported_and_cleared_when_one_is_gone() -> None:
     """Each IC held one of them, and neither noticed; the one that changes its parent is none of them."""
     picture, server = convergence.Convergence(), names.ServerId("id-n1")
     targets = {server: convergence.TargetServer(names.ServerName("n1"), names.SiteName("north"))}
@@ -351,8 +351,8 @@ async def test_what_a_server_says_of_its_trust_stands_in_status_whatever_it_runs
                 mic_world.FIRST,
                 messages.AckState(version, content.digest, level, outcome, epoch, code, detail),
             )
-            _, told = await world.ask(served, base.Verb.STATUS, base.Status(not_converged=True))
-            (server,) = told["sites"][0]["servers"]
+            _, response = await world.ask(served, base.Verb.STATUS, base.Status(not_converged=True))
+            (server,) = response["sites"][0]["servers"]
             assert server["sync"] == ("converged" if code == messages.EXPIRED else "stale")
             assert server["reason"].startswith(f"about {code}")
             _, glance = await world.ask(served, base.Verb.STATUS, base.Status())

@@ -105,7 +105,7 @@ async def test_what_a_request_came_through_is_not_taken_away_by_it() -> None:
     assert (await apply_by(world, served, wanted, by("ws2")))[0] == ""
 
 
-async def test_an_override_lets_it_pass_and_is_told_of() -> None:
+async def test_an_override_lets_the_change_pass_with_a_warning() -> None:
     world = mic_world.World()
     served, _ = await world.open()
     code, answer = await world.apply(served, document(port=9443, override=True))

@@ -29,7 +29,7 @@ ADDRESS = expansion.control_address(DOCUMENT.servers[names.ServerName("n1")])
         (".", ""),
     ],
 )
-def test_a_word_that_names_something_else_is_told_with_the_command_for_it(word: str, hint: str) -> None:
+def test_a_name_of_another_kind_of_object_gets_a_hint_with_its_command(word: str, hint: str) -> None:
     assert other_names.hint(DOCUMENT, word, None) == hint
 
 
@@ -43,6 +43,6 @@ def test_people_of_other_domains_hear_of_their_sites_alone() -> None:
         ADDRESS,
         f"web1@{ADDRESS}",
     ]
-    told = {word for word in every if other_names.hint(DOCUMENT, word, central)}
-    assert told
-    assert not told & {"n1", "north", "NORTH", "web1", ADDRESS, f"web1@{ADDRESS}"}
+    reported = {word for word in every if other_names.hint(DOCUMENT, word, central)}
+    assert reported
+    assert not reported & {"n1", "north", "NORTH", "web1", ADDRESS, f"web1@{ADDRESS}"}

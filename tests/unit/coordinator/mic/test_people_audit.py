@@ -70,8 +70,8 @@ async def test_every_change_and_every_refusal_says_who_from_where_what_and_how_i
     assert code == "not_allowed"
     await world.login(served, "vic", password=OTHER, source="192.0.2.66")
     found = await page(world, served)
-    told = [(one["who"], one["source"], one["verb"], one["outcome"]) for one in found["entries"]]
-    assert told == [
+    reported = [(one["who"], one["source"], one["verb"], one["outcome"]) for one in found["entries"]]
+    assert reported == [
         ("", "192.0.2.66", "people.login", "unauthenticated"),
         ("vic", "10.9.9.9", "cfg.apply", "not_allowed"),
         ("admin", "10.9.9.9", "people.token-create", "ok"),

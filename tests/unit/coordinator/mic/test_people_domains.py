@@ -218,8 +218,8 @@ async def test_an_import_lets_nobody_in_elsewhere_and_takes_nobodys_way_in() -> 
     lesser = msgspec.structs.replace(file.people[0], role="viewer")
     modified = msgspec.structs.replace(file, people=(lesser,))
     modified = msgspec.structs.replace(modified, digest=domain_export.digest(modified))
-    code, told = await take(world, served, modified, domain="acme", replace=True, token=answer["token"])
-    assert (code, "no administrator could log in" in told["detail"]) == ("refused", True)
+    code, response = await take(world, served, modified, domain="acme", replace=True, token=answer["token"])
+    assert (code, "no administrator could log in" in response["detail"]) == ("refused", True)
 
 
 async def test_an_import_cannot_take_a_domain_over_its_limit_of_accounts(monkeypatch):

@@ -35,7 +35,7 @@ def test_two_ways_of_typing_one_letter_are_one_password() -> None:
 
 
 @pytest.mark.parametrize("bad", ["", "short", "x" * 300, "aaaaaaaaaaaa", "administrator", "\ud800"])
-def test_a_password_that_is_guessed_at_once_is_refused_without_being_told_again(bad: str) -> None:
+def test_a_guessable_password_is_rejected_without_being_echoed(bad: str) -> None:
     with pytest.raises(errors.UsageError) as refused:
         passwords.checked(bad, "administrator")
     assert not bad or bad not in str(refused.value)

@@ -22,7 +22,7 @@ def child(kind: messages.ChildKind, name: str, server: str) -> children.Child:
     return children.Child(names.LinkId(1), mic_world.FIRST, hello, admit, objects.Numbers(), 0.0, None)
 
 
-async def test_a_domain_centre_is_told_names_and_roles_and_no_secret() -> None:
+async def test_a_domain_centre_receives_names_and_roles_and_no_secret() -> None:
     world = people_world.World()
     served, _ = await world.begun()
     token = await world.entered(served, "bea", people_world.BRANCH, accounts.Rank.ADMINISTRATOR)
@@ -46,7 +46,7 @@ async def test_a_domain_centre_is_told_names_and_roles_and_no_secret() -> None:
         (messages.ChildKind.DC, "dc9", "c1"),
     ],
 )
-async def test_nobody_else_is_told(kind: messages.ChildKind, name: str, server: str) -> None:
+async def test_no_other_role_receives_the_roster(kind: messages.ChildKind, name: str, server: str) -> None:
     world = people_world.World()
     served, _ = await world.begun()
     with pytest.raises(errors.NotAllowedError):

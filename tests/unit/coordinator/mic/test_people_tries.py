@@ -125,7 +125,7 @@ def test_what_is_kept_is_bounded_and_what_waits_longest_is_kept() -> None:
     assert ("here", "alice", ATTACKER) in dict(kept.spent)
 
 
-def test_what_a_successor_was_told_of_first_it_forgets_last() -> None:
+def test_a_successor_forgets_last_the_entries_that_it_received_first() -> None:
     """Else whoever comes from many places has the account that he tried forgotten before all else."""
     held, heir = login_limits.Tries(), login_limits.Tries(kept=12)
     for _ in range(5):

@@ -159,7 +159,7 @@ async def test_an_administrator_of_another_domain_keeps_its_people_and_nobody_el
         assert "acme" in answer["detail"]
 
 
-async def test_who_is_in_another_domain_cannot_configure_and_is_told_both_domains() -> None:
+async def test_a_user_of_another_domain_cannot_configure_and_the_error_names_both_domains() -> None:
     world, served = await begun()
     bea = await world.entered(served, "bea", BRANCH, accounts.Rank.ADMINISTRATOR)
     code, answer = await world.apply(served, people_world.without_branch(), token=bea)

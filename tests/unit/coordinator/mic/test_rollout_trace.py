@@ -148,9 +148,9 @@ async def test_an_apply_is_traced_kept_and_found_by_the_pipeline_that_began_it()
         ids = {"c1": mic_world.FIRST, "n1": await world.enroll(served, "n1")}
         for server in ids.values():
             tree.connect(server)
-        told = await applied(world, served, CAUSE)
-        assert told["traceparent"] == trace_context.of_rollout(CAUSE, told["rollout"])
-        assert (await applied(world, served, CAUSE))["traceparent"] == told["traceparent"], "said again"
+        response = await applied(world, served, CAUSE)
+        assert response["traceparent"] == trace_context.of_rollout(CAUSE, response["rollout"])
+        assert (await applied(world, served, CAUSE))["traceparent"] == response["traceparent"], "said again"
         tree.answers[operations.TRACE.name] = "", msgspec.json.encode(Took(100.0, 900.0, "web1", 800.0))
         world.clock.now += 1.0
         tree.ack(ids["c1"])
@@ -167,7 +167,7 @@ async def test_an_apply_is_traced_kept_and_found_by_the_pipeline_that_began_it()
         view = await get_trace(world, served, "2")
         assert (view["state"], view["traceparent"], view["caused_by"]) == (
             "converged",
-            told["traceparent"],
+            response["traceparent"],
             CAUSE,
         )
         assert [(one["site"], one["slowest"], one["last_ms"]) for one in view["sites"]] == [
@@ -217,8 +217,8 @@ async def test_a_revision_that_was_overtaken_or_applied_before_has_no_trace() ->
     served, _ = await world.open()
     code, problem = await world.ask(served, Verb.TRACE, traces.Trace(rollout="1"))
     assert (code, problem["hint"]) == ("not_found", "to see its outcome, run `tiercast rollout status 1`")
-    told = await applied(world, served, "nonsense")
-    assert told["traceparent"] == ""
+    response = await applied(world, served, "nonsense")
+    assert response["traceparent"] == ""
     assert (await get_trace(world, served))["caused_by"] == ""
 
 

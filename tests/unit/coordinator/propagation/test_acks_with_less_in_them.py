@@ -29,7 +29,9 @@ def picture() -> convergence.Convergence:
     return made
 
 
-def told(made: convergence.Convergence, ack: messages.AckState, link: int = 1) -> messages.AckState | None:
+def receive_ack(
+    made: convergence.Convergence, ack: messages.AckState, link: int = 1
+) -> messages.AckState | None:
     made.row(names.LinkId(link), messages.Row(SERVER, True, ack), 3.0)
     return made.facts[SERVER].ack
 
@@ -38,19 +40,19 @@ def test_an_ack_committed_by_an_earlier_coordinator_is_replaced_by_the_same_ack_
     for stored in (BY_RELEASED, msgspec.structs.replace(WHOLE, roles=())):
         made = picture()
         made.seen({SERVER: convergence.Seen(stored, 2.0)}, 2.0, 2.0)
-        assert told(made, WHOLE) == WHOLE
+        assert receive_ack(made, WHOLE) == WHOLE
 
 
 def test_an_ack_from_a_relay_of_the_released_version_is_replaced_once_the_relay_is_upgraded() -> None:
     made = picture()
-    assert told(made, BY_RELEASED) == BY_RELEASED
-    assert told(made, WHOLE, 2) == WHOLE
+    assert receive_ack(made, BY_RELEASED) == BY_RELEASED
+    assert receive_ack(made, WHOLE, 2) == WHOLE
     assert (
-        told(made, BY_RELEASED) == WHOLE
+        receive_ack(made, BY_RELEASED) == WHOLE
     )  # the connection through the former site relay, which is about to close
 
 
 def test_an_older_ack_never_replaces_the_known_ack() -> None:
     made = picture()
     made.seen({SERVER: convergence.Seen(BY_RELEASED, 2.0)}, 2.0, 2.0)
-    assert told(made, msgspec.structs.replace(WHOLE, epoch=names.Epoch(2, 6))) == BY_RELEASED
+    assert receive_ack(made, msgspec.structs.replace(WHOLE, epoch=names.Epoch(2, 6))) == BY_RELEASED

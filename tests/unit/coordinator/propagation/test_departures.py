@@ -82,10 +82,10 @@ def test_a_move_hands_over_only_once_the_server_of_the_holder_runs_its_revision(
     members = electorate.members(standby.recorded_contests(after)["b001-pg"])
     state = records.Record("b001-pg", settings=records.Settings(members), holder=FIRST)
     for running, successor in ((before, None), (after, standby.Instance("b001-a", "b001-pg"))):
-        told = placements.described(
-            activity.Told(FIRST.role, "active"), state.name, standby.role_of(running, FIRST), 1
+        report = placements.described(
+            activity.InstanceReport(FIRST.role, "active"), state.name, standby.role_of(running, FIRST), 1
         )
-        view = evidence.View({FIRST: evidence.Seen(told, True, True, False, 30.0)})
+        view = evidence.View({FIRST: evidence.Seen(report, True, True, False, 30.0)})
         assert handovers.desired_successor(state, evidence.Intent(), view) == successor
 
 
@@ -110,7 +110,10 @@ def test_a_dissolved_group_releases_the_instance_whose_server_cannot_see_the_hol
 def test_the_document_shows_a_missing_synced_command_that_an_older_agent_does_not_report(synced, state):
     change = f"templates: {{pg: {{params: {{synced: {synced}}}}}}}"
     expanded = expansion.expand(source_documents.check(GROUP, change).document)
-    told = {FIRST: activity.Told(FIRST.role, "active"), SECOND: activity.Told(SECOND.role, "standby", 0.5)}
-    view = evidence.View({one: evidence.Seen(told[one], True, True, False, 30.0) for one in told})
+    report = {
+        FIRST: activity.InstanceReport(FIRST.role, "active"),
+        SECOND: activity.InstanceReport(SECOND.role, "standby", 0.5),
+    }
+    view = evidence.View({one: evidence.Seen(report[one], True, True, False, 30.0) for one in report})
     view = protection.with_unchecked(view, expanded)
     assert protection.describe(record(FIRST, synced=(SECOND,)), view, "b001").state == state

@@ -19,8 +19,8 @@ RECORD = records.Record(
     "group:g", holder=R1, fence=1, alone=True, started=True, synced=(R2,), copies=(records.Copy(R1, "", MARKER),),
     settings=records.Settings((records.Member(R1, "10.2.0.11"), records.Member(R2, "10.2.0.12")), lease_s=15.0),
 )  # fmt: skip
-ACTIVE = activity.Told("r1", activity.ACTIVE, size_bytes=1000, marker=MARKER)
-UNCHECKED = activity.Told("r2", activity.STANDBY, 0.5, unchecked=True)
+ACTIVE = activity.InstanceReport("r1", activity.ACTIVE, size_bytes=1000, marker=MARKER)
+UNCHECKED = activity.InstanceReport("r2", activity.STANDBY, 0.5, unchecked=True)
 
 
 @pytest.mark.parametrize(
@@ -67,31 +67,31 @@ def test_a_missing_synced_command_causes_a_warning():
     ],
 )
 def test_a_holder_with_a_setback_is_compared_with_its_standby(own, other, is_listed, at_first, in_the_end):
-    told = activity.Told("r1", activity.STOPPED, position=own[0], setback_s=own[1])
+    report = activity.InstanceReport("r1", activity.STOPPED, position=own[0], setback_s=own[1])
     others = (
         {}
         if other == "offline"
-        else {R2: activity.Told("r2", activity.STANDBY, position=other, size_bytes=9)}
+        else {R2: activity.InstanceReport("r2", activity.STANDBY, position=other, size_bytes=9)}
     )
     record = RECORD if is_listed else replace(RECORD, synced=())
     verdicts = [
-        comparison.judge_holder(record, told, others, waited_s) for waited_s in (0, comparison.WAIT_S)
+        comparison.judge_holder(record, report, others, waited_s) for waited_s in (0, comparison.WAIT_S)
     ]
     assert verdicts == [at_first, in_the_end]
 
 
-def participant(me, sender, told):
+def participant(me, sender, reports):
     one = voting.Participant(me, 1, records.Vote(RECORD), 0.0)
-    one.receive(sender, records.Report(records.Vote(RECORD), (1, 0.0), (told,), current=True), 0.0)
+    one.receive(sender, records.Report(records.Vote(RECORD), (1, 0.0), (reports,), current=True), 0.0)
     return one
 
 
 @pytest.mark.parametrize(("position", "has_data"), [(41, False), (40, True)])
 def test_the_voters_see_an_outdated_holder_as_one_without_its_data(position, has_data):
-    told = activity.Told("r1", activity.STOPPED, position=40, setback_s=9.0, marker=MARKER)
-    assert participant("n2", "n1", told).orders(0.0).items[0].handover
-    holder = participant("n1", "n2", activity.Told("r2", activity.STANDBY, position=position))
-    holder.observe(holder.orders(0.0), (told,), 0.0)
+    report = activity.InstanceReport("r1", activity.STOPPED, position=40, setback_s=9.0, marker=MARKER)
+    assert participant("n2", "n1", report).orders(0.0).items[0].handover
+    holder = participant("n1", "n2", activity.InstanceReport("r2", activity.STANDBY, position=position))
+    holder.observe(holder.orders(0.0), (report,), 0.0)
     assert holder.view(0.0).seen[R1].has_data == has_data
 
 
@@ -125,9 +125,9 @@ def test_a_server_that_responds_without_a_report_is_not_shown_as_offline():
 def test_the_size_of_files_holds_a_standby_back_only_if_the_role_declares_data(params, takes_over):
     role = source_documents.roles()["b001-pg"]
     storage = active_roles.storage(replace(role, params={"standby": ["wait"], **params}), expects_files=False)
-    told = replace(UNCHECKED, declares_data=storage.declares_data)
-    assert comparison.checked_standby(told, ACTIVE, is_listed=False).is_synced == takes_over
-    one = participant("n1", "n2", told)
+    reported = replace(UNCHECKED, declares_data=storage.declares_data)
+    assert comparison.checked_standby(reported, ACTIVE, is_listed=False).is_synced == takes_over
+    one = participant("n1", "n2", reported)
     one.observe(one.orders(0.0), (ACTIVE,), 0.0)
     assert "much smaller" in protection.describe(RECORD, one.view(0.0), "north").reason
 
@@ -135,5 +135,5 @@ def test_the_size_of_files_holds_a_standby_back_only_if_the_role_declares_data(p
 def test_in_mode_0_5_the_size_of_files_holds_every_unchecked_standby_back():
     role = replace(source_documents.roles()["b001-pg"], params={"standby": ["wait"]})
     storage = active_roles.storage(role, expects_files=False, is_mode_0_5=True)
-    told = replace(UNCHECKED, declares_data=storage.declares_data)
-    assert not comparison.checked_standby(told, ACTIVE, is_listed=False).is_synced
+    reported = replace(UNCHECKED, declares_data=storage.declares_data)
+    assert not comparison.checked_standby(reported, ACTIVE, is_listed=False).is_synced

@@ -23,11 +23,11 @@ def test_a_position_is_a_problem_only_once_it_has_been_measured(old, text):
     settings = records.Settings(members=(records.Member(OLD, "10.2.0.1"), records.Member(NEW, "10.2.0.2")))
     record = records.Record("group:cache", settings=settings, holder=OLD, successor=NEW, verify=True)
     reports = {
-        OLD: activity.Told("redis1", activity.STOPPED, **old),
-        NEW: activity.Told("redis2", activity.STANDBY, position=7),
+        OLD: activity.InstanceReport("redis1", activity.STOPPED, **old),
+        NEW: activity.InstanceReport("redis2", activity.STANDBY, position=7),
     }
     seen = {
-        instance: succession.Seen(told, current=True, electable=True, cut_off=False, lease_left_s=10.0)
-        for instance, told in reports.items()
+        instance: succession.Seen(reported, current=True, electable=True, cut_off=False, lease_left_s=10.0)
+        for instance, reported in reports.items()
     }
     assert explanations.waits(record, succession.View(seen), succession.NO_INTENT) == text

@@ -133,7 +133,7 @@ def test_a_chunk_that_never_fits_is_requested_by_the_heartbeat_and_not_at_once()
     assert tier.intake.holding.stage is prepared_body.Stage.HELD
 
 
-def told(tier: Tier) -> tuple[str, list[str]]:
+def holding_status(tier: Tier) -> tuple[str, list[str]]:
     said = tier.intake.holding.status()
     return said.stage, [trouble.code for trouble in said.troubles]
 
@@ -148,16 +148,16 @@ def test_a_body_that_does_not_fit_on_disk_is_rejected_with_a_reason_and_accepted
     first = tier.pointer("first", 2)
     tier.room = False
     tier.takes(tier.moves(prepared=first))
-    assert told(tier) == ("refused", [prepared_body.NO_ROOM])
+    assert holding_status(tier) == ("refused", [prepared_body.NO_ROOM])
     assert first.digest not in tier.intake.shelf, "what is on the shelf is on the disk"
     assert [(bool(one.objects), one.spare) for one in tier.stores] == [(True, False), (False, True)]
     beats(tier, prepared_body.AGAIN_BEATS)
-    assert told(tier) == ("refused", [prepared_body.NO_ROOM])
+    assert holding_status(tier) == ("refused", [prepared_body.NO_ROOM])
     tier.room = True
     beats(tier, prepared_body.AGAIN_BEATS - 2)
     assert len(tier.stores) == 3, "not asked for with every heartbeat"
     beats(tier, 4)
-    assert told(tier) == ("held", [])
+    assert holding_status(tier) == ("held", [])
     assert first.digest in tier.intake.shelf
 
 
@@ -176,14 +176,14 @@ def test_a_large_body_is_judged_aside_and_a_verdict_that_comes_too_late_counts_f
     tier.judging = []
     first, second = tier.pointer("first", 2), tier.pointer("second", 3)
     tier.takes(tier.moves(prepared=first))
-    assert (told(tier), len(tier.judging)) == (("coming", []), 1)
+    assert (holding_status(tier), len(tier.judging)) == (("coming", []), 1)
     tier.takes(tier.moves(prepared=second))
     tier.settle(tier.intake.judged(first.digest, prepared_body.Refusal("invalid_document", "not here")))
-    assert told(tier) == ("coming", [])
+    assert holding_status(tier) == ("coming", [])
     tier.settle(tier.intake.judged(second.digest, None))
-    assert told(tier) == ("held", [])
+    assert holding_status(tier) == ("held", [])
     tier.settle(tier.intake.judged(second.digest, prepared_body.Refusal("invalid_document", "said twice")))
-    assert told(tier) == ("held", [])
+    assert holding_status(tier) == ("held", [])
 
 
 def test_a_body_that_the_tier_rejected_is_accepted_after_a_retry() -> None:
@@ -193,30 +193,30 @@ def test_a_body_that_the_tier_rejected_is_accepted_after_a_retry() -> None:
     tier.takes(tier.moves(prepared=first))
     tier.settle(tier.intake.judged(first.digest, prepared_body.Refusal("invalid_document", "not here")))
     beats(tier, 2 * prepared_body.AGAIN_BEATS)
-    assert told(tier) == ("refused", ["invalid_document"])
+    assert holding_status(tier) == ("refused", ["invalid_document"])
     tier.intake.again()
     beats(tier, 2)
     tier.settle(tier.intake.judged(first.digest, None))
-    assert told(tier) == ("held", [])
+    assert holding_status(tier) == ("held", [])
 
 
-def test_a_body_over_the_bound_and_one_that_differs_are_told() -> None:
+def test_an_oversized_body_and_a_mismatching_body_are_reported() -> None:
     tier = Tier()
     tier.takes(tier.moves(prepared=objects.Pointer(2, names.Digest("a" * 64), limits.DOCUMENT_BYTES + 1)))
-    assert told(tier) == ("refused", ["too_large"])
+    assert holding_status(tier) == ("refused", ["too_large"])
     tier.intake.again()
-    assert told(tier) == ("refused", ["too_large"])
+    assert holding_status(tier) == ("refused", ["too_large"])
     first = tier.pointer("first", 3)
     outputs = tier.intake.offered(PARENT, tier.moves(prepared=first))
     (store,) = [one for one in outputs if isinstance(one, events.Store)]
     tier.intake.stored(store.ticket)
     bad = messages.Chunk(first.digest, "", 0, 10, first.size_bytes + 1, b"0123456789")
     tier.intake.piece(PARENT, bad)
-    assert told(tier) == ("coming", [])
+    assert holding_status(tier) == ("coming", [])
     tier.intake.piece(PARENT, bad)
-    assert told(tier) == ("coming", [prepared_body.DIFFERS])
+    assert holding_status(tier) == ("coming", [prepared_body.DIFFERS])
     beats(tier, 2)
-    assert told(tier) == ("held", [])
+    assert holding_status(tier) == ("held", [])
 
 
 def test_a_full_disk_rejects_the_active_revision_with_a_reason_and_accepts_it_once_space_is_free() -> None:

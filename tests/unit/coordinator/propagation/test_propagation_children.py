@@ -120,7 +120,7 @@ def test_a_dial_that_gets_no_response_is_followed_by_another() -> None:
     assert late == (events.Close(names.LinkId(1), "the connection is no longer needed"),)
 
 
-def test_a_parent_that_closes_without_a_greeting_is_told_as_one_that_refuses() -> None:
+def test_a_parent_that_closes_without_a_greeting_is_reported_as_refusing() -> None:
     trust = mirror.SignedTrust(b"", signing.TrustBody(1, 1, (), ()))
     taking = intake.Intake(mirror.Content(trust), encoding.BodyCache(), CLUSTER, lambda _body: None)
     me = subscriber.Me(CLUSTER, messages.ChildKind.SHELL, "", names.ServerId("s1"))

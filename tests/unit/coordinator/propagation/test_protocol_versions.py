@@ -56,8 +56,8 @@ def test_anything_missing_from_the_protocol_table_is_never_sent_to_an_older_peer
     assert versions.spoken(Mood("well"), FIRST) is None
     monkeypatch.setitem(versions._NEWER, FIRST, versions._Newer(words=True, kinds=True))
     role = messages.RoleAck("web1", READY, Outcome.WARNED)
-    told = msgspec.structs.replace(STATE, outcome=Outcome.WARNED, roles=(role,))
-    for frame in (messages.Ack(told), messages.Rollup(1, True, (messages.Row("s1", True, told),))):
+    reported = msgspec.structs.replace(STATE, outcome=Outcome.WARNED, roles=(role,))
+    for frame in (messages.Ack(reported), messages.Rollup(1, True, (messages.Row("s1", True, reported),))):
         old = versions.spoken(frame, FIRST)
         assert b"warned" in wire.encode(frame)
         assert b"warned" not in wire.encode(old)
@@ -73,7 +73,7 @@ def test_each_link_gets_the_form_of_its_own_protocol() -> None:
     assert list(versions.addressed((OLD,), Mood("well"), {OLD: FIRST})) == []
 
 
-def test_an_unknown_frame_is_told_apart_from_a_malformed_one() -> None:
+def test_an_unknown_frame_is_distinguished_from_a_malformed_one() -> None:
     with pytest.raises(wire.UnknownFrameError):
         wire.decode(wire.encode(Mood("well"))[wire.HEADER_BYTES :])
     for junk in (b"", b"\xc1", msgspec.msgpack.encode([0]), msgspec.msgpack.encode(["x"]), b"\x92\x63"):
@@ -129,8 +129,8 @@ def test_the_announced_version_is_the_project_version() -> None:
 def test_an_ack_is_stored_with_values_that_the_next_coordinator_can_read(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    told = msgspec.structs.replace(STATE, outcome=Outcome.WARNED)
+    reported = msgspec.structs.replace(STATE, outcome=Outcome.WARNED)
     assert versions.stated(STATE, FIRST) is STATE
     monkeypatch.setitem(versions._NEWER, FIRST, versions._Newer(words=True, kinds=False))
-    assert versions.stated(told, FIRST).outcome is OK
-    assert versions.stated(told, messages.PROTOCOL) is told
+    assert versions.stated(reported, FIRST).outcome is OK
+    assert versions.stated(reported, messages.PROTOCOL) is reported

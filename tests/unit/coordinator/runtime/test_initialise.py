@@ -133,7 +133,7 @@ def test_a_machine_with_one_address_needs_no_option(tmp_path, monkeypatch):
     assert contexts.read(tmp_path / "contexts").contexts["office-1"].servers == ("https://127.0.83.1:8443",)
 
 
-def test_a_machine_with_several_addresses_must_be_told_which_one_to_use(tmp_path, monkeypatch):
+def test_a_machine_with_several_addresses_requires_an_explicit_address(tmp_path, monkeypatch):
     error = without_options(tmp_path, monkeypatch, ("127.0.83.1", "127.0.83.2")).exception
     assert isinstance(error, errors.UsageError)
     assert "127.0.83.2" in error.message

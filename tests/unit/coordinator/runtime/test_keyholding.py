@@ -121,7 +121,7 @@ async def test_core_roles_show_and_trust_what_their_server_has_written(
     authority.enrolled(first, mic_world.FIRST, world.clock.wall() - 400 * 86_400).save(root)
     root.write(authority.TRUST_FILE, first.first_trust())
     here = server_state.load(layout, world.clock)
-    told: list[runtime_credentials.Papers] = []
+    received: list[runtime_credentials.Papers] = []
     before = here.own.server
     after = first.with_new_ca(world.clock.wall())
     body = signing.TrustBody(
@@ -129,8 +129,8 @@ async def test_core_roles_show_and_trust_what_their_server_has_written(
     )
     raw = first.signer().sign(objects.Kind.TRUST, objects.encode(body))
     async with anyio.create_task_group() as tasks:
-        tasks.start_soon(functools.partial(runtime_credentials.follow, here, layout, told.append))
-        await mic_world.until(lambda: told)
+        tasks.start_soon(functools.partial(runtime_credentials.follow, here, layout, received.append))
+        await mic_world.until(lambda: received)
         renewed = authority.enrolled(after, mic_world.FIRST, world.clock.wall())
         renewed.replace(root)
         ledger.Ledger(disk.DirectoryDisk(layout.ledger)).store({mirror.TRUST_KEY: raw})
@@ -138,8 +138,8 @@ async def test_core_roles_show_and_trust_what_their_server_has_written(
         tasks.cancel_scope.cancel()
     assert here.own.server is not before
     assert here.own.revoked == {"id-x"}
-    assert told[-1].trust.content == body
-    assert [one.returned for one in told].count(True) == 1, (
+    assert received[-1].trust.content == body
+    assert [one.returned for one in received].count(True) == 1, (
         "links of the one that had run out are dialled anew"
     )
     assert isinstance(here.own, credentials.Credentials)

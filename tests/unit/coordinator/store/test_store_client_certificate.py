@@ -63,7 +63,7 @@ def test_every_file_format_gives_the_same_usable_certificate(tmp_path: pathlib.P
 
 
 @pytest.mark.parametrize(
-    ("cert", "key", "told"),
+    ("cert", "key", "expected_text"),
     [
         ("cert", "", "contains no private key"),
         ("", "key", "without a certificate"),
@@ -75,7 +75,7 @@ def test_every_file_format_gives_the_same_usable_certificate(tmp_path: pathlib.P
     ],
 )
 def test_unusable_certificate_is_rejected_with_the_cause(
-    tmp_path: pathlib.Path, cert: str, key: str, told: str
+    tmp_path: pathlib.Path, cert: str, key: str, expected_text: str
 ) -> None:
     read = written(
         tmp_path,
@@ -85,7 +85,7 @@ def test_unusable_certificate_is_rejected_with_the_cause(
         other=CA.issue_cert("other").private_key_pem.bytes(),
         broken=KEY[:60] + b"\n" + KEY.splitlines()[-1],
     )
-    with pytest.raises(errors.UsageError, match=told) as refused:
+    with pytest.raises(errors.UsageError, match=expected_text) as refused:
         read(cert, key)
     assert not any(line in str(refused.value) for line in KEY.decode().splitlines()[1:-1])
 

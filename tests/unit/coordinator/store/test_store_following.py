@@ -115,7 +115,7 @@ async def test_an_answer_said_while_there_was_no_link_leaves_nobody_waiting() ->
     await following.close()
 
 
-async def test_whoever_waits_for_an_entry_that_a_snapshot_stands_for_is_told_that_it_is_in_doubt() -> None:
+async def test_a_proposal_that_a_snapshot_covers_gets_an_unknown_outcome() -> None:
     following = Following()
     await following.led()
     waiting = asyncio.ensure_future(following.route.carry(commands.encode(PUT)))

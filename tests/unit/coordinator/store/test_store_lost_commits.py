@@ -66,12 +66,12 @@ def test_members_with_a_diverged_log_are_ignored_until_they_discard_it() -> None
     assert kept.apart == {}
 
 
-def test_a_member_that_comes_back_with_less_is_told_and_has_no_vote_until_it_has_caught_up() -> None:
+def test_a_member_that_lost_entries_is_notified_and_cannot_vote_until_it_has_caught_up() -> None:
     leads = leader(1, 1)
     got(leads, TWO, messages.Appended(leads.term, success=True, index=3, round=0), 9.0)
     greeting = messages.Claimed(TWO, messages.Claim(1, 1, log.Position(1, 1)))
-    told = [message for to, message in sent(leads.handle(greeting, 9.1)) if to == TWO]
-    assert messages.Outdated(leads.term, 3, leads.log.last.term) in told
+    reported = [message for to, message in sent(leads.handle(greeting, 9.1)) if to == TWO]
+    assert messages.Outdated(leads.term, 3, leads.log.last.term) in reported
 
     returned = member(1)
     outputs = got(returned, TWO, messages.Outdated(2, 3))
@@ -103,8 +103,8 @@ def test_a_member_that_returns_with_other_entries_is_probed_again_and_then_notif
     assert denied(leads, 0) == [], (
         "an answer to an older message says nothing, and nothing is sent at once for it"
     )
-    told = [one for _to, one in denied(leads, probe.round)]
-    assert messages.Outdated(leads.term, 3, leads.term) in told
+    reported = [one for _to, one in denied(leads, probe.round)]
+    assert messages.Outdated(leads.term, 3, leads.term) in reported
 
     returned = member(1, 1, 1, 1)
     assert messages.CatchUp() in got(returned, TWO, messages.Outdated(2, 3, 2))
@@ -201,9 +201,9 @@ def test_log_remembers_the_terms_of_compacted_entries() -> None:
     for at in (2, 3, 7, 9):
         held.compact(at)
         assert [held.past_term(index) for index in range(11)] == [0, *of]
-        told = log.Log(held.prev)
-        told.recall(held.terms(at))
-        assert [told.past_term(index) for index in range(at + 1)] == [0, *of[:at]]
+        reported = log.Log(held.prev)
+        reported.recall(held.terms(at))
+        assert [reported.past_term(index) for index in range(at + 1)] == [0, *of[:at]]
 
 
 def test_terms_in_a_snapshot_header_fit_into_the_bytes_that_older_versions_read() -> None:

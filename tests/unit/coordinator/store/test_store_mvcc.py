@@ -237,8 +237,10 @@ def test_lease_timer_reports_expiries_in_order_and_forgets_removed_leases() -> N
         clock.applied(renewal, machine.apply(renewal), machine.state, float(second))
     assert clock.deadline == 15.0
     assert len(clock._order) <= 2 * len(held) + leases.SPARE
-    told = [{held.index(one.lease) for one in clock.due(float(second))} for second in (14, 15, 16, 990, 2000)]
-    assert told == [set(), {10}, {10, 11}, set(range(10, 20)), set(range(20))]
+    reported = [
+        {held.index(one.lease) for one in clock.due(float(second))} for second in (14, 15, 16, 990, 2000)
+    ]
+    assert reported == [set(), {10}, {10, 11}, set(range(10, 20)), set(range(20))]
 
 
 def test_compaction_only_advances_and_never_passes_the_current_revision() -> None:

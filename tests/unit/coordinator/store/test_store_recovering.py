@@ -38,8 +38,8 @@ def found(world: mic_world.World, *revoked: tuple[names.ServerId, ...]) -> recov
 
 def test_revocations_from_all_servers_are_kept_whichever_has_the_newest_trust() -> None:
     world = mic_world.World()
-    told = found(world, (A,), (B,))
-    raw = adoption._trust(told, world.authority.signer(), told.version)
+    survey = found(world, (A,), (B,))
+    raw = adoption._trust(survey, world.authority.signer(), survey.version)
     keyring = signing.Keyring.trusting(raw, mic_world.CLUSTER)
     assert keyring.revoked == {A, B}
     assert keyring.body.serial == names.Serial(2, 1)
@@ -47,16 +47,16 @@ def test_revocations_from_all_servers_are_kept_whichever_has_the_newest_trust() 
 
 def test_complete_trust_object_is_kept_as_it_was_signed() -> None:
     world = mic_world.World()
-    told = found(world, (A,), (A, B))
-    assert adoption._trust(told, world.authority.signer(), told.version) == b"raw"
+    survey = found(world, (A,), (A, B))
+    assert adoption._trust(survey, world.authority.signer(), survey.version) == b"raw"
 
 
 def test_the_new_generation_is_above_every_one_that_was_seen() -> None:
     world = mic_world.World()
-    told = found(world, ())
-    assert told.version == names.Version(2, 1)
-    assert told.missing == ("c1",)
-    lines = "\n".join(recovery_summary.summary(told))
+    survey = found(world, ())
+    assert survey.version == names.Version(2, 1)
+    assert survey.missing == ("c1",)
+    lines = "\n".join(recovery_summary.summary(survey))
     assert "adopt     r1 of s0, as g2.r1" in lines
     assert "the membership records for c1, if they had joined" in lines
     assert "enroll the other servers again" in lines
@@ -67,15 +67,15 @@ def test_the_new_generation_is_above_every_one_that_was_seen() -> None:
     [(6, "revision 7"), (4, "revisions 5 to 7"), (7, ""), (8, ""), (9, "")],
 )
 def test_lost_records_are_reported_only_if_some_may_be_lost(known: int, lost: str) -> None:
-    told = found(mic_world.World(), ())
-    best = told.best
+    survey = found(mic_world.World(), ())
+    best = survey.best
     assert best.content.target is not None
     active = msgspec.structs.replace(best.content.target.content.active, revision=8)
     target = msgspec.structs.replace(best.content.target.content, active=active)
     signed = msgspec.structs.replace(best.content.target, content=target)
     best = msgspec.structs.replace(best, content=msgspec.structs.replace(best.content, target=signed))
     state = adoption.with_puts(mvcc.State(), (commands.put(keys.record(known), b"record"),))
-    lines = list(recovery_summary.summary(msgspec.structs.replace(told, best=best, state=state)))
+    lines = list(recovery_summary.summary(msgspec.structs.replace(survey, best=best, state=state)))
     named = [line for line in lines if "records of" in line]
     assert named == ([f"lost      records of {lost}, if there were any"] if lost else [])
 
@@ -101,27 +101,27 @@ def test_keys_from_before_a_rotation_sign_only_where_the_store_has_the_new_ones(
     old, after = world.authority.signer(), world.authority.with_new_signer()
     key = certificates.new_key()
     here = authority.Identity(A, mic_world.CLUSTER, key, b"", b"")
-    told = found(world, ())
-    assert adoption._signer(world.disk, here, told).key_id == old.key_id
+    survey = found(world, ())
+    assert adoption._signer(world.disk, here, survey).key_id == old.key_id
 
-    body = told.trust.content
+    body = survey.trust.content
     new = signing.SigningKey(after.signer().key_id, b"")
     body = msgspec.structs.replace(body, keys=(*body.keys, new), retired=(old.key_id,))
-    told = msgspec.structs.replace(told, trust=msgspec.structs.replace(told.trust, content=body))
+    survey = msgspec.structs.replace(survey, trust=msgspec.structs.replace(survey.trust, content=body))
     with pytest.raises(
         errors.IdentityError, match=r"no longer trusts this server's signing key.*nothing was changed"
     ):
-        adoption._signer(world.disk, here, told)
+        adoption._signer(world.disk, here, survey)
 
     for owner, found_here in ((certificates.new_key(), False), (key, True)):
         box = sealing.sealed(certificates.public_pem(owner), after.encode(), A)
         state = adoption.with_puts(mvcc.State(), (commands.put(keys.sealed(A), box),))
-        told = msgspec.structs.replace(told, state=state)
+        survey = msgspec.structs.replace(survey, state=state)
         if found_here:
-            assert adoption._signer(world.disk, here, told).key_id == new.id
+            assert adoption._signer(world.disk, here, survey).key_id == new.id
         else:
             with pytest.raises(errors.IdentityError):
-                adoption._signer(world.disk, here, told)
+                adoption._signer(world.disk, here, survey)
 
 
 @pytest.mark.parametrize(("labels", "queried"), [({}, True), ({networks.LABEL: networks.PRIVATE}, False)])

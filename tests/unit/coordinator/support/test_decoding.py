@@ -59,7 +59,7 @@ WRONG = [
 
 
 @pytest.mark.parametrize(("how", "data", "place", "wanted"), WRONG, ids=[one[0] for one in WRONG])
-def test_what_is_no_text_is_told_by_its_place_alone(
+def test_invalid_text_is_reported_by_its_position_alone(
     how: str, data: bytes, place: tuple[int, int], wanted: str
 ) -> None:
     with pytest.raises(decoding.NotTextError) as raised:

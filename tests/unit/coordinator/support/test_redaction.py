@@ -50,7 +50,7 @@ QUOTING: dict[str, Callable[[], Any]] = {
 
 
 @pytest.mark.parametrize("what", QUOTING)
-def test_an_exception_is_told_without_what_it_quotes(what: str) -> None:
+def test_an_exception_is_described_without_the_input_that_it_quotes(what: str) -> None:
     def act() -> None:
         try:
             QUOTING[what]()
@@ -64,7 +64,7 @@ def test_an_exception_is_told_without_what_it_quotes(what: str) -> None:
     assert __name__.rpartition(".")[2] in redaction.stack(wrong)
 
 
-def test_what_holds_no_input_is_told() -> None:
+def test_a_message_without_input_is_kept() -> None:
     assert redaction.reason(raised(pathlib.Path("/none").read_bytes)) == "no such file or directory"
     assert redaction.reason(errors.UsageError("name a file")) == "name a file"
     assert redaction.reason(raised(QUOTING["a shape"])) == "Expected `int`, got `str` - at `$[...]`"
@@ -98,9 +98,9 @@ def test_a_token_that_is_none_is_not_sent_and_not_shown(token: str) -> None:
     with pytest.raises(
         errors.UsageError,
         match=r"the token cannot be used: it has an invalid character at position \d+ of \d+",
-    ) as told:
+    ) as raised:
         https.HttpsClient(contexts.Context("https://127.0.0.1:1", "PEM", token))
-    assert SECRET not in told.value.message + told.value.hint
+    assert SECRET not in raised.value.message + raised.value.hint
 
 
 def test_a_word_that_is_not_utf_8_is_wrong_usage(tmp_path: pathlib.Path) -> None:
@@ -126,13 +126,13 @@ def test_a_log_shows_the_way_to_an_exception_without_its_text(
         logging.getLogger("asyncio").exception(
             "Task exception was never retrieved\nfuture: %s", f"<Task exception=ValueError({SECRET!r})>"
         )
-    told = lines.getvalue()
-    assert SECRET not in told
-    assert told.count("Traceback") == 2
-    assert "Task exception was never retrieved" in told
+    text = lines.getvalue()
+    assert SECRET not in text
+    assert text.count("Traceback") == 2
+    assert "Task exception was never retrieved" in text
 
 
-def test_what_ends_a_process_is_told_without_its_text() -> None:
+def test_a_fatal_exception_is_reported_without_its_text() -> None:
     code = f"from coordinator.host import logs; logs.configure(); int({SECRET!r}.strip())"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=False)
     assert done.returncode == 1

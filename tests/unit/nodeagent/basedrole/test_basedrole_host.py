@@ -39,9 +39,9 @@ async def test_a_change_that_is_not_announced_is_seen_and_a_look_without_one_cos
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(host, "LOOK_EVERY_S", 0.001)
-    quiet, told = Quiet(), list[acks.NodeAck]()
+    quiet, received = Quiet(), list[acks.NodeAck]()
     catalogue = {KIND: role.RoleType(name=KIND, params=role.Params, load=lambda: lambda: quiet)}
-    one = host.Host(catalogue, lambda *_: cast("Any", None), told.append, clock.SystemClock())
+    one = host.Host(catalogue, lambda *_: cast("Any", None), received.append, clock.SystemClock())
     handle, steps = one._machine.handle, list[events.Input]()
 
     def counted(event: events.Input, now: float) -> tuple[events.Output, ...]:
@@ -55,13 +55,13 @@ async def test_a_change_that_is_not_announced_is_seen_and_a_look_without_one_cos
         tasks.start_soon(one.run)
         one.take(role.View(names.Version(1, 1), names.Digest("0" * 64), b"{}"), [wanted])
         with anyio.fail_after(PATIENCE_S):
-            while not told or told[-1].level is not messages.Level.READY:  # noqa: ASYNC110 a list sends no event
+            while not received or received[-1].level is not messages.Level.READY:  # noqa: ASYNC110 a list sends no event
                 await anyio.sleep(0.001)
             before, looks = len(steps), quiet.looks
             while quiet.looks < looks + 5:  # noqa: ASYNC110 as above
                 await anyio.sleep(0.001)
             assert len(steps) == before
             quiet.health = role.Health.FAILED
-            while told[-1].outcome is not messages.Outcome.FAILED:  # noqa: ASYNC110 as above
+            while received[-1].outcome is not messages.Outcome.FAILED:  # noqa: ASYNC110 as above
                 await anyio.sleep(0.001)
         await one.stop()

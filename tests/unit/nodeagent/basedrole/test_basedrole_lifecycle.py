@@ -90,7 +90,7 @@ def test_an_unchanged_role_is_not_touched_and_its_ack_moves_to_the_new_version()
     assert node.says() == (2, "ready", "ok", "")
 
 
-def test_a_running_role_is_told_of_every_view() -> None:
+def test_a_running_role_receives_every_view() -> None:
     node = Node().running(a=1)
     assert events.Tell(ONE, view(2)) in node.machine.handle(configured(2, wanted(a=1)), 0.0)
 
@@ -383,7 +383,7 @@ def test_what_the_machine_alone_refuses_is_tried_again_and_the_role_runs_on() ->
     assert node.says() == (2, "ready", "ok", "")
 
 
-def test_changed_files_are_told_of_and_put_right_by_a_retry() -> None:
+def test_changed_files_are_reported_and_repaired_by_a_retry() -> None:
     node = Node().running(a=1)
     node.feed(events.Reported(ONE, role.Report(role.Health.HEALTHY, role.DRIFT, "changed: a.conf")))
     assert node.ack is not None

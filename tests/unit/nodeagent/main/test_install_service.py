@@ -168,7 +168,7 @@ def test_units_of_others_and_of_other_servers_are_left_alone(world: World) -> No
         world.uninstall("first")
 
 
-def test_a_service_that_does_not_start_is_told_with_its_reason(world: World) -> None:
+def test_a_service_that_does_not_start_is_reported_with_its_reason(world: World) -> None:
     world.broken.touch()
     with pytest.raises(errors.RefusedError, match=r"exit code 1: Job failed\.") as refused:
         world.install(now=True)

@@ -74,8 +74,12 @@ class Machine:
                 self.runs = False
             case "status":
                 away = f"10.0.0.1:7401: {authorization.REVOKED}" if self.left else ""
-                told = {"nodes": [{"node": "a", "state": self.nodes}], "server": "n1", "turned_away": away}
-                return "", msgspec.json.encode(told)
+                reported = {
+                    "nodes": [{"node": "a", "state": self.nodes}],
+                    "server": "n1",
+                    "turned_away": away,
+                }
+                return "", msgspec.json.encode(reported)
             case join_messages.LEAVE:
                 if self.left:
                     return requests.UNREACHABLE, b""  # its parents have closed their links
@@ -90,9 +94,9 @@ class Machine:
 
     def leave(self) -> join_messages.Left:
         """The command, as a person says it."""
-        told = leave_system.rehearsed(self.layout)
+        reported = leave_system.rehearsed(self.layout)
         leave_system.leave(self.layout, lambda _text: None)
-        return told
+        return reported
 
     def is_gone(self) -> bool:
         return {one.name for one in self.layout.root.iterdir()} <= STAYS
@@ -191,9 +195,9 @@ def test_one_that_has_left_is_not_run_again_and_no_other_joins_before_it_is_gone
         patched.setattr(leave_system, "remove", stuck)
         with pytest.raises(OSError, match="Read-only"):
             machine.leave()
-    with pytest.raises(errors.InUseError, match="has left") as told:
+    with pytest.raises(errors.InUseError, match="has left") as raised:
         run_server.run(machine.layout, None, "info")
-    assert "server leave" in told.value.hint
+    assert "server leave" in raised.value.hint
     with pytest.raises(errors.InUseError, match="has left"):
         mechanics._before(machine.layout, join_lines.Line("0" * 64, "1" * 16, "2" * 64))
     machine.leave()

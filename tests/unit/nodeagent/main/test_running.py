@@ -72,9 +72,9 @@ def test_a_disk_that_is_full_at_the_start_is_an_error_that_says_what_to_do(
     layout: settings.Layout, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     played(monkeypatch, FULL)
-    with pytest.raises(errors.NoSpaceError, match=r"the disk that holds .* is full") as told:
+    with pytest.raises(errors.NoSpaceError, match=r"the disk that holds .* is full") as raised:
         run_server.run(layout, None, "info")
-    assert "server run --dir" in told.value.hint
+    assert "server run --dir" in raised.value.hint
 
 
 def test_a_disk_that_becomes_read_only_and_want_of_descriptors_are_waited_for(
@@ -98,7 +98,7 @@ def test_whatever_else_is_wrong_ends_it(layout: settings.Layout, monkeypatch: py
         run_server.run(layout, None, "info")
 
 
-def test_a_server_keeps_the_addresses_that_it_is_told_before_those_where_it_joined(
+def test_a_server_prefers_given_addresses_to_those_where_it_joined(
     layout: settings.Layout,
 ) -> None:
     file = layout.root / authority.JOINED_FILE
@@ -116,10 +116,10 @@ def test_a_server_keeps_the_addresses_that_it_is_told_before_those_where_it_join
         run_server.look_at(layout, ("nowhere at all",))
 
 
-def test_want_of_room_is_told_with_the_directory_and_what_to_say_again(tmp_path: pathlib.Path) -> None:
-    with pytest.raises(errors.NoSpaceError) as told, disk_space.wanted(tmp_path, "say it again"):
+def test_a_full_disk_is_reported_with_the_directory_and_the_command_to_repeat(tmp_path: pathlib.Path) -> None:
+    with pytest.raises(errors.NoSpaceError) as raised, disk_space.wanted(tmp_path, "say it again"):
         raise FULL
-    assert str(tmp_path) in told.value.message
-    assert told.value.hint == "free some space, then say it again"
+    assert str(tmp_path) in raised.value.message
+    assert raised.value.hint == "free some space, then say it again"
     with pytest.raises(OSError, match="Read-only"), disk_space.wanted(tmp_path, "say it again"):
         raise OSError(errno.EROFS, "Read-only file system")

@@ -201,7 +201,7 @@ def test_a_word_in_braces_that_may_be_meant_as_a_placeholder_is_warned_of() -> N
         params(check=["nginx", "-c", "{flies}/nginx.conf"])
 
 
-def test_a_job_that_is_started_again_and_again_is_told_how_to_say_that_it_ends() -> None:
+def test_a_job_that_keeps_restarting_gets_a_hint_on_declaring_that_it_ends() -> None:
     assert "ready: {done: true}" in process.describe_crash_loop(3, "exited with status 0", daemonized=False)
     for detail, daemonized in (("exited with status 1", False), ("exited with status 0", True)):
         assert "done" not in process.describe_crash_loop(3, detail, daemonized=daemonized)

@@ -40,10 +40,10 @@ class Instance:
             str(self.directory) if self.is_named else "",
             expects_files=self.expects_files,
         )
-        told = active_roles.state(
-            self.layout, (), "r1", storage, lambda told: self.marking.due(record, R1, told, now)
+        reported = active_roles.state(
+            self.layout, (), "r1", storage, lambda reported: self.marking.due(record, R1, reported, now)
         )
-        return told.marker
+        return reported.marker
 
 
 def recorded(marker: standby.Marker, holder: standby.Instance = R1) -> records.Record:

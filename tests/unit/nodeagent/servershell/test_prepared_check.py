@@ -104,16 +104,16 @@ def test_a_role_type_that_breaks_is_a_finding_and_ends_nobody() -> None:
         names.RoleTypeName("talks"): msgspec.structs.replace(plain, check=lambda _params: ("x" * 100_000,)),
     }
     roles = {str(kind): {**process(sys.executable), "type": kind} for kind in types}
-    told = prepare_check.troubles(
+    reported = prepare_check.troubles(
         SERVER, document("127.0.0.1", **roles), document("127.0.0.1", **roles), types
     )
-    assert told == ()
-    told = prepare_check.troubles(SERVER, document("127.0.0.1", **roles), None, types)
-    assert [(one.role, one.code) for one in told] == [
+    assert reported == ()
+    reported = prepare_check.troubles(SERVER, document("127.0.0.1", **roles), None, types)
+    assert [(one.role, one.code) for one in reported] == [
         ("checks", "local"), ("counts", "local"), ("ports", "port"), ("talks", "local"),
     ]  # fmt: skip
-    assert "no luck" in told[0].message
-    assert all(len(one.message) < 500 for one in told)
+    assert "no luck" in reported[0].message
+    assert all(len(one.message) < 500 for one in reported)
 
 
 def test_a_privileged_port_is_left_to_the_program_as_at_its_start(monkeypatch) -> None:

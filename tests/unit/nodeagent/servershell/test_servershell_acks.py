@@ -16,10 +16,10 @@ READY = (messages.Level.READY, messages.Outcome.OK, "", "", "healthy")
 def said(crew: node_set.Crew, **troubles: tuple[object, ...]) -> acks.Verdict:
     """Every node has reported its roles as ready, except for these."""
     for one in crew.nodes.values():
-        told = tuple(messages.RoleAck(name, *troubles.get(name, READY)) for name in one.roles)  # type: ignore[arg-type]
-        level = min(ack.level for ack in told)
+        reported = tuple(messages.RoleAck(name, *troubles.get(name, READY)) for name in one.roles)  # type: ignore[arg-type]
+        level = min(ack.level for ack in reported)
         one.update_ack(
-            messages.AckState(VERSION, DIGEST, level, messages.Outcome.OK, names.Epoch(1, 1), roles=told)
+            messages.AckState(VERSION, DIGEST, level, messages.Outcome.OK, names.Epoch(1, 1), roles=reported)
         )
     return acks.roll_up(VERSION, DIGEST, crew.nodes, placed=True)
 

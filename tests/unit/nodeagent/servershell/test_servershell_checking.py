@@ -54,5 +54,5 @@ async def test_what_is_wrong_with_one_revision_is_not_said_of_the_one_prepared_m
         _prepares_second_schema=lambda: False,
         _place=SimpleNamespace(ground=SimpleNamespace(clock=clock.SystemClock()), launcher=None),
     )
-    told = await shell.ServerShell._check(cast("shell.ServerShell", one), None)
-    assert told == prepared_body.Told(1, FIRST.digest, "held", (TROUBLE,))
+    reported = await shell.ServerShell._check(cast("shell.ServerShell", one), None)
+    assert reported == prepared_body.PrepareStatus(1, FIRST.digest, "held", (TROUBLE,))

@@ -247,8 +247,8 @@ def test_a_role_is_shown_in_its_own_word(
 ) -> None:
     shell = with_node(made)
     role = shell.nodes[cluster.NODE].roles[0]
-    told = messages.RoleAck(role, level, outcome, "", "", health)
-    ack = made.ack(level=level, outcome=outcome, roles=(told,))
+    reported = messages.RoleAck(role, level, outcome, "", "", health)
+    ack = made.ack(level=level, outcome=outcome, roles=(reported,))
     cluster.hear(shell, 1, messages.Ack(ack))
     (one,) = [each for each in shell.status(3.0).nodes if each.node == cluster.NODE]
     assert one.roles[0].health == shown

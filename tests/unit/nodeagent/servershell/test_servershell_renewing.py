@@ -251,7 +251,7 @@ async def test_a_coordinator_without_the_newest_ca_gets_one_request_only(stand: 
 
 
 @pytest.mark.parametrize(
-    ("ahead_s", "told"),
+    ("ahead_s", "expected_text"),
     [
         (0.0, ""),
         (100.0, ""),
@@ -262,8 +262,8 @@ async def test_a_coordinator_without_the_newest_ca_gets_one_request_only(stand: 
         (-86_400.0 * 400, "400 days behind the coordinator's"),
     ],
 )
-async def test_a_clock_that_is_minutes_away_from_mics_is_told(
-    stand: Stand, ahead_s: float, told: str
+async def test_a_clock_that_is_minutes_off_the_coordinators_is_reported(
+    stand: Stand, ahead_s: float, expected_text: str
 ) -> None:
     machine = stand.made.shell()
     link = cluster.linked_upwards(machine, stand.made)
@@ -278,8 +278,8 @@ async def test_a_clock_that_is_minutes_away_from_mics_is_told(
         stand.layout, ground, machine, cast("Any", Acting(machine)), stand.ask
     )
     detail = machine.status(stand.clock.monotonic()).detail
-    assert detail == "" if not told else f"{messages.CLOCK}: " in detail
-    assert told in detail
+    assert detail == "" if not expected_text else f"{messages.CLOCK}: " in detail
+    assert expected_text in detail
     stand.clock.ahead_s = 0.0  # somebody has set it
     used._show(own)
     assert machine.status(stand.clock.monotonic()).detail == ""

@@ -108,7 +108,7 @@ async def test_a_promotion_needs_a_confirmation_and_an_unreachable_holder(tmp_pa
     own.from_coordinator("n2", [report()])
     assert promotion.respond(own, promotion.Request("r9"), now).refusal
     assert promotion.respond(own, promotion.Request("r2"), now).warning
-    own.from_server("id1", [replace(report(), instances=(activity.Told("r1", activity.ACTIVE),))])
+    own.from_server("id1", [replace(report(), instances=(activity.InstanceReport("r1", activity.ACTIVE),))])
     assert promotion.respond(own, promotion.Request("r2", 1), now).refusal
     assert not own.intents
     promotion.respond(own, promotion.Request("r2", 1), now + 60.0)

@@ -172,7 +172,7 @@ def test_restarts_are_counted_by_why_and_an_end_that_nobody_saw_is_noted(tmp_pat
     assert known.restarts["crash"] == 31
 
 
-def test_a_signal_is_told_by_its_name() -> None:
+def test_a_signal_is_logged_by_its_name() -> None:
     assert [exits.of_status(one) for one in (0, 7, None, -9, -1000)] == [
         (0, ""),
         (7, ""),
