@@ -7,6 +7,7 @@ one string, which takes less memory than a mapping.
 
 BY_MODULE: dict[str, str] = {
     "coordinator.api.etcd.json_messages": "TOLD_CHARACTERS=ERROR_CHARACTERS",
+    "coordinator.api.http.forwarding": "SaidNoError=CoordinatorError",
     "coordinator.cli.commands.configuration.prepared": "TOLD=MAX_LISTED",
     "coordinator.config.changes.excerpt": "Told=Rendered",
     "coordinator.config.changes.text_changes": "Shared.told=compute_diff",
@@ -29,11 +30,16 @@ BY_MODULE: dict[str, str] = {
     "coordinator.propagation.protocol.port_messages": "Asked=PortCheck",
     "coordinator.propagation.server_facts": "Asked=TargetServer",
     "coordinator.propagation.stopwatch": "Asked=TraceRequest",
+    "coordinator.runtime.store.copies": "Said=CopyProgress",
     "coordinator.runtime.store.fleet_query": "Told=QueryResult",
+    "coordinator.runtime.store.receive": "SAID=PROBLEM_FILE",
     "coordinator.store.backends.etcd.broken_connections": "told_by_tls=explain_tls_failure",
     "coordinator.store.backends.raft.catching_up": "TOLD=ALARM",
     "nodeagent.main.check_machine": "Asked=CheckOptions",
+    "nodeagent.roles.programs.run_record": "SAID_LINES=OUTPUT_LINES",
     "nodeagent.servershell.events": "PeersAsked=PeersResponded",
     "nodeagent.servershell.local.view_socket": "Asked=LocalRequest",
-    "nodeagent.supervision.exits": "ASKED=REQUESTED",
+    "nodeagent.servershell.requests.store_orders": "SAID=PROBLEM_FILE",
+    "nodeagent.supervision.exits": "ASKED=REQUESTED SAID_BYTES=OUTPUT_BYTES",
+    "nodeagent.supervision.log_writer": "Writer.said_bytes=output_bytes",
 }

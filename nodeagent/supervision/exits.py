@@ -13,7 +13,7 @@ import msgspec
 from coordinator.support import atomic_file, program_messages
 
 KEPT = 10
-SAID_BYTES = 500
+OUTPUT_BYTES = 500
 SUFFIX = ".exits"
 CRASH, CHANGE, PROBE, REQUEST, STOP, DONE, LOST, FAILOVER = (
     "crash",

@@ -31,7 +31,7 @@ class Writer:
         self._position = self._birth = 0
         self._looked_ms = 0
         self._lost = 0
-        self.said_bytes = 0
+        self.output_bytes = 0
         """The number of bytes that the program has printed since its latest start."""
 
     def write(self, data: bytes, wall_ms: int) -> None:
@@ -49,13 +49,13 @@ class Writer:
             if not self._append(report, wall_ms):
                 self._lost = 0
         self._lost += self._append(data, wall_ms)
-        self.said_bytes += len(data)
+        self.output_bytes += len(data)
 
     def begin(self, wall_ms: int) -> None:
         """Record in the log's index that a new run of the program begins. If the log ends with an incomplete line,
         add a line break first.
         """
-        self.said_bytes = 0
+        self.output_bytes = 0
         with contextlib.suppress(OSError):
             self._prepare_write(1, wall_ms)
             if self._end and os.pread(self._text, 1, self._end - 1) not in {b"\n", b""}:

@@ -248,7 +248,7 @@ def of_latest_run(path: str, size_bytes: int) -> tuple[bytes, int]:
     """Return the last `size_bytes` bytes that the program's latest run has printed, and the total number of bytes
     that the run has printed.
     """
-    printed_bytes = _READER.of(path).writer.said_bytes
+    printed_bytes = _READER.of(path).writer.output_bytes
     tail_bytes = min(printed_bytes, size_bytes)
     log_file = pathlib.Path(path)
     tail = _end_of(log_file, tail_bytes)

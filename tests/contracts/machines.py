@@ -196,8 +196,8 @@ class StockMachine:
         )
 
     def gives_vote(self, candidate: str, term: int, last: log.Position) -> bool:
-        said = {"last_log_index": last.index + 1, "last_log_term": last.term}
-        answers = self._hear(candidate, {"type": "request_vote", "term": term, **said})
+        reported = {"last_log_index": last.index + 1, "last_log_term": last.term}
+        answers = self._hear(candidate, {"type": "request_vote", "term": term, **reported})
         return {"type": "response_vote", "term": term} in answers
 
     def stand(self) -> None:

@@ -39,12 +39,12 @@ class Stranger(NamedTuple):
     settle: Callable[[asyncio.StreamReader], Awaitable[None]]
     """Wait until the member closes the connection or, if it never does, until the input has had time to cause harm."""
 
-    async def say(self, *said: bytes) -> None:
+    async def say(self, *payload: bytes) -> None:
         """Connect, send the data, and wait for the effect."""
         reader, writer = await self.connect()
         try:
             with contextlib.suppress(OSError):
-                for data in said:
+                for data in payload:
                     writer.write(data)
                     await writer.drain()
                 await self.settle(reader)

@@ -52,10 +52,10 @@ async def test_no_stranger_has_code_run(side: str, tmp_path: pathlib.Path) -> No
 
 def test_a_store_works_where_nothing_can_be_pickled(side: str, tmp_path: pathlib.Path) -> None:
     program = [sys.executable, "-m", store_without_pickle.__name__, side, str(tmp_path)]
-    said = subprocess.run(program, stdout=subprocess.PIPE, check=True, text=True).stdout
+    result = subprocess.run(program, stdout=subprocess.PIPE, check=True, text=True).stdout
     with holes.decisive():
-        assert said != "pickled\n"
-    assert said == f"{(store_without_pickle.KEYS + 1) + 3 * (store_without_pickle.KEYS + 3)} keys\n"
+        assert result != "pickled\n"
+    assert result == f"{(store_without_pickle.KEYS + 1) + 3 * (store_without_pickle.KEYS + 3)} keys\n"
 
 
 async def test_a_small_frame_of_a_stranger_takes_little_memory(

@@ -48,7 +48,7 @@ async def test_a_value_almost_as_large_as_a_request_to_etcd_is_stored(store):
     assert (await store.get(b"/large")).value == value
 
 
-async def said_again_while_in_doubt(store: port.Store, request: commands.Txn) -> port.TxnResult:
+async def commit_until_resolved(store: port.Store, request: commands.Txn) -> port.TxnResult:
     """Retry as a caller does: on a busy disk, three members may need longer than their timeout for 4 MiB."""
     assert request.request is not None
     deadline = time.monotonic() + WAIT_S
@@ -233,7 +233,7 @@ async def test_a_whole_document_of_many_chunks_is_one_transaction(store: port.St
     chunks = [commands.put(b"/body/%03d" % at, bytes([at]) * limits.CHUNK_BYTES) for at in range(64)]
     session = await store.open_session()
     whole = commands.Txn(success=tuple(chunks), request=commands.RequestId(session, 1))
-    result = await said_again_while_in_doubt(store, whole)
+    result = await commit_until_resolved(store, whole)
     found = (await store.scan(b"/body/")).items
     assert [(item.key, item.value) for item in found] == [(put.key, put.value) for put in chunks]
     assert {item.mod_revision for item in found} == {result.revision}

@@ -282,19 +282,19 @@ def test_a_key_with_another_body_is_refused_and_with_the_same_repeated(path: str
     }
     if path == "rollback":
         back = running.served.ctx.state.version.revision
-        said = [b'{"to": %d}' % back, b'{"to": %d, "message": "other"}' % back]
+        reported = [b'{"to": %d}' % back, b'{"to": %d, "message": "other"}' % back]
         change = builders.modify(
             lambda plain: plain["sites"]["central"].update(description="to go back from")
         )
         running.post(f"{CFG}/apply", mic_world.file(change).text.encode(), kind="application/json")
     else:
-        said = [mic_world.file(one).text.encode() for one in bodies[path]]
+        reported = [mic_world.file(one).text.encode() for one in bodies[path]]
     headers = {"Idempotency-Key": f"key-of-{path}", "kind": "application/json"}
     version = running.served.ctx.state.version.revision
-    first = running.post(f"{CFG}/{path}", said[0], **headers)
-    again = running.post(f"{CFG}/{path}", said[0], **headers)
+    first = running.post(f"{CFG}/{path}", reported[0], **headers)
+    again = running.post(f"{CFG}/{path}", reported[0], **headers)
     assert first[0] == again[0] in {200, 201, 202}
-    got, response = running.post(f"{CFG}/{path}", said[1], **headers)
+    got, response = running.post(f"{CFG}/{path}", reported[1], **headers)
     assert (got, response.code, bool(response.hint)) == (422, "reused_key", True)
     assert running.served.ctx.state.version.revision <= version + 2
 

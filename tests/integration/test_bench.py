@@ -159,8 +159,8 @@ def test_an_interrupted_run_leaves_no_process_and_no_file(
         assert started.poll() is None
         time.sleep(0.01)
     started.send_signal(signal_number)
-    _, said = started.communicate(timeout=120)
-    assert started.returncode == 130, said.decode()
+    _, text = started.communicate(timeout=120)
+    assert started.returncode == 130, text.decode()
     assert not left(tmp_path)
     assert not list(tmp_path.iterdir())
 

@@ -142,7 +142,7 @@ async def test_a_write_that_may_have_been_done_is_not_sent_again() -> None:
 
 @PATIENT
 @pytest.mark.parametrize("sending", [gateway.Sending.READ, gateway.Sending.REPEATABLE])
-async def test_what_is_done_once_however_often_it_is_said_goes_to_the_next_member(
+async def test_an_idempotent_request_is_retried_at_the_next_member(
     sending: gateway.Sending,
 ) -> None:
     first, second = Member(broken), Member(good())

@@ -91,9 +91,9 @@ class System:
         ran = self.apply(word, *mics)
         assert ran.code == 0, ran
         self.revision += 1
-        assert self.said() == f"{word} from greet revision {self.revision}"
+        assert self.status_text() == f"{word} from greet revision {self.revision}"
 
-    def said(self) -> str:
+    def status_text(self) -> str:
         try:
             return observe.line(PLACES["c2"].address, 9000)
         except OSError as wrong:
@@ -217,7 +217,7 @@ def test_mic_goes_on_by_itself_after_etcd_was_frozen_and_killed(system: System) 
     clusters.until(
         lambda: not system.active(), lambda: f"no MIC is active without its store: {system.mics()}"
     )
-    assert system.said() == f"first from greet revision {system.revision}"
+    assert system.status_text() == f"first from greet revision {system.revision}"
     system.etcd.kill("e0")
     system.etcd.start("e0")
     system.etcd.ready()

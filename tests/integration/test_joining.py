@@ -42,8 +42,8 @@ def test_a_machine_joins_by_one_line_and_waits_parked(system: joinworld.System) 
     )
     assert system.known("c2")["sync"] == "parked"
     assert system.known("c2")["id"] == ran.last.split()[3]
-    said = system.own("c2")
-    assert (said["state"], said["nodes"], said["accepted"]) == ("parked", [], "g0.r0")
+    reported = system.own("c2")
+    assert (reported["state"], reported["nodes"], reported["accepted"]) == ("parked", [], "g0.r0")
 
 
 def test_who_is_parked_may_not_read_the_document(system: joinworld.System) -> None:

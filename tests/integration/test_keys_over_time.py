@@ -100,8 +100,8 @@ class Field:
 
     def says(self, word: str, *servers: str) -> None:
         clusters.until(
-            lambda: all(word in self.said(name) for name in servers),
-            lambda: f"all say {word}: {[self.said(name) for name in servers]}",
+            lambda: all(word in self.status_text(name) for name in servers),
+            lambda: f"all say {word}: {[self.status_text(name) for name in servers]}",
         )
 
     def settled(self) -> None:
@@ -120,7 +120,7 @@ class Field:
     def counts(self) -> Mapping[str, int]:
         return {name: clusters.count_processes(self.world.directory(name)) for name in PLACES}
 
-    def said(self, name: str) -> str:
+    def status_text(self, name: str) -> str:
         try:
             return observe.line(PLACES[name].address, PORT)
         except OSError as wrong:
@@ -225,7 +225,7 @@ def test_who_is_expelled_loses_its_link_at_once_and_gets_nothing(field: Field) -
     )
     field.apply("without", "n1")
     assert shell.poll() is None  # it runs on, alone
-    assert "without" not in field.said("n2")
+    assert "without" not in field.status_text("n2")
     shell.send_signal(signal.SIGTERM)
 
 

@@ -57,7 +57,7 @@ def asynchronous(test: Callable[..., Coroutine[Any, Any, None]]) -> Callable[...
     return run
 
 
-def said(directory: pathlib.Path) -> str:
+def read_output(directory: pathlib.Path) -> str:
     path = directory / "out.log"
     return path.read_text(encoding="utf-8") if path.exists() else ""
 
@@ -70,7 +70,7 @@ async def test_a_program_gets_exactly_its_environment_a_session_and_private_file
     script = "import os, sys; print(sorted(os.environ), os.getsid(0) == os.getpid(), os.getcwd(), sys.stdin.read()); open('made', 'w')"
     process = one.spawn(processes.command(tmp_path, *processes.python(script), MINE="1", LC_CTYPE="C"))
     assert await one.wait(process) == effects.Exit(process, 0)
-    assert said(tmp_path).split() == f"['LC_CTYPE', 'MINE', 'PATH'] True {tmp_path}".split()
+    assert read_output(tmp_path).split() == f"['LC_CTYPE', 'MINE', 'PATH'] True {tmp_path}".split()
     for name in ("made", "out.log"):
         assert stat.S_IMODE((tmp_path / name).stat().st_mode) == 0o600
 
@@ -135,7 +135,7 @@ async def test_an_adopted_process_is_awaited_without_its_status(tmp_path: pathli
 async def test_a_group_is_everything_in_the_session(tmp_path: pathlib.Path) -> None:
     one = launcher.LinuxLauncher()
     process = one.spawn(processes.command(tmp_path, "sh", "-c", "sleep 1000 & sleep 1000 & echo up; wait"))
-    await conditions.eventually(lambda: "up" in said(tmp_path))
+    await conditions.eventually(lambda: "up" in read_output(tmp_path))
     await conditions.eventually(lambda: len(launcher.session_of(process)) == 3)
     one.kill(process, signal.SIGKILL, group=False)
     await one.wait(process)
@@ -155,7 +155,7 @@ async def test_the_offspring_of_a_killed_node_is_gone_or_found(tmp_path: pathlib
     assert node.stdout is not None
     with node.stdout:
         pid = int(node.stdout.readline())
-    await conditions.eventually(lambda: "up" in said(tmp_path))
+    await conditions.eventually(lambda: "up" in read_output(tmp_path))
     assert len(processes.marked(tmp_path)) == 3
     node.kill()
     node.wait()
@@ -174,7 +174,7 @@ async def test_a_program_may_open_its_log_anew_and_writes_on_when_its_reader_has
     work = processes.command(tmp_path, "sh", "-c", script, **orphans.mark(tmp_path, "web1"))
     words = [sys.executable, "-c", NODE, msgspec.json.encode(work).decode()]
     with subprocess.Popen(words, stdout=subprocess.DEVNULL) as node:
-        await conditions.eventually(lambda: said(tmp_path) == "one\ntwo\n")
+        await conditions.eventually(lambda: read_output(tmp_path) == "one\ntwo\n")
         node.kill()
     await conditions.eventually((tmp_path / "written").exists, "it was asked to end, and wrote before it did")
     orphans.end(tmp_path)
@@ -277,7 +277,7 @@ async def test_a_program_that_ignores_the_signal_is_killed_when_its_time_is_over
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(kept.keeper.run)
         kept.keeper.want(machine.Wanted.RUNNING)
-        await conditions.eventually(lambda: "up" in said(tmp_path))
+        await conditions.eventually(lambda: "up" in read_output(tmp_path))
         kept.keeper.want(machine.Wanted.STOPPED)
         await kept.keeper.until(machine.State.STOPPED)
         tasks.cancel_scope.cancel()

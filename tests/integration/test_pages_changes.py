@@ -99,12 +99,12 @@ async def test_files_are_read_as_people_save_them_and_edits_outlast_another_revi
             name = f"{encoding}.yaml"
             await files.set_input_files({"name": name, "mimeType": "", "buffer": saved.encode(encoding)})
             await expect_text(page.get_by_label(f"Text of {name}"), wanted)
-        for buffer, said in (
+        for buffer, reported in (
             (saved.encode("latin-1"), "old.yaml is not UTF-8 (line 2, column 4)"),
             (b"a: 1\nb: \0", "old.yaml is not text (line 2, column 4)"),
         ):
             await files.set_input_files({"name": "old.yaml", "mimeType": "", "buffer": buffer})
-            await expect(page.get_by_text(said)).to_be_visible()
+            await expect(page.get_by_text(reported)).to_be_visible()
         await expect_text(page.get_by_label("Text of utf-32.yaml"), wanted)
         mic.news = [views.Event("1.1", "revision", 1.0, names.Version(1, 43), author="bob")]
         await expect(page.get_by_text("Revision 43 became active while you were editing")).to_be_visible()

@@ -241,8 +241,8 @@ async def test_a_program_runs_as_its_user_with_its_limits_and_may_write_its_own_
         )
         await node.reaches("ready")
         await conditions.eventually(lambda: "nobody\n" in node.output("web1")[20:])
-        said = node.output("web1").splitlines()
-        assert said == [
+        reported = node.output("web1").splitlines()
+        assert reported == [
             "0027",
             "nobody",
             "nogroup",

@@ -275,9 +275,9 @@ def test_the_first_process_of_a_container_reaps_orphans_and_ends_its_nodes_befor
         finally:
             container.kill()
         assert container.stderr is not None
-        said = container.stderr.read().decode()
-    assert "stopping the worker processes, then" in said
-    assert said.count("node ended") == 2
+        text = container.stderr.read().decode()
+    assert "stopping the worker processes, then" in text
+    assert text.count("node ended") == 2
 
 
 def children(pid: int) -> list[int]:

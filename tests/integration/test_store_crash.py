@@ -14,7 +14,7 @@ STEP = 12
 
 
 @pytest.mark.parametrize("what", ["members", "join"])
-def test_a_hand_over_that_is_killed_is_whole_or_not_begun_and_may_be_said_again(
+def test_a_killed_handover_is_atomic_and_can_be_repeated(
     tmp_path: pathlib.Path, what: str, seed: int
 ) -> None:
     words = [str(tmp_path), what, str(1 + seed % STEP), str(STEP)]

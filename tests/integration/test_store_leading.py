@@ -39,7 +39,7 @@ async def test_member_that_sends_all_commands_eventually_becomes_the_leader(
         await group.close()
 
 
-async def test_a_leader_whose_disk_is_full_lets_another_lead_and_where_all_are_full_that_is_said(
+async def test_a_leader_with_a_full_disk_transfers_the_leadership_or_reports_that_all_are_full(
     tmp_path: pathlib.Path,
 ) -> None:
     group = store_group.Group(tmp_path)

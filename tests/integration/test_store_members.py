@@ -162,7 +162,7 @@ class Trio:
         clusters.until(one, lambda: f"one is active: {self.mics()}")
         return found[0]
 
-    def said(self) -> str:
+    def status_text(self) -> str:
         try:
             return observe.line(PLACES["c2"].address, 9000)
         except OSError as wrong:
@@ -193,10 +193,10 @@ def mic_pid(name: str) -> int:
 
 def test_store_is_handed_over_to_three_members_and_a_document_moves_the_coordinator_there(trio: Trio) -> None:
     trio.to_three("first")
-    assert trio.operator.said["store members"].count("member ") == 3
+    assert trio.operator.outputs["store members"].count("member ") == 3
     assert (trio.world.root / "members.file").stat().st_mode & 0o777 == 0o600
     clusters.until(trio.converged, lambda: f"converged: {trio.world.run('status')}")
-    assert trio.said() == "first from greet revision 2"
+    assert trio.status_text() == "first from greet revision 2"
     active = trio.the_active()
     other = next(name for name in PLACES if name != active)
     refused = trio.world.run("server", "rotation", "--dir", trio.dir(other))
@@ -252,14 +252,14 @@ def test_standby_takes_over_from_a_frozen_coordinator_during_a_rollout(trio: Tri
             lambda: clusters.mic_says(trio.world, "2/3 servers ready"),
             lambda: f"goes on: {trio.world.run('status')}",
         )
-        clusters.until(lambda: trio.said() == "second from greet revision 3", trio.said)
+        clusters.until(lambda: trio.status_text() == "second from greet revision 3", trio.status_text)
         applied = trio.apply("third", "c1", "c2", "c3")
         assert applied.code == 0, applied
     clusters.until(lambda: trio.mics().get(old) == "standby", lambda: f"{old} stands by: {trio.mics()}")
     trio.the_active()
     assert mic_pid(old) == pid  # the process did not exit because of that
     clusters.until(trio.converged, lambda: f"converged: {trio.world.run('status')}")
-    assert trio.said() == "third from greet revision 4"
+    assert trio.status_text() == "third from greet revision 4"
 
 
 def test_servers_that_know_only_a_standby_find_the_active_mic(trio: Trio) -> None:
@@ -315,7 +315,7 @@ def test_recovery_from_a_lost_majority_gives_one_member_with_every_acknowledged_
         store_page.block("reports that c2 and c3 did not respond"),
         lambda: trio.mics().get("c1") == "active" and clusters.mic_answers(trio.world),
     )
-    found = trio.operator.said["store recover"]
+    found = trio.operator.outputs["store recover"]
     assert "offline   c2, c3" in found
     assert "as g2.r4" in found
     clusters.until(

@@ -94,7 +94,7 @@ class Moving:
         assert all(key in there for key in written), (written, there)
         clusters.until(self.converged, lambda: f"converged: {self.world.run('status')}")
 
-    def said(self) -> dict[str, str]:
+    def coordinator_states(self) -> dict[str, str]:
         """Return the status that each coordinator reports."""
         found = {}
         for name in PLACES:
@@ -105,18 +105,18 @@ class Moving:
         return found
 
     def mics(self, *servers: str) -> list[str]:
-        said = self.said()
-        return sorted(said[name] for name in servers if said.get(name))
+        reported = self.coordinator_states()
+        return sorted(reported[name] for name in servers if reported.get(name))
 
     def the_active(self) -> str:
         """The server of the active MIC, which on a busy machine may answer late."""
         found: list[str] = []
 
         def one() -> bool:
-            found[:] = [name for name, reported in self.said().items() if reported == "active"]
+            found[:] = [name for name, reported in self.coordinator_states().items() if reported == "active"]
             return len(found) == 1
 
-        clusters.until(one, lambda: f"one is active: {self.said()}")
+        clusters.until(one, lambda: f"one is active: {self.coordinator_states()}")
         return found[0]
 
     def left(self, name: str) -> list[str]:
@@ -180,11 +180,13 @@ def test_group_grows_to_three_although_a_new_member_dies_and_loses_its_copy(movi
     for left in moving.left(dies):
         shutil.rmtree(moving.world.directory(dies) / left, ignore_errors=True)
     others = sorted(PLACES.keys() - {dies})
-    clusters.until(lambda: moving.mics(*others) == ["active", "standby"], lambda: f"{moving.said()}")
+    clusters.until(
+        lambda: moving.mics(*others) == ["active", "standby"], lambda: f"{moving.coordinator_states()}"
+    )
     moving.world.start(dies)
     clusters.until(
         lambda: moving.mics(*PLACES) == ["active", "standby", "standby"],
-        lambda: f"{dies} follows: {moving.said()}",
+        lambda: f"{dies} follows: {moving.coordinator_states()}",
     )
     assert moving.world.run("kv", "get", "before").out.strip().endswith("kept")
     clusters.until(moving.converged, lambda: f"converged: {moving.world.run('status')}")

@@ -145,7 +145,7 @@ def test_store_is_recovered_from_the_servers_on_a_new_machine_that_has_only_the_
     pair.world.cut_power(["c1"])
     shutil.rmtree(pair.world.directory("c1"))
     operator.types(store_page.block("c1$ tiercast server import-keys c1.keys"))
-    shown = operator.said["store recover"]
+    shown = operator.outputs["store recover"]
     assert "as g3.r4" in shown
     assert "lost      history" in shown
     clusters.until(lambda: clusters.mic_says(pair.world, READY), lambda: f"converged: {pair.status()}")

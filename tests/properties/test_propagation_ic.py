@@ -165,7 +165,7 @@ def test_assigned_servers_share_a_heartbeat_and_still_get_a_lost_membership_reco
     assert beats(2.0)[1, 2] == without
     assert machine.take_beats([(2, messages.Heartbeat(b"", without, 0), 3.0)]) is None
     assert beats(4.0)[2,].admission == admission.content.serial
-    (offer,) = cluster.said(
+    (offer,) = cluster.sent_frames(
         machine.take_beats([(2, messages.Heartbeat(b"", without, 0), 5.0)]), messages.Offer
     )
     assert offer.objects == (admission.raw,)

@@ -92,7 +92,7 @@ def ic_states(steps, *, split):
                 )
                 outputs += cluster.come(machine, link, cluster.sid(name), hello, now, proof)
         due = machine.deadline
-        for rollup in cluster.said(
+        for rollup in cluster.sent_frames(
             (*(outputs or ()), *machine.handle(events.Tick(), now + 0.06)), messages.Rollup
         ):
             reported |= {row.server: row for row in versions.spoken(rollup, 1).rows}

@@ -216,7 +216,7 @@ _MSGPACK: dict[str, Any] = {
     "value machine facts": machine_facts.Reading,
     "value job history": job_history.Runs,
     "value queued runs": job_table.Queued,
-    "store copy said": copies.Said,
+    "store copy said": copies.CopyProgress,
     "artifact manifest": manifest.Manifest,
     "pack header": pack.Header,
     "pack block": pack.Block,

@@ -101,13 +101,13 @@ class Commands:
         within_s: float = COMMAND_S,
     ) -> Ran:
         """One command to its end, whatever its exit code; -14 where it has not ended in time."""
-        said = tuple(words)
+        reported = tuple(words)
         with tempfile.TemporaryDirectory(dir=self._directory) as place:
             streams = {name: pathlib.Path(place) / name for name in ("stdin", "stdout", "stderr")}
             for name, file in streams.items():
                 file.write_text(given if name == "stdin" else "", encoding="utf-8")
             request = {
-                "words": said,
+                "words": reported,
                 "environment": {**self._environment, **(environment or {})},
                 "directory": str(self._directory),
                 "within_s": within_s,
@@ -117,7 +117,7 @@ class Commands:
             out, stderr = (
                 streams[name].read_text(encoding="utf-8", errors="replace") for name in ("stdout", "stderr")
             )
-        return Ran(said, code, out, stderr)
+        return Ran(reported, code, out, stderr)
 
     def _send_request(self, fields: dict[str, Any]) -> int:
         """The exit code."""
@@ -256,14 +256,14 @@ class System:
             ran = self.do("status", "-o", "json", codes=(0, 5, 6, 7))
             if "no coordinator" in ran.stderr:
                 raise WrongError(ran.stderr.strip())
-            said = json.loads(ran.out)
-            rollout = said["rollout"]
-            if revision is not None and said["version"][1] != revision:
-                raise WrongError(f"revision {said['version']} is active")
+            response = json.loads(ran.out)
+            rollout = response["rollout"]
+            if revision is not None and response["version"][1] != revision:
+                raise WrongError(f"revision {response['version']} is active")
             if rollout["state"] != "converged":
                 missing = json.dumps(rollout["blocking"] + rollout["absent"])
                 raise WrongError(f"{rollout['state']}: {missing[:300]}")
-            return said
+            return response
 
         return until(look, "the system has converged", within_s)
 
@@ -337,13 +337,15 @@ def problems(root: pathlib.Path, most: int = 5) -> list[str]:
         where = f"{file.parent.parent.name}/{file.name}"
         for line in file.read_text(encoding="utf-8", errors="replace").splitlines():
             try:
-                said = json.loads(line)
+                response = json.loads(line)
             except ValueError:
                 if "rror" in line:
                     seen.setdefault(line[:300], where)
                 continue
-            if isinstance(said, dict) and said.get("level") in {"warning", "error"}:
-                facts = {key: said[key] for key in said if key not in hidden}
-                reply = f"{said.get('log')}: {said.get('event')} {json.dumps(facts, ensure_ascii=False)}"
+            if isinstance(response, dict) and response.get("level") in {"warning", "error"}:
+                facts = {key: response[key] for key in response if key not in hidden}
+                reply = (
+                    f"{response.get('log')}: {response.get('event')} {json.dumps(facts, ensure_ascii=False)}"
+                )
                 seen.setdefault(reply[:400], where)
     return [f"{where}: {what}" for what, where in list(seen.items())[:most]]

@@ -125,17 +125,17 @@ class Story:
 
     def do_runs(self, *servers: str) -> str:
         """What ServerShell says runs there, and whether all its nodes run that."""
-        said = []
+        received = []
         for server in servers:
             shell = self._server(server).shell
             if shell is None or not shell.alive:
-                said.append(f"{server} off")
+                received.append(f"{server} off")
                 continue
             content = shell.machine.running.content
             views = {node.view.digest for node in self._server(server).nodes.values()}
             why = " (reverted)" if shell.machine.running.reverted else ""
-            said.append(f"{server} {content.version}{why}{'' if views <= {content.digest} else ' mixed'}")
-        return ", ".join(said)
+            received.append(f"{server} {content.version}{why}{'' if views <= {content.digest} else ' mixed'}")
+        return ", ".join(received)
 
     def do_prepare(self) -> str:
         self._design.turn(self.stage.applies + 1)
@@ -160,7 +160,7 @@ class Story:
         assert stage.mic is not None
         stage.mic.check()
         stage.run(1.0)
-        return ", ".join(f"{role} {reported}" for role, reported in sorted(stage.mic.said.items()))
+        return ", ".join(f"{role} {reported}" for role, reported in sorted(stage.mic.reports.items()))
 
     def do_again(self, server: str) -> str:
         """MIC orders the restart of the first role there; how MIC sees the server when it has its answer."""

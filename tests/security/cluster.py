@@ -187,7 +187,7 @@ class Cluster:
 Machine = master.Master | state_machine.Relay | core.Shell
 
 
-def said(outputs: Iterable[object], kind: type[messages.AnyFrame]) -> list[messages.AnyFrame]:
+def sent_frames(outputs: Iterable[object], kind: type[messages.AnyFrame]) -> list[messages.AnyFrame]:
     """The frames of one kind among the outputs."""
     return [one.frame for one in outputs if isinstance(one, events.Send) and isinstance(one.frame, kind)]
 
@@ -237,6 +237,6 @@ __all__ = [
     "Cluster",
     "come",
     "hear",
-    "said",
+    "sent_frames",
     "sid",
 ]

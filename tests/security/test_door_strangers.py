@@ -203,7 +203,9 @@ SPEECHES: dict[str, tuple[bytes, bytes]] = {
 }
 
 
-def test_whatever_else_is_said_is_closed_and_goes_nowhere(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_any_other_message_closes_the_connection_and_is_not_forwarded(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(limits, "HELLO_S", PATIENCE_S)
 
     def speak(stage: Stage, name: str) -> bool:

@@ -107,7 +107,7 @@ async def ended(stream: anyio.abc.ByteStream) -> None:
 
 
 @pytest.mark.parametrize(
-    "said",
+    "payload",
     [
         b"",
         b"\x16\x03",
@@ -119,12 +119,12 @@ async def ended(stream: anyio.abc.ByteStream) -> None:
     ids=["nothing", "two bytes", "half a record", "a record that never ends", "http", "http2"],
 )
 async def test_a_connection_without_a_handshake_is_closed(
-    said: bytes, tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
+    payload: bytes, tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(connections, "HEAD_S", 0.2)
     async with serving(tmp_path) as served:
         async with await anyio.connect_tcp(ADDRESS, served.port) as stream:
-            await stream.send(said)
+            await stream.send(payload)
             with anyio.fail_after(ENDS_S):
                 await ended(stream)
         monkeypatch.undo()  # on a busy machine a good client needs more time than that

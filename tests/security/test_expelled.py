@@ -41,7 +41,7 @@ def test_with_a_server_go_the_links_of_all_its_roles_and_of_everybody_it_spoke_f
         assert cluster.hear(served, number, request, 6.0) == ()
     for number, (kind, role) in enumerate(comers, 11):
         answered = cluster.come(served, number, cluster.sid("n1"), made.hello(kind, role, "n1"), 7.0)
-        assert [type(one) for one in cluster.said(answered, messages.Bye)] == [messages.Bye]
+        assert [type(one) for one in cluster.sent_frames(answered, messages.Bye)] == [messages.Bye]
     assert not served.publisher.children
 
 

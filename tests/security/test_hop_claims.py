@@ -49,7 +49,7 @@ def test_long_acks_do_not_crash_the_relay_that_rolls_them_up(made: cluster.Clust
     for link, server in ((1, "n1"), (2, "n2")):
         come_as_shell(made, served, link, server)
         outputs += cluster.hear(served, link, messages.Ack(loud(made)))
-    rollups = cluster.said((*outputs, *served.handle(events.Tick(), 9.0)), messages.Rollup)
+    rollups = cluster.sent_frames((*outputs, *served.handle(events.Tick(), 9.0)), messages.Rollup)
     assert len(rollups) > 1
     for rollup in rollups:
         assert len(wire.encode(rollup)) < 20_000
@@ -116,7 +116,7 @@ def test_a_relay_reports_only_existing_servers_of_its_own_site(made: cluster.Clu
     assert picture.summary.ready == 1
 
 
-def test_an_old_roll_up_said_again_changes_nothing(made: cluster.Cluster) -> None:
+def test_a_repeated_old_rollup_changes_nothing(made: cluster.Cluster) -> None:
     served = made.mic()
     cluster.come(served, 1, cluster.sid("n1"), made.hello(KINDS.IC, "icn1", "n1"))
     old = messages.Rollup(
@@ -163,8 +163,10 @@ def test_a_parent_cannot_use_up_a_boot_counter(made: cluster.Cluster) -> None:
     served = made.shell()
     up = cluster.linked_upwards(served, made)
     known = 1
-    for said in (b"9" * 18, b"9" * 18, b"9" * 40, b"-1", b"1e9", "²".encode()):
-        for output in cluster.hear(served, up, messages.Ask(1, operations.RAISE_BOOT.name, "", True, said)):
+    for reported in (b"9" * 18, b"9" * 18, b"9" * 40, b"-1", b"1e9", "²".encode()):
+        for output in cluster.hear(
+            served, up, messages.Ask(1, operations.RAISE_BOOT.name, "", True, reported)
+        ):
             if isinstance(output, shell_events.RaiseBoot):
                 assert output.known <= known + limits.BOOTS_AT_ONCE
                 known = output.known + 1
@@ -232,11 +234,11 @@ def test_of_ten_thousand_requests_a_link_has_only_a_few_under_way(
         under_way += sum(isinstance(one, requests.RequestReceived) for one in outputs)
         busy += sum(
             isinstance(f, messages.Answer) and f.code == requests.BUSY
-            for f in cluster.said(outputs, messages.Answer)
+            for f in cluster.sent_frames(outputs, messages.Answer)
         )
     assert (under_way, busy) == (most, 10_000 - most)
     answered = served.answer(names.LinkId(1), 0, "", b"", 1.0)
-    assert cluster.said(answered, messages.Answer)
+    assert cluster.sent_frames(answered, messages.Answer)
     again = cluster.hear(served, 1, messages.Ask(10_001, "cfg.status", "", True, bytes(size)))
     assert any(isinstance(one, requests.RequestReceived) for one in again), (
         "an answer makes room for the next"
@@ -250,7 +252,7 @@ def test_a_long_response_does_not_crash_the_relay_that_forwards_it(made: cluster
 
     def relayed() -> int:
         outputs = cluster.hear(served, up, messages.Ask(7, "status", "id-n2", True, b""))
-        (ask,) = cluster.said(outputs, messages.Ask)
+        (ask,) = cluster.sent_frames(outputs, messages.Ask)
         assert isinstance(ask, messages.Ask)
         return ask.id
 
@@ -258,13 +260,16 @@ def test_a_long_response_does_not_crash_the_relay_that_forwards_it(made: cluster
     cluster.hear(served, 1, messages.Answer(number, "", False, bytes(limits.ASK_PART_BYTES)))
     outputs = cluster.hear(served, 1, messages.Answer(number, "c" * 900_000, True, bytes(100_000)))
     assert all(
-        len(wire.encode(frame)) < limits.FRAME_BYTES for frame in cluster.said(outputs, messages.Answer)
+        len(wire.encode(frame)) < limits.FRAME_BYTES
+        for frame in cluster.sent_frames(outputs, messages.Answer)
     )
     number = relayed()
     codes = []
     for _ in range(8):
         outputs = cluster.hear(served, 1, messages.Answer(number, "", False, bytes(limits.ASK_PART_BYTES)))
-        codes += [f.code for f in cluster.said(outputs, messages.Answer) if isinstance(f, messages.Answer)]
+        codes += [
+            f.code for f in cluster.sent_frames(outputs, messages.Answer) if isinstance(f, messages.Answer)
+        ]
     assert codes == [requests.TOO_LARGE]
 
 
@@ -273,13 +278,13 @@ def test_a_response_counts_only_from_the_recipient_of_the_request(made: cluster.
     up = cluster.linked_upwards(served, made)
     come_as_shell(made, served, 1, "n1")
     come_as_shell(made, served, 2, "n2")
-    (ask,) = cluster.said(
+    (ask,) = cluster.sent_frames(
         cluster.hear(served, up, messages.Ask(7, "status", "id-n2", True, b"")), messages.Ask
     )
     assert isinstance(ask, messages.Ask)
     assert cluster.hear(served, 1, messages.Answer(ask.id, "", True, b"forged")) == ()
     assert cluster.hear(served, 2, messages.Answer(ask.id + 1, "", True, b"never asked for")) == ()
-    (answer,) = cluster.said(
+    (answer,) = cluster.sent_frames(
         cluster.hear(served, 2, messages.Answer(ask.id, "", True, b"true")), messages.Answer
     )
     assert isinstance(answer, messages.Answer)
@@ -299,7 +304,7 @@ def test_more_admissions_than_one_frame_holds_are_offered_in_several(made: clust
     served = made.mic()
     served.serve(msgspec.structs.replace(served.served, content=everything), 0.0)
     outputs = cluster.come(served, 1, cluster.sid("n1"), made.hello(KINDS.IC, "icn1", "n1"))
-    offers = cluster.said(outputs, messages.Offer)
+    offers = cluster.sent_frames(outputs, messages.Offer)
     assert raws < limits.FRAME_BYTES or len(offers) > 1
     assert all(len(wire.encode(offer)) <= limits.FRAME_BYTES for offer in offers)
     mirrored = made.ic(
@@ -344,14 +349,16 @@ def test_a_child_that_withholds_a_body_does_not_block_the_pull_from_the_parent(m
     served = made.ic()
     up = cluster.linked_upwards(served, made)
     come_as_shell(made, served, 1, "n2")
-    (pull,) = cluster.said(cluster.hear(served, 1, offer), messages.Pull)
-    assert cluster.said(cluster.hear(served, up, offer), messages.Pull) == [], "it may be just about to come"
+    (pull,) = cluster.sent_frames(cluster.hear(served, 1, offer), messages.Pull)
+    assert cluster.sent_frames(cluster.hear(served, up, offer), messages.Pull) == [], (
+        "it may be just about to come"
+    )
     for now in (4.0, 7.0, 10.0):
         cluster.hear(served, up, messages.Heartbeat(b"", objects.Numbers(), 0), now)
         cluster.hear(served, 1, messages.Heartbeat(b"", objects.Numbers(), 0), now)
         served.handle(events.Tick(), now)
     outputs = cluster.hear(served, up, offer, 10.0)
-    assert cluster.said(outputs, messages.Pull) == [pull]
+    assert cluster.sent_frames(outputs, messages.Pull) == [pull]
     assert any(isinstance(one, events.Send) and one.links == (up,) for one in outputs)
     shelf = encoding.BodyCache()
     shelf.add(encoding.digest_of(body), body)
@@ -410,9 +417,9 @@ def test_a_child_that_pulls_without_end_has_one_piece_under_way(made: cluster.Cl
     served = made.ic()
     come_as_shell(made, served, 1, "n2")
     pull = messages.Pull(made.digest, "", 0)
-    sent = sum(len(cluster.said(cluster.hear(served, 1, pull), messages.Chunk)) for _ in range(1000))
+    sent = sum(len(cluster.sent_frames(cluster.hear(served, 1, pull), messages.Chunk)) for _ in range(1000))
     assert sent == 1
-    assert len(cluster.said(served.drained(names.LinkId(1), 2.0), messages.Chunk)) == 1
+    assert len(cluster.sent_frames(served.drained(names.LinkId(1), 2.0), messages.Chunk)) == 1
     assert served.drained(names.LinkId(1), 2.0) == ()
 
 
@@ -489,4 +496,4 @@ def test_a_relay_grants_no_restart_permit_for_an_invalid_request(made, data, cod
     served = made.ic()
     come_as_shell(made, served, 1, "n1")
     outputs = cluster.hear(served, 1, messages.Ask(1, operations.PERMIT.name, "", True, data))
-    assert [answer.code for answer in cluster.said(outputs, messages.Answer)] == [code]
+    assert [answer.code for answer in cluster.sent_frames(outputs, messages.Answer)] == [code]

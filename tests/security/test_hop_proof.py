@@ -76,7 +76,7 @@ def test_a_peer_whose_key_differs_from_its_membership_record_is_rejected(
     served = machine(made, parent)
     hello = made.hello(KINDS.SHELL, "", "n2")
     outputs = cluster.come(served, 1, cluster.sid("n2"), hello, shown=events.Proof(key))
-    (bye,) = cluster.said(outputs, messages.Bye)
+    (bye,) = cluster.sent_frames(outputs, messages.Bye)
     assert isinstance(bye, messages.Bye)
     assert "does not match its membership record" in bye.reason
     assert not below(served)
@@ -153,7 +153,7 @@ def test_an_expired_peer_may_only_receive_ack_and_renew(
     assert child.remark == children.EXPIRED
     offered = {
         signing.opened(raw).kind
-        for offer in cluster.said(outputs, messages.Offer)
+        for offer in cluster.sent_frames(outputs, messages.Offer)
         if isinstance(offer, messages.Offer)
         for raw in offer.objects
     }
@@ -178,10 +178,12 @@ def test_an_expired_peer_may_request_only_a_certificate(
     shown = cluster.proof("n2", expired=True)
     cluster.come(served, 1, cluster.sid("n2"), made.hello(KINDS.SHELL, "", "n2"), shown=shown)
     outputs = cluster.hear(served, 1, messages.Ask(1, verb, "", True, b"x"))
-    refused = [one.code for one in cluster.said(outputs, messages.Answer) if isinstance(one, messages.Answer)]
+    refused = [
+        one.code for one in cluster.sent_frames(outputs, messages.Answer) if isinstance(one, messages.Answer)
+    ]
     if verb in ALLOWED_WHEN_EXPIRED and parent != "shell":
         assert refused == []
-        relayed = [one for one in cluster.said(outputs, messages.Ask) if isinstance(one, messages.Ask)]
+        relayed = [one for one in cluster.sent_frames(outputs, messages.Ask) if isinstance(one, messages.Ask)]
         sent = [one for one in outputs if isinstance(one, requests.RequestReceived)]
         assert [one.verb for one in relayed] + [one.verb for one in sent] == [verb]
     else:
@@ -218,7 +220,7 @@ def test_a_revoked_identity_is_disconnected_immediately_and_receives_nothing(
     assert [type(one) for one in reported] == [messages.Bye]
     assert cluster.hear(served, 1, messages.Newest(objects.Numbers()), 6.0) == ()
     outputs = cluster.come(served, 2, cluster.sid("n2"), made.hello(KINDS.SHELL, "", "n2"), 7.0)
-    assert cluster.said(outputs, messages.Offer) == []
+    assert cluster.sent_frames(outputs, messages.Offer) == []
     assert names.LinkId(2) not in below(served)
 
 

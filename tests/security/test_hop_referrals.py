@@ -140,11 +140,11 @@ def test_the_coordinators_rejection_remains_the_reported_reason(made):
 def test_a_servershell_names_mic_and_its_ics_and_tells_parked_children_of_a_change(made):
     shell = made.shell()
     outputs = cluster.come(shell, 1, sid("p1"), made.hello(KINDS.SHELL, "", "p1"))
-    (welcome,) = cluster.said(outputs, messages.Welcome)
+    (welcome,) = cluster.sent_frames(outputs, messages.Welcome)
     assert [(one.server, one.port) for one in welcome.referrals] == [("c1", 7401), ("n1", 7402)]
     cluster.come(shell, 2, sid("n2"), made.hello(KINDS.SHELL, "", "n2"))
     assert shell.peers.refer(welcome.referrals) == ()
-    (bye,) = cluster.said(shell.peers.refer((OTHER,)), messages.Bye)
+    (bye,) = cluster.sent_frames(shell.peers.refer((OTHER,)), messages.Bye)
     assert bye.referrals == (OTHER,)
     assert list(shell.peers.children) == [2]
 

@@ -11,7 +11,9 @@ SHELL, SID = cluster.KINDS.SHELL, cluster.sid
 
 
 def rows(outputs: tuple[object, ...]) -> dict[str, messages.Row]:
-    return {row.server: row for rollup in cluster.said(outputs, messages.Rollup) for row in rollup.rows}
+    return {
+        row.server: row for rollup in cluster.sent_frames(outputs, messages.Rollup) for row in rollup.rows
+    }
 
 
 def test_the_coordinator_reports_why_it_rejected_a_server_until_the_server_connects() -> None:
@@ -19,7 +21,7 @@ def test_the_coordinator_reports_why_it_rejected_a_server_until_the_server_conne
     mic = made.mic()
     hello = made.hello(SHELL, "", "n1")
     outputs = cluster.come(mic, 1, SID("n1"), msgspec.structs.replace(hello, speaks=0))
-    assert "incompatible protocol version" in cluster.said(outputs, messages.Bye)[0].reason
+    assert "incompatible protocol version" in cluster.sent_frames(outputs, messages.Bye)[0].reason
     assert "refused: incompatible protocol version" in mic.convergence.reason(SID("n1"))
     cluster.come(mic, 2, SID("n1"), hello)
     assert "refused" not in mic.convergence.reason(SID("n1"))

@@ -108,7 +108,7 @@ def test_a_child_gets_what_the_table_says_and_nothing_else(made: cluster.Cluster
             outputs = cluster.come(served, 1, cluster.sid(server), made.hello(kind, name, server))
             scope = scope_of(served, 1)
             found.setdefault(kind, {})[place] = scope
-            assert len(cluster.said(outputs, messages.Bye)) == (scope == "refused")
+            assert len(cluster.sent_frames(outputs, messages.Bye)) == (scope == "refused")
             assert any(isinstance(one, events.Close) for one in outputs) == (scope == "refused")
     assert found == TABLE[parent]
 
@@ -208,7 +208,7 @@ def test_a_scope_reads_only_what_the_table_allows(made: cluster.Cluster, scope: 
     link = names.LinkId(1)
     served.handle(events.Arrived(link, cluster.sid("n1")), 0.0)
     outputs = served.handle(events.Heard(link, made.hello(KINDS.SHELL, "")), 0.0)
-    raws = [raw for offer in cluster.said(outputs, messages.Offer) for raw in offer.objects]  # type: ignore[union-attr]
+    raws = [raw for offer in cluster.sent_frames(outputs, messages.Offer) for raw in offer.objects]  # type: ignore[union-attr]
     content = made.content
     assert content.target is not None
     assert content.record is not None
@@ -225,14 +225,14 @@ def test_a_scope_reads_only_what_the_table_allows(made: cluster.Cluster, scope: 
     others = {one.raw for one in content.admissions.values()} - {own}
     found |= {"admissions"} if others <= set(raws) else {"admission"} if own in raws else set()
     assert bool(others & set(raws)) == ("admissions" in found)
-    offered = any(offer.body is not None for offer in cluster.said(outputs, messages.Offer))  # type: ignore[union-attr]
+    offered = any(offer.body is not None for offer in cluster.sent_frames(outputs, messages.Offer))  # type: ignore[union-attr]
     pull = messages.Pull(made.digest, "", 0)
-    pulled = cluster.said(served.handle(events.Heard(link, pull), 0.0), messages.Chunk)
+    pulled = cluster.sent_frames(served.handle(events.Heard(link, pull), 0.0), messages.Chunk)
     assert bool(pulled) == offered
     found |= {"body"} if pulled else set()
     assert found == READS[scope]
     again = served.handle(events.Heard(link, messages.Newest(objects.Numbers())), 0.0)
-    assert [raw for offer in cluster.said(again, messages.Offer) for raw in offer.objects] == raws  # type: ignore[union-attr]
+    assert [raw for offer in cluster.sent_frames(again, messages.Offer) for raw in offer.objects] == raws  # type: ignore[union-attr]
 
 
 @pytest.mark.parametrize("scope", list(permissions.Scope))
@@ -370,7 +370,7 @@ def test_a_relay_forwards_upstream_only_the_requests_that_the_coordinator_decide
         cluster.come(served, 1, cluster.sid(server), made.hello(KINDS.SHELL, "", server))
         outputs = cluster.hear(served, 1, messages.Ask(1, verb, "id-n2", True, b"1"))
         assert outcome(outputs) == UPWARDS.get(verb, "not_allowed"), verb
-        relayed = cluster.said(outputs, messages.Ask)
+        relayed = cluster.sent_frames(outputs, messages.Ask)
         assert all(isinstance(ask, messages.Ask) and ask.server == "" for ask in relayed)
 
 

@@ -25,8 +25,8 @@ def made() -> cluster.Cluster:
 
 
 def fresh(made: cluster.Cluster, count: int, seq: int = 1, trust: int = 2, term: int = 1) -> bytes:
-    said = objects.Fresh(1, term, count, names.Serial(1, seq), names.Serial(1, trust))
-    return made.sign(objects.Kind.FRESH, said)
+    reported = objects.Fresh(1, term, count, names.Serial(1, seq), names.Serial(1, trust))
+    return made.sign(objects.Kind.FRESH, reported)
 
 
 def beat(made: cluster.Cluster, raw: bytes) -> messages.Heartbeat:

@@ -241,12 +241,14 @@ async def closed(stream: anyio.abc.ByteStream) -> bool:
     return False
 
 
-@pytest.mark.parametrize("said", [b"", b"G", b"GET /livez HTTP/1.1\r\nHost: x\r\nX-A: "])
-async def test_a_connection_that_asks_nothing_is_closed(said: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("payload", [b"", b"G", b"GET /livez HTTP/1.1\r\nHost: x\r\nX-A: "])
+async def test_a_connection_that_asks_nothing_is_closed(
+    payload: bytes, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(connections, "HEAD_S", 0.3)
     async with serving() as served, await anyio.connect_tcp(ADDRESS, served.port) as stream:
-        if said:
-            await stream.send(said)
+        if payload:
+            await stream.send(payload)
         assert await closed(stream)
 
 
@@ -365,12 +367,12 @@ async def test_a_plain_http_client_gets_a_hint_to_use_https() -> None:
     held = authority.create_authority(cluster.CLUSTER, wall)
     pem = authority.issue_https(held, certificates.public_pem(key), [ADDRESS], [], wall)
     async with serving(tls.https_context(pem, key)) as served:
-        for said in (
+        for reported in (
             head("GET / HTTP/1.1"),
             head(f"POST {CFG}/apply HTTP/1.1") + b"x" * 30_000,
             b"HELO me\r\n",
         ):
-            answer = await served.say(said)
+            answer = await served.say(reported)
             assert (status(answer), b"this port accepts only HTTPS" in answer) == (400, True)
         assert await served.say(b"\x00\x01 no TLS either") == b""
         assert served.mic.calls == []
@@ -384,10 +386,10 @@ async def test_a_handshake_that_does_not_come_is_not_waited_for(monkeypatch: pyt
     )
     pem = authority.issue_https(held, certificates.public_pem(key), [ADDRESS], [], clock.SystemClock().wall())
     async with serving(tls.https_context(pem, key)) as served:
-        for said in (b"", b"\x16\x03\x01", b"GET / HTTP/1.1\r\n\r\n"):
+        for reported in (b"", b"\x16\x03\x01", b"GET / HTTP/1.1\r\n\r\n"):
             async with await anyio.connect_tcp(ADDRESS, served.port) as stream:
-                if said:
-                    await stream.send(said)
+                if reported:
+                    await stream.send(reported)
                 assert await closed(stream)
         monkeypatch.undo()  # on a busy machine a good client needs more time than that
         context = tls.pinned_client_context(held.ca_pem)

@@ -207,8 +207,8 @@ class Member:
         """As the other one, with a certificate of the old CA."""
         context = self.rotation.own(self.rotation.old, CHILD).client
         reader, writer = await asyncio.open_connection(ADDRESS, self.port, ssl=context, server_hostname="")
-        said = transport.Hello(transport.PROTOCOL, CLUSTER, self.members[1])
-        for frame in (said, raft.Ask(7)):
+        reported = transport.Hello(transport.PROTOCOL, CLUSTER, self.members[1])
+        for frame in (reported, raft.Ask(7)):
             writer.write(test_store_strangers.framed(msgspec.msgpack.encode(frame)))
         return reader, writer
 

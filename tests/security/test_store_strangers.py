@@ -62,8 +62,8 @@ def framed(data: bytes) -> bytes:
 
 
 def hello(member: str, cluster_id: str = cluster.CLUSTER, protocol: int = transport.PROTOCOL) -> bytes:
-    said = transport.Hello(protocol, names.ClusterId(cluster_id), member)
-    return framed(msgspec.msgpack.encode(said))
+    reported = transport.Hello(protocol, names.ClusterId(cluster_id), member)
+    return framed(msgspec.msgpack.encode(reported))
 
 
 FRAME = framed(msgspec.msgpack.encode(messages.Ask(7)))

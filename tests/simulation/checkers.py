@@ -59,7 +59,7 @@ class Checks:
         self.notes: collections.Counter[str] = collections.Counter()
         self.names: dict[names.ServerId, names.ServerName] = {}
         self._accepted: dict[str, names.Version] = {}
-        self._said: dict[tuple[names.ServerId, names.Epoch], list[messages.AckState]] = {}
+        self._reported: dict[tuple[names.ServerId, names.Epoch], list[messages.AckState]] = {}
         self._lost: dict[str, None] = {}
         self._mixed: dict[names.ServerName, float] = {}
         self._trials: dict[tuple[names.ServerName, names.Version], float] = {}
@@ -155,13 +155,15 @@ class Checks:
 
     def says(self, server: names.ServerId, ack: messages.AckState) -> None:
         """Record what a ServerShell has reported about itself."""
-        said = self._said.setdefault((server, ack.epoch), [])
-        if ack in said:
+        reported = self._reported.setdefault((server, ack.epoch), [])
+        if ack in reported:
             return
         name = self.names[server]
-        new = not said or f"shell {name}" in self._lost or ack in map(_brief, said)
-        self.expect(new, "I5", f"{name} says two things: {_short(said[0]) if said else ''}, {_short(ack)}")
-        said.append(ack)
+        new = not reported or f"shell {name}" in self._lost or ack in map(_brief, reported)
+        self.expect(
+            new, "I5", f"{name} says two things: {_short(reported[0]) if reported else ''}, {_short(ack)}"
+        )
+        reported.append(ack)
         if ack.level is messages.Level.RELEASED:
             left = [role for where, role in self.running if where == self.names[server]]
             self.expect(not left, "I5", f"{self.names[server]} says released and runs {left}")
@@ -176,9 +178,9 @@ class Checks:
 
     def holds(self, tier: str, server: names.ServerId, ack: messages.AckState) -> None:
         """Check that an ack which a component holds or forwards is one that the server has sent."""
-        said = self._said.get((server, ack.epoch), [])
+        reported = self._reported.get((server, ack.epoch), [])
         name = self.names.get(server, server)
-        self.expect(ack in said, "I5", f"{tier} holds what {name} never said: {_short(ack)}")
+        self.expect(ack in reported, "I5", f"{tier} holds what {name} never said: {_short(ack)}")
 
     def believes(self, picture: convergence.Convergence, now: float, *, steady: bool) -> None:
         """MIC counts as ready only what runs now, or, while nobody stands still, ran until a moment ago."""

@@ -137,7 +137,7 @@ class MasterProcess(process.Process):
         self._ordering = 0
         self.ordered = "nothing"
         """What the last order was answered."""
-        self.said: dict[str, str] = {}
+        self.reports: dict[str, str] = {}
         """What ICs answered about what is prepared."""
         server = names.ServerId(f"id-{wanted.server}")
         seat.take_office()
@@ -172,7 +172,7 @@ class MasterProcess(process.Process):
 
     def check(self) -> None:
         """Ask every IC how far what is prepared has come there."""
-        self.said = {}
+        self.reports = {}
         for one in self.machine.relays:
             self._numbers += 1
             self.pending[self._numbers], self.relays[self._numbers] = self.now, one.role
@@ -230,9 +230,9 @@ class MasterProcess(process.Process):
         if number == self._ordering:
             self.ordered = code or "restarts"
         if number in self.relays:
-            self.said[self.relays.pop(number)] = code or _said(data)
+            self.reports[self.relays.pop(number)] = code or _describe_report(data)
 
 
-def _said(data: bytes) -> str:
+def _describe_report(data: bytes) -> str:
     response = msgspec.json.decode(data, type=prepared_body.PrepareStatus)
     return " ".join([response.stage, *(f"({one.code}: {one.message})" for one in response.troubles)])

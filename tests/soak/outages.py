@@ -172,12 +172,12 @@ def _suffer(
     system: outage_system.System, monitor: outage_system.Monitor, fault: Faults, rng: random.Random
 ) -> float:
     """Seconds from the end of the fault until all is well at a revision that was made afterwards or meanwhile."""
-    before = max(one.revision for one in monitor.said.values())
+    before = max(one.revision for one in monitor.replies.values())
     fault(system, rng)
     healed = time.monotonic()
     if fault is majority_cut_off:
         conditions.until(lambda: _taken(system), "a change is taken")
-    conditions.until(lambda: monitor.shows(before + 1), f"r{before + 1} everywhere: {monitor.said}")
+    conditions.until(lambda: monitor.shows(before + 1), f"r{before + 1} everywhere: {monitor.replies}")
     return round(time.monotonic() - healed, 2)
 
 

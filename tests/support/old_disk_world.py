@@ -113,7 +113,7 @@ class World(raft_world.World):
     def has_read(self, node: raft_world.Node, read: raft_world.Read) -> None:
         self.tried(lambda: raft_world.World.has_read(self, node, read))
         claims = {
-            other: said for other, said in node.claims.items() if self.claimed_at[node.name, other] <= read.at
+            other: text for other, text in node.claims.items() if self.claimed_at[node.name, other] <= read.at
         }
         shown = [point for at, point in self.shown.values() if at <= read.at]
         for reported in lost_commits.missing(node.core, claims, shown):

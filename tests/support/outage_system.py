@@ -72,7 +72,7 @@ def enter(space: str) -> None:
         os.close(opened)
 
 
-class Said(msgspec.Struct, frozen=True):
+class Reply(msgspec.Struct, frozen=True):
     """What a program answered, and when."""
 
     at: float = 0.0
@@ -87,7 +87,7 @@ class Monitor:
         self._network = network
         self._status = status
         self._over = threading.Event()
-        self.said: dict[str, Said] = {name: Said() for name in SITES}
+        self.replies: dict[str, Reply] = {name: Reply() for name in SITES}
         self.alive: dict[str, float] = dict.fromkeys(SITES, 0.0)
         """When each answered last."""
         self.lies: list[str] = []
@@ -117,7 +117,7 @@ class Monitor:
                 self.alive[name] = begun
             except (OSError, ValueError):
                 revision = 0
-            self.said[name] = Said(begun, revision)
+            self.replies[name] = Reply(begun, revision)
 
     def _compare(self) -> None:
         enter(self._network.space(OPERATOR))
@@ -133,7 +133,7 @@ class Monitor:
 
     def shows(self, revision: int) -> bool:
         """Whether every program says this revision, and `status` that all have converged at it."""
-        return self.converged == revision and {one.revision for one in self.said.values()} == {revision}
+        return self.converged == revision and {one.revision for one in self.replies.values()} == {revision}
 
     def compare(self, reported: Mapping[str, Any], now: float) -> None:
         """Each server that has converged must say so by itself, in an answer to a later question."""
@@ -142,13 +142,13 @@ class Monitor:
         version = int(reported["version"][1])
         rows = [row for site in reported["sites"] for row in site["servers"] if row["sync"] == "converged"]
         for name in (row["server"] for row in rows):
-            while self.said[name].at < now and not self._over.is_set():
+            while self.replies[name].at < now and not self._over.is_set():
                 time.sleep(LOOK_S / 4)
-            said = self.said[name]
+            reply = self.replies[name]
             self.comparisons += 1
-            if 0 < said.revision < version:
-                self.lies.append(f"{name} counts as converged at r{version} and runs r{said.revision}")
-            elif not said.revision and now - self.alive[name] > READY_S:
+            if 0 < reply.revision < version:
+                self.lies.append(f"{name} counts as converged at r{version} and runs r{reply.revision}")
+            elif not reply.revision and now - self.alive[name] > READY_S:
                 self.lies.append(
                     f"{name} counts as converged, and its program ended {now - self.alive[name]:.0f} s ago"
                 )
@@ -287,8 +287,8 @@ class System:
 
     def converged(self) -> bool:
         """Whether `status` says so of all servers."""
-        said = self.world.run("status").out
-        return f"converged: {len(SITES)}/{len(SITES)} servers ready" in said
+        status = self.world.run("status").out
+        return f"converged: {len(SITES)}/{len(SITES)} servers ready" in status
 
     def fill(self, name: str) -> pathlib.Path:
         """Leave no room on the disk of a server; removing the file gives it back."""

@@ -46,7 +46,7 @@ class Operator:
         """`meanings`: texts of the page and their values in the test (addresses, files)."""
         self.world = running
         self._meanings = meanings
-        self.said: dict[str, str] = {}
+        self.outputs: dict[str, str] = {}
         """The last output of each command, by its first two words."""
         self._joining: list[subprocess.Popen[str]] = []
 
@@ -81,7 +81,7 @@ class Operator:
             words = (*words, "--passphrase-file", str(secret))
         ran = self.world.run(*words, *at)
         assert ran.code == 0, ran
-        self.said[" ".join(words[:2])] = ran.out
+        self.outputs[" ".join(words[:2])] = ran.out
         if words[:2] == ("server", "stop"):
             assert self.world.shells.pop(server).wait(60) == 0
 

@@ -160,36 +160,38 @@ def table(name: str) -> str:
         "| --- | --- | --- |",
     ]
     inherited = made.get(FLAT.get(name), {}).get("properties", {})
-    for field, said in part["properties"].items():
+    for field, reported in part["properties"].items():
         if field in inherited and (name, field) != ("SiteServer", "interfaces"):
             continue
-        needed = "" if field in part.get("required", ()) else _default(said)
-        rows.append(f"| `{field}` | {_value(said)}{needed} | {said['description']} |")
+        needed = "" if field in part.get("required", ()) else _default(reported)
+        rows.append(f"| `{field}` | {_value(reported)}{needed} | {reported['description']} |")
     return "\n" + "\n".join(rows) + "\n"
 
 
-def _default(said: dict[str, Any]) -> str:
-    default = said.get("default")
+def _default(reported: dict[str, Any]) -> str:
+    default = reported.get("default")
     return f", `{json.dumps(default)}`" if isinstance(default, str | int) and default != "" else ", optional"
 
 
-def _value(said: Any) -> str:
+def _value(reported: Any) -> str:
     """In words; a part of the document by its name."""
-    if "$ref" in said:
-        name = said["$ref"].rpartition("/")[2]
+    if "$ref" in reported:
+        name = reported["$ref"].rpartition("/")[2]
         return f"[{name}](#{name.lower()})"
-    if "anyOf" in said:
-        return " or ".join(_value(one) for one in said["anyOf"] if one.get("type") != "null")
-    if "enum" in said:
-        return ", ".join(f"`{one}`" for one in said["enum"])
-    if said.get("type") == "array":
-        return f"list of {_value(said['items'])}"
-    if said.get("type") == "object":
-        below = said.get("additionalProperties")
+    if "anyOf" in reported:
+        return " or ".join(_value(one) for one in reported["anyOf"] if one.get("type") != "null")
+    if "enum" in reported:
+        return ", ".join(f"`{one}`" for one in reported["enum"])
+    if reported.get("type") == "array":
+        return f"list of {_value(reported['items'])}"
+    if reported.get("type") == "object":
+        below = reported.get("additionalProperties")
         return f"map of {_value(below)}" if below else "map"
-    if said.get("format") == "date":
+    if reported.get("format") == "date":
         return "date"
-    return {"string": "text", "integer": "number", "boolean": "true or false"}.get(said.get("type"), "any")
+    return {"string": "text", "integer": "number", "boolean": "true or false"}.get(
+        reported.get("type"), "any"
+    )
 
 
 def test_the_tables_of_fields_are_what_the_code_says() -> None:

@@ -67,7 +67,7 @@ class Answer(msgspec.Struct, frozen=True):
     as_of: str = ""
 
 
-class SaidNoError(errors.TiercastError):
+class CoordinatorError(errors.TiercastError):
     """The coordinator has responded with an error. The exception carries the coordinator's error code, message and
     hint.
     """
@@ -163,16 +163,16 @@ class Upward:
         """
         code, data = await self._send(base.Verb.EVENTS, asking, request)
         if code:
-            raise SaidNoError(problems.answered(code, data))
+            raise CoordinatorError(problems.answered(code, data))
         return msgspec.json.decode(data, type=views.EventsView)
 
     async def known(self, asking: Asking) -> None:
-        """Ask the coordinator to verify the caller's token. Raises `SaidNoError` if the coordinator rejects the
+        """Ask the coordinator to verify the caller's token. Raises `CoordinatorError` if the coordinator rejects the
         token, and another `TiercastError` if the coordinator cannot be reached.
         """
         code, data = await self._send(base.Verb.WHOAMI, asking, None)
         if code:
-            raise SaidNoError(problems.answered(code, data))
+            raise CoordinatorError(problems.answered(code, data))
 
     async def _send(
         self, verb: base.Verb, asking: Asking, request: msgspec.Struct | None

@@ -89,9 +89,9 @@ class Page:
 
     @staticmethod
     def _read(answer: forwarding.Answer, kind: type[_View]) -> _View:
-        """Decode the coordinator's response as the type `kind`. Raises `SaidNoError` if the response is an error."""
+        """Decode the coordinator's response as the type `kind`. Raises `CoordinatorError` if the response is an error."""
         if answer.code:
-            raise forwarding.SaidNoError(problems.answered(answer.code, answer.data))
+            raise forwarding.CoordinatorError(problems.answered(answer.code, answer.data))
         return msgspec.json.decode(answer.data, type=kind)
 
 

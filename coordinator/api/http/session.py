@@ -200,7 +200,7 @@ class Sessions:
         asking = forwarding.Asking(caller[0], request.remote or "", caller[1])
         result = await self._upward.ask(routes.BY_VERB[verb], asking, arguments)
         if result.code:
-            raise forwarding.SaidNoError(problems.answered(result.code, result.data))
+            raise forwarding.CoordinatorError(problems.answered(result.code, result.data))
         return msgspec.json.decode(result.data, type=answer)
 
 

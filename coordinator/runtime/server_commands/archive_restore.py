@@ -120,14 +120,14 @@ def _unpack_artifacts(request: Request, artifacts: store.Store, say: Say) -> Non
 
 
 def _progress(activity: str, say: Say) -> sources.Progress:
-    said_at, rate = time.monotonic(), transfer_rate.Rate()
-    rate.text(0, 0, said_at)
+    reported_at, rate = time.monotonic(), transfer_rate.Rate()
+    rate.text(0, 0, reported_at)
 
     def report(done: int, total: int) -> None:
-        nonlocal said_at
-        if time.monotonic() - said_at >= PROGRESS_S:
-            said_at = time.monotonic()
-            say(f"{activity}: {100 * done // total}%  {rate.text(done, total, said_at)}".rstrip())
+        nonlocal reported_at
+        if time.monotonic() - reported_at >= PROGRESS_S:
+            reported_at = time.monotonic()
+            say(f"{activity}: {100 * done // total}%  {rate.text(done, total, reported_at)}".rstrip())
 
     return report
 

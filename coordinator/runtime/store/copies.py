@@ -40,7 +40,7 @@ _PASSIVE: Final = "this coordinator is not the active one"
 Reads = Callable[[bytes], Awaitable[port.KeyValue | None]]
 
 
-class Said(msgspec.Struct, frozen=True, array_like=True):
+class CopyProgress(msgspec.Struct, frozen=True, array_like=True):
     """The progress report of a server that is copying the store. The server sends a report when it connects, and
     then at least once per second.
     """
@@ -88,13 +88,13 @@ class Artifacts(msgspec.Struct, frozen=True, array_like=True, tag=7):
 
 Frame = copying.Begin | copying.Part | copying.Entries | Refused | External | Late | Artifacts
 FRAME = msgspec.msgpack.Decoder(Frame)
-_SAID = msgspec.msgpack.Decoder(Said)
+_PROGRESS_DECODER = msgspec.msgpack.Decoder(CopyProgress)
 
 
 class Taking(msgspec.Struct, frozen=True):
     """The latest progress report from a server that is copying the store, and the time at which the report arrived."""
 
-    said: Said
+    said: CopyProgress
     heard: float
 
 
@@ -135,7 +135,7 @@ class Copies:
         self._clock = clock
         self._taking: dict[names.ServerId, Taking] = {}
 
-    def taking(self, server: names.ServerId) -> Said | None:
+    def taking(self, server: names.ServerId) -> CopyProgress | None:
         """Return the latest progress report of a server that is copying the store, or None if the server has not
         reported recently.
         """
@@ -186,7 +186,7 @@ class Copies:
             _LOG.info("stopped sending a copy of the store", server=server, reason=redaction.reason(problem))
 
     async def _send_copy(self, stream: streams.Stream) -> None:
-        progress = _SAID.decode(await stream.receive())
+        progress = _PROGRESS_DECODER.decode(await stream.receive())
         problem = await self._refusal(stream.peer)
         if problem:
             await stream.send(_encode(Refused(problem)))
@@ -221,11 +221,11 @@ class Copies:
                 announced = stored
                 await stream.send(_encode(Artifacts(stored)))
 
-    async def _listen(self, stream: streams.Stream, progress: Said) -> None:
+    async def _listen(self, stream: streams.Stream, progress: CopyProgress) -> None:
         server = stream.peer.server_id
         while True:
             self._taking[server] = Taking(progress, self._clock.monotonic())
-            progress = _SAID.decode(await stream.receive())
+            progress = _PROGRESS_DECODER.decode(await stream.receive())
 
     async def _feed(self, stream: streams.Stream, giver: copying.Giver) -> None:
         while (copy_source := self._gives()) is not None:

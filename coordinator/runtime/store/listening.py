@@ -37,7 +37,7 @@ async def listen(  # noqa: PLR0913 the parts of the environment, each by name
     machine = roll_call.RollCall(home.identity.cluster, home.identity.server_id, home.content)
     listener = driver.Driver(machine, driver.DriverEnv(clock, random, home.own), _reject_output)
     now = clock.monotonic()
-    deadline, said_at = now + limit_s, now
+    deadline, reported_at = now + limit_s, now
     try:
         await listener.listen(at.address, at.port)
         listener.start()
@@ -51,8 +51,8 @@ async def listen(  # noqa: PLR0913 the parts of the environment, each by name
             sites = missing(machine)
             if sites or machine.is_busy:
                 incomplete_at = now
-            if sites and now - said_at >= PROGRESS_S:
-                said_at = now
+            if sites and now - reported_at >= PROGRESS_S:
+                reported_at = now
                 say(f"waiting for {wording.listing(sites)}; {durations.written(deadline - now)} left")
             await anyio.sleep(POLL_S)
     finally:

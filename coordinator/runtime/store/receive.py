@@ -34,7 +34,7 @@ from coordinator.support import redaction
 from coordinator.trust import authority, sealing
 
 ORDER: Final = next_group.ORDER
-SAID: Final = "store.said"
+PROBLEM_FILE: Final = "store.said"
 """The file in which the copying process explains, in one line, why it cannot continue to copy the store. If the
 process cannot connect to the coordinator, the server agent reports the explanation instead.
 """
@@ -143,13 +143,13 @@ class Receiving:
     def _progress_report(self) -> bytes:
         behind = self._taker.behind if self._looked else -1
         return msgspec.msgpack.encode(
-            copies.Said(
+            copies.CopyProgress(
                 self._taker.have, behind, whole=self._whole, trouble=self._trouble or self._artifacts.trouble
             )
         )
 
     def _record_problem(self, problem: str) -> None:
-        """Log why copying the store cannot continue, and write the reason to the file named by `SAID`. If the disk
+        """Log why copying the store cannot continue, and write the reason to the file named by `PROBLEM_FILE`. If the disk
         is full, the file may not be updated.
         """
         if problem == self._reported_problem:
@@ -157,7 +157,7 @@ class Receiving:
         self._reported_problem = problem
         _LOG.info("waiting to copy the store", waits=problem)
         try:
-            (self._layout.root / SAID).write_text(problem, encoding="utf-8")
+            (self._layout.root / PROBLEM_FILE).write_text(problem, encoding="utf-8")
         except OSError as error:
             _LOG.warning("cannot record why the copy is waiting", reason=redaction.reason(error))
 

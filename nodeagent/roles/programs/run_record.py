@@ -7,7 +7,7 @@ from coordinator.support import program_messages, redaction
 from nodeagent.roles import process_params
 from nodeagent.supervision import exits, output
 
-SAID_LINES = 5
+OUTPUT_LINES = 5
 
 
 class Record:
@@ -44,8 +44,8 @@ class Record:
 
     def last_lines(self) -> tuple[str, ...]:
         """Return the last lines that the latest run printed."""
-        lines = output.last_words(self._log, exits.SAID_BYTES)
-        return tuple(redaction.without_secrets(line) for line in lines[-SAID_LINES:])
+        lines = output.last_words(self._log, exits.OUTPUT_BYTES)
+        return tuple(redaction.without_secrets(line) for line in lines[-OUTPUT_LINES:])
 
     def _keep(self, history: program_messages.History) -> None:
         self._history = history

@@ -28,11 +28,11 @@ from nodeagent.servershell import core
 from nodeagent.supervision import machine
 
 ORDER: Final = "store.order"
-SAID: Final = "store.said"
+PROBLEM_FILE: Final = "store.said"
 PROCESS: Final = "store.process"
 MODULE: Final = "coordinator.runtime.store.receive"
 AGAIN_S: Final = 2.0
-_TRACES: Final = (ORDER, SAID, PROCESS, "store", "store.next", "store.late*", "store.before-*", "store.json", "snapshots",
+_TRACES: Final = (ORDER, PROBLEM_FILE, PROCESS, "store", "store.next", "store.late*", "store.before-*", "store.json", "snapshots",
     "identity/authority", "identity/seed")  # fmt: skip
 """The files that a coordinator leaves in a server's directory."""
 
@@ -102,11 +102,11 @@ class StoreOrders:
         root, running = self._layout.root, self._process()
         encoded = msgspec.json.encode(_StoredOrder(order.address, order.parents))
         if running is not None and (root / ORDER).read_bytes() == encoded:
-            return _read(root / SAID)
+            return _read(root / PROBLEM_FILE)
         if running is not None:
             self._launcher.kill(running, machine.SIGKILL, group=True)
-        last_message = _read(root / SAID)
-        (root / SAID).unlink(missing_ok=True)
+        last_message = _read(root / PROBLEM_FILE)
+        (root / PROBLEM_FILE).unlink(missing_ok=True)
         (root / ORDER).write_bytes(encoded)
         self._start()
         return last_message

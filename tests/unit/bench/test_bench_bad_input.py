@@ -39,7 +39,9 @@ def saved(path: pathlib.Path, text: str) -> pathlib.Path:
     return path
 
 
-def test_too_few_descriptors_are_said_with_the_command_that_helps(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_too_few_descriptors_are_reported_with_the_command_that_helps(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     limited(monkeypatch, 300)
     with pytest.raises(
         errors.UsageError, match=r"open-file limit is too low: 300 \(one process needs 356\)"
@@ -79,7 +81,7 @@ def test_a_peer_without_tiers_needs_a_descriptor_for_every_agent(monkeypatch: py
     assert "900 (one process needs 1256)" in refused(*wide, "--peers", "etcd").message
 
 
-def test_too_little_memory_is_said_also_where_only_a_container_has_too_little(
+def test_too_little_memory_is_also_reported_for_a_container(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(checks, "MEMORY", saved(tmp_path / "meminfo", "MemAvailable: 104857600 kB\n"))
@@ -115,7 +117,7 @@ def test_a_free_port_is_had_even_where_the_usual_ones_are_taken() -> None:
     assert all(0 < port < 65536 for port in held)
 
 
-def test_a_page_that_cannot_be_written_is_said_before_the_run(tmp_path: pathlib.Path) -> None:
+def test_an_unwritable_page_is_reported_before_the_run(tmp_path: pathlib.Path) -> None:
     page = str(tmp_path / "none" / "page.html")
     assert "cannot be written" in refused("propagation", "--html", page).message
     assert "cannot be written" in refused("growth", "--html", page).message
@@ -144,11 +146,11 @@ def partials(text: str) -> list[str]:
 
 def test_an_interrupted_run_ends_with_a_line_that_says_so(capsys: pytest.CaptureFixture[str]) -> None:
     assert showing.run(showing.Showing("json", None, wanted=9), cut(2, None)) == showing.INTERRUPTED
-    said = capsys.readouterr()
-    (line,) = partials(said.out)
-    assert said.out.splitlines()[-1] == line
+    captured = capsys.readouterr()
+    (line,) = partials(captured.out)
+    assert captured.out.splitlines()[-1] == line
     assert '"have":2,"wanted":9' in line
-    assert "all benchmark processes were stopped" in said.err
+    assert "all benchmark processes were stopped" in captured.err
 
 
 def test_a_run_that_fails_shows_what_it_had_and_why_it_has_no_more(
@@ -156,17 +158,17 @@ def test_a_run_that_fails_shows_what_it_had_and_why_it_has_no_more(
 ) -> None:
     problem = programs.FailedError("mic did not answer within 120 s", hint="its log")
     assert showing.run(showing.Showing("table", None, wanted=9), cut(2, problem)) == showing.FAILED
-    said = capsys.readouterr()
-    assert "all_back_ms" in said.out
-    assert "partial: failed: mic did not answer within 120 s after 2 of 9 figures" in said.out
-    assert "its log" in said.err
+    captured = capsys.readouterr()
+    assert "all_back_ms" in captured.out
+    assert "partial: failed: mic did not answer within 120 s after 2 of 9 figures" in captured.out
+    assert "its log" in captured.err
 
 
 def test_nothing_found_is_no_table(capsys: pytest.CaptureFixture[str]) -> None:
     assert showing.run(showing.Showing("table", None), cut(0, programs.FailedError("no"))) == showing.FAILED
-    said = capsys.readouterr()
-    assert not said.out
-    assert "failed: no before the first figure" in said.err
+    captured = capsys.readouterr()
+    assert not captured.out
+    assert "failed: no before the first figure" in captured.err
 
 
 def test_figures_without_a_loop_are_marked_likewise(capsys: pytest.CaptureFixture[str]) -> None:
@@ -233,7 +235,7 @@ class Broken:
 
 
 @pytest.mark.anyio
-async def test_a_peer_that_fails_is_said_once_and_left_out_of_the_other_rounds(
+async def test_a_failing_peer_is_reported_once_and_left_out_of_later_rounds(
     tmp_path: pathlib.Path,
 ) -> None:
     parameters = run.RunParameters(
@@ -241,6 +243,6 @@ async def test_a_peer_that_fails_is_said_once_and_left_out_of_the_other_rounds(
         processes=1, directory=tmp_path,
     )  # fmt: skip
     found = [one async for one in run.run(parameters, (Broken(),), lambda _: None)]
-    said = "failed in round 1: redis-server has ended address already in use"
-    assert found == [results.Missing(system="redis", missing=said)]
+    text = "failed in round 1: redis-server has ended address already in use"
+    assert found == [results.Missing(system="redis", missing=text)]
     assert [one async for one in anyio.Path(tmp_path).iterdir()] == []

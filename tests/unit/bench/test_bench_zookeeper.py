@@ -109,10 +109,10 @@ def test_a_peer_that_is_not_installed_says_so(
 ) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))
     monkeypatch.setattr(jars, "DEBIAN", tmp_path / "none.jar")
-    said = {name: one.missing() for name, one in systems.PEERS.items()}
-    assert said.pop("tree-c") == "no C compiler"
-    assert said.pop("tree-python") == ""
-    assert set(said.values()) == {"not installed"}
+    reported = {name: one.missing() for name, one in systems.PEERS.items()}
+    assert reported.pop("tree-c") == "no C compiler"
+    assert reported.pop("tree-python") == ""
+    assert set(reported.values()) == {"not installed"}
     assert jars.version() == ""
 
 

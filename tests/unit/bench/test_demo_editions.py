@@ -27,7 +27,7 @@ def test_an_edition_is_valid_without_a_warning(edition: documents.Edition) -> No
 
 
 @pytest.mark.parametrize("edition", EDITIONS, ids=lambda edition: str(edition.revision))
-def test_what_the_programs_must_answer_is_said_of_every_program(edition: documents.Edition) -> None:
+def test_every_program_has_an_expected_response(edition: documents.Edition) -> None:
     source = reading.Source("two-sites.yaml", text_of(edition).encode())
     document = reading.check([source], role_types.load()).document
     assert document is not None

@@ -110,18 +110,18 @@ def test_options_of_a_local_watch_mean_a_local_watch(
 
 
 def test_warnings_of_a_document_are_printed_once_before_the_prompt(cli: terminal.Terminal) -> None:
-    said = "no role type 'Process' is known here"
+    text = "no role type 'Process' is known here"
     fault = base.Fault(
-        "S18", "warning", ("roles", "web1", "type"), said, "did you mean 'process'?", "old.yaml", 2, 7,
+        "S18", "warning", ("roles", "web1", "type"), text, "did you mean 'process'?", "old.yaml", 2, 7,
         text="type: Process", caret=7,
     )  # fmt: skip
     planned, applied = fake_mic.GOOD[Verb.PLAN], fake_mic.GOOD[Verb.APPLY]
     cli.system.answers[Verb.PLAN] = msgspec.structs.replace(planned, findings=(fault,))
-    cli.system.answers[Verb.APPLY] = msgspec.structs.replace(applied, warnings=(f"S18: {said}", "D10: new"))
+    cli.system.answers[Verb.APPLY] = msgspec.structs.replace(applied, warnings=(f"S18: {text}", "D10: new"))
     before, _, after = cli.run("apply", "old.yaml", typed="y\n").stderr.partition("[y/N] ")
-    assert f"old.yaml:2:7: warning S18: {said}\n" in before
+    assert f"old.yaml:2:7: warning S18: {text}\n" in before
     assert "hint: did you mean 'process'?" in before
-    assert said not in after
+    assert text not in after
     assert "warning: D10: new\n" in after
 
 

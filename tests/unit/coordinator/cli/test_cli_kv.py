@@ -89,7 +89,7 @@ def test_the_largest_value_fits_into_a_request_whatever_it_has(
     assert (refused.exit, "the value is too large" in refused.stderr) == (3, True)
 
 
-def test_a_key_that_is_not_there_is_said_and_the_exit_tells(cli: terminal.Terminal) -> None:
+def test_a_missing_key_is_reported_in_the_message_and_the_exit_code(cli: terminal.Terminal) -> None:
     cli.system.answers[Verb.KV_GET] = kv.Ranged(revision=9, items=())
     done = cli.run("kv", "get", "none")
     assert (done.exit, done.out, done.stderr) == (1, "", "no such key: none\n")

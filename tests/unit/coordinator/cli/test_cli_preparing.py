@@ -91,7 +91,7 @@ def test_it_is_taken_back(cli: terminal.Terminal) -> None:
     assert cli.system.request(Verb.WITHDRAW) == prepare.Withdraw(43), "no other one"
 
 
-def test_nothing_is_taken_back_in_a_rehearsal_nor_before_somebody_has_said_so(
+def test_nothing_is_withdrawn_in_a_dry_run_or_without_confirmation(
     cli: terminal.Terminal,
 ) -> None:
     done = cli.run("apply", "--withdraw", "--dry-run")

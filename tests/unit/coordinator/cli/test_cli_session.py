@@ -69,7 +69,7 @@ def test_a_token_is_never_listed(cli: terminal.Terminal) -> None:
     assert done.json() == [{"name": "demo", "current": True, "servers": ["https://127.0.0.1:8443"]}]
 
 
-def test_where_no_system_is_known_it_is_said_what_to_do(tmp_path: pathlib.Path) -> None:
+def test_a_missing_context_is_reported_with_a_hint(tmp_path: pathlib.Path) -> None:
     cli = terminal.Terminal(tmp_path)
     cli.environment["HOME"] = str(tmp_path / "elsewhere")
     done = cli.run("status")
@@ -99,7 +99,7 @@ def test_a_context_file_written_by_hand_in_yaml_is_read(tmp_path: pathlib.Path) 
 @pytest.mark.parametrize(
     "text", ["[]", "{", "current: 1\n", "\x00", "{contexts: {a: {sever: x}}}", "a: *b\n"]
 )
-def test_a_context_file_that_is_off_is_said_to_be(tmp_path: pathlib.Path, text: str) -> None:
+def test_a_malformed_context_file_is_reported(tmp_path: pathlib.Path, text: str) -> None:
     place = tmp_path / "contexts.yaml"
     place.write_text(text)
     place.chmod(0o600)

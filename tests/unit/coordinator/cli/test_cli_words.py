@@ -232,7 +232,7 @@ def test_role_types_that_cannot_be_loaded_are_reported_and_left_out() -> None:
     assert set(known) == names - broken
 
 
-def test_a_command_that_somebody_promised_and_does_not_bring_is_said_so() -> None:
+def test_a_declared_command_that_cannot_be_loaded_is_reported() -> None:
     broken = importlib.metadata.EntryPoint("server", "nowhere.at.all:server", main.ENTRY_POINTS)
     with pytest.raises(errors.UsageError, match="cannot be loaded"):
         main.contributed("server", [broken])

@@ -269,7 +269,7 @@ def test_an_override_by_name_turns_a_refusal_into_a_warning() -> None:
 
 
 @pytest.mark.parametrize(
-    ("rule", "expires", "change", "said"),
+    ("rule", "expires", "change", "expected_text"),
     [
         ("D3", "2026-11-21", other_address, "expired"),
         ("D3", "2026-12-23", other_address, "(limit 30)"),
@@ -277,10 +277,10 @@ def test_an_override_by_name_turns_a_refusal_into_a_warning() -> None:
         ("D4", "2026-12-01", other_address, "the address of n1"),
     ],
 )
-def test_an_override_does_not_count(rule: str, expires: str, change: Change, said: str) -> None:
+def test_an_override_does_not_count(rule: str, expires: str, change: Change, expected_text: str) -> None:
     made = plan(both(change, override(rule, expires)))
     assert made.verdict == "refused"
-    assert said in made.refusals[0].message
+    assert expected_text in made.refusals[0].message
 
 
 def test_without_a_date_no_override_counts() -> None:

@@ -88,19 +88,19 @@ BAD_TEXTS: list[tuple[str | bytes, int, int, str]] = [
 ]
 
 
-@pytest.mark.parametrize(("text", "line", "column", "said"), BAD_TEXTS)
+@pytest.mark.parametrize(("text", "line", "column", "expected_text"), BAD_TEXTS)
 def test_an_unreadable_text_is_reported_with_its_position(
-    text: str | bytes, line: int, column: int, said: str
+    text: str | bytes, line: int, column: int, expected_text: str
 ) -> None:
     read = check(text)
     assert read.document is None
-    places = [(one.line, one.column) for one in read.findings if said in one.message]
+    places = [(one.line, one.column) for one in read.findings if expected_text in one.message]
     assert places
     assert (line, column) in {*places, (line - 1, column)}  # the end of a text has no line of its own
 
 
 def test_all_errors_of_a_text_are_reported_together() -> None:
-    said = " ".join(one.message for one in check("a: &x 1\nb: *x\nc: !t 2\n<<: {}\n1: 2\nb: 3\n").findings)
+    text = " ".join(one.message for one in check("a: &x 1\nb: *x\nc: !t 2\n<<: {}\n1: 2\nb: 3\n").findings)
     for part in (
         "anchors",
         "aliases",
@@ -110,7 +110,7 @@ def test_all_errors_of_a_text_are_reported_together() -> None:
         "a second time",
         "unknown key 'a'",
     ):
-        assert part in said
+        assert part in text
 
 
 SHAPES: list[tuple[str, str, str, tuple[str, str, str]]] = [
@@ -141,10 +141,10 @@ def test_a_fault_is_shown_at_its_line_and_column(
     old: str, new: str, rule: str, place: tuple[str, str, str]
 ) -> None:
     text = PLAIN.replace(old, new, 1)
-    line_text, part, said = place
+    line_text, part, reported = place
     line = next(number for number, one in enumerate(text.splitlines(), 1) if one.strip() == line_text)
     column = text.splitlines()[line - 1].index(part) + 1
-    found = [one for one in check(text).findings if said in one.message]
+    found = [one for one in check(text).findings if reported in one.message]
     assert [(one.rule, one.line, one.column) for one in found] == [(rule, line, column)]
 
 

@@ -44,7 +44,7 @@ def test_a_site_that_is_renamed_and_a_role_that_moves_are_not_gone() -> None:
     assert gone(builders.document(), move).count == 0
 
 
-def test_most_of_a_large_system_goes_only_where_the_number_is_said() -> None:
+def test_removing_most_of_a_large_system_requires_the_number() -> None:
     large = builders.large(sites=3, servers=limits.REMOVALS_UNSAID, roles=1)
     most, less = gone(large, without("s1", "s2")), gone(large, without("s2"))
     assert (most.most, most.count, less.most, less.count) == (True, 200, False, 100)

@@ -121,13 +121,13 @@ GONE = {
 }
 
 
-@pytest.mark.parametrize(("before", "change", "said"), GONE.values(), ids=GONE)
-def test_nobody_is_left_without_a_way_in(before: Change, change: Change, said: str) -> None:
+@pytest.mark.parametrize(("before", "change", "expected_text"), GONE.values(), ids=GONE)
+def test_nobody_is_left_without_a_way_in(before: Change, change: Change, expected_text: str) -> None:
     made = plan(document(before), document(before, change))
     assert made.verdict == "refused"
     found = refusals(made)
     assert len(found) == 1
-    assert said in found[0].message
+    assert expected_text in found[0].message
     assert found[0].steps
 
 

@@ -190,14 +190,16 @@ MISTAKES = [  # what stands there, what is written instead, where the finding is
 
 
 @pytest.mark.parametrize(
-    ("there", "instead", "where", "said", "hint"), MISTAKES, ids=[one[1][:24] for one in MISTAKES]
+    ("there", "instead", "where", "expected_text", "hint"), MISTAKES, ids=[one[1][:24] for one in MISTAKES]
 )
-def test_one_mistake_gives_one_finding(there: str, instead: str, where: str, said: str, hint: str) -> None:
+def test_one_mistake_gives_one_finding(
+    there: str, instead: str, where: str, expected_text: str, hint: str
+) -> None:
     assert there in TEXT
     text = TEXT.replace(there, instead, 1)
     (found,) = check(text)
     assert found.severity == "error"
-    assert said in found.message
+    assert expected_text in found.message
     assert hint in found.hint
     assert text.split("\n", found.line - 1)[-1][found.column - 1 :].startswith(where)
     mended = followed(found, instead)

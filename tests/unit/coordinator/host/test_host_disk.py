@@ -49,10 +49,11 @@ def test_what_was_staged_needs_no_room_to_replace_the_old_file(
 
 
 @pytest.mark.parametrize(
-    ("files", "free", "said"), [(100, 0, "No inode left"), (100, 7, "No space left"), (0, 0, "No space left")]
+    ("files", "free", "expected_text"),
+    [(100, 0, "No inode left"), (100, 7, "No space left"), (0, 0, "No space left")],
 )
 def test_a_disk_without_inodes_is_distinguished_from_one_without_space(
-    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch, files: int, free: int, said: str
+    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch, files: int, free: int, expected_text: str
 ) -> None:
     one, real = disk.DirectoryDisk(tmp_path), os.open
 
@@ -65,7 +66,7 @@ def test_a_disk_without_inodes_is_distinguished_from_one_without_space(
     with monkeypatch.context() as patch:
         patch.setattr(os, "open", full)
         patch.setattr(os, "fstatvfs", lambda _descriptor: counted)
-        with pytest.raises(OSError, match=said):
+        with pytest.raises(OSError, match=expected_text):
             one.write("x", b"new")
 
 

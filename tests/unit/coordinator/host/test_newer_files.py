@@ -18,7 +18,7 @@ from coordinator.store.backends.raft.disk import files, journal, records, snapsh
 from coordinator.support import format_number
 from coordinator.trust import authority, passphrases
 
-SAID = "was written by a newer version of Tiercast"
+MESSAGE = "was written by a newer version of Tiercast"
 
 
 def later(*values: object) -> bytes:
@@ -92,7 +92,7 @@ def test_a_newer_file_is_named_and_nothing_is_changed(name: str, tmp_path: pathl
     (tmp_path / name).write_bytes(data)
     with pytest.raises(errors.NewerError) as refused:
         read(tmp_path)
-    assert SAID in refused.value.message
+    assert MESSAGE in refused.value.message
     assert {one: text for one, text in tree(tmp_path).items() if one != "lock"} == {name: data}
 
 

@@ -253,21 +253,21 @@ def json_text(value: object) -> str:
     return json.dumps(value, ensure_ascii=False)
 
 
-SAID = "für Zoë\u2028木"
+TEXT = "für Zoë\u2028木"
 PLAN = {
     "tiercast_plan": 1, "verdict": "allowed", "base": [1, 41], "base_digest": "b", "digest": "d", "text": "",
-    "source": {"files": [{"name": "a.yaml", "text": SAID}]},
+    "source": {"files": [{"name": "a.yaml", "text": TEXT}]},
 }  # fmt: skip
 CARRIED = {
     **msgspec.to_builtins(fake_mic_people.CARRIED),
-    "people": [{"name": "ci", "role": "viewer", "password": "", "note": SAID}],
+    "people": [{"name": "ci", "role": "viewer", "password": "", "note": TEXT}],
 }
 MOVED: dict[str, tuple[Callable[[Given], Any], str]] = {
     "plan": (a_plan, json_text(PLAN)),
     "plan, sorted": (a_plan, json.dumps(PLAN, sort_keys=True, indent=2)),
-    "kv txn": (a_transaction, json_text({"success": [{"op": "put", "key": "k", "value": SAID}]})),
+    "kv txn": (a_transaction, json_text({"success": [{"op": "put", "key": "k", "value": TEXT}]})),
     "domains import": (a_domain, json_text(CARRIED)),
-    "bench results": (results, json_text({"bench": "kv", "case": SAID, "figure": "puts", "value": 3.0})),
+    "bench results": (results, json_text({"bench": "kv", "case": TEXT, "figure": "puts", "value": 3.0})),
 }
 
 
@@ -276,7 +276,7 @@ MOVED: dict[str, tuple[Callable[[Given], Any], str]] = {
 def test_what_a_command_wrote_is_read_again(kind: str, form: str, given: Given) -> None:
     read, text = MOVED[kind]
     given.file.write_bytes(FORMS[form](text + "\n"))
-    assert read(given) == SAID
+    assert read(given) == TEXT
 
 
 @pytest.mark.parametrize("form", FORMS)

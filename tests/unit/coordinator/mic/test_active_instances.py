@@ -71,7 +71,7 @@ def test_a_role_is_stopped_only_where_no_node_can_run_it(nodes: pathlib.Path) ->
     assert carry_out_decision(nodes, msgspec.structs.replace(HOME, stopped=True)).mode == protocol.STOPPED
 
 
-def test_a_lease_counts_from_what_the_server_has_said_itself(nodes: pathlib.Path) -> None:
+def test_a_lease_counts_from_the_time_that_the_server_itself_reported(nodes: pathlib.Path) -> None:
     carry_out_decision(nodes, HOME, mode="active", lease_s=30.0)
     assert active_state.read_grant(nodes / NODE, REDIS) is None, "nothing was heard from it yet"
     carry_out_decision(nodes, HOME, mode="active", lease_s=30.0, heard_s=100.0)

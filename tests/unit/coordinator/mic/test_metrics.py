@@ -82,7 +82,7 @@ async def test_the_system_is_measured_without_a_label_for_servers() -> None:
 
 
 @pytest.mark.anyio
-async def test_a_server_answers_for_itself_or_it_is_said_why_not() -> None:
+async def test_a_server_reports_its_own_metrics_or_the_reason_is_given() -> None:
     world = mic_world.World()
     served, tree = await world.open()
     one = measurements.value("server_ready", "Whether", 1)

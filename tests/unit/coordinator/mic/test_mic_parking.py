@@ -174,7 +174,7 @@ def test_an_ic_tells_of_a_parked_server_and_carries_its_request_for_a_certificat
     state = made.ack(level=messages.Level.NONE, digest=names.Digest(""), version=names.NO_VERSION)
     outputs += cluster.hear(ic, 5, messages.Ack(state))
     outputs += ic.handle(events.Tick(), 3.0)
-    rows = [row for one in cluster.said(outputs, messages.Rollup) for row in one.rows]  # type: ignore[union-attr]
+    rows = [row for one in cluster.sent_frames(outputs, messages.Rollup) for row in one.rows]  # type: ignore[union-attr]
     assert messages.Row(cluster.sid("p1"), True, state) in rows
     request = cluster.hear(ic, 5, messages.Ask(1, requests.RENEW, "", True, b"x"))
     (sent,) = [one for one in request if isinstance(one, events.Send)]

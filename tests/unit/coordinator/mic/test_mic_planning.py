@@ -55,7 +55,7 @@ def without_north() -> model.Document:
 
 
 @world_of
-async def test_whose_change_a_document_would_undo_is_said_before_and_after(world: mic_world.World) -> None:
+async def test_plan_and_apply_name_the_author_whose_change_would_be_undone(world: mic_world.World) -> None:
     served, _ = await open_mic(world)
     await world.apply(served, system())
     await world.apply(served, system(greeting="hello"), message="greet people")
@@ -91,7 +91,7 @@ async def test_of_several_changes_of_one_place_the_newest_would_be_undone(world:
 
 
 @world_of
-async def test_more_than_the_number_that_was_said_is_not_taken_away(world: mic_world.World) -> None:
+async def test_no_more_than_the_stated_number_is_removed(world: mic_world.World) -> None:
     served, _ = await open_mic(world)
     await world.apply(served, system())
     code, answer = await world.apply(served, without_north(), allow_removals=0)

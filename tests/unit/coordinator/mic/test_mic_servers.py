@@ -372,9 +372,9 @@ def test_a_server_describes_itself_over_its_link_and_says_why_it_cannot() -> Non
         _, away = await world.ask(served, Verb.DESCRIBE, request)
         assert (away["nodes"], away["reason"]) == ([], "the status request to the server failed: unreachable")
         node = base.NodeView("ws1@10.1.0.11", "running", 7, 0, ())
-        said = {"accepted": "r1", "parent": "mic1", "boot": 3, "nodes": [msgspec.to_builtins(node)]}
+        reported = {"accepted": "r1", "parent": "mic1", "boot": 3, "nodes": [msgspec.to_builtins(node)]}
         tree.connect(mic_world.FIRST)
-        tree.answers["status"] = ("", agent_status.encoded(said))
+        tree.answers["status"] = ("", agent_status.encoded(reported))
         _, there = await world.ask(served, Verb.DESCRIBE, request)
         assert (there["boot"], there["nodes"][0]["pid"], there["reason"]) == (3, 7, "")
         assert there["address"] == "10.1.0.11"

@@ -172,7 +172,7 @@ OWN = certificates.new_key()
 PUBLICS = {mic_world.FIRST: certificates.public_pem(OWN)}
 
 
-async def test_old_keys_are_trusted_until_everybody_has_said_that_it_can_do_without() -> None:
+async def test_old_keys_are_trusted_until_every_server_has_confirmed_the_new_ones() -> None:
     world = mic_world.World()
     async with world.running() as (served, tree):
         at = served.ctx

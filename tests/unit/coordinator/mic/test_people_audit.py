@@ -143,7 +143,7 @@ async def test_pages_hold_everything_once_in_both_orders() -> None:
     assert oldest == list(range(26))
 
 
-async def test_what_was_cut_is_said(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_removed_audit_entries_are_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "AUDIT_ENTRIES", 10)
     world, served = await begun()
     await filled(world, served, 30)

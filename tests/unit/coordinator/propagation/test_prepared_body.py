@@ -134,8 +134,8 @@ def test_a_chunk_that_never_fits_is_requested_by_the_heartbeat_and_not_at_once()
 
 
 def holding_status(tier: Tier) -> tuple[str, list[str]]:
-    said = tier.intake.holding.status()
-    return said.stage, [trouble.code for trouble in said.troubles]
+    status = tier.intake.holding.status()
+    return status.stage, [trouble.code for trouble in status.troubles]
 
 
 def beats(tier: Tier, count: int) -> None:

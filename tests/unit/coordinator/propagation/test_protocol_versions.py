@@ -108,11 +108,11 @@ def test_an_invalid_row_of_a_roll_up_affects_only_one_server() -> None:
 def test_the_hello_is_valid_in_protocol_1() -> None:
     me = handshake.Me(names.ClusterId("c1"), messages.ChildKind.SHELL, "", names.ServerId("s1"))
     trust = mirror.SignedTrust(b"", handshake.signing.TrustBody(0, 0, (), ()))
-    said = handshake.hello(me, 1, mirror.Content(trust), STATE)
-    assert said.protocol <= 2, "what a program of protocol 1 accepts"
-    assert (said.speaks, bool(said.program)) == (messages.PROTOCOL, True)
-    assert versions.refusal(said) == ""
-    assert "supported: 1 to" in versions.refusal(msgspec.structs.replace(said, speaks=0))
+    reported = handshake.hello(me, 1, mirror.Content(trust), STATE)
+    assert reported.protocol <= 2, "what a program of protocol 1 accepts"
+    assert (reported.speaks, bool(reported.program)) == (messages.PROTOCOL, True)
+    assert versions.refusal(reported) == ""
+    assert "supported: 1 to" in versions.refusal(msgspec.structs.replace(reported, speaks=0))
     assert versions.agreed(messages.PROTOCOL + 5) == messages.PROTOCOL
 
 

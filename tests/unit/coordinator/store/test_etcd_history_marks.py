@@ -32,7 +32,7 @@ def test_position_beyond_the_counter_or_from_another_writer_counts_as_lost(
     assert marks(OLD, OLD, NEW, NEW, LATER).lacks(port.Point("", number, writer)) is lost
 
 
-def test_nothing_is_said_of_writers_that_are_forgotten() -> None:
+def test_forgotten_writers_are_not_reported() -> None:
     long = marks(*range(history_marks.WRITERS + 5))
     assert len(long.writers) == history_marks.WRITERS
     assert not long.lacks(port.Point("", 2, 999))

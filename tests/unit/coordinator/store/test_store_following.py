@@ -52,11 +52,11 @@ class Following:
         self.route = forwarding.Forwarding(self.member, store_disk.SeededRandom(4))
         self.route.attach(cast("transport.Transport", self.links))
 
-    def said(self, frame: messages.Frame) -> None:
+    def receive(self, frame: messages.Frame) -> None:
         self.route.received("a", frame)
 
     def heartbeat(self) -> None:
-        self.said(messages.Append(1, log.NOTHING, (), 0, 0))
+        self.receive(messages.Append(1, log.NOTHING, (), 0, 0))
 
     async def led(self) -> None:
         async with asyncio.timeout(50):
@@ -104,7 +104,7 @@ async def test_response_lost_with_its_connection_leaves_no_caller_waiting() -> N
     await following.close()
 
 
-async def test_an_answer_said_while_there_was_no_link_leaves_nobody_waiting() -> None:
+async def test_a_response_that_is_lost_while_disconnected_leaves_nobody_waiting() -> None:
     following = Following()
     await following.led()
     waiting = asyncio.ensure_future(following.route.carry(commands.encode(PUT)))
@@ -121,8 +121,8 @@ async def test_a_proposal_that_a_snapshot_covers_gets_an_unknown_outcome() -> No
     waiting = asyncio.ensure_future(following.route.carry(commands.encode(PUT)))
     request = await following.next_sent(messages.Forward)
     assert isinstance(request, messages.Forward)
-    following.said(messages.Forwarded(request.ticket, log.Position(5, 1)))
-    following.said(messages.Install(1, log.Position(9, 1), 0, a_snapshot(9), last=True))
+    following.receive(messages.Forwarded(request.ticket, log.Position(5, 1)))
+    following.receive(messages.Install(1, log.Position(9, 1), 0, a_snapshot(9), last=True))
     await following.doubts(waiting)
     async with asyncio.timeout(50):
         while following.member.applied < 9:  # noqa: ASYNC110 as below
@@ -135,18 +135,18 @@ async def test_snapshot_that_does_not_fit_on_the_disk_stops_no_member_and_is_res
     await following.led()
     data, end = a_snapshot(9), log.Position(9, 1)
     half = len(data) // 2
-    following.said(messages.Install(1, end, 0, data[:half], last=False))
+    following.receive(messages.Install(1, end, 0, data[:half], last=False))
     assert await following.next_sent(messages.Installed) == messages.Installed(1, end, half)
     following.links.sent.clear()
     following.disk.full = True
-    following.said(messages.Install(1, end, half, data[half:], last=True))
+    following.receive(messages.Install(1, end, half, data[half:], last=True))
     async with asyncio.timeout(50):
         while any(name.startswith("incoming") for name in following.disk.names()):  # noqa: ASYNC110 as below
             await asyncio.sleep(0.005)
     following.disk.full = False
-    following.said(messages.Install(1, end, half, data[half:], last=True))
+    following.receive(messages.Install(1, end, half, data[half:], last=True))
     assert await following.next_sent(messages.Installed) == messages.Installed(1, end, 0)
-    following.said(messages.Install(1, end, 0, data, last=True))
+    following.receive(messages.Install(1, end, 0, data, last=True))
     async with asyncio.timeout(50):
         while following.member.applied < 9:  # noqa: ASYNC110 a member tells nobody
             await asyncio.sleep(0.005)
@@ -156,7 +156,7 @@ async def test_snapshot_that_does_not_fit_on_the_disk_stops_no_member_and_is_res
     await following.close()
 
 
-def test_a_large_entry_said_again_while_it_is_on_its_way_does_not_cut_a_slow_link() -> None:
+def test_a_large_entry_that_is_repeated_in_flight_does_not_close_a_slow_connection() -> None:
     outgoing = transport.Outgoing()
     outgoing.open()
     entry = bytes(limits.STORE_TXN_BYTES)

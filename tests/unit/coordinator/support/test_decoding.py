@@ -8,30 +8,30 @@ import pytest
 from coordinator import errors
 from coordinator.support import decoding
 
-SAID = "schema: tiercast/1\nname: Gärtnerei 木 🔧\n"
+TEXT = "schema: tiercast/1\nname: Gärtnerei 木 🔧\n"
 
 SAVED = {
-    "as it is": SAID.encode(),
-    "Notepad, UTF-8 with a mark": SAID.encode("utf-8-sig"),
-    "PowerShell 5, >": b"\xff\xfe" + SAID.replace("\n", "\r\n").encode("utf-16-le"),
-    "UTF-16, the other byte first": b"\xfe\xff" + SAID.encode("utf-16-be"),
-    "UTF-16 without a mark": SAID.encode("utf-16-le"),
-    "UTF-16 without a mark, the other byte first": SAID.encode("utf-16-be"),
-    "UTF-32": b"\xff\xfe\0\0" + SAID.encode("utf-32-le"),
-    "UTF-32, the other byte first": b"\0\0\xfe\xff" + SAID.encode("utf-32-be"),
-    "lines of Windows": SAID.replace("\n", "\r\n").encode(),
-    "lines of an old Mac": SAID.replace("\n", "\r").encode(),
+    "as it is": TEXT.encode(),
+    "Notepad, UTF-8 with a mark": TEXT.encode("utf-8-sig"),
+    "PowerShell 5, >": b"\xff\xfe" + TEXT.replace("\n", "\r\n").encode("utf-16-le"),
+    "UTF-16, the other byte first": b"\xfe\xff" + TEXT.encode("utf-16-be"),
+    "UTF-16 without a mark": TEXT.encode("utf-16-le"),
+    "UTF-16 without a mark, the other byte first": TEXT.encode("utf-16-be"),
+    "UTF-32": b"\xff\xfe\0\0" + TEXT.encode("utf-32-le"),
+    "UTF-32, the other byte first": b"\0\0\xfe\xff" + TEXT.encode("utf-32-be"),
+    "lines of Windows": TEXT.replace("\n", "\r\n").encode(),
+    "lines of an old Mac": TEXT.replace("\n", "\r").encode(),
 }
 
 
 @pytest.mark.parametrize("how", SAVED)
 def test_a_document_is_one_text_however_it_was_saved(how: str) -> None:
-    assert decoding.document(SAVED[how]) == SAID
+    assert decoding.document(SAVED[how]) == TEXT
 
 
 @pytest.mark.parametrize("how", SAVED)
 def test_a_secret_is_what_was_typed_however_it_was_saved(how: str) -> None:
-    assert decoding.secret(SAVED[how]) == SAID.rstrip("\n")
+    assert decoding.secret(SAVED[how]) == TEXT.rstrip("\n")
 
 
 def test_a_secret_of_decomposed_characters_is_the_one_that_a_keyboard_gives() -> None:

@@ -77,7 +77,7 @@ def test_a_role_is_accepted_then_applied_then_ready() -> None:
     assert node.says() == (1, "ready", "ok", "")
 
 
-def test_accepted_is_said_before_anything_is_begun() -> None:
+def test_accepted_is_reported_before_any_role_starts() -> None:
     node = Node().running(a=1)
     outputs = node.machine.handle(configured(2, wanted(a=2)), 0.0)
     assert isinstance(outputs[0], events.Acked)
@@ -337,7 +337,7 @@ def test_every_event_is_taken_in_every_phase(phase: role_state.Phase, event: eve
     assert set(role_state.TABLE) == set(role_state.Phase)
 
 
-def test_what_is_being_stopped_is_not_said_to_run() -> None:
+def test_a_stopping_role_is_not_reported_as_running() -> None:
     node = Node().running(a=1)
     assert node.feed(events.RoleFailed(ONE, "exception", "it broke")) == [events.Stop(ONE, "crash")]
     assert node.ack is not None

@@ -72,7 +72,7 @@ def read(text: str) -> configparser.ConfigParser:
 
 
 def test_the_unit_keeps_programs_over_restarts_and_starts_with_the_machine(world: World) -> None:
-    said = world.install(user="root", now=True)
+    reported = world.install(user="root", now=True)
     path = world.machine.units / "tiercast.service"
     unit = read(path.read_text(encoding="utf-8"))
     service = dict(unit["Service"])
@@ -89,7 +89,7 @@ def test_the_unit_keeps_programs_over_restarts_and_starts_with_the_machine(world
     assert unit["Install"]["WantedBy"] == "multi-user.target"
     assert path.stat().st_mode & 0o777 == 0o644
     assert world.called() == ["daemon-reload", "enable tiercast.service", "restart tiercast.service"]
-    assert [line.split()[0] for line in said] == ["wrote", "wrote", "enabled", "started"]
+    assert [line.split()[0] for line in reported] == ["wrote", "wrote", "enabled", "started"]
     assert "%N-programs.service" in unit["Unit"]["Wants"]
     assert "%N-programs.service" in unit["Unit"]["After"]
     programs = read((world.machine.units / "tiercast-programs.service").read_text(encoding="utf-8"))[

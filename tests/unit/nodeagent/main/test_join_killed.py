@@ -89,7 +89,7 @@ def killing(monkeypatch: pytest.MonkeyPatch) -> Killing:
     return Killing(monkeypatch)
 
 
-def test_a_join_killed_at_any_write_is_said_again_and_is_the_same_server(
+def test_a_join_killed_at_any_write_can_be_repeated_and_gives_the_same_server(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch, killing: Killing
 ) -> None:
     first = Mic()
@@ -117,7 +117,7 @@ def test_a_join_killed_at_any_write_is_said_again_and_is_the_same_server(
         assert mechanics.join(layout, WANTED, means()).again
 
 
-def test_keys_that_were_being_put_back_are_put_back_when_it_is_said_again(
+def test_an_interrupted_restore_of_keys_finishes_when_it_is_repeated(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch, killing: Killing
 ) -> None:
     monkeypatch.setattr(passphrases, "COST", 2**10)

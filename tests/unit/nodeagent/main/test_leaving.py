@@ -139,7 +139,9 @@ def test_it_leaves_and_what_its_roles_kept_stays(make: Callable[[int | None], Ma
     assert (machine.layout.root / "state/db/x").exists()
 
 
-def test_killed_at_any_point_it_is_said_again_and_goes_on(make: Callable[[int | None], Machine]) -> None:
+def test_a_leave_killed_at_any_point_continues_when_it_is_repeated(
+    make: Callable[[int | None], Machine],
+) -> None:
     whole = make(None)
     whole.leave()
     assert whole.points > 20

@@ -63,9 +63,9 @@ def test_a_disk_that_fills_up_while_it_runs_is_waited_for(
     lived = played(monkeypatch, group, FULL, FULL, group, True)
     assert run_server.run(layout, None, "info") == 0
     assert len(lived) == 5
-    said = capsys.readouterr().err
-    assert said.count("the disk is full") == 2, "once for each time that it filled up"
-    assert str(layout.root) in said
+    captured = capsys.readouterr().err
+    assert captured.count("the disk is full") == 2, "once for each time that it filled up"
+    assert str(layout.root) in captured
 
 
 def test_a_disk_that_is_full_at_the_start_is_an_error_that_says_what_to_do(
@@ -86,10 +86,10 @@ def test_a_disk_that_becomes_read_only_and_want_of_descriptors_are_waited_for(
     one, other = (BaseExceptionGroup("in a task", [problem]) for problem in (read_only, descriptors))
     assert len(played(monkeypatch, one, read_only, other, True)) == 0
     assert run_server.run(layout, None, "info") == 0
-    said = capsys.readouterr().err
-    assert said.count("read-only file system") == 1
-    assert said.count("too many open files") == 1
-    assert str(layout.root) in said
+    captured = capsys.readouterr().err
+    assert captured.count("read-only file system") == 1
+    assert captured.count("too many open files") == 1
+    assert str(layout.root) in captured
 
 
 def test_whatever_else_is_wrong_ends_it(layout: settings.Layout, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -17,7 +17,7 @@ def params(**given: Any) -> process_params.ProcessParams:
 
 
 @pytest.mark.parametrize(
-    ("given", "said"),
+    ("given", "expected_text"),
     [
         ({"command": []}, "`$.command`"),
         ({"command": [""]}, "must not be empty"),
@@ -55,10 +55,12 @@ def params(**given: Any) -> process_params.ProcessParams:
         ({"ready": {"after": "1s", "address": "127.0.0.1"}}, "address requires a tcp or http probe"),
     ],
 )
-def test_parameters_that_do_not_fit_are_refused_with_the_reason(given: dict[str, Any], said: str) -> None:
+def test_parameters_that_do_not_fit_are_refused_with_the_reason(
+    given: dict[str, Any], expected_text: str
+) -> None:
     with pytest.raises(msgspec.ValidationError) as caught:
         params(**given)
-    assert said in str(caught.value)
+    assert expected_text in str(caught.value)
 
 
 @pytest.mark.parametrize(

@@ -72,7 +72,7 @@ def test_every_trouble_is_named_by_role_all_at_once(taken: int) -> None:
     ]
 
 
-def test_an_address_that_is_not_here_is_said(taken: int) -> None:
+def test_an_address_that_the_machine_lacks_is_reported(taken: int) -> None:
     assert found(document("192.0.2.1", web=process(sys.executable))) == [("web", "address")]
 
 

@@ -13,7 +13,7 @@ VERSION, DIGEST = names.Version(1, 1), names.Digest("d")
 READY = (messages.Level.READY, messages.Outcome.OK, "", "", "healthy")
 
 
-def said(crew: node_set.Crew, **troubles: tuple[object, ...]) -> acks.Verdict:
+def verdict_after_acks(crew: node_set.Crew, **troubles: tuple[object, ...]) -> acks.Verdict:
     """Every node has reported its roles as ready, except for these."""
     for one in crew.nodes.values():
         reported = tuple(messages.RoleAck(name, *troubles.get(name, READY)) for name in one.roles)  # type: ignore[arg-type]
@@ -31,11 +31,11 @@ def roles(crew: node_set.Crew) -> list[str]:
 def test_a_role_that_is_not_well_is_named_with_those_that_are_not_ready_yet() -> None:
     crew = test_crew_rest.running()
     first, second, *_ = roles(crew)
-    assert said(crew).roles == ()
+    assert verdict_after_acks(crew).roles == ()
     on_the_way = (messages.Level.APPLIED, messages.Outcome.OK, "starting", "", "progressing")
-    assert said(crew, **{second: on_the_way}).roles == (), "a rollout is no trouble"
+    assert verdict_after_acks(crew, **{second: on_the_way}).roles == (), "a rollout is no trouble"
     ill = (messages.Level.APPLIED, messages.Outcome.OK, "probe_failed", "no answer", "degraded")
-    verdict = said(crew, **{first: ill, second: on_the_way})
+    verdict = verdict_after_acks(crew, **{first: ill, second: on_the_way})
     assert (verdict.outcome, verdict.code) == (messages.Outcome.OK, "probe_failed")
     assert verdict.detail == f"{first}: no answer"
     assert [one.role for one in verdict.roles] == [first, second]
@@ -45,7 +45,7 @@ def test_changed_files_are_remarked_of_a_server_that_is_ready() -> None:
     crew = test_crew_rest.running()
     first = roles(crew)[0]
     drifted = (messages.Level.READY, messages.Outcome.OK, role.DRIFT, "changed: a.conf", "healthy")
-    verdict = said(crew, **{first: drifted})
+    verdict = verdict_after_acks(crew, **{first: drifted})
     assert (verdict.level, verdict.outcome, verdict.code) == (
         messages.Level.READY,
         messages.Outcome.OK,
@@ -61,7 +61,7 @@ def test_an_adopted_node_that_cannot_read_its_parameters_is_replaced_once(adopte
     one = crew.nodes[name]
     one.adopted = adopted
     refused = (messages.Level.ACCEPTED, messages.Outcome.REFUSED, "params", "unknown field", "")
-    verdict = said(crew, **{one.roles[0]: refused})
+    verdict = verdict_after_acks(crew, **{one.roles[0]: refused})
     assert verdict.outcome is (messages.Outcome.OK if adopted else messages.Outcome.FAILED)
     assert verdict.level is messages.Level.ACCEPTED
     signalled = [act for act in crew.steer(2.0).outputs if isinstance(act, events.SignalNode)]

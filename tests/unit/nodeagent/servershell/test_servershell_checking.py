@@ -29,7 +29,7 @@ class Machine:
         self.expanded = None
 
 
-async def test_what_is_wrong_with_one_revision_is_not_said_of_the_one_prepared_meanwhile(
+async def test_a_problem_of_one_revision_is_not_reported_for_the_next_prepared_one(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     machine = Machine()

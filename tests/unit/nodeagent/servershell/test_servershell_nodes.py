@@ -58,7 +58,7 @@ def test_a_worker_process_is_not_offered_a_document_that_it_cannot_read(made, sp
     shell.intake.content = shell.content.take_all((record, target))
     outputs = (*shell._changed(2.0), *shell.handle(events.Tick(), 2.0))
     verdict = shell._verdict()
-    assert bool(cluster.said(outputs, messages.Offer)) is is_offered
+    assert bool(cluster.sent_frames(outputs, messages.Offer)) is is_offered
     assert verdict.code == ("" if is_offered else "old_worker")
     assert verdict.workers == (messages.OldWorker(cluster.NODE, speaks),)
     assert signals(list(outputs)) == []
@@ -86,7 +86,7 @@ def test_retry_is_sent_to_every_connected_worker(made: cluster.Cluster) -> None:
         one.links for one in outputs if isinstance(one, events.Send) and isinstance(one.frame, messages.Ask)
     ]
     assert sent == [(LINK,)]
-    (ask,) = cluster.said(outputs, messages.Ask)
+    (ask,) = cluster.sent_frames(outputs, messages.Ask)
     assert isinstance(ask, messages.Ask)
     assert ask.verb == operations.RETRY.name
     answered = cluster.hear(shell, 1, messages.Answer(ask.id, "", True, b""))
@@ -109,7 +109,7 @@ def test_a_worker_accepts_only_retry_and_only_from_its_agent(made: cluster.Clust
     for verb in ("retry", "status", "stop", "boot", ""):
         one = linked_follower(made)
         outputs = one.handle(events.Heard(LINK, messages.Ask(1, verb, "", True, b"")), 1.0)
-        (answer,) = cluster.said(outputs, messages.Answer)
+        (answer,) = cluster.sent_frames(outputs, messages.Answer)
         assert isinstance(answer, messages.Answer)
         assert answer.code == ("" if verb == "retry" else "not_allowed")
         assert (follower.Retry() in outputs) == (verb == "retry")
@@ -195,10 +195,10 @@ def test_a_node_that_runs_and_is_not_heard_is_killed_and_named(made: cluster.Clu
     assert signals(ticking(shell, 10.0, 9.0 + limits.READY_TIMEOUT_S)) == []
     assert shell.deadline <= 10.0 + limits.READY_TIMEOUT_S
     assert signals(ticking(shell, 10.0 + limits.READY_TIMEOUT_S, 80.0)) == [KILLED]
-    said = shell.status(80.0)
-    assert said.outcome == "failed"
-    assert said.detail.startswith("node_silent: ")
-    assert "no heartbeat for 60 s" in said.detail
+    status = shell.status(80.0)
+    assert status.outcome == "failed"
+    assert status.detail.startswith("node_silent: ")
+    assert "no heartbeat for 60 s" in status.detail
     ended = effects.Exit(PROCESS, -machine.SIGKILL)
     shell.handle(shell_events.NodeExited(cluster.NODE, ended), 80.0)
     assert shell.nodes[cluster.NODE].restarts == 1

@@ -131,7 +131,7 @@ async def test_it_is_renewed_from_half_its_life_on_and_once(stand: Stand, days: 
     assert (ahead > 363 * DAY_S) == (renewed or days == 1)
 
 
-async def test_another_key_is_used_and_then_said_to_be(stand: Stand) -> None:
+async def test_a_new_key_is_used_and_then_confirmed(stand: Stand) -> None:
     before = authority.Identity.load(stand.disk)
     async with stand.running(new_key=True) as own:
         await mic_world.until(lambda: len(stand.requests) == 2)

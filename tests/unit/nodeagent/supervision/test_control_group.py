@@ -38,7 +38,9 @@ def test_members_are_those_of_the_role_or_of_the_whole_node(
     assert len(list(group.parent.parent.glob("tiercast-*"))) == 1, "none is left that nobody would find again"
 
 
-def test_limits_are_written_for_the_whole_tree_and_what_cannot_be_kept_is_said(group: pathlib.Path) -> None:
+def test_limits_are_written_for_the_whole_tree_and_unenforceable_ones_are_reported(
+    group: pathlib.Path,
+) -> None:
     assert control_group.limit(group, 64 * 1024**2, None) == ""
     assert (group / "memory.max").read_text(encoding="ascii") == "67108864"
     assert (group.parent / "cgroup.subtree_control").read_text(encoding="ascii") == "+memory"
