@@ -122,7 +122,7 @@ class Download:
         self._source = 0
         self._failures = 0
         self._damaged = 0
-        self._heard_at = now
+        self._last_contact_at = now
         self._was_served = False
         self._bypass = False
         self._offer: messages.Offer | None = None
@@ -170,7 +170,7 @@ class Download:
                 )
 
     def _record_response(self, now: float) -> None:
-        self._heard_at, self._was_served = now, True
+        self._last_contact_at, self._was_served = now, True
         self._first_response_s = min(self._first_response_s, now - self._connected_at)
 
     def _wait(self, progress: messages.Progress, now: float) -> None:
@@ -244,12 +244,12 @@ class Download:
         else:
             self.progress = self._stalled_progress(detail, "" if code == UNREACHABLE else code)
         if code != UNREACHABLE:
-            self._heard_at = now + delay_s  # the time was spent here, not waiting for a source
+            self._last_contact_at = now + delay_s  # the time was spent here, not waiting for a source
         if self._was_served:
             self._source = 0
         else:
             self._source += 1
-            self._bypass = self._bypass or now - self._heard_at >= BYPASS_AFTER_S
+            self._bypass = self._bypass or now - self._last_contact_at >= BYPASS_AFTER_S
         self._offer, self._was_served = None, False
         self._pending.clear()
         return (Dial(self._source, delay_s, self._bypass),)

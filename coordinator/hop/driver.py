@@ -105,7 +105,7 @@ class Side:
     def received(self, made: link.Link, frame: messages.AnyFrame) -> None:
         if type(frame) is messages.SplitAck:
             frame = split_acks.whole(frame)
-        self._driver.feed(events.Heard(made.id, frame))
+        self._driver.feed(events.FrameReceived(made.id, frame))
 
     def closed(self, made: link.Link, reason: str) -> None:
         self._driver.closed(made, reason)

@@ -64,9 +64,9 @@ class Asker:
     def handle(self, event: events.Input, now: float) -> tuple[Output, ...]:
         """Handle a tick or an event on the connection."""
         match event:
-            case events.Heard(link, messages.Answer() as answer):
+            case events.FrameReceived(link, messages.Answer() as answer):
                 return self._filter_outputs(self.asks.answered(link, answer))
-            case events.Heard(link, messages.Ask() as ask):
+            case events.FrameReceived(link, messages.Ask() as ask):
                 return self._filter_outputs(self.asks.received(link, ask))
             case events.Tick():
                 return self._filter_outputs((*self.asks.tick(now), *self.subscriber.handle(event, now)))

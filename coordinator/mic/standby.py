@@ -31,7 +31,7 @@ class Standby:
     def handle(self, event: events.Input, now: float) -> tuple[object, ...]:
         """Respond to the first message on a connection with `bye`."""
         self._deadline = now + _IDLE_S
-        if not isinstance(event, events.Heard):
+        if not isinstance(event, events.FrameReceived):
             return ()
         bye = messages.Bye("this coordinator is a standby", AGAIN_S, self._mics())
         return (events.Send((event.link,), bye), events.Close(event.link, "stands by"))

@@ -106,10 +106,10 @@ class Convergence(convergence.Convergence):
     def group(self, link: names.LinkId, group: messages.Group, now: float) -> Sequence[messages.Row]:
         return split_acks.rows([group]) if self._parts else super().group(link, group, now)
 
-    def _unlink(self, link: names.LinkId, server: names.ServerId, now: float, last_heard_at: float) -> None:
-        super()._unlink(link, server, now, last_heard_at)
+    def _unlink(self, link: names.LinkId, server: names.ServerId, now: float, last_contact: float) -> None:
+        super()._unlink(link, server, now, last_contact)
         for part in self._parts.values():
-            part._unlink(link, server, now, last_heard_at)  # noqa: SLF001 the same class
+            part._unlink(link, server, now, last_contact)  # noqa: SLF001 the same class
             if not part._by_link[link]:  # noqa: SLF001 the same class
                 del part._by_link[link]  # noqa: SLF001 the same class
 

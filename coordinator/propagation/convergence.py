@@ -287,21 +287,21 @@ class Convergence:
             self._unlink(link, server, now, now if heard is None else heard)
         self._by_link.pop(link, None)
 
-    def _unlink(self, link: names.LinkId, server: names.ServerId, now: float, last_heard_at: float) -> None:
+    def _unlink(self, link: names.LinkId, server: names.ServerId, now: float, last_contact: float) -> None:
         facts = self.facts[server]
         facts.links.pop(link, None)
         self._by_link[link].pop(server, None)
         self._clear_duplicate(server, facts)
-        self._record_disconnect(facts, last_heard_at, last_heard_at)
+        self._record_disconnect(facts, last_contact, last_contact)
         self._evaluate(server, facts, now)
 
-    def _record_disconnect(self, facts: Facts, last_heard_at: float, ended: float) -> None:
-        """Record that a server has lost a connection. `last_heard_at` is the time of the server's last message, and `ended`
+    def _record_disconnect(self, facts: Facts, last_contact: float, ended: float) -> None:
+        """Record that a server has lost a connection. `last_contact` is the time of the server's last message, and `ended`
         is the earliest time at which the server can have disconnected.
         """
         if not facts.links:
             has_version = facts.ack is not None and facts.ack.version == self.version
-            facts.since, facts.silent = last_heard_at, ended < self.activated and not has_version
+            facts.since, facts.silent = last_contact, ended < self.activated and not has_version
 
     def _clear_duplicate(self, server: names.ServerId, facts: Facts) -> None:
         if len(facts.links) < 2:

@@ -290,11 +290,11 @@ class Master:
         """Handle a tick or an event on a child's connection."""
         outputs: list[Output] = []
         match event:
-            case events.Heard(link, messages.Ask() as ask) if self._is_denied(link, ask):
+            case events.FrameReceived(link, messages.Ask() as ask) if self._is_denied(link, ask):
                 outputs.append(requests.refusal(link, ask))
-            case events.Heard(link, messages.Ask() as ask) if link in self.publisher.children:
+            case events.FrameReceived(link, messages.Ask() as ask) if link in self.publisher.children:
                 outputs += self._process(self._on_request_part(link, ask), now)
-            case events.Heard(link, messages.Answer() as answer) if link in self.publisher.children:
+            case events.FrameReceived(link, messages.Answer() as answer) if link in self.publisher.children:
                 outputs += self._process(self.asks.answered(link, answer), now)
             case events.Tick():
                 self.convergence.tick(now)

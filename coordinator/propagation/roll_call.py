@@ -66,9 +66,11 @@ class RollCall:
     def handle(self, event: events.Input, now: float) -> tuple[Output, ...]:
         inner: list[publisher.Output | requests.Output] = []
         match event:
-            case events.Heard(link, messages.Ask() as ask) if ask.last and link in self._publisher.children:
+            case events.FrameReceived(link, messages.Ask() as ask) if (
+                ask.last and link in self._publisher.children
+            ):
                 inner += self._asks.answer(link, ask.id, requests.UNREACHABLE, b"")
-            case events.Heard(link, messages.Answer() as answer):
+            case events.FrameReceived(link, messages.Answer() as answer):
                 inner += self._asks.answered(link, answer)
             case events.Gone(link):
                 inner += self._asks.gone(link)

@@ -154,7 +154,7 @@ class Timed(abc.ABC):
         """Pass an input to the wrapped state machine. Record the time if the input offers a revision, completes the
         storing of a revision, or makes a child or role ready.
         """
-        offered = isinstance(event, events.Heard) and isinstance(event.frame, messages.Offer)
+        offered = isinstance(event, events.FrameReceived) and isinstance(event.frame, messages.Offer)
         if offered and not self._machine.intake.busy:
             self.watch.offered(now)
         outputs = self._machine.handle(event, now)
@@ -176,7 +176,7 @@ def ack_in(event: object) -> messages.AckState | None:
     """Return the ack that a child sent in this event, as an ack frame or as part of its hello. Return None if the
     event contains no ack.
     """
-    if not isinstance(event, events.Heard):
+    if not isinstance(event, events.FrameReceived):
         return None
     frame = event.frame
     if isinstance(frame, messages.Ack):

@@ -119,11 +119,11 @@ class Follower:
     def handle(self, event: hop.Input, now: float) -> tuple[Output, ...]:
         """Handle an event of the connection to the server agent, or a tick."""
         match event:
-            case hop.Heard(link, messages.Ask() as ask) if link == self.subscriber.link:
+            case hop.FrameReceived(link, messages.Ask() as ask) if link == self.subscriber.link:
                 return tuple(
                     out for output in self.asks.received(link, ask) for out in self._handle_request(output)
                 )
-            case hop.Heard(link, messages.Excerpt() as excerpt) if link == self.subscriber.link:
+            case hop.FrameReceived(link, messages.Excerpt() as excerpt) if link == self.subscriber.link:
                 self._take_excerpt(excerpt)
                 return ()
             case hop.Gone(link):

@@ -199,9 +199,9 @@ class Shell:
         if sum(one.deferral.asks_for_time(now) for one in self.revisions.by_name.values()):
             outputs.append(events.ReadClock())
         if _is_routine(event, outputs):
-            if self._is_at_rest and (isinstance(event, hop.Heard) or events.ReadClock() in outputs):
+            if self._is_at_rest and (isinstance(event, hop.FrameReceived) or events.ReadClock() in outputs):
                 return tuple(outputs)  # the time follows at once, and a tick within a heartbeat
-        elif outputs or not (isinstance(event, hop.Heard) and isinstance(event.frame, messages.Ack)):
+        elif outputs or not (isinstance(event, hop.FrameReceived) and isinstance(event.frame, messages.Ack)):
             outputs += self._report_ack()  # accepted is reported before any process changes
         outputs += self._steer(now)
         return (*outputs, *self._report_ack())
@@ -273,9 +273,9 @@ class Shell:
 
     def _hop_input(self, event: hop.Input, now: float) -> list[Output]:
         match event:
-            case hop.Heard(link, messages.Ask() as ask) if self.router.is_established(link):
+            case hop.FrameReceived(link, messages.Ask() as ask) if self.router.is_established(link):
                 return self._route_outputs(self.router.received(link, ask, now), now)
-            case hop.Heard(link, messages.Answer() as answer) if self.router.is_established(link):
+            case hop.FrameReceived(link, messages.Answer() as answer) if self.router.is_established(link):
                 return self._route_outputs(self.asks.answered(link, answer), now)
             case hop.Tick():
                 outputs = self._route_outputs(self.asks.tick(now), now)
@@ -288,13 +288,13 @@ class Shell:
             case hop.Gone(link):
                 outputs = self._route_outputs(self.asks.gone(link), now)
                 return outputs + self._route_outputs(self._side(link).handle(event, now), now)
-            case hop.Heard(link):
+            case hop.FrameReceived(link):
                 return self._route_outputs(self._side(link).handle(event, now), now)
             case _:
                 return self._route_outputs(self.subscriber.handle(event, now), now)
 
     def _is_beat_of_child(self, event: hop.Input) -> bool:
-        if not isinstance(event, hop.Heard) or not isinstance(event.frame, messages.Heartbeat):
+        if not isinstance(event, hop.FrameReceived) or not isinstance(event.frame, messages.Heartbeat):
             return False
         return self._side(event.link) is not self.subscriber
 
@@ -349,7 +349,7 @@ class Shell:
             case publisher.UpwardChunk(link, chunk):
                 return self._route_outputs(self.intake.piece(link, chunk), now)
             case publisher.ChildUp() | publisher.ChildAck() | publisher.ChildDown():
-                self._workers.heard(child_ack)
+                self._workers.on_child_event(child_ack)
             case _:
                 pass
         return []
@@ -422,7 +422,7 @@ class Shell:
                 self.crew.refresh.add(node_names)
                 return []
             case _:
-                return list(self.crew.heard(event, now))
+                return list(self.crew.handle_event(event, now))
 
     def _restart_input(self, event: events.RestartInput, now: float) -> list[Output]:
         match event:
@@ -602,7 +602,7 @@ class Shell:
 
 def _is_routine(event: Input, outputs: list[Output]) -> bool:
     """Return whether `event` has led only to heartbeats, or to work whose result arrives as another input."""
-    is_request = isinstance(event, hop.Heard) and isinstance(
+    is_request = isinstance(event, hop.FrameReceived) and isinstance(
         event.frame, messages.Heartbeat | messages.Ask | messages.Offer
     )
     return (isinstance(event, hop.Tick | events.WallClock) or (is_request and bool(outputs))) and all(

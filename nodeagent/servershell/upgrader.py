@@ -89,8 +89,10 @@ class Upgrader:
         fresh, now = subscriber.freshness, self._clock.monotonic()
         if subscriber.link is None:
             return upgrade.Reach.NOTHING
-        is_heard = fresh.is_live and fresh.received is not None and fresh.received > since
-        return upgrade.Reach.COORDINATOR if is_heard and not fresh.is_quiet(now) else upgrade.Reach.PARENT
+        has_heartbeat = fresh.is_live and fresh.received is not None and fresh.received > since
+        return (
+            upgrade.Reach.COORDINATOR if has_heartbeat and not fresh.is_quiet(now) else upgrade.Reach.PARENT
+        )
 
     async def _step(self) -> bool:
         """Take the next step, and return whether another one is likely to follow soon."""

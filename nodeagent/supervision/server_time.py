@@ -103,9 +103,9 @@ class KeptClock(ServerClock):
         """
         if self._record.accepted is None or self._record.boot_id != procfs.boot_id():
             return None
-        heard, uptime_s = self._record.accepted
+        coordinator_wall, uptime_s = self._record.accepted
         elapsed_s = active_state.now_s() - uptime_s
-        return _Offset(heard + elapsed_s - self._machine.wall(), self.monotonic() - elapsed_s)
+        return _Offset(coordinator_wall + elapsed_s - self._machine.wall(), self.monotonic() - elapsed_s)
 
     @property
     def is_doubtful(self) -> bool:
@@ -132,17 +132,19 @@ class KeptClock(ServerClock):
             latest = max(self._record.latest, self.wall(), heard)
             self._record = msgspec.structs.replace(self._record, latest=latest)
 
-    def _accept_if_plausible(self, heard: float, own: float, now: float) -> None:
-        agreed, accepted = self._record.agreed, (heard, active_state.now_s())
-        if abs(heard - own) <= TOLERANCE_S:
-            self._record = Record(heard, None, procfs.boot_id(), heard, accepted)
-        elif heard >= agreed - TOLERANCE_S and (
-            self._offset is None or self._offset.explains(heard - own, now)
+    def _accept_if_plausible(self, coordinator_wall: float, own: float, now: float) -> None:
+        agreed, accepted = self._record.agreed, (coordinator_wall, active_state.now_s())
+        if abs(coordinator_wall - own) <= TOLERANCE_S:
+            self._record = Record(coordinator_wall, None, procfs.boot_id(), coordinator_wall, accepted)
+        elif coordinator_wall >= agreed - TOLERANCE_S and (
+            self._offset is None or self._offset.explains(coordinator_wall - own, now)
         ):
-            self._record = Record(heard, heard - active_state.now_s(), procfs.boot_id(), agreed, accepted)
+            self._record = Record(
+                coordinator_wall, coordinator_wall - active_state.now_s(), procfs.boot_id(), agreed, accepted
+            )
         else:
             return
-        self._offset, self.is_compared = _Offset(heard - own, now), True
+        self._offset, self.is_compared = _Offset(coordinator_wall - own, now), True
 
     @property
     def is_stored(self) -> bool:

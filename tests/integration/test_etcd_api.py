@@ -265,7 +265,7 @@ async def test_nobody_does_anything_without_a_token_or_beyond_its_rights(tmp_pat
         assert (await shop.world.store.scan(keys.KV)).items == ()
 
 
-async def test_a_machine_of_another_cluster_is_not_even_heard(tmp_path: pathlib.Path) -> None:
+async def test_a_machine_of_another_cluster_fails_the_handshake(tmp_path: pathlib.Path) -> None:
     other = tmp_path / "other"
     other.mkdir()
     async with opened(tmp_path) as shop:

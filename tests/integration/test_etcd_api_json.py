@@ -168,7 +168,7 @@ async def test_errors_have_the_status_and_the_form_that_clients_know(tmp_path: p
                 assert (await session.get("/version")).status == 200
 
 
-async def test_a_client_without_a_certificate_is_not_heard(tmp_path: pathlib.Path) -> None:
+async def test_a_client_without_a_certificate_fails_the_handshake(tmp_path: pathlib.Path) -> None:
     async with shops.opened(tmp_path) as shop:
         context = ssl.create_default_context(cafile=tmp_path / "ca.pem")
         async with aiohttp.ClientSession(connector=aiohttp.TCPConnector(ssl=context)) as session:

@@ -135,7 +135,7 @@ class History:
             case "ic":
                 return self._come(who, made().hello(cluster.KINDS.IC, ICS[who], who), ic=True)
             case "ack":
-                return self._heard(who, messages.Ack(self.ack(step)), ic=False)
+                return self._frame_inputs(who, messages.Ack(self.ack(step)), ic=False)
             case "rollup":
                 over = "c1" if SITES[who] == "central" else "n1"
                 link, row = (
@@ -143,12 +143,12 @@ class History:
                     messages.Row(cluster.sid(who), step["linked"], self.ack(step)),
                 )
                 number = self.rolled[link] = self.rolled.get(link, 0) + 1
-                return self._heard(over, messages.Rollup(number, step["full"], (row,)), ic=True)
+                return self._frame_inputs(over, messages.Rollup(number, step["full"], (row,)), ic=True)
             case "gone":
                 link = self.links.pop((who, step["ic"]), None)
                 return () if link is None else (events.Gone(link, "over"),)
             case "beat":
-                return self._heard(who, messages.Heartbeat(b"", objects.Numbers(), 0), ic=step["ic"])
+                return self._frame_inputs(who, messages.Heartbeat(b"", objects.Numbers(), 0), ic=step["ic"])
             case _:
                 return (events.Tick(),)
 
@@ -162,11 +162,11 @@ class History:
     def _come(self, who: str, hello: messages.Hello, *, ic: bool) -> tuple[events.Input, ...]:
         self.link += 1
         link = self.links[who, ic] = names.LinkId(self.link)
-        return events.Arrived(link, cluster.sid(who), cluster.proof(who)), events.Heard(link, hello)
+        return events.Arrived(link, cluster.sid(who), cluster.proof(who)), events.FrameReceived(link, hello)
 
-    def _heard(self, who: str, frame: messages.AnyFrame, *, ic: bool) -> tuple[events.Input, ...]:
+    def _frame_inputs(self, who: str, frame: messages.AnyFrame, *, ic: bool) -> tuple[events.Input, ...]:
         link = self.links.get((who, ic))
-        return () if link is None else (events.Heard(link, frame),)
+        return () if link is None else (events.FrameReceived(link, frame),)
 
 
 def picture(machine: master.Master) -> dict[str, Any]:

@@ -334,25 +334,25 @@ def test_a_server_silent_before_an_activation_is_absent_and_one_that_accepted_it
 
     picture.activate(names.RolloutId("ro-1"), old, DIGESTS[old], targets, 1.0)
     picture.row(link, ack(old, 1), 10.0)
-    heard = 20.0
-    activated = heard + silence
+    received = 20.0
+    activated = received + silence
     picture.activate(names.RolloutId("ro-2"), new, DIGESTS[new], targets, activated)
     if took:
         level = messages.Level.ACCEPTED
         accepted = msgspec.structs.replace(ack(new, 2).ack, level=level)
-        heard = activated + min(later, 0.1)
-        picture.row(link, messages.Row(SERVERS[0], True, accepted), heard)
-    noticed = heard + limits.SILENT_S
+        received = activated + min(later, 0.1)
+        picture.row(link, messages.Row(SERVERS[0], True, accepted), received)
+    noticed = received + limits.SILENT_S
     if relayed:
         picture.row(link, messages.Row(SERVERS[0], False, None), noticed)
     else:
-        picture.link_down(link, noticed, heard)
+        picture.link_down(link, noticed, received)
     assert picture.summary.state is convergence.RolloutState.RUNNING
     picture.tick(noticed + limits.SILENT_S)
     facts = picture.facts[SERVERS[0]]
     assert facts.sync is (convergence.Sync.LOST if took else convergence.Sync.PENDING)
     assert (picture.summary.state is convergence.RolloutState.FAILED) is took
-    assert facts.since == (noticed if relayed else heard)
+    assert facts.since == (noticed if relayed else received)
 
 
 @given(st.booleans(), st.floats(0.0, 1e6), st.floats(0.0, 1e6), st.floats(0.0, 1e6))

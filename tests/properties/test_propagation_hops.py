@@ -140,7 +140,7 @@ def test_a_child_is_offered_each_newer_target_once_and_nothing_older(
         if link not in knows:
             knows[link] = hello(number, known).numbers.target
             parent.handle(events.Arrived(link, names.ServerId(f"s{number}")), now)
-            outputs += parent.handle(events.Heard(link, hello(number, known)), now)
+            outputs += parent.handle(events.FrameReceived(link, hello(number, known)), now)
         elif issue.target.content.seq > newest:
             newest = issue.target.content.seq
             outputs += parent.publish(issue.content)
@@ -200,11 +200,11 @@ class Parents:
             case "is silent":
                 return []
             case "says bye":
-                return [events.Heard(link, messages.Bye("full", 1.0))]
+                return [events.FrameReceived(link, messages.Bye("full", 1.0))]
             case "breaks":
                 return [events.Gone(link, "broken")]
             case _:
-                return [events.Heard(link, welcome)]
+                return [events.FrameReceived(link, welcome)]
 
 
 @given(st.lists(MOOD, min_size=1, max_size=4), st.integers(0, 3), st.floats(0.0, 60.0))

@@ -79,7 +79,7 @@ def test_a_server_is_timed_alike_by_either_way_of_its_ack(
             if shortest:
                 machine.take_acks([(names.LinkId(link), ack, now)], now)
             else:
-                machine.handle(events.Heard(names.LinkId(link), messages.Ack(ack)), now)
+                machine.handle(events.FrameReceived(names.LinkId(link), messages.Ack(ack)), now)
         requests = [
             stopwatch.TraceRequest(names.Version(1, 1), cluster.sid(name)) for name in CHILDREN.values()
         ]
@@ -126,7 +126,7 @@ def test_a_heartbeat_is_handled_alike_by_either_way(reports: list[tuple[int, int
             if shortest:
                 outputs += machine.take_beats([(names.LinkId(link), beat, now)]) or ()
             else:
-                outputs += machine.handle(events.Heard(names.LinkId(link), beat), now)
+                outputs += machine.handle(events.FrameReceived(names.LinkId(link), beat), now)
         left.append((outputs, list(machine.publisher.children.values())))
     assert left[0] == left[1]
 
@@ -146,7 +146,7 @@ def test_heartbeats_of_servers_that_have_acked_are_handled_alike_by_either_way(r
             if shortest:
                 outputs += machine.take_beats([(link, beat, 3.0)]) or ()
             else:
-                outputs += machine.handle(events.Heard(link, beat), 3.0)
+                outputs += machine.handle(events.FrameReceived(link, beat), 3.0)
         left.append((outputs, machine.publisher.children))
     assert left[0] == left[1]
 

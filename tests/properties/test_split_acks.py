@@ -82,7 +82,7 @@ def ic_states(steps, *, split):
             acks = [(to, split_acks.joined(messages.SplitAck(shared, part)), at) for to, part, at in parts]
             outputs = machine.take_acks(acks, now)
         elif word == "again":
-            outputs = machine.handle(events.Heard(parent, messages.Newest(objects.Numbers())), now)
+            outputs = machine.handle(events.FrameReceived(parent, messages.Newest(objects.Numbers())), now)
         else:
             outputs = machine.handle(events.Gone(link, "lost"), now)
             if word != "gone" and (name := CHILDREN.get(link)):

@@ -204,11 +204,11 @@ def come(
     number = names.LinkId(link)
     arrived = events.Arrived(number, names.ServerId(peer), shown or proof(peer))
     before = machine.handle(arrived, now)
-    return (*before, *machine.handle(events.Heard(number, hello), now))
+    return (*before, *machine.handle(events.FrameReceived(number, hello), now))
 
 
 def hear(machine: Machine, link: int, frame: messages.AnyFrame, now: float = 2.0) -> tuple[object, ...]:
-    return machine.handle(events.Heard(names.LinkId(link), frame), now)
+    return machine.handle(events.FrameReceived(names.LinkId(link), frame), now)
 
 
 def linked_upwards(machine: state_machine.Relay | core.Shell, made: Cluster, link: int = 900) -> names.LinkId:
@@ -222,7 +222,7 @@ def linked_upwards(machine: state_machine.Relay | core.Shell, made: Cluster, lin
     number = names.LinkId(link)
     machine.handle(events.Opened(dial, number, sid("c1"), proof("c1")), 1.0)
     welcome = messages.Welcome(1, CLUSTER, 0, made.content.numbers, made.admissions[sid("c1")].raw)
-    machine.handle(events.Heard(number, welcome), 1.0)
+    machine.handle(events.FrameReceived(number, welcome), 1.0)
     assert machine.subscriber.link == number
     return number
 

@@ -98,7 +98,10 @@ def test_a_member_gets_through_a_crowd_at_the_stores_port(monkeypatch: pytest.Mo
     monkeypatch.setattr(limits, "HELLO_S", 60.0)  # nobody goes by itself
 
     async def main() -> None:
-        held, heard = authority.create_authority(cluster.CLUSTER, WALL), test_store_strangers.Heard()
+        held, received = (
+            authority.create_authority(cluster.CLUSTER, WALL),
+            test_store_strangers.FrameRecorder(),
+        )
         me, other = test_store_strangers.ME, test_store_strangers.OTHER
         own, port = authority.enrolled(held, me, WALL), test_store_strangers.free_port()
         group = transport.Group(
@@ -107,7 +110,7 @@ def test_a_member_gets_through_a_crowd_at_the_stores_port(monkeypatch: pytest.Mo
             lambda: tls.client_context(own),
             lambda der: tls.identified(der, cluster.CLUSTER, WALL).server_id,
         )
-        one = transport.Transport(me, cluster.CLUSTER, group, heard, clock.SystemRandom())
+        one = transport.Transport(me, cluster.CLUSTER, group, received, clock.SystemRandom())
         await one.start()
         accepts = one._accepting
         assert accepts is not None
@@ -117,7 +120,7 @@ def test_a_member_gets_through_a_crowd_at_the_stores_port(monkeypatch: pytest.Mo
             _, writer = await asyncio.open_connection(ADDRESS, port, ssl=context, server_hostname="")
             writer.write(test_store_strangers.hello(other) + test_store_strangers.FRAME)
             async with asyncio.timeout(WAIT_S):
-                await heard.first.wait()
+                await received.first.wait()
             await conditions.eventually(lambda: len(accepts._greeted) <= listener.ROOM)
             writer.transport.abort()
         await one.close()

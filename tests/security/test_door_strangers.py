@@ -52,14 +52,14 @@ class Stage:
         self.authority = authority.create_authority(CLUSTER, WALL)
         self.identity = authority.enrolled(self.authority, names.ServerId("id-c1"), WALL)
         self.pin = join_lines.pin(self.authority.ca_pem)
-        self.heard: list[join_messages.Carried] = []
+        self.requests: list[join_messages.Carried] = []
         self.links: list[str] = []
         self.answer: tuple[str, bytes] = ("unauthenticated", b"{}")
         self.wait: anyio.Event | None = None
         self.place = join_client.Place(ADDRESS, 0)
 
     async def ask(self, carried: bytes) -> tuple[str, bytes]:
-        self.heard.append(join_messages.carried(carried))
+        self.requests.append(join_messages.carried(carried))
         if self.wait is not None:
             await self.wait.wait()
         return self.answer
@@ -150,7 +150,7 @@ def played(act: Callable[[Stage], object], **changes: Any) -> Stage:
 
 def test_a_stranger_is_greeted_asks_once_and_is_answered() -> None:
     stage = played(lambda stage: stage.knock(), answer=("", b'{"grant":""}'))
-    assert [(one.source, one.body) for one in stage.heard] == [(ADDRESS, join_messages.encode(GOOD))]
+    assert [(one.source, one.body) for one in stage.requests] == [(ADDRESS, join_messages.encode(GOOD))]
     assert stage.links == []
 
 
@@ -171,7 +171,7 @@ def test_the_mutual_tls_of_the_port_is_what_it_was() -> None:
     stage = played(act)
     assert len(stage.links) == 1
     assert "id-n1" in stage.links[0]
-    assert stage.heard == []
+    assert stage.requests == []
 
 
 def _trusting_all(identity: authority.Identity) -> ssl.SSLContext:
@@ -237,7 +237,7 @@ def test_any_other_message_closes_the_connection_and_is_not_forwarded(
 
     stage, closed = anyio.run(main)
     assert closed == dict.fromkeys(SPEECHES, True)
-    assert [one.body for one in stage.heard] == [join_messages.encode(GOOD)]
+    assert [one.body for one in stage.requests] == [join_messages.encode(GOOD)]
     assert stage.links == []
 
 
@@ -250,7 +250,7 @@ def test_a_source_that_comes_too_often_is_turned_away_and_others_are_not() -> No
                 stage.knock()
         assert stage.knock("127.0.90.2").code == "unauthenticated"
 
-    assert len(played(act, clock=Slow()).heard) == enrollment.PACE.burst + 1
+    assert len(played(act, clock=Slow()).requests) == enrollment.PACE.burst + 1
 
 
 def test_no_more_than_so_many_are_inside_at_once_however_many_sources_they_have() -> None:
@@ -269,7 +269,7 @@ def test_no_more_than_so_many_are_inside_at_once_however_many_sources_they_have(
                 for number in range(enrollment.ROOM):
                     tasks.start_soon(anyio.to_thread.run_sync, come, f"127.0.91.{number + 1}")
                 with anyio.fail_after(CLOSED_S):
-                    while len(stage.heard) < enrollment.ROOM:  # noqa: ASYNC110 they come in other threads
+                    while len(stage.requests) < enrollment.ROOM:  # noqa: ASYNC110 they come in other threads
                         await anyio.sleep(0.01)
                 await anyio.to_thread.run_sync(come, "127.0.91.99")
                 assert codes == [requests.BUSY]
@@ -291,7 +291,7 @@ def test_whoever_comes_in_and_asks_nothing_gives_way_to_whoever_does() -> None:
                 raw.sendall(streams.JOIN.preface[: 1 + number % 3])
             assert stage.knock("127.0.91.99").code == "unauthenticated"
 
-    assert len(played(act, clock=Slow()).heard) == 1
+    assert len(played(act, clock=Slow()).requests) == 1
 
 
 def test_a_listener_that_stops_does_not_wait_for_whoever_waits_for_mic() -> None:
@@ -309,7 +309,7 @@ def test_a_listener_that_stops_does_not_wait_for_whoever_waits_for_mic() -> None
                 stage.wait = anyio.Event()
                 tasks.start_soon(anyio.to_thread.run_sync, come, stage)
                 with anyio.fail_after(CLOSED_S):
-                    while not stage.heard:  # noqa: ASYNC110 it comes in another thread
+                    while not stage.requests:  # noqa: ASYNC110 it comes in another thread
                         await anyio.sleep(0.01)
                 begun = anyio.current_time()
             assert anyio.current_time() - begun < CLOSED_S
@@ -330,7 +330,7 @@ def test_a_machine_sends_nothing_to_an_endpoint_of_another_system() -> None:
         assert stage.pin in raised.value.message
         assert "0" * 64 in raised.value.message
 
-    assert played(act).heard == []
+    assert played(act).requests == []
 
 
 def test_a_root_that_is_merely_shown_vouches_for_nobody() -> None:

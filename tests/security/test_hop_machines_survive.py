@@ -80,7 +80,7 @@ class Attack:
             )
         self.feed(events.Arrived(link, peer, cluster.proof(peer)))
         honest = self.made.hello(kind, name, server, ack=rng.choice([None, self.writer.ack()]))
-        self.feed(events.Heard(link, rng.choice([honest, honest, self.writer.frame()])))
+        self.feed(events.FrameReceived(link, rng.choice([honest, honest, self.writer.frame()])))
 
     def step(self) -> None:
         rng, act = self.rng, self.rng.random()
@@ -101,11 +101,11 @@ class Attack:
             raw = self.made.admissions[cluster.sid("c1")].raw
             boot = rng.choice(frames.INTEGERS)
             welcome = messages.Welcome(1, cluster.CLUSTER, boot, objects.Numbers(), raw)
-            self.feed(events.Heard(names.LinkId(self.links), welcome))
+            self.feed(events.FrameReceived(names.LinkId(self.links), welcome))
         else:
             link = names.LinkId(rng.randint(max(1, self.links - 12), self.links))
             frame = wire.decode(wire.encode(self.writer.frame())[wire.HEADER_BYTES :])
-            self.feed(events.Heard(link, frame))
+            self.feed(events.FrameReceived(link, frame))
 
 
 @pytest.mark.parametrize("kind", ["mic", "ic", "shell"])

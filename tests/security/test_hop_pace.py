@@ -62,20 +62,20 @@ async def stage() -> AsyncIterator[tuple[Counting, link.Link, link.Link]]:
         await server.close("over")
 
 
-async def test_a_flood_of_frames_is_taken_at_a_pace_and_the_next_child_is_heard_meanwhile() -> None:
+async def test_a_flood_of_frames_is_throttled_and_other_children_are_still_served() -> None:
     made = CLOCK.monotonic()  # a connection earns its allowance from the moment it opens
     async with stage() as (parent, good, bad):
         flood = wire.encode(BEAT) * (20 * limits.FRAMES_AT_ONCE)
         begun = CLOCK.monotonic()
         bad._transport.write(flood)
-        heard = 0
+        received = 0
         while CLOCK.monotonic() - begun < WINDOW_S or max(parent.frames.values()) < limits.FRAMES_AT_ONCE:
             good.send(BEAT)
             await asyncio.sleep(0.01)
-            heard += 1
+            received += 1
         took = CLOCK.monotonic() - made
         first, second = sorted(parent.frames.values())
-        assert first >= heard - 20
+        assert first >= received - 20
         assert limits.FRAMES_AT_ONCE <= second <= limits.FRAMES_AT_ONCE + took * limits.FRAMES_PER_S + 1
         assert parent.closed_ == []
 

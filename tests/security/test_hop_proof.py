@@ -124,7 +124,7 @@ def test_a_parent_with_the_wrong_key_is_rejected(made: cluster.Cluster, child: s
     welcome = messages.Welcome(
         1, cluster.CLUSTER, 0, made.content.numbers, made.admissions[cluster.sid("c1")].raw
     )
-    outputs = one.handle(events.Heard(link, welcome), 1.0)
+    outputs = one.handle(events.FrameReceived(link, welcome), 1.0)
     assert one.subscriber.link is None
     (close,) = [each for each in outputs if isinstance(each, events.Close)]
     assert "does not match its membership record" in close.reason
@@ -160,10 +160,10 @@ def test_an_expired_peer_may_only_receive_ack_and_renew(
     assert ("trust" in offered) == (child.admit.scope is not permissions.Scope.NOTHING)
     publisher = served.peers if isinstance(served, core.Shell) else served.publisher
     upward = messages.Offer((made.trust.raw,), None)
-    assert publisher.handle(events.Heard(names.LinkId(1), upward), 2.0) == ()
+    assert publisher.handle(events.FrameReceived(names.LinkId(1), upward), 2.0) == ()
     rolled = messages.Rollup(1, True, (messages.Row(cluster.sid("n2"), True, made.ack()),))
-    assert publisher.handle(events.Heard(names.LinkId(1), rolled), 2.0) == ()
-    acked = publisher.handle(events.Heard(names.LinkId(1), messages.Ack(made.ack())), 2.0)
+    assert publisher.handle(events.FrameReceived(names.LinkId(1), rolled), 2.0) == ()
+    acked = publisher.handle(events.FrameReceived(names.LinkId(1), messages.Ack(made.ack())), 2.0)
     assert bool(acked) == (child.admit.scope in permissions.ACKS)
 
 

@@ -49,7 +49,7 @@ def dialled(made, answer, *, kind=KINDS.SHELL, unplaced=True, peer="c1"):
             outputs = child.handle(events.DialFailed(dial.dial, "refused"), now)
         else:
             child.handle(events.Opened(dial.dial, link, sid(peer), cluster.proof(peer)), now)
-            outputs = child.handle(events.Heard(link, frame), now)
+            outputs = child.handle(events.FrameReceived(link, frame), now)
         assert child.link is None
     return found, child
 

@@ -114,7 +114,7 @@ class Stage:
             reader, writer = await self.known(name)
             writer.write(wire.encode(self.made.hello(KINDS.SHELL, "", name)))
             try:
-                assert isinstance(await heard(reader), messages.Welcome)
+                assert isinstance(await read_frame(reader), messages.Welcome)
             except (asyncio.IncompleteReadError, ConnectionError):
                 writer.transport.abort()
                 if asyncio.get_running_loop().time() < deadline:
@@ -123,7 +123,7 @@ class Stage:
                 return reader, writer
 
 
-async def heard(reader: asyncio.StreamReader) -> messages.AnyFrame:
+async def read_frame(reader: asyncio.StreamReader) -> messages.AnyFrame:
     size = int.from_bytes(await reader.readexactly(4), "big")
     return wire.decode(await reader.readexactly(size))
 
@@ -224,7 +224,7 @@ async def ended(connection: Raw) -> list[messages.AnyFrame]:
     try:
         async with soon(CLOSED_S):
             while True:
-                frames.append(await heard(reader))
+                frames.append(await read_frame(reader))
     except (asyncio.IncompleteReadError, ConnectionError, ssl.SSLError):
         return frames
     finally:

@@ -207,7 +207,7 @@ def test_a_scope_reads_only_what_the_table_allows(made: cluster.Cluster, scope: 
     served = admitted(made, scope)
     link = names.LinkId(1)
     served.handle(events.Arrived(link, cluster.sid("n1")), 0.0)
-    outputs = served.handle(events.Heard(link, made.hello(KINDS.SHELL, "")), 0.0)
+    outputs = served.handle(events.FrameReceived(link, made.hello(KINDS.SHELL, "")), 0.0)
     raws = [raw for offer in cluster.sent_frames(outputs, messages.Offer) for raw in offer.objects]  # type: ignore[union-attr]
     content = made.content
     assert content.target is not None
@@ -227,11 +227,11 @@ def test_a_scope_reads_only_what_the_table_allows(made: cluster.Cluster, scope: 
     assert bool(others & set(raws)) == ("admissions" in found)
     offered = any(offer.body is not None for offer in cluster.sent_frames(outputs, messages.Offer))  # type: ignore[union-attr]
     pull = messages.Pull(made.digest, "", 0)
-    pulled = cluster.sent_frames(served.handle(events.Heard(link, pull), 0.0), messages.Chunk)
+    pulled = cluster.sent_frames(served.handle(events.FrameReceived(link, pull), 0.0), messages.Chunk)
     assert bool(pulled) == offered
     found |= {"body"} if pulled else set()
     assert found == READS[scope]
-    again = served.handle(events.Heard(link, messages.Newest(objects.Numbers())), 0.0)
+    again = served.handle(events.FrameReceived(link, messages.Newest(objects.Numbers())), 0.0)
     assert [raw for offer in cluster.sent_frames(again, messages.Offer) for raw in offer.objects] == raws  # type: ignore[union-attr]
 
 
@@ -240,18 +240,18 @@ def test_a_scope_sends_only_what_the_table_allows(made: cluster.Cluster, scope: 
     served = admitted(made, scope)
     link = names.LinkId(1)
     served.handle(events.Arrived(link, cluster.sid("n1")), 0.0)
-    served.handle(events.Heard(link, made.hello(KINDS.SHELL, "")), 0.0)
+    served.handle(events.FrameReceived(link, made.hello(KINDS.SHELL, "")), 0.0)
     frames: dict[str, messages.AnyFrame] = {
         "offer": messages.Offer((b"x",), None),
         "chunk": messages.Chunk(made.digest, "", 0, 1, 1, b"x"),
         "ack": messages.Ack(made.ack()),
         "rollup": messages.Rollup(1, True, ()),
     }
-    heard = (publisher.UpwardOffer, publisher.UpwardChunk, publisher.ChildAck, publisher.ChildRollup)
+    received = (publisher.UpwardOffer, publisher.UpwardChunk, publisher.ChildAck, publisher.ChildRollup)
     found = {
         word
         for word, frame in frames.items()
-        if any(isinstance(one, heard) for one in served.handle(events.Heard(link, frame), 0.0))
+        if any(isinstance(one, received) for one in served.handle(events.FrameReceived(link, frame), 0.0))
     }
     assert found == SAYS[scope]
 
@@ -422,6 +422,8 @@ def test_before_the_welcome_a_parent_can_send_no_request(made: cluster.Cluster) 
         dials = [one for one in served.subscriber.follow(better, 5.0) if isinstance(one, events.Dial)]
         candidate = names.LinkId(901)
         served.handle(events.Opened(dials[0].dial, candidate, cluster.sid("c2"), cluster.proof("c2")), 5.0)
-        outputs = served.handle(events.Heard(candidate, messages.Ask(1, "status", "", True, b"")), 5.0)
+        outputs = served.handle(
+            events.FrameReceived(candidate, messages.Ask(1, "status", "", True, b"")), 5.0
+        )
         assert outcome(outputs) == "nothing"
         assert served.subscriber.link == link

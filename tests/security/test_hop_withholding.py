@@ -41,7 +41,7 @@ def through(
     outputs: list[object] = []
     for second in range(2, seconds, 2):
         raw = fresh(made, second if renew else 2, seq)
-        outputs += shell.handle(events.Heard(link, beat(made, raw)), float(second))
+        outputs += shell.handle(events.FrameReceived(link, beat(made, raw)), float(second))
         outputs += shell.handle(events.Tick(), float(second))
     return outputs
 
@@ -83,10 +83,10 @@ def test_a_child_leaves_a_withholding_parent_once_another_parent_has_newer_data(
 def test_a_month_old_heartbeat_does_not_count(made: cluster.Cluster) -> None:
     shell = made.shell()
     link = cluster.linked_upwards(shell, made)
-    shell.handle(events.Heard(link, beat(made, fresh(made, 500, term=3))), 2.0)
+    shell.handle(events.FrameReceived(link, beat(made, fresh(made, 500, term=3))), 2.0)
     newest = shell.subscriber.freshness.raw
     for count, term in ((500, 3), (499, 3), (9999, 2)):
-        shell.handle(events.Heard(link, beat(made, fresh(made, count, term=term))), 3.0)
+        shell.handle(events.FrameReceived(link, beat(made, fresh(made, count, term=term))), 3.0)
         assert shell.subscriber.freshness.raw == newest
         assert shell.subscriber.freshness.received == 2.0
 
@@ -142,11 +142,13 @@ async def test_nothing_private_is_served_to_anybody() -> None:
         tree.sent.clear()
         other = names.Digest("0" * 64)
         for digest in (other, names.Digest(draft["draft"])):
-            tree.feed(events.Heard(tree.links[mic_world.FIRST], messages.Pull(digest, "", 0)))
+            tree.feed(events.FrameReceived(tree.links[mic_world.FIRST], messages.Pull(digest, "", 0)))
         assert [one for one in tree.sent if isinstance(one.frame, messages.Chunk)] == []
         for verb in ("/private/term", "kv.get", "store.get", "private", "servers.renew"):
             tree.feed(
-                events.Heard(tree.links[mic_world.FIRST], messages.Ask(9, verb, "", True, b"/private/"))
+                events.FrameReceived(
+                    tree.links[mic_world.FIRST], messages.Ask(9, verb, "", True, b"/private/")
+                )
             )
         await mic_world.until(
             lambda: len([s for s in tree.sent if isinstance(s.frame, messages.Answer)]) == 5

@@ -77,10 +77,10 @@ class Silent:
     deadline = float("inf")
 
     def __init__(self) -> None:
-        self.heard: list[object] = []
+        self.received: list[object] = []
 
     def handle(self, event: object, _now: float) -> tuple[object, ...]:
-        self.heard.append(event)
+        self.received.append(event)
         return (
             (events.Authenticated(event.link),) if isinstance(event, events.Arrived | events.Opened) else ()
         )
@@ -89,7 +89,7 @@ class Silent:
         return ()
 
     def gone(self) -> list[str]:
-        return [one.reason for one in self.heard if isinstance(one, events.Gone)]
+        return [one.reason for one in self.received if isinstance(one, events.Gone)]
 
 
 @contextlib.asynccontextmanager
@@ -144,12 +144,14 @@ def test_a_child_leaves_a_parent_whose_certificate_is_of_a_ca_that_has_gone(
         one = driver.Driver(machine, ground, lambda _output: None)
         parent = events.Parent(names.ServerName("parent"), ADDRESS, server.port)
         one.act((events.Dial(1, parent, 0.0),))
-        await conditions.eventually(lambda: any(isinstance(event, events.Opened) for event in machine.heard))
+        await conditions.eventually(
+            lambda: any(isinstance(event, events.Opened) for event in machine.received)
+        )
         own.trust(rotation.roots[1:])
         await conditions.eventually(machine.gone)
         one.act((events.Dial(2, parent, 0.0),))
         await conditions.eventually(
-            lambda: any(isinstance(event, events.DialFailed) for event in machine.heard)
+            lambda: any(isinstance(event, events.DialFailed) for event in machine.received)
         )
         await one.close("the test ends")
         await server.close("the test ends")
@@ -198,9 +200,9 @@ class Member:
         self.port, other = test_store_strangers.free_port(), test_store_strangers.free_port()
         addresses = {self.members[0]: (ADDRESS, self.port), self.members[1]: (ADDRESS, other)}
         placed = msgspec.structs.replace(group, addresses=addresses)
-        self.heard = test_store_strangers.Heard()
+        self.received = test_store_strangers.FrameRecorder()
         self.transport = transport.Transport(
-            self.members[0], CLUSTER, placed, self.heard, clock.SystemRandom()
+            self.members[0], CLUSTER, placed, self.received, clock.SystemRandom()
         )
 
     async def come(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
@@ -238,12 +240,12 @@ def test_the_port_of_the_store_gives_up_whoever_is_no_member_any_more(
         try:
             ends = await one.come()
             async with asyncio.timeout(WAIT_S):
-                await one.heard.first.wait()
+                await one.received.first.wait()
             TROUBLES[trouble](one)
             await closed(*ends)
             with contextlib.suppress(OSError):
                 await closed(*await one.come())
-            assert len(one.heard.frames) == 1
+            assert len(one.received.frames) == 1
         finally:
             await one.transport.close()
 

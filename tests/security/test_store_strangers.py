@@ -25,7 +25,7 @@ _HEAD = struct.Struct("<IB")
 _LAST = 1
 
 
-class Heard:
+class FrameRecorder:
     def __init__(self) -> None:
         self.frames: list[tuple[str, messages.Frame]] = []
         self.first = asyncio.Event()
@@ -94,7 +94,7 @@ def free_port() -> int:
     return ports.free(ADDRESS)
 
 
-def test_nobody_but_a_member_is_heard_at_the_stores_port() -> None:
+def test_the_store_port_accepts_only_members() -> None:
     complaints: list[str] = []
 
     async def attack(port: int, context: ssl.SSLContext, data: bytes) -> None:
@@ -108,7 +108,7 @@ def test_nobody_but_a_member_is_heard_at_the_stores_port() -> None:
 
     async def main() -> None:
         asyncio.get_running_loop().set_exception_handler(lambda _, context: complaints.append(str(context)))
-        held, heard = authority.create_authority(cluster.CLUSTER, WALL), Heard()
+        held, received = authority.create_authority(cluster.CLUSTER, WALL), FrameRecorder()
         own, port = authority.enrolled(held, ME, WALL), free_port()
         group = transport.Group(
             {ME: (ADDRESS, port), OTHER: (ADDRESS, free_port())},
@@ -116,19 +116,19 @@ def test_nobody_but_a_member_is_heard_at_the_stores_port() -> None:
             lambda: tls.client_context(own),
             lambda der: tls.identified(der, cluster.CLUSTER, WALL).server_id,
         )
-        one = transport.Transport(ME, cluster.CLUSTER, group, heard, clock.SystemRandom())
+        one = transport.Transport(ME, cluster.CLUSTER, group, received, clock.SystemRandom())
         await one.start()
         try:
             async with asyncio.TaskGroup() as tasks:
                 for context, data in ATTACKS.values():
                     tasks.create_task(attack(port, context(held), data))
-            assert heard.frames == []
+            assert received.frames == []
             _, writer = await asyncio.open_connection(ADDRESS, port, ssl=of(held, "c2"), server_hostname="")
             writer.write(hello(OTHER) + FRAME)
             async with asyncio.timeout(CLOSED_S):
-                await heard.first.wait()
+                await received.first.wait()
             writer.transport.abort()
-            assert [sender for sender, _ in heard.frames] == [OTHER]
+            assert [sender for sender, _ in received.frames] == [OTHER]
         finally:
             await one.close()
 

@@ -179,7 +179,7 @@ class Network:
         self.engine.note(end.process.host, end.link)
         self.engine.mix(payload)
         self.watch(end.process, frame)
-        end.process.feed(events.Heard(end.link, frame))
+        end.process.feed(events.FrameReceived(end.link, frame))
 
     def _ended(self, end: _End, reason: str) -> None:
         end.open = False

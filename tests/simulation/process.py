@@ -84,8 +84,10 @@ class Process:
 
     def call(self, item: events.Input | Thunk) -> None:
         """One input, or another method of the machine, given the time."""
-        if isinstance(item, events.Heard) and isinstance(item.frame, messages.SplitAck):  # as the driver
-            item = events.Heard(item.link, split_acks.whole(item.frame))
+        if isinstance(item, events.FrameReceived) and isinstance(
+            item.frame, messages.SplitAck
+        ):  # as the driver
+            item = events.FrameReceived(item.link, split_acks.whole(item.frame))
         if self.alive:
             self._inbox.append(item)
             self._work()

@@ -37,7 +37,7 @@ class Node(raft_world.Node):
     def fitting(self, inbox):
         for given in inbox:
             if isinstance(given, messages.Received):
-                self.liveness.heard(given.sender, self.clock)
+                self.liveness.record_contact(given.sender, self.clock)
         return inbox
 
     def perform(self, outputs):

@@ -52,10 +52,10 @@ class RelayProcess(process.Process):
 
     def call(self, item: events.Input | process.Thunk) -> None:
         """As its driver: acks and heartbeats wait for others, and come before everything that arrives after them."""
-        heard = isinstance(item, events.Heard) and item.link in self.machine.publisher.children
-        if heard and isinstance(item.frame, messages.Ack | messages.SplitAck):
+        received = isinstance(item, events.FrameReceived) and item.link in self.machine.publisher.children
+        if received and isinstance(item.frame, messages.Ack | messages.SplitAck):
             self._acked(item.link, item.frame)
-        elif heard and isinstance(item.frame, messages.Heartbeat) and not item.frame.fresh:
+        elif received and isinstance(item.frame, messages.Heartbeat) and not item.frame.fresh:
             self._beaten(item.link, item.frame)
         else:
             self._end_waiting()

@@ -40,7 +40,7 @@ class Party:
         self.partial = bytearray()
         self.full_until = 0.0
         self.bases, self.has_damaged_base = (BASE,), False
-        self.machine, self.connection, self.heard_at = None, None, 0.0
+        self.machine, self.connection, self.last_contact = None, None, 0.0
         self.finished_at = None
 
     def start(self):
@@ -55,7 +55,7 @@ class Party:
         self.site.at(self.site.now + delay_s, lambda: self.connection is connection and action(*arguments))
 
     def take(self, event):
-        self.heard_at = self.site.now
+        self.last_contact = self.site.now
         self.perform(self.machine.handle(event, self.site.now))
 
     def perform(self, outputs):

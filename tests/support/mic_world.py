@@ -156,7 +156,7 @@ class Tree:
 
     def _answer(self, link: names.LinkId, ask: messages.Ask) -> None:
         code, data = self.answers.get(ask.verb, ("not_allowed", b"")) if ask.server else self.relayed
-        self.feed(events.Heard(link, messages.Answer(ask.id, code, True, data)))
+        self.feed(events.FrameReceived(link, messages.Answer(ask.id, code, True, data)))
 
     def feed(self, event: events.Input) -> None:
         self.act(self._mic.machine.handle(event, self._world.clock.now))
@@ -171,7 +171,7 @@ class Tree:
         )
         self.links[server] = link
         self.feed(events.Arrived(link, server, events.Proof(admission.content.key_digest)))
-        self.feed(events.Heard(link, hello))
+        self.feed(events.FrameReceived(link, hello))
 
     def connect_relay(self, role: str, server: names.ServerId, *below: names.ServerId) -> None:
         """Connect the IC of that server, with the links of the given servers."""
@@ -182,9 +182,9 @@ class Tree:
             1, CLUSTER, messages.ChildKind.IC, role, 1, objects.Numbers(), "", admission.raw, None
         )
         self.feed(events.Arrived(link, server, events.Proof(admission.content.key_digest)))
-        self.feed(events.Heard(link, hello))
+        self.feed(events.FrameReceived(link, hello))
         rows = tuple(messages.Row(one, True, None) for one in below)
-        self.feed(events.Heard(link, messages.Rollup(1, True, rows)))
+        self.feed(events.FrameReceived(link, messages.Rollup(1, True, rows)))
 
     def ack(
         self,
@@ -197,11 +197,11 @@ class Tree:
         self._epochs += 1
         content, epoch = self._mic.ctx.state.content, names.Epoch(1, self._epochs)
         state = messages.AckState(content.version, content.digest, level, outcome, epoch, roles=roles)
-        self.feed(events.Heard(self.links[server], messages.Ack(state)))
+        self.feed(events.FrameReceived(self.links[server], messages.Ack(state)))
 
     def say(self, server: names.ServerId, state: messages.AckState) -> None:
         """Send this ack of a server."""
-        self.feed(events.Heard(self.links[server], messages.Ack(state)))
+        self.feed(events.FrameReceived(self.links[server], messages.Ack(state)))
 
     def leave(self, server: names.ServerId) -> None:
         self.feed(events.Gone(self.links.pop(server), "gone"))

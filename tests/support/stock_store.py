@@ -69,12 +69,14 @@ class Machine:
 
     def __init__(self, state: mvcc.State) -> None:
         self.replica = replica.Replica(state)
-        self.heard: Callable[[commands.Command | None, mvcc.Result], None] = lambda _command, _result: None
+        self.on_applied: Callable[[commands.Command | None, mvcc.Result], None] = lambda _command, _result: (
+            None
+        )
 
     def apply(self, data: bytes) -> mvcc.Result:
         command = commands.decode(data)
         result = self.replica.apply(command)
-        self.heard(command, result)
+        self.on_applied(command, result)
         return result
 
     def __reduce__(self) -> tuple[Callable[[tuple[bytes, ...]], "Machine"], tuple[tuple[bytes, ...]]]:
@@ -138,7 +140,7 @@ class StockStore:
         self._deliver = deliver
         self._clock = clock
         self._machine = node.machine
-        self._machine.heard = self._heard
+        self._machine.on_applied = self._on_applied
         self._leases: leases.LeaseClock | None = None
         self._closed = False
         self._ticking = asyncio.get_running_loop().create_task(self._tick_on())
@@ -240,7 +242,7 @@ class StockStore:
             self._replica.replace(self.node.machine.replica.state)
             self.node.machine.replica = self._replica
             self._machine = self.node.machine
-            self._machine.heard = self._heard
+            self._machine.on_applied = self._on_applied
         if not self.node.leading():
             self._leases = None
         elif self._leases is None:
@@ -249,7 +251,7 @@ class StockStore:
             for expire in self._leases.due(self._clock.monotonic()):
                 self.node.apply(commands.encode(expire))
 
-    def _heard(self, command: commands.Command | None, result: mvcc.Result) -> None:
+    def _on_applied(self, command: commands.Command | None, result: mvcc.Result) -> None:
         if self._leases is not None:
             self._leases.applied(command, result, self._replica.state, self._clock.monotonic())
 

@@ -33,13 +33,13 @@ class Connection(asyncio.Protocol):
         self.on_lost: Callable[[], None] = lambda: None
         self.pause_s = 0
         """How many seconds longer than usual the peer may stay silent, as the peer has announced."""
-        self._heard_at = time.monotonic()
+        self._last_contact_at = time.monotonic()
         self._buffer = bytearray()
 
     @property
     def patience_s(self) -> float:
         """Return how much longer the peer may stay silent before the connection counts as lost."""
-        return self._heard_at + streams.KEYS.silent_s + self.pause_s - time.monotonic()
+        return self._last_contact_at + streams.KEYS.silent_s + self.pause_s - time.monotonic()
 
     def send(self, message: bytes) -> None:
         self.transport.write(framed(message))
@@ -48,7 +48,7 @@ class Connection(asyncio.Protocol):
         self.transport = typing.cast("asyncio.Transport", transport)
 
     def data_received(self, data: bytes) -> None:
-        buffer, self._heard_at = self._buffer, time.monotonic()
+        buffer, self._last_contact_at = self._buffer, time.monotonic()
         if not buffer and len(data) == _HEADER_BYTES + int.from_bytes(data[:_HEADER_BYTES], "big"):
             self.on_message(data[_HEADER_BYTES:])
             return

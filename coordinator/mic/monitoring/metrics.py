@@ -162,7 +162,7 @@ def _of_servers(ctx: context.RequestContext) -> Iterator[measurements.Family]:
             )
             everywhere.update(word for condition in each for word in condition)
             ages_s = [
-                0.0 if _is_heard(one) else max(0.0, now - one.since)
+                0.0 if _is_accounted_for(one) else max(0.0, now - one.since)
                 for one, condition in zip(facts, each, strict=True)
                 if condition.presence != conditions.NOT_INSTALLED
             ]
@@ -246,7 +246,7 @@ def _of_groups(ctx: context.RequestContext) -> Iterator[measurements.Family]:
     )
 
 
-def _is_heard(facts: convergence.Facts) -> bool:
+def _is_accounted_for(facts: convergence.Facts) -> bool:
     """Return whether the server is connected or in maintenance."""
     return bool(facts.links) or facts.sync is convergence.Sync.MAINTENANCE
 

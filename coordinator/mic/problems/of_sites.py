@@ -119,7 +119,7 @@ class Survey:
 
     # --- presence -------------------------------------------------------------------------------------------------
 
-    def _last_heard(self, servers: Sequence[names.ServerId]) -> float:
+    def _last_contact(self, servers: Sequence[names.ServerId]) -> float:
         clock, last = self._ctx.clock, max(self._observed.facts[server].since for server in servers)
         return clock.wall() - max(0.0, clock.monotonic() - last)
 
@@ -142,7 +142,7 @@ class Survey:
             wording.listing(causes, separator="; ") or "no server of the site is connected",
             f"tiercast status --site {site}",
             site,
-            since=self._last_heard(servers),
+            since=self._last_contact(servers),
             silenced=self._observed.excused.issuperset(servers),
         )
 
@@ -156,7 +156,7 @@ class Survey:
             f"server {item.name} is offline",
             cause or self._why_offline(server) or "it is not connected, although its site is online",
             f"tiercast describe {item.name}",
-            since=self._last_heard((server,)),
+            since=self._last_contact((server,)),
         )
         return self._at(problem, item.site, item.name)
 

@@ -123,7 +123,7 @@ def _rejection(failure: server_requests.Failure) -> _Outcome:
 
 async def _follow(ctx: context.RequestContext, session: sessions.Session) -> _Outcome:
     """Fetch the session's data until the server has reported the outcome and nothing is left to fetch."""
-    outcome, heard_at = None, anyio.current_time()
+    outcome, last_contact = None, anyio.current_time()
     while outcome is None or (session.received < session.size and not session.stop_reason):
         session.interruption = anyio.CancelScope()
         with session.interruption:
@@ -131,8 +131,8 @@ async def _follow(ctx: context.RequestContext, session: sessions.Session) -> _Ou
             if not isinstance(piece, _Failure):
                 outcome = piece.outcome
                 if not session.stop_reason:
-                    heard_at = anyio.current_time()
-                elif outcome is None and anyio.current_time() - heard_at > limits.EXEC_SILENT_S:
+                    last_contact = anyio.current_time()
+                elif outcome is None and anyio.current_time() - last_contact > limits.EXEC_SILENT_S:
                     return _Outcome(exec_messages.UNKNOWN, detail="the command does not stop")
                 session.buffer += piece.data
                 session.size, session.is_connected = piece.size, True
@@ -146,7 +146,7 @@ async def _follow(ctx: context.RequestContext, session: sessions.Session) -> _Ou
                 return outcome or _Outcome(exec_messages.UNKNOWN, detail=detail)
             session.is_connected = False
             session.line.pace.fail()
-            if anyio.current_time() - heard_at > limits.EXEC_SILENT_S:
+            if anyio.current_time() - last_contact > limits.EXEC_SILENT_S:
                 detail = f"the server has not responded for {durations.written(limits.EXEC_SILENT_S)}, after which it ends the session"
                 return outcome or _Outcome(exec_messages.UNKNOWN, detail=detail)
             await anyio.sleep(PAUSE_S)

@@ -49,7 +49,7 @@ class Freshness(msgspec.Struct):
     seen: store_signs.Signs = msgspec.field(default_factory=store_signs.Signs)
     """The store's commit positions that this child and the processes below it have seen in coordinator heartbeats."""
 
-    def heard(self, raw: bytes, keyring: signing.Keyring, now: float) -> bool:
+    def on_heartbeat(self, raw: bytes, keyring: signing.Keyring, now: float) -> bool:
         """Verify and record a signed coordinator heartbeat, and return whether it is newer than the previous
         heartbeat.
 

@@ -233,7 +233,9 @@ class Subscriber:
 
     def handle(self, event: events.Input, now: float) -> tuple[Output, ...]:
         """Handle one input. Inputs for connections that do not belong to this subscriber are ignored."""
-        if isinstance(event, events.Heard):  # faster than `match`, for the two inputs of every revision
+        if isinstance(
+            event, events.FrameReceived
+        ):  # faster than `match`, for the two inputs of every revision
             return self._on_frame(event, now)
         if isinstance(event, events.Stored):
             outputs = self.intake.stored(event.ticket, event.problem, event.lacks)
@@ -376,7 +378,7 @@ class Subscriber:
             attempt.heard = attempt.receiving_at = now
         return ()
 
-    def _on_frame(self, event: events.Heard, now: float) -> tuple[Output, ...]:
+    def _on_frame(self, event: events.FrameReceived, now: float) -> tuple[Output, ...]:
         attempt = self._search.by_link(event.link)
         if attempt is None:
             return ()
@@ -532,7 +534,7 @@ class Subscriber:
 
     def _on_coordinator_heartbeat(self, raw: bytes, now: float) -> tuple[Output, ...]:
         try:
-            newer = self.freshness.heard(raw, self.intake.keyring, now)
+            newer = self.freshness.on_heartbeat(raw, self.intake.keyring, now)
         except (errors.SignatureError, msgspec.DecodeError, UnicodeDecodeError) as problem:
             previous_error, self._freshness_error = self._freshness_error, redaction.reason(problem)
             if previous_error == self._freshness_error:

@@ -232,7 +232,9 @@ def _voters(
     if record.holder is None:
         return old
     is_local = record.holder.server == coordinator.me
-    holder_report = coordinator.report(now) if is_local else coordinator.heard(record.holder.server, now)
+    holder_report = (
+        coordinator.report(now) if is_local else coordinator.recent_report(record.holder.server, now)
+    )
     if holder_report is None or record.holder.server in holder_report.departed:
         return old
     if (

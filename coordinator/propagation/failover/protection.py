@@ -49,8 +49,11 @@ def _state(record: records.Record, view: succession.View) -> tuple[str, str]:
                 group_states.NO_ACTIVE,
                 record.failure or f"{holder.server} was stopped, and no standby has taken over",
             )
-        is_heard = any(one.told.is_synced and not one.cut_off for one in view.seen.values())
-        return group_states.UNKNOWN if is_heard and not view.lapsed else group_states.NO_ACTIVE, waits
+        has_synced_standby = any(one.told.is_synced and not one.cut_off for one in view.seen.values())
+        return (
+            group_states.UNKNOWN if has_synced_standby and not view.lapsed else group_states.NO_ACTIVE,
+            waits,
+        )
     if seen.told.failing:
         is_blocked = seen.told.mode != activity.ACTIVE and not seen.told.crashed
         return group_states.NO_ACTIVE, f"{holder} {'cannot start' if is_blocked else 'keeps crashing'}"

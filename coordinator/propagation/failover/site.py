@@ -84,7 +84,7 @@ def may_exit(participant: voting.Participant, now: float) -> bool:
     may_hand_over = record.settings.lease_s != records.INDEFINITE and bool(record.synced or record.successor)
     if record.holder.server == participant.me:
         return not may_hand_over
-    holder = participant.heard(record.holder.server, now)
+    holder = participant.recent_report(record.holder.server, now)
     if holder is None or participant.me not in record.settings.voters:
         return True
     return record.holder.server in holder.departed and not may_hand_over
@@ -120,7 +120,9 @@ def _may_take_over(participant: voting.Participant, site: Site, now: float) -> b
     holder, instances = record.holder, set(record.instances)
     if holder is None or holder.server != participant.me or record.successor is not None:
         return False
-    reports = [participant.heard(one.server, now) for one in instances if one.server != participant.me]
+    reports = [
+        participant.recent_report(one.server, now) for one in instances if one.server != participant.me
+    ]
     return (
         bool(contest.lease_s and reports and record.started)
         and instances <= set(contest.instances)

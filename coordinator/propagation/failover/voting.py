@@ -78,7 +78,7 @@ class Orders(msgspec.Struct, frozen=True):
     items: tuple[Order, ...]
 
 
-class _Heard(msgspec.Struct, frozen=True):
+class _ReceivedReport(msgspec.Struct, frozen=True):
     report: records.Report
     at: float
 
@@ -116,7 +116,7 @@ class Participant:
         self._held_lease_s = records.INDEFINITE
         """The length of the lease that ends at `_until_s`. A longer lease counts only once the voters have granted it."""
         self._passed_on_s = 0.0
-        self._heard: dict[names.ServerName, _Heard] = {}
+        self._received: dict[names.ServerName, _ReceivedReport] = {}
         self._instances: tuple[activity.InstanceReport, ...] = ()
         self._observed: records.Version | None = None
         self._ballot = records.NO_BALLOT
@@ -162,7 +162,7 @@ class Participant:
         if self.is_changing or self.is_leaving or not record.is_site_run:
             return False
         for contact in record.settings.contacts:
-            received = self._heard.get(contact.server)
+            received = self._received.get(contact.server)
             if contact.server != self.me and (
                 received is None
                 or now - received.at >= within_s
@@ -185,17 +185,17 @@ class Participant:
     @property
     def departed(self) -> tuple[names.ServerName, ...]:
         """Return the servers whose latest report says that they are stopping."""
-        others = (server for server, received in self._heard.items() if server in received.report.departed)
+        others = (server for server, received in self._received.items() if server in received.report.departed)
         return (self.me, *others) if self.is_leaving else tuple(others)
 
     # --- inputs -----------------------------------------------------------------------------------------------------
 
     def receive(self, sender: names.ServerName, report: records.Report, now: float) -> None:
         """Handle the failover report of another participant, which may advance the vote or extend a lease."""
-        previous = self._heard.get(sender)
+        previous = self._received.get(sender)
         if previous is not None and report.stamp < previous.report.stamp and now - previous.at < FRESH_S:
             return
-        self._heard[sender] = _Heard(report, now)
+        self._received[sender] = _ReceivedReport(report, now)
         self._present_at |= dict.fromkeys((sender, *report.hears), now)
         peer_vote = report.vote
         if peer_vote.record.version > self.record.version:
@@ -313,7 +313,10 @@ class Participant:
         """Return the names of this participant and of all participants from which it has recently received a
         report.
         """
-        return (self.me, *(server for server, received in self._heard.items() if now - received.at < FRESH_S))
+        return (
+            self.me,
+            *(server for server, received in self._received.items() if now - received.at < FRESH_S),
+        )
 
     def states(self, now: float) -> dict[standby.Instance, activity.InstanceReport]:
         """Return the states of the local instances, and of those that have been reported recently."""
@@ -328,14 +331,14 @@ class Participant:
         """Return whether this participant reaches a majority of the voters."""
         return self._is_majority(self.reachable(now))
 
-    def heard(self, server: names.ServerName, now: float) -> records.Report | None:
+    def recent_report(self, server: names.ServerName, now: float) -> records.Report | None:
         """Return the last failover report from `server`, or None if no report has arrived within `FRESH_S`."""
-        received = self._heard.get(server)
+        received = self._received.get(server)
         return received.report if received is not None and now - received.at < FRESH_S else None
 
     def silent_s(self, server: names.ServerName, now: float) -> float:
         """Return for how long this participant has received no report from `server`."""
-        received = self._heard.get(server)
+        received = self._received.get(server)
         return now - (self._began if received is None else received.at)
 
     def absent_s(self, server: names.ServerName, now: float) -> float:
@@ -448,7 +451,7 @@ class Participant:
 
     def _votes(self) -> Iterator[tuple[names.ServerName, records.Vote]]:
         yield self.me, self.vote
-        for server, received in self._heard.items():
+        for server, received in self._received.items():
             if received.report.vote.record.version == self.record.version:
                 yield server, received.report.vote
 
@@ -508,7 +511,7 @@ class Participant:
             return
         start_times = []
         for voter in record.settings.voters:
-            received, backs = self._heard.get(voter), self._backs if voter == self.me else None
+            received, backs = self._received.get(voter), self._backs if voter == self.me else None
             if received is not None and received.report.vote.record.tenure == record.tenure:
                 backs = received.report.backs
             if backs is not None and backs[0] == self._run:
@@ -546,7 +549,7 @@ class Participant:
         holder = self.record.holder
         if holder is None:
             return None
-        received = self._heard.get(holder.server)
+        received = self._received.get(holder.server)
         states = (
             self._instances
             if holder.server == self.me
@@ -598,7 +601,12 @@ class Participant:
 
     def _excuse(self, own: activity.InstanceReport | None, now: float) -> str:
         holder, instance_state = self.record.holder, self._holder_state()
-        if own is None or holder is None or instance_state is None or self.heard(holder.server, now) is None:
+        if (
+            own is None
+            or holder is None
+            or instance_state is None
+            or self.recent_report(holder.server, now) is None
+        ):
             return ""
         if placements.awaits_secret(own, instance_state):
             return standby.NEW_SECRET
@@ -612,7 +620,7 @@ class Participant:
     def _recent_reports(self, now: float) -> Iterator[tuple[names.ServerName, records.Report]]:
         return (
             (server, received.report)
-            for server, received in self._heard.items()
+            for server, received in self._received.items()
             if now - received.at < FRESH_S
         )
 
@@ -628,7 +636,7 @@ class Participant:
         if holder is None or holder not in seen or seen[holder].told.mode != activity.ACTIVE:
             self._active_since = math.inf
             return frozenset()
-        active_at = now if holder.server == self.me else self._heard[holder.server].at
+        active_at = now if holder.server == self.me else self._received[holder.server].at
         paused_s = max(0.0, active_at - self._active_at) if seen[holder].told.starting else 0.0
         self._active_since, self._active_at = min(self._active_since + paused_s, active_at), active_at
         self._synced_at = {one: min(at + paused_s, now) for one, at in self._synced_at.items()}
@@ -661,7 +669,7 @@ class Participant:
         stopped.
         """
         record = self.record
-        received = None if record.holder is None else self._heard.get(record.holder.server)
+        received = None if record.holder is None else self._received.get(record.holder.server)
         if received is None or record.holder is None:
             return False
         contacts = {contact.server for contact in record.settings.contacts}
@@ -676,7 +684,7 @@ class Participant:
 
     def _has_spare(self, now: float) -> bool:
         for instance in self.record.synced:
-            report = self.heard(instance.server, now)
+            report = self.recent_report(instance.server, now)
             statuses = () if report is None else report.instances
             if not any(one.role == instance.role and one.synced_ago_s < 0 for one in statuses):
                 return True

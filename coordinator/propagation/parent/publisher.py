@@ -251,7 +251,7 @@ class Publisher:
     def handle(self, event: events.Input, now: float) -> tuple[Output, ...]:
         """Handle an input. Inputs that do not concern children are ignored."""
         match event:
-            case events.Heard():
+            case events.FrameReceived():
                 child = self.children.get(event.link)
                 if child is not None:
                     return self._on_frame(child, event.frame, now)
@@ -311,9 +311,9 @@ class Publisher:
         """Return the time of the next heartbeat, or an earlier time if a connection may time out before then."""
         if self._waiting or self.metered.intervals_s:
             return min(self._beat_at, now + limits.HEARTBEAT_S / 2)
-        heard = min((child.heard for child in self.children.values()), default=now)
+        oldest_contact = min((child.heard for child in self.children.values()), default=now)
         # The delay lets one tick find all the children that have fallen silent together.
-        return min(self._beat_at, max(heard + limits.SILENT_S, now) + EARLY_S)
+        return min(self._beat_at, max(oldest_contact + limits.SILENT_S, now) + EARLY_S)
 
     def beat_early(self, link: names.LinkId, now: float) -> tuple[events.Send, ...]:
         """Send a child its next heartbeat now, if that is almost due, for a packet that is being sent anyway."""

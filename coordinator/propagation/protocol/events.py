@@ -84,7 +84,7 @@ class Arrived(msgspec.Struct, frozen=True):
     proof: Proof = NO_PROOF
 
 
-class Heard(msgspec.Struct, frozen=True):
+class FrameReceived(msgspec.Struct, frozen=True):
     """An input which reports that a frame has arrived on a connection."""
 
     link: names.LinkId
@@ -231,5 +231,5 @@ class Note(msgspec.Struct, frozen=True):
     facts: Mapping[str, str | int | float]
 
 
-Input = Tick | Opened | DialFailed | Arrived | Heard | Receiving | Gone | Stored | Judged
+Input = Tick | Opened | DialFailed | Arrived | FrameReceived | Receiving | Gone | Stored | Judged
 HopOutput = Dial | Send | Authenticated | Close | Store | Judge | Accepted | Note

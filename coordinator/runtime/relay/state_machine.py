@@ -131,7 +131,7 @@ class Relay:
 
     def handle(self, event: events.Input, now: float) -> tuple[Output, ...]:
         """Handle one input, such as a timer tick or an event on the connection to the coordinator or to a server."""
-        if isinstance(event, events.Heard):
+        if isinstance(event, events.FrameReceived):
             return self._on_frame(event, now)
         outputs: list[Output] = []
         match event:
@@ -151,7 +151,7 @@ class Relay:
                 outputs += self._process(self.subscriber.handle(event, now), now)
         return (*outputs, *self._flush(now))
 
-    def _on_frame(self, event: events.Heard, now: float) -> tuple[Output, ...]:
+    def _on_frame(self, event: events.FrameReceived, now: float) -> tuple[Output, ...]:
         child = self.publisher.children.get(event.link)
         if child is None:
             return (*self._process(self._on_other_frame(event, now), now), *self._flush(now))
@@ -220,7 +220,7 @@ class Relay:
         outputs = self.publisher.take_beats(beats)
         return tuple(self._process(outputs, beats[-1][2])) if outputs else None
 
-    def _on_child_frame(self, event: events.Heard, now: float) -> tuple[_Inner, ...]:
+    def _on_child_frame(self, event: events.FrameReceived, now: float) -> tuple[_Inner, ...]:
         link, frame = event.link, event.frame
         if isinstance(frame, messages.Ask):
             denied = not self.publisher.may_ask(link, frame.verb)
@@ -229,7 +229,7 @@ class Relay:
             return self.asks.answered(link, frame)
         return self.publisher.handle(event, now)
 
-    def _on_other_frame(self, event: events.Heard, now: float) -> tuple[_Inner, ...]:
+    def _on_other_frame(self, event: events.FrameReceived, now: float) -> tuple[_Inner, ...]:
         """Handle a frame from the coordinator, or from a child that has not sent its hello yet. A child is not
         authorized before its hello, so its requests are not accepted.
         """

@@ -56,7 +56,7 @@ class TimedRelay(stopwatch.Timed):
     def _ready(self, event: object, _outputs: tuple[object, ...]) -> Iterator[tuple[names.Version, str]]:
         ack = stopwatch.ack_in(event)
         if ack is not None and stopwatch.is_ready(ack):
-            assert isinstance(event, events.Heard)
+            assert isinstance(event, events.FrameReceived)
             child = self._children.get(event.link)
             if child is not None:
                 yield ack.version, child.peer

@@ -30,7 +30,7 @@ from coordinator.support import redaction
 from coordinator.trust import peers, signing
 
 BEAT_S: Final = 1.0
-HEARD_S: Final = 5.0  # a store copy's progress report is ignored after this long
+REPORT_MAX_AGE_S: Final = 5.0  # a store copy's progress report is ignored after this long
 
 _LOG = logs.Log("store")
 
@@ -140,7 +140,9 @@ class Copies:
         reported recently.
         """
         known = self._taking.get(server)
-        return None if known is None or known.heard + HEARD_S < self._clock.monotonic() else known.said
+        return (
+            None if known is None or known.heard + REPORT_MAX_AGE_S < self._clock.monotonic() else known.said
+        )
 
     async def answer_knocks(self, address: str) -> None:
         """Listen on the Raft port, so that future members can check that they can reach this server. This is only

@@ -343,21 +343,21 @@ class _Search:
             listening.listen, at=at, limit_s=limit_s, missing=self._missing, say=self._say
         )
         home = msgspec.structs.replace(self.home, content=content)
-        heard = anyio.run(listen, home, self._ground.clock, self._ground.random)
-        self.sources += _of_offers(heard)
-        for trust in (content.trust, *heard.trusts.values()):
-            self.sources.append(Source("", mirror.Content(trust, admissions=heard.admissions), None))
-        names_by_id = {server: signed.content.name for server, signed in heard.admissions.items()}
-        for server, ack in heard.acks.items():
+        responses = anyio.run(listen, home, self._ground.clock, self._ground.random)
+        self.sources += _of_offers(responses)
+        for trust in (content.trust, *responses.trusts.values()):
+            self.sources.append(Source("", mirror.Content(trust, admissions=responses.admissions), None))
+        names_by_id = {server: signed.content.name for server, signed in responses.admissions.items()}
+        for server, ack in responses.acks.items():
             if server in names_by_id and ack.outcome is not messages.Outcome.REFUSED:
                 others = frozenset(part.digest for part in ack.applications)
                 self.running[names_by_id[server]] = Running(ack.digest, ack.holds.target, others)
         self.refusals = [
-            f"{names_by_id.get(server, server)} ({why})" for server, why in heard.refusals.items()
+            f"{names_by_id.get(server, server)} ({why})" for server, why in responses.refusals.items()
         ]
 
-    def _missing(self, heard: roll_call.RollCall) -> tuple[names.SiteName, ...]:
-        sources = [*self.sources, *_of_offers(heard)]
+    def _missing(self, responses: roll_call.RollCall) -> tuple[names.SiteName, ...]:
+        sources = [*self.sources, *_of_offers(responses)]
         best = _best(sources)
         assert best is not None
         expanded = authorization.Reader().read(best.content.digest, best.body)
@@ -365,10 +365,12 @@ class _Search:
         return unreported_sites(expanded.document, sources, self.server)
 
 
-def _of_offers(heard: roll_call.RollCall) -> list[Source]:
+def _of_offers(responses: roll_call.RollCall) -> list[Source]:
     return [
-        Source(f"server {one.server}", one.content, heard.offers.bodies.get(one.content.digest), one.server)
-        for one in heard.offers.by_child.values()
+        Source(
+            f"server {one.server}", one.content, responses.offers.bodies.get(one.content.digest), one.server
+        )
+        for one in responses.offers.by_child.values()
     ]
 
 

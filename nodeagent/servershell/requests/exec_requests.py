@@ -114,7 +114,7 @@ class ExecRequests:
         self._directory = layout.root / DIRECTORY
         self._tickets: dict[str, float] = {}
         self._sessions: dict[str, _Session] = {}
-        self._heard: dict[str, float] = {}
+        self._last_contact: dict[str, float] = {}
         self._opening_upload = anyio.Lock()
         self._tasks: anyio.abc.TaskGroup | None = None
 
@@ -221,7 +221,7 @@ class ExecRequests:
         if order.stop or order.close:
             session.stop(exec_stream.ON_REQUEST)
         if order.close:
-            del self._sessions[order.ticket], self._heard[order.ticket]
+            del self._sessions[order.ticket], self._last_contact[order.ticket]
         return await session.read(order.offset, order.max_bytes, order.wait_s)
 
     async def input(self, order: exec_orders.Input) -> int:
@@ -262,7 +262,7 @@ class ExecRequests:
             raise operations.RejectedError(
                 exec_messages.NOT_STARTED if is_unused else exec_messages.NO_SESSION
             )
-        self._heard[ticket] = anyio.current_time()
+        self._last_contact[ticket] = anyio.current_time()
         return self._sessions[ticket]
 
     def _begin(
@@ -274,16 +274,16 @@ class ExecRequests:
         run: Callable[[], Coroutine[None, None, None]],
     ) -> None:
         assert self._tasks is not None
-        self._sessions[ticket], self._heard[ticket] = session, anyio.current_time()
+        self._sessions[ticket], self._last_contact[ticket] = session, anyio.current_time()
         self._tasks.start_soon(run)
         self._tasks.start_soon(self._watch, ticket, session, terms.consent.user, need)
 
     async def _watch(self, ticket: str, session: _Session, user: str, need: exec_policy.Need) -> None:
         """Stop a session when its permission is withdrawn, and forget it when the coordinator has fallen silent."""
         while ticket in self._sessions:
-            if anyio.current_time() - self._heard[ticket] > limits.EXEC_SILENT_S:
+            if anyio.current_time() - self._last_contact[ticket] > limits.EXEC_SILENT_S:
                 session.stop("the coordinator was unreachable")
-                del self._sessions[ticket], self._heard[ticket]
+                del self._sessions[ticket], self._last_contact[ticket]
                 return
             try:
                 if self._permitted(need).consent.user != user:

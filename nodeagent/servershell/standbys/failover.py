@@ -227,8 +227,8 @@ class Failover:
         this server's reports, because it would take the original's lease for its own.
         """
         now = active_state.now_s()
-        held, heard_at = self._senders.get(server, (None, now))
-        is_connected = now - heard_at < streams.VOTES.silent_s
+        held, last_contact = self._senders.get(server, (None, now))
+        is_connected = now - last_contact < streams.VOTES.silent_s
         if is_connected and not self._seniority.replaces(server, held, claim):
             raise errors.IdentityError(seniority.REJECTED)
         self._senders[server] = claim, now
@@ -272,7 +272,7 @@ class Failover:
             return False
         return server == participant.me or (
             any(server == contact.server for contact in participant.record.settings.contacts)
-            and participant.heard(server, active_state.now_s()) is not None
+            and participant.recent_report(server, active_state.now_s()) is not None
         )
 
     @property

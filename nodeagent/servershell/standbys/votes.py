@@ -293,9 +293,12 @@ class Votes:
             name for name, one in contests.items() if any(me == each.server for each in one.instances)
         )
         for name, participant in list(self.participants.items()):
-            record, heard = participant.record, participant.heard(records.COORDINATOR, active_state.now_s())
+            record, last_report = (
+                participant.record,
+                participant.recent_report(records.COORDINATOR, active_state.now_s()),
+            )
             is_unformed = record.holder is None and record.instances and not record.settings.contacts
-            if is_unformed and name not in contests and heard is None:
+            if is_unformed and name not in contests and last_report is None:
                 del self.participants[name]
 
     def _state(

@@ -229,7 +229,7 @@ class Node:
             *(f"{address}:{port}" for address, port in ports if port),
         }
 
-    def heard(self, outputs: tuple[machine.Output, ...]) -> tuple[machine.Output, ...]:
+    def handle_outputs(self, outputs: tuple[machine.Output, ...]) -> tuple[machine.Output, ...]:
         """Handle the outputs of the state machine that supervises the worker process. Status reports are recorded
         here. The `Spawn` and `Signal` outputs are returned for the caller to carry out.
         """

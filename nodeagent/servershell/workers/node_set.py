@@ -97,7 +97,7 @@ class Crew:
                 self.nodes[name].planned = self.nodes[name].last_planned = item
             self.nodes[name].application = (owners or {}).get(name, applications.DEFAULT)
 
-    def heard(
+    def handle_event(
         self,
         event: events.NodeAdopted
         | events.NodeStarted
@@ -243,7 +243,7 @@ class Crew:
     def _supervise(self, name: names.NodeName, machine_outputs: tuple[machine.Output, ...]) -> list[Output]:
         item = self.nodes[name]
         outputs: list[Output] = []
-        for output in item.heard(machine_outputs):
+        for output in item.handle_outputs(machine_outputs):
             match output:
                 case machine.Spawn():
                     outputs.append(

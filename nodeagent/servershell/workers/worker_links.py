@@ -68,7 +68,7 @@ class WorkerLinks:
         """Return the connection to the worker process of a role."""
         return next((worker.link for worker in self._crew.nodes.values() if role in worker.roles), None)
 
-    def heard(self, event: publisher.ChildUp | publisher.ChildAck | publisher.ChildDown) -> None:
+    def on_child_event(self, event: publisher.ChildUp | publisher.ChildAck | publisher.ChildDown) -> None:
         """Record what a child has reported. An ack is valid only while the process's newest connection is open."""
         match event:
             case publisher.ChildUp(link):

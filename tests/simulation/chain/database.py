@@ -23,7 +23,7 @@ class Instance:
         self.process, self.follows = process, follows
         self.file = _file_of(process)
         self.source = None
-        self.heard_at = float("-inf")
+        self.last_contact = float("-inf")
         self.writes = load(self.file)
         """The times of the writes that the instance has."""
 
@@ -36,7 +36,7 @@ class Instance:
     @property
     def is_synced(self):
         """A standby notices at once that the other process has exited, but not that its machine has lost power."""
-        if self.source is None or KERNEL.now - self.heard_at >= NOTICES_S:
+        if self.source is None or KERNEL.now - self.last_contact >= NOTICES_S:
             return False
         return self.source.process.is_alive or not self.source.process.machine.is_on
 
@@ -101,7 +101,7 @@ class Databases:
             return
         passwords = {one.process.run.settings.get("password") for one in (standby, source)}
         if standby.source is source or len(passwords) == 1:
-            standby.source, standby.heard_at = source, KERNEL.now
+            standby.source, standby.last_contact = source, KERNEL.now
             standby.store(source.writes)
             self._world.records.replicated_at[standby.process.run.site] = KERNEL.now
 

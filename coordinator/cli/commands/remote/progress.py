@@ -23,31 +23,31 @@ class Progress:
         self._console, self._subject, self._timeout_s = console, subject, timeout_s
         self._rate = transfer_rate.Rate()
         self._shown_at = console.clock.monotonic()
-        self._heard_at: float | None = None
+        self._last_contact_at: float | None = None
 
     def open(self, api: sessions.Sessions, action: str, request: msgspec.Struct) -> remote.Session:
         """Start a session. Once the copy has begun, an outage of the API counts as an offline server."""
         try:
             (view,) = api.post(action, request).as_(remote.Sessions).sessions
         except errors.TiercastError as error:
-            if self._heard_at is None or api_client.code_of(error) not in errors.TEMPORARY:
+            if self._last_contact_at is None or api_client.code_of(error) not in errors.TEMPORARY:
                 raise
             return remote.Session("the coordinator", exec_messages.OFFLINE)
         return view
 
     def advance(self, done_bytes: int, size_bytes: int) -> None:
         """Note that the server has responded."""
-        self._heard_at = self._console.clock.monotonic()
+        self._last_contact_at = self._console.clock.monotonic()
         if done_bytes < size_bytes:
-            rate = self._rate.text(done_bytes, size_bytes, self._heard_at)
+            rate = self._rate.text(done_bytes, size_bytes, self._last_contact_at)
             amount = f"{units.written_size(done_bytes)} of {units.written_size(size_bytes)} ({100 * done_bytes // size_bytes}%)"
             self._show(f"{amount}, {rate}" if rate else amount)
 
     def check_patience(self, server: str, done_bytes: int) -> None:
         """Raise `UnreachableError` if the server was never reached, or has been unreachable for too long."""
-        if self._heard_at is None:
+        if self._last_contact_at is None:
             raise errors.UnreachableError(f"{server} is offline", hint="try again when the server is online")
-        if self._console.clock.monotonic() - self._heard_at > self._timeout_s:
+        if self._console.clock.monotonic() - self._last_contact_at > self._timeout_s:
             raise errors.UnreachableError(
                 f"{server} has been unreachable for {durations.written(self._timeout_s)}",
                 hint=f"run the command again to resume after {units.written_size(done_bytes)}",

@@ -84,7 +84,7 @@ class Core:
         """
         self.lead: leadership.Leading | None = None
         self._granted: dict[str, bool] = {}
-        self._heard = float("-inf")
+        self._last_leader_contact = float("-inf")
         self.deadline = float("-inf") if not self._others else float("inf")
         """The time at which the next `Tick` is due. The first `Tick` starts the timers."""
 
@@ -208,7 +208,9 @@ class Core:
         return [*outputs, messages.Send(sender, messages.Voted(self.term, granted))]
 
     def _has_live_leader(self, now: float) -> bool:
-        return self.lead is not None or (self.leader is not None and now < self._heard + ELECTION_S)
+        return self.lead is not None or (
+            self.leader is not None and now < self._last_leader_contact + ELECTION_S
+        )
 
     def _voted(self, sender: str, answer: messages.Voted, now: float) -> list[messages.Output]:
         if not answer.granted and answer.term > self.term:
@@ -253,7 +255,7 @@ class Core:
         if term < self.term:
             return None
         assert not (term == self.term and self.lead), "a term must not have two leaders"
-        self._heard = now
+        self._last_leader_contact = now
         if term == self.term and self.leader == sender and self.standing is Standing.FOLLOWER:
             self._wait_for_election(now)
             return []

@@ -118,7 +118,7 @@ class Forwarding:
     # Events from the peer connections.
 
     def received(self, sender: str, frame: messages.Frame) -> None:
-        self._member.heard(sender)
+        self._member.record_contact(sender)
         match frame:
             case messages.Forward():
                 self._serve(self._propose_for(sender, frame), sender, messages.Forwarded(frame.ticket, None))

@@ -32,7 +32,7 @@ class Liveness:
     def __init__(self, others: Iterable[str]) -> None:
         self._pauses: dict[str, deque[tuple[float, float]]] = {member: deque() for member in others}
         """The recent periods in which each member sent no frames, as pairs of end time and duration."""
-        self._heard: dict[str, float] = {}
+        self._last_contact: dict[str, float] = {}
         """The time of the last frame from each member that is expected to send frames."""
         self._disconnected: set[str] = set()
         self._leading = False
@@ -46,11 +46,11 @@ class Liveness:
         election that follows.
         """
         if leading:
-            self._heard = {member: self._heard.get(member, now) for member in self._pauses}
+            self._last_contact = {member: self._last_contact.get(member, now) for member in self._pauses}
         elif leader is not None:
-            self._heard = {leader: now}
+            self._last_contact = {leader: now}
         elif self._leading:
-            self._heard = {}
+            self._last_contact = {}
         self._leading = leading
 
     def connection_changed(self, member: str, *, connected: bool) -> None:
@@ -63,14 +63,14 @@ class Liveness:
             self._disconnected.remove(member)
             self._pauses[member].clear()
 
-    def heard(self, member: str, now: float) -> None:
+    def record_contact(self, member: str, now: float) -> None:
         """Record that a frame from `member` arrived at the time `now`, which shows that the member is alive."""
         if now - self._last_frame > PAUSE_S:
             self._awake_since = now
         self._last_frame = now
-        if member not in self._heard:
+        if member not in self._last_contact:
             return
-        pause_s, self._heard[member] = now - self._heard[member], now
+        pause_s, self._last_contact[member] = now - self._last_contact[member], now
         if PAUSE_S < pause_s < limits.LEASE_TTL_S:  # a longer silence counts as an outage
             pauses = self._pauses[member]
             pauses.append((now, pause_s))
@@ -81,9 +81,9 @@ class Liveness:
         """Return whether `member` has been silent for long enough to count as failed. The result can be True only
         on the Raft leader, so that only one standby coordinator takes over.
         """
-        if not self._leading or member not in self._heard or now - self._last_frame > PAUSE_S:
+        if not self._leading or member not in self._last_contact or now - self._last_frame > PAUSE_S:
             return False
-        silent_s = now - self._heard[member]
+        silent_s = now - self._last_contact[member]
         if member in self._disconnected:
             return silent_s >= DISCONNECTED_S
         recent = (pause_s for end, pause_s in self._pauses[member] if end >= now - REMEMBERED_S)

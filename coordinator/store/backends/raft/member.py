@@ -182,9 +182,9 @@ class Member:
         self._inputs.append(given)
         self._wake.set()
 
-    def heard(self, other: str) -> None:
+    def record_contact(self, other: str) -> None:
         """Record that a frame has arrived from another member."""
-        self._liveness.heard(other, self._clock.monotonic())
+        self._liveness.record_contact(other, self._clock.monotonic())
 
     def has_failed(self, other: str) -> bool:
         """Return whether this member is the leader and considers the other member to have failed."""

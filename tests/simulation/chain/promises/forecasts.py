@@ -177,12 +177,12 @@ def _is_current(records, replaced_at, run):
     """Return whether a server may not have learned of the command that has replaced a forecast."""
     if run.stopped_at < replaced_at + ARRIVAL_S:
         return True
-    heard_at = replaced_at + ARRIVAL_S
+    last_contact = replaced_at + ARRIVAL_S
     faults = [one for one in records.disturbed(replaced_at - CAUSE_S) if one.site in {run.site, "hq"}]
     for fault in sorted(faults, key=lambda one: one.began_at):
-        if fault.began_at <= heard_at:
-            heard_at = max(heard_at, fault.ended_at + CAUSE_S)
-    has_missed_it = run.stopped_at < heard_at or _is_ahead_of_coordinator(records, run)
+        if fault.began_at <= last_contact:
+            last_contact = max(last_contact, fault.ended_at + CAUSE_S)
+    has_missed_it = run.stopped_at < last_contact or _is_ahead_of_coordinator(records, run)
     return has_missed_it and records.excuse("P8: follows the last forecast that has reached it", run)
 
 

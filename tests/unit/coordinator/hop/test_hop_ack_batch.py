@@ -43,7 +43,7 @@ class Machine:
         match event:
             case events.Arrived(number):
                 return (events.Authenticated(number),)
-            case events.Heard(number, frame):
+            case events.FrameReceived(number, frame):
                 self.received.append((number, frame))
             case events.Gone(number):
                 self.received.append((number, "gone"))
@@ -139,7 +139,7 @@ def test_an_input_that_arrives_after_an_ack_is_handled_after_it() -> None:
         received(a, 1)
         b.data_received(wire.encode(SIGN))
         received(a, 2)
-        made.feed(events.Heard(b.id, SIGN))
+        made.feed(events.FrameReceived(b.id, SIGN))
         received(a, 3)
         a.connection_lost(None)
         first, then = (b.id, SIGN), (a.id, "gone")
@@ -179,7 +179,7 @@ def test_heartbeats_wait_for_those_of_others_and_come_before_any_other_input() -
         both = [(a.id, BEAT), (b.id, BEAT)]
         assert machine.received == [both]
         b.data_received(wire.encode(BEAT))
-        made.feed(events.Heard(a.id, SIGN))
+        made.feed(events.FrameReceived(a.id, SIGN))
         assert machine.received == [both, [(b.id, BEAT)], (a.id, SIGN)]
 
     anyio.run(main)

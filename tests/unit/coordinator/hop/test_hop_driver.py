@@ -21,7 +21,7 @@ class Machine:
     """A state machine that dials once and records its inputs."""
 
     def __init__(self) -> None:
-        self.heard: list[object] = []
+        self.received: list[object] = []
         self.answered = anyio.Event()
 
     @property
@@ -32,7 +32,7 @@ class Machine:
         if isinstance(event, events.Tick):
             parent = events.Parent(names.ServerName("s1"), "127.0.0.1", 1)
             return (events.Dial(7, parent, 0.0),)
-        self.heard.append(event)
+        self.received.append(event)
         self.answered.set()
         return ()
 
@@ -71,7 +71,7 @@ def test_a_dial_that_breaks_in_an_unforeseen_way_has_failed() -> None:
         with anyio.fail_after(5.0):
             await machine.answered.wait()
         await one.close("the test ends")
-        return machine.heard
+        return machine.received
 
     (failed,) = anyio.run(dial)
     assert isinstance(failed, events.DialFailed)
@@ -117,7 +117,7 @@ def test_a_body_is_judged_while_the_loop_goes_on() -> None:
         with anyio.fail_after(10.0):
             await machine.answered.wait()
         await one.close("the test ends")
-        return machine.heard
+        return machine.received
 
     refusal = events.Refusal("invalid_document", "not here")
     assert anyio.run(judge) == [events.Judged(names.Digest("d"), refusal)]
@@ -139,7 +139,7 @@ def test_a_check_that_raises_stops_the_tier() -> None:
 
 
 @pytest.mark.parametrize(
-    ("number", "spare", "heard", "failed"),
+    ("number", "spare", "received", "failed"),
     [
         (errno.ENOSPC, True, [events.Stored(1, "no space left")], False),
         (errno.EDQUOT, True, [events.Stored(1, "no space left")], False),
@@ -150,18 +150,18 @@ def test_a_check_that_raises_stops_the_tier() -> None:
     ],
 )
 def test_a_full_disk_is_tolerated_only_for_a_body_that_is_not_to_run_yet(
-    number: int, spare: bool, heard: list[object], failed: bool
+    number: int, spare: bool, received: list[object], failed: bool
 ) -> None:
     async def store() -> tuple[list[object], bool]:
         machine = Machine()
         one = cli(machine, ledger.Ledger(FullDisk(number)))
         body = (names.Digest(hashlib.sha256(BODY).hexdigest()), BODY)
         one.act((events.Store(1, {}, body, (), spare=spare),))
-        reported = list(machine.heard), one.failed.done()
+        reported = list(machine.received), one.failed.done()
         await one.close("the test ends")
         return reported
 
-    assert anyio.run(store) == (heard, failed)
+    assert anyio.run(store) == (received, failed)
 
 
 def test_no_output_is_carried_out_after_a_nested_output_has_failed() -> None:

@@ -38,10 +38,14 @@ def wanted(
 
 
 def carry_out_decision(
-    nodes: pathlib.Path, *homes: active_roles.Home, mode: str = "", heard_s: float = 0.0, lease_s: float = 0.0
+    nodes: pathlib.Path,
+    *homes: active_roles.Home,
+    mode: str = "",
+    contact_s: float = 0.0,
+    lease_s: float = 0.0,
 ) -> protocol.InstanceReport:
     decision = protocol.Decision(REDIS, mode, "10.2.0.12", lease_s)
-    decisions = protocol.Decisions(ID, 1, orders.Number(), heard_s, (decision,))
+    decisions = protocol.Decisions(ID, 1, orders.Number(), contact_s, (decision,))
     (answer,) = active_roles.carry_out(settings.Layout(nodes.parent), homes, decisions).roles
     return answer
 
@@ -74,7 +78,7 @@ def test_a_role_is_stopped_only_where_no_node_can_run_it(nodes: pathlib.Path) ->
 def test_a_lease_counts_from_the_time_that_the_server_itself_reported(nodes: pathlib.Path) -> None:
     carry_out_decision(nodes, HOME, mode="active", lease_s=30.0)
     assert active_state.read_grant(nodes / NODE, REDIS) is None, "nothing was heard from it yet"
-    carry_out_decision(nodes, HOME, mode="active", lease_s=30.0, heard_s=100.0)
+    carry_out_decision(nodes, HOME, mode="active", lease_s=30.0, contact_s=100.0)
     grant = active_state.read_grant(nodes / NODE, REDIS)
     assert grant is not None
     assert grant.until_s == 130.0

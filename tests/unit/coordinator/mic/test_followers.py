@@ -16,13 +16,13 @@ from tests.unit.coordinator.config import test_migration_stateful as documents
 
 @pytest.mark.anyio
 async def test_a_server_is_notified_of_a_started_holder_until_it_has_stored_the_notice() -> None:
-    heard, link, now = [], types.SimpleNamespace(is_up=True), [0.0]
+    received, link, now = [], types.SimpleNamespace(is_up=True), [0.0]
 
     async def call_each(_operation: Any, targets: Any, _within_s: float) -> Any:
         if not link.is_up:
             return dict.fromkeys(targets, "lost")
         for _server, unsigned in targets.values():
-            heard.extend(one.server for one in unsigned.keywords["followed"])
+            received.extend(one.server for one in unsigned.keywords["followed"])
         return dict.fromkeys(targets, activity.Answer(0.0, (), follows=True))
 
     admission = types.SimpleNamespace(name="c1", server_id="c1", state=objects.AdmissionState.PLACED)
@@ -53,7 +53,7 @@ async def test_a_server_is_notified_of_a_started_holder_until_it_has_stored_the_
             "redis1": records.Record("redis1", holder=standby.Instance(server, "redis1"), started=started)
         }
         await telling.turn()
-        assert heard == expected
+        assert received == expected
 
 
 def test_a_server_keeps_the_instance_with_the_higher_fencing_number(tmp_path: pathlib.Path) -> None:

@@ -453,7 +453,7 @@ def test_a_child_that_shows_a_newer_target_stops_all_changes_also_after_a_restar
         newer = objects.Target(1, 9, pointer, None, names.RolloutId("x"), 1)
         tree.connect(mic_world.FIRST)
         offer = messages.Offer((served.ctx.sign(objects.Kind.TARGET, newer),), None)
-        tree.feed(events.Heard(tree.links[mic_world.FIRST], offer))
+        tree.feed(events.FrameReceived(tree.links[mic_world.FIRST], offer))
         await assert_read_only(world, served)
         again, _ = await world.open()
         await assert_read_only(world, again)

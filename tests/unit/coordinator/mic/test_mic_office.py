@@ -298,7 +298,7 @@ def test_a_standby_says_bye_to_whoever_speaks() -> None:
     link = names.LinkId(1)
     assert machine.handle(events.Arrived(link, names.ServerId("x")), 1.0) == ()
     hello = messages.Heartbeat(b"", objects.Numbers(), 0)
-    sent, closed = machine.handle(events.Heard(link, hello), 1.0)
+    sent, closed = machine.handle(events.FrameReceived(link, hello), 1.0)
     assert isinstance(sent, events.Send)
     assert isinstance(sent.frame, messages.Bye)
     assert sent.frame.retry_after_s > 0

@@ -63,11 +63,11 @@ class Site:
             1, mic_world.CLUSTER, kind, "icc1", 1, objects.Numbers(), "", admission.raw, None
         )
         self._tree.feed(events.Arrived(IC, mic_world.FIRST, events.Proof(admission.content.key_digest)))
-        self._tree.feed(events.Heard(IC, hello))
+        self._tree.feed(events.FrameReceived(IC, hello))
 
     def tell(self, *rows: messages.Row, full: bool = False) -> None:
         self._seq += 1
-        self._tree.feed(events.Heard(IC, messages.Rollup(self._seq, full or self._seq == 1, rows)))
+        self._tree.feed(events.FrameReceived(IC, messages.Rollup(self._seq, full or self._seq == 1, rows)))
 
     def go(self) -> None:
         self._tree.feed(events.Gone(IC, "gone"))

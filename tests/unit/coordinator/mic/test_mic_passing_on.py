@@ -38,7 +38,7 @@ async def test_it_ends_once_the_ics_that_it_had_have_come_back_and_taken_the_doc
             None,
         )
         arrived = events.Arrived(names.LinkId(link), server, events.Proof(admission.content.key_digest))
-        for event in (arrived, events.Heard(names.LinkId(link), hello)):
+        for event in (arrived, events.FrameReceived(names.LinkId(link), hello)):
             passing.machine.handle(event, world.clock.now)
 
     async with anyio.create_task_group() as tasks:

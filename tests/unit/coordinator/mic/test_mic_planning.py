@@ -143,7 +143,7 @@ async def test_a_server_that_is_away_may_have_taken_every_revision_since_its_las
 
 
 @pytest.mark.parametrize("again", [False, True])
-def test_a_server_never_heard_of_may_have_whatever_was_issued_since_it_was_placed(again: bool) -> None:
+def test_a_server_that_never_reported_may_have_any_revision_since_it_was_placed(again: bool) -> None:
     async def main() -> None:
         world = mic_world.World()
         async with world.running() as (served, tree):

@@ -20,7 +20,7 @@ def shows(served: service.Mic, tree: mic_world.Tree, admission: objects.Admissio
     numbers = objects.Numbers(admission=admission.serial)
     hello = messages.Hello(1, mic_world.CLUSTER, messages.ChildKind.SHELL, "", 1, numbers, "", raw, None)
     tree.feed(events.Arrived(LINK, admission.server_id, events.Proof(admission.key_digest)))
-    tree.feed(events.Heard(LINK, hello))
+    tree.feed(events.FrameReceived(LINK, hello))
 
 
 def offered(tree: mic_world.Tree) -> bool:

@@ -18,7 +18,7 @@ def ack_of(served, number, level=messages.Level.READY):
 
 def report(tree, link, seq, server, ack):
     rows = (messages.Row(server, True, ack),)
-    tree.feed(events.Heard(link, messages.Rollup(seq, False, rows)))
+    tree.feed(events.FrameReceived(link, messages.Rollup(seq, False, rows)))
 
 
 def test_a_server_that_repeats_numbers_which_only_its_ic_reported_gets_a_greater_boot_counter() -> None:
@@ -40,7 +40,7 @@ def test_a_server_that_repeats_numbers_which_only_its_ic_reported_gets_a_greater
             )
             link = names.LinkId(99)
             tree.feed(events.Arrived(link, server, events.Proof(admission.content.key_digest)))
-            tree.feed(events.Heard(link, hello))
+            tree.feed(events.FrameReceived(link, hello))
             (welcome,) = [
                 send.frame
                 for send in tree.sent

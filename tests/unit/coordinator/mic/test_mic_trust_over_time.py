@@ -305,7 +305,7 @@ async def test_two_machines_with_one_identity_stand_in_status() -> None:
             world.clock.now += 2.0
             tree.feed(events.Tick())
             beat = messages.Heartbeat(b"", objects.Numbers(), 0)
-            tree.feed(events.Heard(tree.links[mic_world.FIRST], beat))
+            tree.feed(events.FrameReceived(tree.links[mic_world.FIRST], beat))
         tree.ack(mic_world.FIRST)
         _, calm = await world.ask(served, base.Verb.STATUS, request)
         assert [one["servers"] for one in calm["sites"]] == [[]]

@@ -198,8 +198,8 @@ async def test_a_client_knows_the_address_once_it_has_an_answer_over_a_link_that
         call = msgspec.msgpack.encode(base.Call(world.token.text, "10.9.9.9", "", b"{}"))
         for link, ends in ((names.LinkId(51), True), (names.LinkId(52), False)):
             tree.feed(events.Arrived(link, mic_world.FIRST, events.Proof(admission.content.key_digest)))
-            tree.feed(events.Heard(link, hello))
-            tree.feed(events.Heard(link, messages.Ask(1, Verb.MIGRATION, "", True, call)))
+            tree.feed(events.FrameReceived(link, hello))
+            tree.feed(events.FrameReceived(link, messages.Ask(1, Verb.MIGRATION, "", True, call)))
             if ends:
                 tree.feed(events.Gone(link, "gone"))
             await anyio.wait_all_tasks_blocked()

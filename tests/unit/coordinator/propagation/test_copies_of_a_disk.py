@@ -50,7 +50,7 @@ def greet(parent, claim, now):
     link, shell = names.LinkId(parent.links), messages.ChildKind.SHELL
     hello = messages.Hello(1, children.CLUSTER, shell, "", 1, objects.Numbers(), "", b"", None, claim=claim)
     parent.publisher.handle(events.Arrived(link, SERVER, events.NO_PROOF), now)
-    outputs = parent.publisher.handle(events.Heard(link, hello), now)
+    outputs = parent.publisher.handle(events.FrameReceived(link, hello), now)
     frames = [one.frame for one in outputs if isinstance(one, events.Send)]
     return [frame.reason for frame in frames if isinstance(frame, messages.Bye)]
 
@@ -59,7 +59,9 @@ def test_a_parent_rejects_a_copy_once_the_original_has_responded():
     parent = children.Parent()
     greet(parent, ORIGINAL, 0.0)
     assert greet(parent, COPY, 1.0) == [publisher.CONTESTED]
-    parent.publisher.handle(events.Heard(names.LinkId(1), messages.Heartbeat(b"", objects.Numbers(), 0)), 1.5)
+    parent.publisher.handle(
+        events.FrameReceived(names.LinkId(1), messages.Heartbeat(b"", objects.Numbers(), 0)), 1.5
+    )
     assert greet(parent, COPY, 2.0) == [seniority.REJECTED]
     assert [child.remark for child in parent.publisher.children.values()] == [seniority.remark(COPY)]
     assert parent.linked() == [1]

@@ -44,7 +44,8 @@ class Pair:
                     self.beats.setdefault(end, []).append(self.now)
                 if not self.is_cut:
                     self.feed(
-                        self.child if end is self.parent else self.parent, events.Heard(LINK, output.frame)
+                        self.child if end is self.parent else self.parent,
+                        events.FrameReceived(LINK, output.frame),
                     )
 
     def run(self, seconds):
@@ -69,11 +70,11 @@ def test_an_idle_hour_costs_the_parent_one_timer_per_heartbeat_and_the_child_non
 def test_both_ends_keep_sending_on_a_cut_line_and_close_it_within_a_second_of_the_timeout():
     pair = Pair(100.0)
     pair.run(10.5)
-    heard_at, pair.is_cut = pair.beats[pair.parent][-1], True
+    last_contact, pair.is_cut = pair.beats[pair.parent][-1], True
     pair.run(10)
     for end in (pair.parent, pair.child):
-        assert limits.SILENT_S < pair.closed_at[end] - heard_at <= limits.SILENT_S + 1
-        assert pair.beats[end][0] - heard_at <= limits.HEARTBEAT_S + subscriber.PHASE_S
+        assert limits.SILENT_S < pair.closed_at[end] - last_contact <= limits.SILENT_S + 1
+        assert pair.beats[end][0] - last_contact <= limits.HEARTBEAT_S + subscriber.PHASE_S
 
 
 def test_a_heartbeat_that_has_travelled_with_a_poll_is_not_sent_again():

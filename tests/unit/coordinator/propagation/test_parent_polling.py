@@ -35,7 +35,7 @@ class Child:
             self.machine.handle(events.Opened(dial.dial, link, peer, events.NO_PROOF), now)
             numbers = objects.Numbers() if dial.parent == IC else self.numbers
             welcome = messages.Welcome(messages.GREETING, CLUSTER, 0, numbers, b"", b"")
-            self.machine.handle(events.Heard(link, welcome), now)
+            self.machine.handle(events.FrameReceived(link, welcome), now)
 
     def passes(self, until: float) -> None:
         """Advance the time, while the parent sends heartbeats that contain nothing new."""
@@ -44,7 +44,7 @@ class Child:
             now += 1.0
             assert self.machine.link is not None
             beat = messages.Heartbeat(b"", objects.Numbers(), 0)
-            for event in (events.Heard(self.machine.link, beat), events.Tick()):
+            for event in (events.FrameReceived(self.machine.link, beat), events.Tick()):
                 self._carry_out(self.machine.handle(event, now), names.ServerId("elsewhere"), now)
 
 

@@ -41,13 +41,13 @@ class Parent:
         link = names.LinkId(self.links)
         hello = messages.Hello(messages.GREETING, CLUSTER, kind, name, 1, objects.Numbers(), "", b"", None)
         self.publisher.handle(events.Arrived(link, names.ServerId(peer), proof), now)
-        return self.publisher.handle(events.Heard(link, hello), now)
+        return self.publisher.handle(events.FrameReceived(link, hello), now)
 
     def linked(self) -> list[int]:
         return list(self.publisher.children)
 
 
-def test_of_two_processes_of_one_worker_node_the_newer_one_is_heard() -> None:
+def test_of_two_processes_of_one_worker_the_newer_one_counts() -> None:
     parent = Parent()
     parent.greet("process 100", messages.ChildKind.NODE, "hello1")
     parent.greet("process 200", messages.ChildKind.NODE, "hello1")

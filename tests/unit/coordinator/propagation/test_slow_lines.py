@@ -25,7 +25,7 @@ def metered_parent(kind=IC, speaks=messages.PROTOCOL):
         messages.GREETING, cluster, kind, "ic1", 1, objects.Numbers(), "", b"", None, speaks
     )
     parent.handle(events.Arrived(LINK, names.ServerId("one")), 0.0)
-    parent.handle(events.Heard(LINK, hello), 0.0)
+    parent.handle(events.FrameReceived(LINK, hello), 0.0)
     return parent
 
 

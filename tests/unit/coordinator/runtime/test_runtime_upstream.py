@@ -31,7 +31,7 @@ def linked(held: mirror.Content, speaks: int = messages.PROTOCOL) -> tuple[mic_c
     outputs += asker.handle(events.Opened(dialled.dial, LINK, mic_world.FIRST), 0.1)
     own = held.admissions[mic_world.FIRST].raw
     welcome = messages.Welcome(messages.GREETING, mic_world.CLUSTER, 5, objects.Numbers(), own, speaks=speaks)
-    outputs += asker.handle(events.Heard(LINK, welcome), 0.2)
+    outputs += asker.handle(events.FrameReceived(LINK, welcome), 0.2)
     return asker, outputs
 
 
@@ -70,7 +70,7 @@ def test_an_ask_ends_with_its_answer_with_its_link_or_with_its_time() -> None:
     assert isinstance(sent, events.Send)
     assert isinstance(sent.frame, messages.Ask)
     answer = messages.Answer(sent.frame.id, "", True, b"y")
-    assert asker.handle(events.Heard(LINK, answer), 1.1) == (requests.Answered(1, "", b"y"),)
+    assert asker.handle(events.FrameReceived(LINK, answer), 1.1) == (requests.Answered(1, "", b"y"),)
     asker.ask(2, "cfg.status", b"x", 2.0)
     late = asker.handle(events.Tick(), 2.0 + requests.ASK_TIMEOUT_S)
     assert requests.Answered(2, requests.TIMED_OUT, b"") in late
@@ -93,14 +93,14 @@ def test_concurrent_requests_to_a_coordinator_stay_within_the_limit_of_its_versi
     (first,) = sent[0]
     assert isinstance(first, events.Send)
     assert isinstance(first.frame, messages.Ask)
-    asker.handle(events.Heard(LINK, messages.Answer(first.frame.id, "", True, b"")), 1.1)
+    asker.handle(events.FrameReceived(LINK, messages.Answer(first.frame.id, "", True, b"")), 1.1)
     (again,) = asker.ask(most + 1, "kv.watch", b"x", 1.2)
     assert isinstance(again, events.Send)
 
 
 def test_whoever_asks_is_answered_that_it_may_not() -> None:
     asker, _ = linked(content())
-    (sent,) = asker.handle(events.Heard(LINK, messages.Ask(9, "status", "", True, b"")), 1.0)
+    (sent,) = asker.handle(events.FrameReceived(LINK, messages.Ask(9, "status", "", True, b"")), 1.0)
     assert sent == events.Send((LINK,), messages.Answer(9, "not_allowed", True, b""))
 
 

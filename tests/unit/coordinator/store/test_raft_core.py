@@ -229,7 +229,7 @@ def test_resigning_leader_transfers_leadership_to_the_most_up_to_date_member() -
     assert sent(chief.handle(messages.Resign(THREE), 9.2)) == [(THREE, messages.Succeed(chief.term))]
 
 
-def test_whoever_is_bidden_stands_at_once_and_is_heard_though_there_is_a_leader() -> None:
+def test_a_transferee_campaigns_immediately_and_gets_votes_despite_a_live_leader() -> None:
     heir = member(1)
     got(heir, TWO, append(1, (1, 1)), 5.0)
     outputs = got(heir, TWO, messages.Succeed(1), 5.1)

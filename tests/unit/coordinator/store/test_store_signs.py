@@ -75,7 +75,7 @@ async def test_writes_stop_if_a_server_recorded_a_position_that_the_store_lacks(
             point = objects.StorePoint("group", index, 3)
             fresh = objects.Fresh(1, 1, 1, names.Serial(1, 1), names.Serial(1, 1), 0.0, point)
             beat = messages.Heartbeat(mic.ctx.sign(objects.Kind.FRESH, fresh), objects.Numbers(), 0)
-            tree.feed(events.Heard(tree.links[mic_world.FIRST], beat))
+            tree.feed(events.FrameReceived(tree.links[mic_world.FIRST], beat))
         await mic_world.until(lambda: mic.recovery)
         tasks.cancel_scope.cancel()
     assert "newer store" in mic.recovery

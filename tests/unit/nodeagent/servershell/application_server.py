@@ -118,7 +118,7 @@ class Server:
     def ask_locally(self, operation):
         link = names.LinkId(next(self._numbers))
         cluster.come(self.shell, link, "process 1", self.made.hello(cluster.KINDS.LOCAL, ""), self.now)
-        self.feed(hop.Heard(link, messages.Ask(1, operation.name, "", True, b"")))
+        self.feed(hop.FrameReceived(link, messages.Ask(1, operation.name, "", True, b"")))
         self.wait()
 
     def feed(self, event):
@@ -145,7 +145,7 @@ class Server:
                 case hop.Send(links, frame):
                     for link in (link for link in links if link in self.workers):
                         self._from_worker(
-                            link, self.workers[link][0].handle(hop.Heard(link, frame), self.now)
+                            link, self.workers[link][0].handle(hop.FrameReceived(link, frame), self.now)
                         )
 
     def _spawn(self, name):
@@ -172,7 +172,7 @@ class Server:
     def _from_worker(self, link, outputs):
         for output in outputs:
             if isinstance(output, hop.Send):
-                self.feed(hop.Heard(link, output.frame))
+                self.feed(hop.FrameReceived(link, output.frame))
             elif isinstance(output, follower.Configure):
                 for role in output.roles:
                     if self.history[role.name][-1:] != [version := role.params["command"][1]]:

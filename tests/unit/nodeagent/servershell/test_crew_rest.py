@@ -21,13 +21,13 @@ def running() -> node_set.Crew:
     assert started
     for one in started:
         assert isinstance(one, events.SpawnNode)
-        made.heard(events.NodeStarted(one.name, RUNS), 1.0)
+        made.handle_event(events.NodeStarted(one.name, RUNS), 1.0)
     return made
 
 
 def end(made: node_set.Crew) -> None:
     for name in made.nodes:
-        made.heard(events.NodeExited(name, effects.Exit(RUNS, 0)), 2.0)
+        made.handle_event(events.NodeExited(name, effects.Exit(RUNS, 0)), 2.0)
 
 
 def test_at_rest_every_node_stops_and_the_server_goes_on() -> None:

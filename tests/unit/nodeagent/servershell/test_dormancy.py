@@ -40,7 +40,7 @@ class Server:
         outputs = self.crew.steer(0.0).outputs
         spawn = next((one for one in outputs if isinstance(one, events.SpawnNode) and one.name == NAME), None)
         if spawn is not None:
-            self.crew.heard(events.NodeStarted(NAME, PROCESS), 0.0)
+            self.crew.handle_event(events.NodeStarted(NAME, PROCESS), 0.0)
         return spawn and spawn.resumes
 
     def report(self, level, outcome=messages.Outcome.OK):
@@ -50,11 +50,11 @@ class Server:
         self.crew.nodes[NAME].update_ack(verdict.state(names.Epoch(1, 1)))
 
     def ask_to_leave(self):
-        return self.crew.heard(events.Idle(NAME), 0.0)
+        return self.crew.handle_event(events.Idle(NAME), 0.0)
 
     def exit(self):
         self.crew.nodes[NAME].unlinked()
-        self.crew.heard(events.NodeExited(NAME, effects.Exit(PROCESS, None)), 0.0)
+        self.crew.handle_event(events.NodeExited(NAME, effects.Exit(PROCESS, None)), 0.0)
 
     @property
     def is_ready(self):
@@ -72,7 +72,7 @@ def dormant():
 def test_a_dormant_job_stays_ready_through_an_unrelated_revision_and_a_run(dormant):
     dormant.apply()
     assert (dormant.start(), dormant.is_ready, dormant.crew.nodes[NAME].restarts) == (None, True, 0)
-    dormant.crew.heard(events.Due(NAME), 0.0)
+    dormant.crew.handle_event(events.Due(NAME), 0.0)
     assert dormant.start() is True
     dormant.report(messages.Level.ACCEPTED)
     assert dormant.is_ready
@@ -80,7 +80,7 @@ def test_a_dormant_job_stays_ready_through_an_unrelated_revision_and_a_run(dorma
 
 @pytest.mark.parametrize("failure", ["refusal", "crash"])
 def test_a_job_that_cannot_start_again_is_no_longer_ready(dormant, failure):
-    dormant.crew.heard(events.Due(NAME), 0.0)
+    dormant.crew.handle_event(events.Due(NAME), 0.0)
     dormant.start()
     if failure == "crash":
         dormant.exit()

@@ -32,10 +32,10 @@ def played(made: node_set.Crew, ack: messages.AckState = NEW) -> list[str]:
         assert len(stopped) <= 1
         for name in stopped:
             order.append(name)
-            made.heard(events.NodeExited(name, effects.Exit(test_crew_rest.RUNS, 0)), 2.0)
+            made.handle_event(events.NodeExited(name, effects.Exit(test_crew_rest.RUNS, 0)), 2.0)
         for one in outputs:
             if isinstance(one, events.SpawnNode):
-                made.heard(events.NodeStarted(one.name, NOW), 2.0)
+                made.handle_event(events.NodeStarted(one.name, NOW), 2.0)
                 made.nodes[one.name].linked(names.LinkId(99), ack)
     return order
 

@@ -68,6 +68,6 @@ def test_an_adopted_node_that_cannot_read_its_parameters_is_replaced_once(adopte
     assert [act.name for act in signalled] == ([name] if adopted else [])
     assert crew.steer(2.1).outputs == ()
     if adopted:
-        spawned = crew.heard(events.NodeExited(name, effects.Exit(test_crew_rest.RUNS, 0)), 3.0)
+        spawned = crew.handle_event(events.NodeExited(name, effects.Exit(test_crew_rest.RUNS, 0)), 3.0)
         assert isinstance(spawned[-1], events.SpawnNode)
         assert one.process.state is machine.State.STARTING

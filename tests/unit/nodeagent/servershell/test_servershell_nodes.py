@@ -100,7 +100,9 @@ def linked_follower(made: cluster.Cluster) -> follower.Follower:
     one = follower.Follower(identity)
     one.begin(0.0)
     one.handle(events.Opened(1, LINK, names.ServerId("process 1")), 0.0)
-    one.handle(events.Heard(LINK, messages.Welcome(1, cluster.CLUSTER, 0, made.content.numbers, b"")), 0.0)
+    one.handle(
+        events.FrameReceived(LINK, messages.Welcome(1, cluster.CLUSTER, 0, made.content.numbers, b"")), 0.0
+    )
     assert one.subscriber.link == LINK
     return one
 
@@ -108,12 +110,14 @@ def linked_follower(made: cluster.Cluster) -> follower.Follower:
 def test_a_worker_accepts_only_retry_and_only_from_its_agent(made: cluster.Cluster) -> None:
     for verb in ("retry", "status", "stop", "boot", ""):
         one = linked_follower(made)
-        outputs = one.handle(events.Heard(LINK, messages.Ask(1, verb, "", True, b"")), 1.0)
+        outputs = one.handle(events.FrameReceived(LINK, messages.Ask(1, verb, "", True, b"")), 1.0)
         (answer,) = cluster.sent_frames(outputs, messages.Answer)
         assert isinstance(answer, messages.Answer)
         assert answer.code == ("" if verb == "retry" else "not_allowed")
         assert (follower.Retry() in outputs) == (verb == "retry")
-        assert not one.handle(events.Heard(names.LinkId(2), messages.Ask(1, verb, "", True, b"")), 1.0)
+        assert not one.handle(
+            events.FrameReceived(names.LinkId(2), messages.Ask(1, verb, "", True, b"")), 1.0
+        )
 
 
 def test_a_worker_passes_retry_to_its_roles(made: cluster.Cluster, tmp_path: pathlib.Path) -> None:
@@ -189,7 +193,7 @@ def signals(outputs: list[object]) -> list[shell_events.SignalNode]:
 KILLED = shell_events.SignalNode(cluster.NODE, PROCESS, machine.SIGKILL, True)
 
 
-def test_a_node_that_runs_and_is_not_heard_is_killed_and_named(made: cluster.Cluster) -> None:
+def test_a_running_worker_without_heartbeats_is_killed_and_reported(made: cluster.Cluster) -> None:
     shell = with_node(made)
     shell.handle(events.Gone(LINK, "silent"), 10.0)
     assert signals(ticking(shell, 10.0, 9.0 + limits.READY_TIMEOUT_S)) == []

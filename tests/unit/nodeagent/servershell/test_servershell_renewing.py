@@ -270,7 +270,7 @@ async def test_a_clock_that_is_minutes_off_the_coordinators_is_reported(
     for count in (1, 2):
         fresh = objects.Fresh(1, 1, count, names.Serial(1, 1), names.Serial(1, 2), cluster.WALL)
         beat = messages.Heartbeat(stand.made.sign(objects.Kind.FRESH, fresh), stand.made.content.numbers, 0)
-        machine.handle(events.Heard(link, beat), stand.clock.monotonic())
+        machine.handle(events.FrameReceived(link, beat), stand.clock.monotonic())
     stand.clock.ahead_s = ahead_s
     own = credentials.Credentials(authority.Identity.load(stand.disk), stand.clock)
     ground = driver.DriverEnv(stand.clock, mic_world.Random(), own)
@@ -290,5 +290,5 @@ async def test_an_old_heartbeat_from_the_relay_of_an_offline_site_is_no_clock_sk
     link = cluster.linked_upwards(machine, stand.made)
     fresh = objects.Fresh(1, 1, 1, names.Serial(1, 1), names.Serial(1, 2), cluster.WALL - 3600)
     beat = messages.Heartbeat(stand.made.sign(objects.Kind.FRESH, fresh), stand.made.content.numbers, 0)
-    machine.handle(events.Heard(link, beat), stand.clock.monotonic())
+    machine.handle(events.FrameReceived(link, beat), stand.clock.monotonic())
     assert machine.subscriber.freshness.ahead_s(cluster.WALL, stand.clock.monotonic()) == 0

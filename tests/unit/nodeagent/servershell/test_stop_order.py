@@ -25,7 +25,7 @@ def running_chain():
     crew.began = True
     crew.plan(node for node in nodes if node.roles[0].name in {"db", "shop", "proxy"})
     for spawn in crew.steer(1.0).outputs:
-        crew.heard(events.NodeStarted(spawn.name, PROCESS), 1.0)
+        crew.handle_event(events.NodeStarted(spawn.name, PROCESS), 1.0)
     return crew
 
 
@@ -41,14 +41,14 @@ def test_each_worker_process_stops_after_those_that_depend_on_it(stop):
         (name,) = signalled(crew, 2.0)
         assert name.startswith(role)
         assert signalled(crew, 2.0) == []
-        crew.heard(events.NodeExited(name, effects.Exit(PROCESS, 0)), 2.0)
+        crew.handle_event(events.NodeExited(name, effects.Exit(PROCESS, 0)), 2.0)
 
 
 def test_the_order_delays_a_stop_only_for_a_limited_time():
     crew = running_chain()
     crew.stop()
     (first,) = signalled(crew, 2.0)
-    crew.heard(events.NodeExited(first, effects.Exit(PROCESS, 0)), 30.0)
+    crew.handle_event(events.NodeExited(first, effects.Exit(PROCESS, 0)), 30.0)
     signalled(crew, 30.0)
     assert min(crew.deadlines) == 2.0 + limits.NODE_STOP_TIMEOUT_S
     assert [name.split("@")[0] for name in signalled(crew, min(crew.deadlines))] == ["db"]
@@ -89,7 +89,7 @@ def test_other_processes_start_and_get_changes_while_a_removed_role_drains():
     verdict = acks.roll_up(names.NO_VERSION, "", crew.nodes, placed=True)
     assert (verdict.level, verdict.code) == (messages.Level.ACCEPTED, long_stops.DRAINING)
     assert sorted(role.role for role in verdict.roles) == ["db", "new", "proxy", "shop"]
-    crew.heard(events.NodeExited(leaving.name, effects.Exit(PROCESS, 0)), 900.0)
+    crew.handle_event(events.NodeExited(leaving.name, effects.Exit(PROCESS, 0)), 900.0)
     assert [output.name for output in crew.steer(900.0).outputs] == ["moved", leaving.name]
 
 

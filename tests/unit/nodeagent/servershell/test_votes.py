@@ -64,7 +64,7 @@ async def test_a_damaged_file_leaves_the_server_waiting_for_the_coordinator(tmp_
     assert server(tmp_path).participants == {}
 
 
-async def test_only_the_contacts_of_a_known_set_are_heard(tmp_path: pathlib.Path) -> None:
+async def test_only_the_contacts_of_a_known_group_are_accepted(tmp_path: pathlib.Path) -> None:
     own, newer = server(tmp_path), report(replace(RECORD, serial=4))
     assert not own.from_server("id1", [newer])
     own.from_coordinator("n2", [report()])

@@ -48,13 +48,13 @@ class Pair:
         for send in outputs:
             if isinstance(send, events.Send) and LINK in send.links and not isinstance(send.frame, self.lost):
                 self.received.append(send.frame)
-                self._from_worker(self.worker.handle(events.Heard(LINK, send.frame), 1.0))
+                self._from_worker(self.worker.handle(events.FrameReceived(LINK, send.frame), 1.0))
 
     def _from_worker(self, outputs):
         self.configured += [one for one in outputs if isinstance(one, follower.Configure)]
         self.notes += [one for one in outputs if getattr(one, "severity", None) is events.Severity.WARNING]
         for send in (one for one in outputs if isinstance(one, events.Send)):
-            self._from_shell(self.shell.handle(events.Heard(LINK, send.frame), 1.0))
+            self._from_shell(self.shell.handle(events.FrameReceived(LINK, send.frame), 1.0))
             self._from_shell(self.shell.drained(LINK, 1.0))
 
 

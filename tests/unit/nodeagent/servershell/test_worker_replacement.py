@@ -33,7 +33,7 @@ def ack(role=READY, version="0.0.1"):
 def adopted(planned, reported):
     crew = node_set.Crew()
     crew.began = True
-    crew.heard(events.NodeAdopted(NAME, PROCESS), 1.0)
+    crew.handle_event(events.NodeAdopted(NAME, PROCESS), 1.0)
     crew.plan([planned])
     crew.nodes[NAME].linked(names.LinkId(1), reported)
     return crew
@@ -44,7 +44,7 @@ def change(crew, planned, *, restarts):
     crew.plan([planned])
     (request,) = crew.steer(2.0).outputs
     assert (request.planned, crew.assessing) == (planned, {"default"})
-    crew.heard(events.ChangeAssessed(planned, restarts), 2.0)
+    crew.handle_event(events.ChangeAssessed(planned, restarts), 2.0)
     assert not crew.assessing
     return crew.steer(2.0).outputs
 
@@ -57,7 +57,7 @@ def test_a_change_that_restarts_the_program_replaces_its_process_once():
     crew = adopted(worker(command=["1"]), ack())
     assert signals(change(crew, worker(command=["2"]), restarts=True)) == [machine.SIGUSR1]
     assert not crew.steer(2.0).settled, "the outdated process must not receive the change"
-    crew.heard(events.NodeExited(NAME, effects.Exit(PROCESS, 0)), 3.0)
+    crew.handle_event(events.NodeExited(NAME, effects.Exit(PROCESS, 0)), 3.0)
     assert [type(output) for output in crew.steer(3.0).outputs] == [events.SpawnNode]
     assert crew.nodes[NAME].restarts == 0
 
@@ -89,7 +89,7 @@ def test_the_assessment_of_a_superseded_change_is_ignored():
     crew.steer(2.0)
     crew.plan([first])
     assert crew.steer(2.0).outputs == (events.AssessChange(first, first),)
-    crew.heard(events.ChangeAssessed(second, restarts=True), 2.0)
+    crew.handle_event(events.ChangeAssessed(second, restarts=True), 2.0)
     assert crew.steer(2.0).outputs == ()
 
 
@@ -109,7 +109,7 @@ def test_a_refresh_lets_a_job_finish_its_run():
     crew.plan([worker("job", refresh="1.0/5")])
     assert signals(crew.steer(2.0).outputs) == [machine.SIGUSR1]
     assert crew.nodes[NAME].process.state is machine.State.RUNNING, "no stop timeout applies"
-    crew.heard(events.NodeExited(NAME, effects.Exit(PROCESS, 0)), 900.0)
+    crew.handle_event(events.NodeExited(NAME, effects.Exit(PROCESS, 0)), 900.0)
     assert [type(output) for output in crew.steer(900.0).outputs] == [events.SpawnNode]
 
 
