@@ -216,12 +216,12 @@ async def publish(ctx: RequestContext, watched: Watched, ready: Prepared) -> dic
     }
 
 
-def acks(judged: convergence.Convergence) -> int:
+def acks(status: convergence.Convergence) -> int:
     """Count the servers that have acknowledged the revision as ready. Disconnected servers count too, because on a
     busy machine a server's connection may time out just after its ack.
     """
-    latest_acks = [judged.facts[server].ack for server in judged.targets]
-    wanted = (judged.version, judged.digest, messages.Level.READY, messages.Outcome.OK)
+    latest_acks = [status.facts[server].ack for server in status.targets]
+    wanted = (status.version, status.digest, messages.Level.READY, messages.Outcome.OK)
     return sum(
         ack is not None and (ack.version, ack.digest, ack.level, ack.outcome) == wanted for ack in latest_acks
     )

@@ -64,7 +64,7 @@ def rollout_views(  # noqa: PLR0913 released arguments
     for reported in poller.watch(path, base.RolloutView, deadline, lambda: poll_s):
         view = reported if for_interrupted else msgspec.structs.replace(reported, interrupted=())
         view = (
-            _judged_by_change(view)
+            _with_change_state(view)
             if for_change and not for_offline
             else msgspec.structs.replace(view, change=None)
         )
@@ -75,7 +75,7 @@ def rollout_views(  # noqa: PLR0913 released arguments
             return
 
 
-def _judged_by_change(view: base.RolloutView) -> base.RolloutView:
+def _with_change_state(view: base.RolloutView) -> base.RolloutView:
     if view.change is None or (view.change.state == stages.DONE and view.state == "converged"):
         return view
     state = {stages.DONE: "reached", stages.FAILED: "failed"}.get(view.change.state, "running")

@@ -347,7 +347,7 @@ class Driver:
 
     def _do_other(self, output: object) -> None:
         match output:
-            case events.Judge():
+            case events.Validate():
                 self._spawn(self._validate_in_thread(output))
             case events.Close(link_id, reason):
                 connection = self._links.get(link_id)
@@ -441,14 +441,14 @@ class Driver:
             stored = events.Stored(output.ticket, redaction.reason(error), lacks)
         self._inbox.append(stored)
 
-    async def _validate_in_thread(self, output: events.Judge) -> None:
+    async def _validate_in_thread(self, output: events.Validate) -> None:
         """Validate a document in a thread, so that the event loop keeps running."""
         try:
             refusal = await asyncio.to_thread(output.check, output.body)
         except Exception as problem:  # noqa: BLE001 as in `act`
             self._fail(problem)
             return
-        self.feed(events.Judged(output.digest, refusal))
+        self.feed(events.Validated(output.digest, refusal))
 
     async def _dial(self, output: events.Dial) -> None:
         if output.delay_s > 0:

@@ -235,7 +235,7 @@ def admitted(
         None,
     )
     proof = events.Proof(key=peer.key, expired=peer.expired)
-    verdict = authorization.judge(authorization.MIC, situation, peer.server_id, as_agent, proof)
+    verdict = authorization.authorize(authorization.MIC, situation, peer.server_id, as_agent, proof)
     if isinstance(verdict, publisher.Refuse):
         raise errors.NotAllowedError(verdict.reason)
     if peer.expired:

@@ -53,7 +53,7 @@ async def open_mic(means: context.Dependencies, store: port.Store, memory: Memor
     """
     stored_state = await state.load(store, means.cluster)
     first = None if memory.seed is None else bootstrap.content(memory.seed, means.cluster)
-    verdict = high_water_mark.judge(
+    verdict = high_water_mark.evaluate_store(
         None if stored_state is None else stored_state.content, memory.mark, memory.ledger, first
     )
     if isinstance(verdict, high_water_mark.Recover):

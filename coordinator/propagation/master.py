@@ -179,7 +179,7 @@ class Master:
         facts = self.convergence.facts.get(peer)
         if facts is not None and facts.heard and facts.ack is not None:
             self.publisher.remember(peer, facts.ack.epoch)  # the welcome needs the server's boot counter
-        return authorization.judge(authorization.MIC, self._situation, peer, hello, proof)
+        return authorization.authorize(authorization.MIC, self._situation, peer, hello, proof)
 
     @property
     def _situation(self) -> authorization.Situation:

@@ -87,7 +87,7 @@ class RollCall:
     def _authorize(
         self, peer: names.ServerId, hello: messages.Hello, proof: events.Proof
     ) -> authorization.Verdict:
-        return authorization.judge(_CHILDREN, self._situation, peer, hello, proof)
+        return authorization.authorize(_CHILDREN, self._situation, peer, hello, proof)
 
     def _process(self, output: publisher.Output | requests.Output, now: float) -> tuple[Output, ...]:
         keyring = self._situation.keyring

@@ -24,8 +24,8 @@ from nodeagent.roles.programs import (
     activity,
     captured,
     duty,
+    file_check,
     finished,
-    judging,
     own_address,
     probes,
     process_tree,
@@ -123,7 +123,7 @@ class ProcessRole:
         try:
             wanted.check()
             await wanted.check_ports(taken=frozenset(process_params.ports(old)))
-            await judging.judge(wanted)
+            await file_check.validate_files(wanted)
             wanted.files.stage(wanted.texts())
             if (
                 not self._is_running()

@@ -23,10 +23,10 @@ def _check(params: role.Params) -> tuple[str, ...]:
 
 
 async def _rehearse(params: role.Params, context: role.Context) -> str:
-    from nodeagent.roles.programs import judging  # noqa: PLC0415 as above
+    from nodeagent.roles.programs import file_check  # noqa: PLC0415 as above
 
     assert isinstance(params, process_params.ProcessParams)
-    return await judging.rehearse(params, context)
+    return await file_check.rehearse(params, context)
 
 
 def _program(params: role.Params, context: role.Context) -> effects.Command:

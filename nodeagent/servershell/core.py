@@ -39,7 +39,7 @@ Output = (
     | hop.Authenticated
     | hop.Close
     | hop.Store
-    | hop.Judge
+    | hop.Validate
     | hop.Note
     | requests.RequestReceived
     | requests.Answered
@@ -53,7 +53,7 @@ _OUTWARD = (
     hop.Authenticated,
     hop.Close,
     hop.Store,
-    hop.Judge,
+    hop.Validate,
     hop.Note,
     requests.Answered,
     events.Renew,
@@ -178,7 +178,7 @@ class Shell:
         self, peer: names.ServerId, hello: messages.Hello, proof: hop.Proof
     ) -> authorization.Verdict:
         situation = authorization.Situation(self.content, self.intake.keyring, None)
-        return authorization.judge(authorization.SHELL, situation, peer, hello, proof)
+        return authorization.authorize(authorization.SHELL, situation, peer, hello, proof)
 
     # --- inputs ----------------------------------------------------------------------------------------------------
 

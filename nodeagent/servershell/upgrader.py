@@ -107,7 +107,7 @@ class Upgrader:
         if self._state.trial is not None:
             workers = upgrade.unready(self._state.trial, shell.nodes)
             self._workers_ready_at = now if workers else self._workers_ready_at
-            state, lacking = upgrade.judged(
+            state, lacking = upgrade.evaluate_probation(
                 self._state, workers, self._reach(self._workers_ready_at), now - self._began
             )
             self._save(state)

@@ -105,7 +105,7 @@ async def test_mics_refusals_become_problem_documents(code: str, status: int) ->
         assert ("WWW-Authenticate" in response.headers) == (status == 401)
 
 
-async def test_a_request_without_a_token_is_judged_by_mic_as_well() -> None:
+async def test_the_coordinator_also_checks_a_request_without_a_token() -> None:
     mic = fake_mic.FakeUpstream()
     mic.answers[base.Verb.WHOAMI] = base.Problem("unauthenticated", "no token", "log in")
     async with serving(mic) as client:

@@ -196,7 +196,7 @@ def test_by_parts_it_is_read_or_refused_as_in_one(plain: Any) -> None:
 
 
 @hypothesis.given(modified_documents())
-def test_a_faulty_document_is_judged_without_an_exception(plain: Any) -> None:
+def test_a_faulty_document_is_validated_without_an_exception(plain: Any) -> None:
     text = json.dumps(plain).encode()
     read = reading.check([reading.Source("a.json", text)], builders.CATALOGUE)
     assert len(read.findings) <= limits.FINDINGS

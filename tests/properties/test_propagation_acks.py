@@ -306,10 +306,10 @@ def test_an_activation_judges_servers_as_their_next_rows_do(
         picture.row(names.LinkId(number), messages.Row(server, linked, ack), 2.0)
     picture.excuse(frozenset(SERVERS[1:2]), 2.5)
     picture.activate(names.RolloutId("ro-2"), new, DIGESTS[new], targets_of(leaving, leaving=True), 3.0)
-    judged, summary = {name: vars_of(facts) for name, facts in picture.facts.items()}, picture.summary
+    evaluated, summary = {name: vars_of(facts) for name, facts in picture.facts.items()}, picture.summary
     for server, facts in picture.facts.items():
         picture._evaluate(server, facts, 4.0)
-    assert judged == {name: vars_of(facts) for name, facts in picture.facts.items()}
+    assert evaluated == {name: vars_of(facts) for name, facts in picture.facts.items()}
     assert summary == picture.summary
 
 

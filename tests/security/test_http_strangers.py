@@ -190,7 +190,7 @@ async def test_a_request_id_cannot_split_an_answer() -> None:
         (("X-Forwarded-For: 10.0.0.1", "Forwarded: for=10.0.0.1"), ""),
     ],
 )
-async def test_who_asks_is_for_mic_to_judge_and_from_where_for_the_socket(
+async def test_the_coordinator_decides_the_identity_and_the_socket_gives_the_source(
     fields: tuple[str, ...], token: str
 ) -> None:
     async with serving() as served:

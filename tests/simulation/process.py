@@ -14,7 +14,7 @@ from tests.simulation import checkers, disk, engine, network
 
 TICK_MIN_S = 0.001
 WALL_AT_START = 1_700_000_000.0
-JUDGING_S = 0.5  # as long as a large document takes
+VALIDATION_S = 0.5  # as long as a large document takes
 NOTICE_S = limits.SILENT_S + limits.HEARTBEAT_S
 TICKS_PER_S = 100  # a machine that wants more has a deadline that it does not serve
 
@@ -154,8 +154,10 @@ class Process:
                 self.ground.network.dial(self, output)
             case events.Store():
                 self._store(output)
-            case events.Judge(digest, body, check):
-                self.ground.engine.after(JUDGING_S, lambda: self.feed(events.Judged(digest, check(body))))
+            case events.Validate(digest, body, check):
+                self.ground.engine.after(
+                    VALIDATION_S, lambda: self.feed(events.Validated(digest, check(body)))
+                )
             case events.Note():
                 self.ground.checks.noted(self.host, output)
                 facts = ", ".join(f"{name} {value}" for name, value in output.facts.items())

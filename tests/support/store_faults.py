@@ -286,7 +286,7 @@ async def lived(base: pathlib.Path, life: Life) -> Result:
         marks = await _marks(group)
         reported = await group.look(group.names[0])
         result.elections = 0 if reported is None else reported[0].term
-    _judge(result, operations, counts, marks)
+    _check_history(result, operations, counts, marks)
     result.seconds = round(time.monotonic() - begun, 1)
     return result
 
@@ -360,7 +360,7 @@ async def _marks(group: store_moves.Group) -> set[bytes]:
     return found[0]
 
 
-def _judge(
+def _check_history(
     result: Result,
     operations: list[history.Operation],
     counts: store_clients.Counts,

@@ -1,6 +1,6 @@
 """Checks whether some order of all operations explains what the clients of a store observed (linearizability).
 
-Pure. Two independent checkers: `Judge` searches an order for one key from values and times alone; `contradictions`
+Pure. Two independent checkers: `LinearizabilityChecker` searches an order for one key from values and times alone; `contradictions`
 compares the revisions in the answers with times and values. Law: an operation without an end may have taken effect at
 any time after its start, or never; no other deviation is allowed.
 """
@@ -42,7 +42,7 @@ class UndecidedError(Exception):
     """Too many concurrent operations to search all their orders."""
 
 
-class Judge:
+class LinearizabilityChecker:
     """Searches an order of the operations on one key, return by return (just-in-time linearization).
 
     A configuration is a possible value of the key, with the pending operations that have taken effect by then.
@@ -52,7 +52,7 @@ class Judge:
         self._open: dict[int, Operation] = {}
         self._held: set[tuple[bytes | None, frozenset[int]]] = {(None, frozenset())}
 
-    def judge(self, operations: Sequence[Operation]) -> Operation | None:
+    def find_violation(self, operations: Sequence[Operation]) -> Operation | None:
         """The first operation whose answer no order explains; None where there is none. Raises `UndecidedError`."""
         starts = [(one.start, 0, at) for at, one in enumerate(operations)]
         ends = [(one.end, 1, at) for at, one in enumerate(operations) if one.end < NEVER]
@@ -110,7 +110,7 @@ def unexplained(operations: Iterable[Operation]) -> list[str]:
     """A sentence for every key whose history has no order. Raises `UndecidedError`."""
     found = []
     for key, of_key in sorted(_by_key(operations).items()):
-        wrong = Judge().judge(of_key)
+        wrong = LinearizabilityChecker().find_violation(of_key)
         if wrong is not None:
             found.append(f"{key.decode()}: no order explains {wrong}")
     return found

@@ -44,7 +44,7 @@ class Workspace:
         self.threads = anyio.CapacityLimiter(1)  # a second thread would only take more memory
 
 
-def judged(
+def validate_files(
     files: Files,
     catalogues: Catalogues,
     basis: running.Running = running.NONE,
@@ -74,7 +74,7 @@ async def checked(
     if size_bytes < INLINE_BYTES and not may_have_templates(files):
         workspace.received = None
         return await anyio.to_thread.run_sync(
-            judged, files, catalogues, basis, workspace.memo, limiter=workspace.threads
+            validate_files, files, catalogues, basis, workspace.memo, limiter=workspace.threads
         )
     workspace.memo = reading.Memo()
     cpu_s = limits.COMPILE_CPU_S + size_bytes // limits.COMPILE_BYTES_PER_S
@@ -113,6 +113,6 @@ def _limited(
     ):
         hard = resource.getrlimit(kind)[1]
         resource.setrlimit(kind, (limit if hard == resource.RLIM_INFINITY else min(limit, hard), hard))
-    result = judged(files, catalogues, basis, _MEMO_OF_CHILD)
+    result = validate_files(files, catalogues, basis, _MEMO_OF_CHILD)
     body = None if result.document is None else model.canonical(result.document)
     return msgspec.structs.replace(result, document=None), body

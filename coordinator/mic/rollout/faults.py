@@ -138,11 +138,13 @@ class Attribution:
             or all(one.outcome is _OK for one in ack.roles)
         ):
             return Verdict(_Health.FAILED)
-        judged = [one for one in ack.roles if one.role in down and server in self._causes(server, one.role)]
-        failed = [role for role in judged if role.outcome is not _OK]
+        attributed_roles = [
+            one for one in ack.roles if one.role in down and server in self._causes(server, one.role)
+        ]
+        failed = [role for role in attributed_roles if role.outcome is not _OK]
         if new := tuple(role.role for role in failed if self._is_new(role)):
             return Verdict(_Health.FAILED, new)
-        if len(failed) < len(judged):
+        if len(failed) < len(attributed_roles):
             return Verdict(_Health.UPDATING)
         is_unrepaired = any(self._is_changed(role.role) for role in failed)
         return Verdict(_Health.STILL_FAILING if is_unrepaired else _Health.HEALTHY)

@@ -166,7 +166,7 @@ class Recover(msgspec.Struct, frozen=True):
     reason: str
 
 
-def judge(
+def evaluate_store(
     stored: mirror.Content | None,
     mark: HighWater,
     ledger: mirror.Content | None,
@@ -180,7 +180,7 @@ def judge(
     """
     accepted_serial = names.NO_SERIAL if ledger is None else ledger.numbers.target
     if stored is None:
-        return _judge_empty_store(mark, accepted_serial, seed)
+        return _evaluate_empty_store(mark, accepted_serial, seed)
     stored_serial = stored.numbers.target
     if mark.mark is not None and (mark.mark.target > stored_serial or mark.mark.version > stored.version):
         return Recover(
@@ -195,7 +195,7 @@ def judge(
     return Sound()
 
 
-def _judge_empty_store(
+def _evaluate_empty_store(
     mark: HighWater, known: names.Serial, seed: mirror.Content | None
 ) -> TakeSeed | Recover:
     if mark.mark is not None or mark.damaged:

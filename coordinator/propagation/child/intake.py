@@ -55,7 +55,7 @@ class Changed(msgspec.Struct, frozen=True):
 
 _CHANGED = Changed()
 
-Output = events.Send | events.Store | events.Judge | events.Accepted | events.Note | Refused | Changed
+Output = events.Send | events.Store | events.Validate | events.Accepted | events.Note | Refused | Changed
 
 Check = Callable[[bytes], Refusal | None]
 """A callback that validates a received document. It applies the same limits as the validation of an uploaded
@@ -109,7 +109,7 @@ class Intake:
         self._holds = False
         self._entitled: Callable[[], bool] = _always
         self._staged_held: tuple[names.Digest, bytes] | None = None
-        self._judging: tuple[names.Digest, bytes] | None = None
+        self._validating: tuple[names.Digest, bytes] | None = None
         self._storing_held: tuple[names.Digest, bytes] | None = None
         self._parent: names.LinkId | None = None
         """The connection on which chunks of the prepared revision's document are requested."""
@@ -522,23 +522,23 @@ class Intake:
             return ()
         if self.relays:
             self.holding.teach(self.shelf, self.content.digest)
-        self._judging = (self.holding.digest, body)
+        self._validating = (self.holding.digest, body)
         if len(body) > AT_ONCE_BYTES:
-            return (events.Judge(self.holding.digest, body, self._check),)
+            return (events.Validate(self.holding.digest, body, self._check),)
         self._record_validation(self._check(body))
         return ()
 
-    def judged(self, digest: names.Digest, refusal: Refusal | None) -> tuple[Output, ...]:
+    def on_validated(self, digest: names.Digest, refusal: Refusal | None) -> tuple[Output, ...]:
         """Handle the result of validating a large prefetched document in the background. The result is ignored if
         the document no longer belongs to the prepared revision.
         """
-        if self._judging is None or self._judging[0] != digest or digest != self.holding.digest:
+        if self._validating is None or self._validating[0] != digest or digest != self.holding.digest:
             return ()
         self._record_validation(refusal)
         return tuple(self._next_outputs())
 
     def _record_validation(self, refusal: Refusal | None) -> None:
-        body, self._judging = self._judging, None
+        body, self._validating = self._validating, None
         if refusal is None:
             self._staged_held = body
         else:

@@ -241,8 +241,8 @@ class Subscriber:
             outputs = self.intake.stored(event.ticket, event.problem, event.lacks)
             return (*outputs, *self._drop_revoked(now)) if self.intake.keyring.revoked else outputs
         match event:
-            case events.Judged():
-                return self.intake.judged(event.digest, event.refusal)
+            case events.Validated():
+                return self.intake.on_validated(event.digest, event.refusal)
             case events.Tick():
                 return self._tick(now)
             case events.Opened():

@@ -57,7 +57,7 @@ def size_doubt(own: activity.InstanceReport, holder: activity.InstanceReport) ->
     return "" if has_files else "its files are much smaller than those of the active instance"
 
 
-def judge_holder(
+def evaluate_holder(
     record: records.Record,
     own: activity.InstanceReport,
     others: Mapping[standby.Instance, activity.InstanceReport],

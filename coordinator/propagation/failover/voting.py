@@ -582,7 +582,7 @@ class Participant:
         silent_s = min(
             (self.silent_s(one.server, now) for one in record.instances if one.server != self.me), default=0.0
         )
-        verdict = comparison.judge_holder(
+        verdict = comparison.evaluate_holder(
             record, instance_state, self.states(now), max(now - self._setback_since, silent_s)
         )
         self._is_cleared = verdict is not comparison.Verdict.PENDING  # an outdated holder is ordered to stop

@@ -93,7 +93,7 @@ def admission_of(
     return best
 
 
-def judge(
+def authorize(
     table: Table,
     situation: Situation,
     peer: names.ServerId,

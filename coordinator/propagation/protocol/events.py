@@ -117,8 +117,8 @@ class Stored(msgspec.Struct, frozen=True):
     """If the write failed (`problem` is set), the error code of the resource that ran out, such as disk space."""
 
 
-class Judged(msgspec.Struct, frozen=True):
-    """An input that reports the result of validating a document in the background (`Judge`). `refusal` is the
+class Validated(msgspec.Struct, frozen=True):
+    """An input that reports the result of validating a document in the background (`Validate`). `refusal` is the
     reason to reject the document, or None if the document is valid.
     """
 
@@ -196,9 +196,9 @@ class Store(msgspec.Struct, frozen=True):
     """
 
 
-class Judge(msgspec.Struct, frozen=True):
+class Validate(msgspec.Struct, frozen=True):
     """Tells the driver to validate the large document of a prepared revision in the background. The driver reports
-    the result as `Judged`.
+    the result as `Validated`.
     """
 
     digest: names.Digest
@@ -231,5 +231,5 @@ class Note(msgspec.Struct, frozen=True):
     facts: Mapping[str, str | int | float]
 
 
-Input = Tick | Opened | DialFailed | Arrived | FrameReceived | Receiving | Gone | Stored | Judged
-HopOutput = Dial | Send | Authenticated | Close | Store | Judge | Accepted | Note
+Input = Tick | Opened | DialFailed | Arrived | FrameReceived | Receiving | Gone | Stored | Validated
+HopOutput = Dial | Send | Authenticated | Close | Store | Validate | Accepted | Note

@@ -41,7 +41,7 @@ Output = (
     | events.Authenticated
     | events.Close
     | events.Store
-    | events.Judge
+    | events.Validate
     | events.Accepted
     | events.Note
     | requests.RequestReceived
@@ -58,7 +58,7 @@ _OUTWARD = (
     events.Authenticated,
     events.Close,
     events.Store,
-    events.Judge,
+    events.Validate,
     events.Accepted,
     events.Note,
 )
@@ -113,7 +113,7 @@ class Relay:
         site = None if own is None else own.content.site
         # A relay's authorization does not depend on the document, and expanding it here would delay all children.
         situation = authorization.Situation(content, self.intake.keyring, None, site)
-        return authorization.judge(authorization.IC, situation, peer, hello, proof)
+        return authorization.authorize(authorization.IC, situation, peer, hello, proof)
 
     @property
     def deadline(self) -> float:

@@ -20,7 +20,7 @@ from coordinator.host import logs, procfs
 from coordinator.support import job_messages, redaction, units
 from nodeagent.roles.jobs import execution, planner, schedule
 from nodeagent.roles.jobs import params as job_params
-from nodeagent.roles.programs import judging, process_tree, program, startup
+from nodeagent.roles.programs import file_check, process_tree, program, startup
 from nodeagent.supervision import job_folder, server_time
 
 CLOCK_CHECK_S = 10.0  # a step of the clock is noticed within this time
@@ -77,7 +77,7 @@ class JobRole:
                     await startup.install(wanted)
             else:
                 wanted.check()
-                await judging.judge(wanted)
+                await file_check.validate_files(wanted)
         except OSError as error:
             refusal = startup.write_refusal(error)
             return role.Refused(refusal.code, refusal.detail)

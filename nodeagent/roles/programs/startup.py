@@ -8,7 +8,7 @@ import anyio
 
 from coordinator import effects, role
 from coordinator.support import redaction
-from nodeagent.roles.programs import judging, program
+from nodeagent.roles.programs import file_check, program
 from nodeagent.supervision import machine, machine_errors, output
 
 TAIL_BYTES = 200
@@ -23,7 +23,7 @@ async def install(target: program.Program) -> None:
         target.prepare()
         target.check()
         await target.check_ports()
-        await judging.judge(target)
+        await file_check.validate_files(target)
         target.files.stage(target.texts())
         target.files.swap(target.texts())
         target.share_files()

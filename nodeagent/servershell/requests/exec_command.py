@@ -83,7 +83,7 @@ class Command(exec_stream.Stream):
         began, status, input_bytes = anyio.current_time(), None, 0
         try:
             status = await self._supervise(self._spawn(setting))
-            state, detail = self._judge(status)
+            state, detail = self._classify_exit(status)
             input_bytes = self._count_input()
         except (OSError, UnicodeError) as error:
             is_missing = isinstance(error, FileNotFoundError) and error.filename != setting.directory
@@ -108,7 +108,7 @@ class Command(exec_stream.Stream):
             )
         )
 
-    def _judge(self, status: int | None) -> tuple[str, str]:
+    def _classify_exit(self, status: int | None) -> tuple[str, str]:
         if status is not None:
             details = [machine.describe(status)] if status < 0 else []
             if self._left_running:

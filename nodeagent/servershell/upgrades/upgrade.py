@@ -149,7 +149,7 @@ def unready(trial: Trial, nodes: Mapping[names.NodeName, node.Node]) -> str:
     return ""
 
 
-def judged(state: State, workers: str, reach: Reach, elapsed_s: float) -> tuple[State, str]:
+def evaluate_probation(state: State, workers: str, reach: Reach, elapsed_s: float) -> tuple[State, str]:
     """Return the next state of a probation, and what the probation still waits for. `workers` is the result of
     `unready`.
     """

@@ -77,7 +77,7 @@ class Databases:
         instance.follows, instance.source, run.is_active = "", None, True
         run.activated_at = KERNEL.now
         self._world.tell(f"{run.server}: {run.role} is active, with {len(instance.writes)} writes")
-        programs.judge(self._world.checker.activated, run, instance.writes, KERNEL.now)
+        programs.run_check(self._world.checker.activated, run, instance.writes, KERNEL.now)
 
     def _tick(self):
         for instance in self.running():

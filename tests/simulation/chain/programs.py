@@ -64,7 +64,7 @@ def begin(world, process, stop_s=0.2):
         if run.stopped_at > KERNEL.now and process.parent.is_alive:
             run.stopped_at, run.stopped_wall = KERNEL.now, KERNEL.wall
             world.tell(f"{server.name}: {run} is told to stop")
-            judge(world.checker.stopped, run)
+            run_check(world.checker.stopped, run)
         KERNEL.after(stop_s, KERNEL.end, process, 0, process=process)
 
     def ended():
@@ -74,12 +74,12 @@ def begin(world, process, stop_s=0.2):
     process.handlers[signal.SIGTERM], process.at_exit["run"] = stop, ended
     world.records.runs.append(run)
     world.tell(f"{server.name}: {run} starts")
-    judge(world.checker.started, run)
-    judge(_check_release, process)
+    run_check(world.checker.started, run)
+    run_check(_check_release, process)
     return run
 
 
-def judge(check, *arguments):
+def run_check(check, *arguments):
     """Call the checker from inside a simulated process, whose code must not see the exception."""
     try:
         check(*arguments)

@@ -52,7 +52,7 @@ def install():
 
 
 async def _compile_without_process(files, catalogues, basis, workspace):
-    return compiling.judged(files, catalogues, basis, workspace.memo)
+    return compiling.validate_files(files, catalogues, basis, workspace.memo)
 
 
 def _install_processes():

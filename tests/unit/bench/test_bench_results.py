@@ -78,7 +78,7 @@ def test_compare_ends_with_1_where_a_figure_is_worse_than_the_margin(tmp_path: p
     assert run("compare", str(was), stdin=worse.read_text()).return_value == 1
 
 
-def test_milliseconds_of_a_loaded_machine_are_not_judged_but_cpu_is(tmp_path: pathlib.Path) -> None:
+def test_only_cpu_time_is_evaluated_on_a_loaded_machine(tmp_path: pathlib.Path) -> None:
     was = saved(tmp_path / "was", result())
     slow = saved(tmp_path / "slow", result(convergence_ms=30.0, foreign=0.5))
     dear = saved(tmp_path / "dear", result(server_cpu_s=0.01, foreign=0.5))

@@ -22,8 +22,8 @@ def text_of(wanted: documents.Edition) -> str:
 @pytest.mark.parametrize("edition", EDITIONS, ids=lambda edition: str(edition.revision))
 def test_an_edition_is_valid_without_a_warning(edition: documents.Edition) -> None:
     source = reading.Source("two-sites.yaml", text_of(edition).encode())
-    judged = reading.check([source], role_types.load())
-    assert [f"{found.rule} {found.message}" for found in judged.findings] == []
+    evaluated = reading.check([source], role_types.load())
+    assert [f"{found.rule} {found.message}" for found in evaluated.findings] == []
 
 
 @pytest.mark.parametrize("edition", EDITIONS, ids=lambda edition: str(edition.revision))

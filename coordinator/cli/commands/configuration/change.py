@@ -333,7 +333,7 @@ class Change:
         lost: errors.TiercastError | None = None
         while True:
             try:
-                return plan.judged(self._client, ask, source)
+                return plan.send_document(self._client, ask, source)
             except errors.TiercastError as error:
                 code = api_client.code_of(error)
                 if (fallback := _without_unknown_field(ask, error)) is not None:

@@ -48,7 +48,7 @@ def diff(words: tuple[str, ...], form: str, *, full: bool, detailed_exitcode: bo
     ask = api_client.Ask(
         method="POST", path=f"{api_client.CFG}/diff", body=body, headers={"Content-Type": api_client.JSON}
     )
-    answer = plan.judged(client, ask, sources.Named(files=old.files + new.files))
+    answer = plan.send_document(client, ask, sources.Named(files=old.files + new.files))
     view = answer.as_(views.Differs)
     structured = printing.structured(form, answer.body)
     if structured is not None:

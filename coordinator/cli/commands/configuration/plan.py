@@ -90,7 +90,7 @@ def requested(client: api_client.Client, named: sources.Named, fields: dict[str,
         method="POST", path=f"{api_client.CFG}/plan", body=body, headers={"Content-Type": api_client.JSON}
     )
     try:
-        return judged(client, ask, named)
+        return send_document(client, ask, named)
     except errors.TiercastError as error:
         if not fields.get("stages_default") or api_client.code_of(error) != errors.UsageError.code:
             raise
@@ -128,7 +128,7 @@ def _offline(
     return _exit_of(verdict, wanted.detailed_exitcode)
 
 
-def judged(client: api_client.Client, ask: api_client.Ask, named: sources.Named) -> api_client.Answer:
+def send_document(client: api_client.Client, ask: api_client.Ask, named: sources.Named) -> api_client.Answer:
     """Send a request that contains a document. If the coordinator rejects the document, raise an error that quotes
     the offending source lines.
     """

@@ -62,7 +62,7 @@ class RefusedError(Exception):
 
     def __init__(self, refusal: messages.Refusal, endpoint: str, path: str) -> None:
         super().__init__(refusal.text)
-        self.fate = refusals.judge(refusal).fate
+        self.fate = refusals.classify(refusal).fate
         self.error = refusals.error(refusal, endpoint, path)
 
 

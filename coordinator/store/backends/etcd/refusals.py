@@ -111,7 +111,7 @@ _HINTS: Final[Mapping[str, str]] = {
 """The hints for permission errors that do not concern keys, by API path."""
 
 
-def judge(refusal: messages.Refusal) -> Refused:
+def classify(refusal: messages.Refusal) -> Refused:
     if "remote error: tls" in refusal.text:
         return _OWN_CERTIFICATE
     return _TEXTS.get(refusal.text) or _CODES.get(refusal.number) or _OTHER
@@ -122,12 +122,12 @@ def needs_login(reason: str) -> bool:
     reason that etcd sent.
     """
     text = reason.rpartition(" desc = ")[2]
-    return judge(messages.Refusal(message=text)).fate is Fate.LOGIN
+    return classify(messages.Refusal(message=text)).fate is Fate.LOGIN
 
 
 def error(refusal: messages.Refusal, endpoint: str, path: str = "") -> errors.TiercastError:
     """Convert etcd's error response to a `TiercastError`. `path` is the API path that was called."""
-    verdict = judge(refusal)
+    verdict = classify(refusal)
     text = refusal.text.removeprefix("etcdserver: ").removeprefix("mvcc: ")
     hint = _HINTS.get(path, verdict.hint) if verdict.kind is errors.NotAllowedError else verdict.hint
     return verdict.kind(f"etcd at {endpoint} rejected the request: {text[:300]}", hint=hint)

@@ -19,7 +19,7 @@ def _dump(world, process, _command):
     starts = world.notes.setdefault("dumps", [])
     starts.append((ticket, server))
     world.tell(f"{server}: the dump for the ticket {ticket} starts")
-    programs.judge(_check_dump, world, server, starts.count((ticket, server)), ticket)
+    programs.run_check(_check_dump, world, server, starts.count((ticket, server)), ticket)
     process.handlers[signal.SIGTERM] = lambda: KERNEL.end(process, 1)
     KERNEL.after(1.0, KERNEL.end, process, ticket % 2, process=process)
 

@@ -323,7 +323,7 @@ def test_nothing_is_a_finding_not_an_exception() -> None:
     assert msgspec.json.encode(reading.read([source("a: 1")]))
 
 
-def test_what_only_the_struct_itself_can_judge_and_forms_of_text_are_told_too() -> None:
+def test_errors_of_struct_validators_and_text_patterns_are_reported_too() -> None:
     class Own(role.Params, frozen=True):
         delay: Annotated[str, msgspec.Meta(pattern="^[0-9]{1,3}s$")] = "1s"
         low: int = 0

@@ -13,7 +13,7 @@ from tests.support import builders
 Change = Callable[[Any], object]
 
 
-def judge(change: Change) -> tuple[findings.Finding, ...]:
+def validate_change(change: Change) -> tuple[findings.Finding, ...]:
     return validation.validate(builders.modify(change), builders.CATALOGUE)
 
 
@@ -169,7 +169,9 @@ BREAKING: list[tuple[str, str, Change]] = [
 
 @pytest.mark.parametrize(("rule", "path", "change"), BREAKING)
 def test_a_broken_rule_is_reported_at_its_path(rule: str, path: str, change: Change) -> None:
-    errors = [(one.rule, findings.dotted(one.path)) for one in judge(change) if one.severity == "error"]
+    errors = [
+        (one.rule, findings.dotted(one.path)) for one in validate_change(change) if one.severity == "error"
+    ]
     assert (rule, path) in errors
 
 
@@ -244,11 +246,11 @@ PASSING: list[tuple[str, Change]] = [
 
 @pytest.mark.parametrize(("rule", "change"), PASSING)
 def test_a_document_that_keeps_a_rule_by_a_hair_is_valid(rule: str, change: Change) -> None:
-    assert judge(change) == ()
+    assert validate_change(change) == ()
 
 
-def test_a_role_that_is_off_is_not_judged_but_its_name_is() -> None:
-    found = judge(many(role("1x", "north.n1", enabled=False, like="gone", params={"no": 1})))
+def test_only_the_name_of_a_disabled_role_is_validated() -> None:
+    found = validate_change(many(role("1x", "north.n1", enabled=False, like="gone", params={"no": 1})))
     assert [one.rule for one in found] == ["S03"]
 
 
@@ -261,14 +263,14 @@ def test_a_role_that_is_off_is_not_judged_but_its_name_is() -> None:
     ],
 )
 def test_what_is_written_and_does_nothing_is_a_warning(path: str, change: Change) -> None:
-    found = judge(change)
+    found = validate_change(change)
     assert [(one.rule, one.severity, findings.dotted(one.path)) for one in found] == [
         ("S06", "warning", path)
     ]
 
 
 def test_a_type_unknown_here_is_a_warning_for_a_server_may_know_it() -> None:
-    (found,) = judge(role("r", "north.n1", type="proces", params={"any": 1}))
+    (found,) = validate_change(role("r", "north.n1", type="proces", params={"any": 1}))
     assert (found.rule, found.severity) == ("S18", "warning")
     assert found.hint == "did you mean 'process'?"
 
@@ -278,7 +280,7 @@ def test_a_prefix_in_the_keys_of_a_role_that_matches_nothing_is_a_warning() -> N
     till = role(
         "till", "north.n1", type="job", params={"keys": ["flags/", "sale/", "sales/n1/", "flags/south/"]}
     )
-    found = judge(many(put("schema", model.SOURCE_SCHEMA), keys, till))
+    found = validate_change(many(put("schema", model.SOURCE_SCHEMA), keys, till))
     assert [(one.rule, one.severity, findings.dotted(one.path)) for one in found if "keys" in one.path] == [
         ("S18", "warning", f"roles.till.params.keys[{index}]") for index in (1, 3)
     ]
@@ -296,7 +298,7 @@ def test_a_site_of_mic_alone_needs_no_ic() -> None:
         plain["sites"]["central"]["type"] = "master"
         plain["structure"]["central"]["c1"] = ["mic1", "dc1", "ws1"]
 
-    assert judge(change) == ()
+    assert validate_change(change) == ()
 
 
 def test_params_nested_as_deep_as_allowed_pass_and_one_level_more_does_not() -> None:
@@ -304,7 +306,8 @@ def test_params_nested_as_deep_as_allowed_pass_and_one_level_more_does_not() -> 
 
     def rules(levels: int) -> set[str]:
         return {
-            one.rule for one in judge(role("r", "north.n1", type="elsewhere", params={"a": nested(levels)}))
+            one.rule
+            for one in validate_change(role("r", "north.n1", type="elsewhere", params={"a": nested(levels)}))
         }
 
     assert "S19" not in rules(below_params)
@@ -318,7 +321,7 @@ def test_counts_over_their_bound_are_found() -> None:
 
 
 def test_all_faults_are_found_at_once_with_the_nearest_name_as_hint() -> None:
-    found = judge(
+    found = validate_change(
         many(
             put("structure.nort", {}),
             put("roles.web1.params.comand", 1),
@@ -340,7 +343,7 @@ def test_an_error_in_a_template_is_reported_once() -> None:
         for number in range(50):
             role(f"r{number}", "north.n1", like="t")(plain)
 
-    assert len([one for one in judge(change) if one.rule == "S18"]) == 1
+    assert len([one for one in validate_change(change) if one.rule == "S18"]) == 1
 
 
 def test_findings_are_bounded_and_errors_go_before_warnings() -> None:
@@ -351,12 +354,12 @@ def test_findings_are_bounded_and_errors_go_before_warnings() -> None:
             }
         plain["structure"]["north"]["n1"] += [f"r{number}" for number in range(150)]
 
-    found = judge(change)
+    found = validate_change(change)
     assert len(found) == limits.FINDINGS
     assert [one.severity for one in found] == ["error"] * 150 + ["warning"] * 50
 
 
-def test_a_thousand_wrong_references_are_judged_in_bounded_time() -> None:
+def test_a_thousand_wrong_references_are_validated_in_bounded_time() -> None:
     large = builders.written(builders.large(sites=10, servers=100, roles=5))
     for servers in large["structure"].values():
         for placed in servers.values():
@@ -366,7 +369,7 @@ def test_a_thousand_wrong_references_are_judged_in_bounded_time() -> None:
 
 
 @pytest.mark.parametrize("templates", [False, True])
-def test_a_thousand_servers_are_judged_well_within_a_second(templates: bool) -> None:
+def test_a_thousand_servers_are_validated_well_within_a_second(templates: bool) -> None:
     document = builders.large(sites=10, servers=100, roles=5, templates=templates)
     assert validation.validate(document, builders.CATALOGUE) == ()
     assert least_s(document, 1.0) < 1.0  # the aim is 0.3 s on a quiet core
@@ -435,4 +438,4 @@ def test_a_null_parameter_that_removes_nothing_is_reported() -> None:
 @pytest.mark.parametrize("role_type", ["process", "job"])
 def test_a_reference_to_a_missing_role_is_reported_in_every_kind_of_program(role_type):
     program = {"type": role_type, "params": {"command": ["ping", "{address:web9}"]}}
-    assert any("{address:web9}" in finding.message for finding in judge(put("roles.web1", program)))
+    assert any("{address:web9}" in finding.message for finding in validate_change(put("roles.web1", program)))

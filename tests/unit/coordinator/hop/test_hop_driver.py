@@ -101,8 +101,8 @@ def cli(machine: Machine, book: ledger.Ledger | None = None) -> driver.Driver:
     )
 
 
-def test_a_body_is_judged_while_the_loop_goes_on() -> None:
-    async def judge() -> list[object]:
+def test_a_body_is_validated_without_blocking_the_loop() -> None:
+    async def validate() -> list[object]:
         machine, waits = Machine(), threading.Event()
 
         def check(_body: bytes) -> events.Refusal | None:
@@ -110,7 +110,7 @@ def test_a_body_is_judged_while_the_loop_goes_on() -> None:
             return events.Refusal("invalid_document", "not here")
 
         one = cli(machine)
-        one.act((events.Judge(names.Digest("d"), BODY, check),))
+        one.act((events.Validate(names.Digest("d"), BODY, check),))
         for _ in range(3):
             await anyio.lowlevel.checkpoint()
         waits.set()  # reached only if the event loop keeps running
@@ -120,22 +120,22 @@ def test_a_body_is_judged_while_the_loop_goes_on() -> None:
         return machine.received
 
     refusal = events.Refusal("invalid_document", "not here")
-    assert anyio.run(judge) == [events.Judged(names.Digest("d"), refusal)]
+    assert anyio.run(validate) == [events.Validated(names.Digest("d"), refusal)]
 
 
 def test_a_check_that_raises_stops_the_tier() -> None:
-    async def judge() -> Exception:
+    async def validation() -> Exception:
         def check(_body: bytes) -> events.Refusal | None:
             raise ValueError("broken")
 
         one = cli(Machine())
-        one.act((events.Judge(names.Digest("d"), BODY, check),))
+        one.act((events.Validate(names.Digest("d"), BODY, check),))
         with anyio.fail_after(10.0):
             problem = await one.failed
         await one.close("the test ends")
         return problem
 
-    assert str(anyio.run(judge)) == "broken"
+    assert str(anyio.run(validation)) == "broken"
 
 
 @pytest.mark.parametrize(

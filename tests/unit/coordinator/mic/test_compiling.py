@@ -30,13 +30,15 @@ async def test_a_plan_explains_why_the_same_source_changes_a_file(monkeypatch):
     served, _tree = await world.open()
 
     async def as_the_previous_release(_files, catalogues, *_rest):
-        return compiling.judged([("system.json", source("ssl onport 80").encode())], catalogues)
+        return compiling.validate_files([("system.json", source("ssl onport 80").encode())], catalogues)
 
     with monkeypatch.context() as patch:
         patch.setattr(compiling, "checked", as_the_previous_release)
         stored = await as_the_previous_release((), served.ctx.deps.catalogues)
         patch.setattr(
-            compiling, "judged", lambda *_: msgspec.structs.replace(stored, texts={"system.json": text})
+            compiling,
+            "validate_files",
+            lambda *_: msgspec.structs.replace(stored, texts={"system.json": text}),
         )
         assert (await world.ask(served, base.Verb.APPLY, base.Apply(source=request)))[0] == ""
     served, _tree = await world.open()

@@ -229,7 +229,7 @@ async def test_a_release_answers_for_the_programs_that_depend_on_it(chain, comma
 
 
 @pytest.mark.parametrize(("version", "state"), [("fix", "done"), (BROKEN, "failed")])
-async def test_a_repair_is_judged_by_its_own_programs(chain, version, state):
+async def test_a_repair_is_evaluated_by_its_own_programs(chain, version, state):
     await chain.change(document("v2"), 10, window=NIGHT)
     chain.agents["b1"].failing_roles, chain.agents["d1"].failing_roles = ("icb",), ("shopd1",)
     await chain.run(4)

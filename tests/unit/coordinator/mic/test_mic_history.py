@@ -471,7 +471,7 @@ def test_the_mark_never_falls_and_a_damaged_one_counts_as_one() -> None:
     )
     disk.files[high_water_mark.NAME] = b"\xff"
     damaged = high_water_mark.HighWater(disk)
-    assert isinstance(high_water_mark.judge(None, damaged, None, None), high_water_mark.Recover)
+    assert isinstance(high_water_mark.evaluate_store(None, damaged, None, None), high_water_mark.Recover)
 
 
 def test_a_seed_survives_its_file_and_a_foreign_one_is_refused() -> None:

@@ -75,7 +75,7 @@ def test_a_holder_with_a_setback_is_compared_with_its_standby(own, other, is_lis
     )
     record = RECORD if is_listed else replace(RECORD, synced=())
     verdicts = [
-        comparison.judge_holder(record, report, others, waited_s) for waited_s in (0, comparison.WAIT_S)
+        comparison.evaluate_holder(record, report, others, waited_s) for waited_s in (0, comparison.WAIT_S)
     ]
     assert verdicts == [at_first, in_the_end]
 

@@ -30,7 +30,7 @@ class Tier:
         self.disk = {MADE.digest}
         self.room = True
         self.stores: list[events.Store] = []
-        self.judging: list[events.Judge] | None = None
+        self.validations: list[events.Validate] | None = None
         """The pending validation requests, for a test that responds to them itself."""
         self.parent = encoding.BodyCache()
         self.intake = intake.Intake(MADE.content, shelf, cluster.CLUSTER, lambda _body: None)
@@ -68,10 +68,10 @@ class Tier:
                 case events.Store(ticket, spare=True) as store if not self.room:
                     self.stores.append(store)
                     todo += self.intake.stored(ticket, "no space left")
-                case events.Judge() as judge if self.judging is not None:
-                    self.judging.append(judge)
-                case events.Judge(digest, found, check):
-                    todo += self.intake.judged(digest, check(found))
+                case events.Validate() as validation if self.validations is not None:
+                    self.validations.append(validation)
+                case events.Validate(digest, found, check):
+                    todo += self.intake.on_validated(digest, check(found))
                 case events.Store(ticket, _raws, stored, keep) as store:
                     self.stores.append(store)
                     self.disk = {one for one in self.disk if one in keep}
@@ -171,32 +171,34 @@ def test_a_body_that_did_not_fit_on_disk_is_pulled_again_when_its_revision_becom
     assert first.digest in tier.disk
 
 
-def test_a_large_body_is_judged_aside_and_a_verdict_that_comes_too_late_counts_for_nothing() -> None:
+def test_a_large_body_is_validated_in_a_thread_and_a_late_verdict_is_ignored() -> None:
     tier = Tier()
-    tier.judging = []
+    tier.validations = []
     first, second = tier.pointer("first", 2), tier.pointer("second", 3)
     tier.takes(tier.moves(prepared=first))
-    assert (holding_status(tier), len(tier.judging)) == (("coming", []), 1)
+    assert (holding_status(tier), len(tier.validations)) == (("coming", []), 1)
     tier.takes(tier.moves(prepared=second))
-    tier.settle(tier.intake.judged(first.digest, prepared_body.Refusal("invalid_document", "not here")))
+    tier.settle(tier.intake.on_validated(first.digest, prepared_body.Refusal("invalid_document", "not here")))
     assert holding_status(tier) == ("coming", [])
-    tier.settle(tier.intake.judged(second.digest, None))
+    tier.settle(tier.intake.on_validated(second.digest, None))
     assert holding_status(tier) == ("held", [])
-    tier.settle(tier.intake.judged(second.digest, prepared_body.Refusal("invalid_document", "said twice")))
+    tier.settle(
+        tier.intake.on_validated(second.digest, prepared_body.Refusal("invalid_document", "said twice"))
+    )
     assert holding_status(tier) == ("held", [])
 
 
 def test_a_body_that_the_tier_rejected_is_accepted_after_a_retry() -> None:
     tier = Tier()
-    tier.judging = []
+    tier.validations = []
     first = tier.pointer("first", 2)
     tier.takes(tier.moves(prepared=first))
-    tier.settle(tier.intake.judged(first.digest, prepared_body.Refusal("invalid_document", "not here")))
+    tier.settle(tier.intake.on_validated(first.digest, prepared_body.Refusal("invalid_document", "not here")))
     beats(tier, 2 * prepared_body.AGAIN_BEATS)
     assert holding_status(tier) == ("refused", ["invalid_document"])
     tier.intake.again()
     beats(tier, 2)
-    tier.settle(tier.intake.judged(first.digest, None))
+    tier.settle(tier.intake.on_validated(first.digest, None))
     assert holding_status(tier) == ("held", [])
 
 

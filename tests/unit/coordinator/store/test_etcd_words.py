@@ -150,7 +150,7 @@ def test_etcd_error_shows_whether_the_request_may_have_been_executed() -> None:
         'connection error: desc = "remote error: tls: bad certificate"': refusals.Fate.NOT_NOW,
         "what nobody has ever heard of": refusals.Fate.UNKNOWN,
     }
-    assert {text: refusals.judge(messages.Refusal(14, text)).fate for text in fates} == fates
+    assert {text: refusals.classify(messages.Refusal(14, text)).fate for text in fates} == fates
 
 
 def test_watch_resumes_with_a_new_token_only_if_the_token_was_rejected() -> None:

@@ -24,8 +24,8 @@ Level, Outcome = messages.Level, messages.Outcome
 )
 def test_a_new_version_must_achieve_what_the_old_one_did(needs, workers, reach, result):
     state = State("2", "1", Trial(needs))
-    assert upgrade.judged(state, workers, reach, 0.0)[0].trial.started
-    ended, _ = upgrade.judged(state, workers, reach, upgrade.TRIAL_S)
+    assert upgrade.evaluate_probation(state, workers, reach, 0.0)[0].trial.started
+    ended, _ = upgrade.evaluate_probation(state, workers, reach, upgrade.TRIAL_S)
     assert (ended.current, ended.trial, ended.failure is None) == (result, None, result == "2")
 
 

@@ -9,7 +9,7 @@ CHECK_TIMEOUT_S = 30.0
 REHEARSED_S = 10.0  # the preparation of a revision waits for it
 
 
-async def judge(wanted: program.Program, within_s: float = CHECK_TIMEOUT_S) -> None:
+async def validate_files(wanted: program.Program, within_s: float = CHECK_TIMEOUT_S) -> None:
     """Run the program's `check` command on its new files, without changing the files in use. Raises
     `RoleRefusedError` with the code `check_failed`, or `OSError`.
 
@@ -37,7 +37,7 @@ async def rehearse(params: process_params.ProcessParams, context: role.Context) 
     try:
         wanted.state.mkdir(mode=0o700, parents=True, exist_ok=True)
         wanted.check()
-        await judge(wanted, REHEARSED_S)
+        await validate_files(wanted, REHEARSED_S)
     except role.RoleRefusedError as refused:
         return refused.detail
     except OSError as problem:
