@@ -22,7 +22,7 @@ from coordinator import errors, limits
 from coordinator.cli.output import printing
 
 HOUR_S = 3600.0
-LOOK_S = 0.02
+POLL_S = 0.02
 BACK_S = 60.0
 
 _SERVERS = click.option(
@@ -247,7 +247,7 @@ async def _measure_reconnection(
     """
     await testbed.programs[tiercast_system.IC][0].end()
     while await testbed.linked():  # noqa: ASYNC110 the condition depends on other processes
-        await asyncio.sleep(LOOK_S)
+        await asyncio.sleep(POLL_S)
     await testbed.returned()  # discard the links from before
     began = time.monotonic()
     started = await tree.again(0, order, testbed)
@@ -257,7 +257,7 @@ async def _measure_reconnection(
             raise programs.FailedError(
                 f"only {await testbed.linked()} of {order.agents} agents reconnected within {BACK_S:.0f} s"
             )
-        await asyncio.sleep(LOOK_S)
+        await asyncio.sleep(POLL_S)
     ups = await testbed.returned()
     if len(ups) < order.agents:
         raise programs.FailedError(f"only {len(ups)} of {order.agents} reconnections were recorded")

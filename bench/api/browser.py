@@ -20,7 +20,7 @@ from bench.api import stand
 from bench.propagation import cpu_load
 from coordinator import errors
 
-LOOKS_A_SECOND = 4
+POLLS_PER_SECOND = 4
 """How many times per second the coordinator inspects the system's state for new events."""
 FRAMES = """seconds => new Promise(done => {
   const begun = performance.now(); let frames = 0, last = begun, longest = 0;
@@ -157,8 +157,8 @@ async def _while_changing(system: stand.Stand, page: Any, changes: int) -> dict[
 
     async def change() -> None:
         while True:
-            system.some_change(max(1, changes // LOOKS_A_SECOND))
-            await asyncio.sleep(1 / LOOKS_A_SECOND)
+            system.some_change(max(1, changes // POLLS_PER_SECOND))
+            await asyncio.sleep(1 / POLLS_PER_SECOND)
 
     changing = asyncio.create_task(change())
     try:

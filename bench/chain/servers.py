@@ -54,7 +54,7 @@ class Chain:
         while time.monotonic() < until and any(
             cleanup.is_fork_server(pid) for place in branch_servers for pid in self._pids(place.name)
         ):
-            time.sleep(story.LOOK_S * 5)
+            time.sleep(story.POLL_S * 5)
 
     def resize(self, sites: int) -> bytes:
         """Apply a document with this many sites, and return the flat document that the servers receive."""
@@ -145,7 +145,7 @@ def until(condition: Callable[[], bool], problem: str, timeout_s: float = story.
     while not condition():
         if (waited_s := time.monotonic() - began) > timeout_s:
             raise observe.UnseenError(f"{problem} within {timeout_s:g} s")
-        time.sleep(max(story.LOOK_S, waited_s / 20))
+        time.sleep(max(story.POLL_S, waited_s / 20))
 
 
 def _children_s() -> float:

@@ -14,7 +14,7 @@ from bench.demo import observe
 from coordinator.host import procfs
 
 GONE_S = 60.0  # a process that waits for a busy disk dies after that
-LOOK_S = 0.01
+POLL_S = 0.01
 
 
 def belonging(directory: pathlib.Path) -> list[observe.Process]:
@@ -54,7 +54,7 @@ def sweep(directory: pathlib.Path) -> int:
             with contextlib.suppress(ProcessLookupError):
                 os.kill(process.pid, signal.SIGKILL)
         ended |= left
-        time.sleep(LOOK_S)
+        time.sleep(POLL_S)
     return len(ended)
 
 

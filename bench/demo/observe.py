@@ -163,8 +163,8 @@ def seen(programs: documents.Programs, revision: int) -> Mapping[str, Process]:
 class Watch:
     """Polls a value in a thread, and records each change in order."""
 
-    def __init__(self, look: Callable[[], object]) -> None:
-        self._look = look
+    def __init__(self, poll: Callable[[], object]) -> None:
+        self._poll = poll
         self._over = threading.Event()
         self._thread = threading.Thread(target=self._run, daemon=True)
         self.seen: list[object] = []
@@ -185,6 +185,6 @@ class Watch:
 
     def _once(self) -> None:
         with contextlib.suppress(OSError):
-            value = self._look()
+            value = self._poll()
             if value is not None and (not self.seen or self.seen[-1] != value):
                 self.seen.append(value)

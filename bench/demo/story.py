@@ -14,7 +14,7 @@ from bench.demo.observe import UnseenError
 
 READY_S = 60.0
 WAIT = "80s"  # an apply that has not converged by then names the missing servers
-LOOK_S = 0.1
+POLL_S = 0.1
 NORTH = "north"
 
 
@@ -113,7 +113,7 @@ class Story:
                 raise UnseenError(f"the server agent of {', '.join(fallen)} exited unexpectedly")
             if time.monotonic() > until:
                 raise UnseenError(f"timed out after {READY_S:g} s while waiting until {what}")
-            time.sleep(LOOK_S)
+            time.sleep(POLL_S)
 
 
 def good(ran: cluster.Ran) -> cluster.Ran:

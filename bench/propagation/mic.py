@@ -29,7 +29,7 @@ from coordinator.store.backends.raft import store as raft
 
 CONVERGED_S = 60.0
 RESTED_S = 10.0
-LOOK_S = 0.005
+POLL_S = 0.005
 _SEATS_AT_ONCE = 1000  # well below the limit of a transaction
 _CALLER = context.Caller("bench", "127.0.0.1", "cfg.apply", "")
 _CHANGES = change_summary.Summary("roles changed")  # an apply has this from its plan
@@ -233,7 +233,7 @@ async def rested(ctx: RequestContext) -> int:
     """
     async with asyncio.timeout(RESTED_S):
         while (last := ctx.state.rollouts.get(ctx.state.rollout)) is not None and last.converged_ms is None:  # noqa: ASYNC110 that commit has no event
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
     return (await ctx.store.status()).revision
 
 

@@ -19,7 +19,7 @@ from coordinator.store import port
 from coordinator.store.backends import raft
 from coordinator.trust import authority
 
-LOOK_S = 0.02
+POLL_S = 0.02
 READY_S = 60.0  # a process starts in half a second; a busy machine takes longer
 
 
@@ -128,15 +128,15 @@ class Group:
                         raise errors.DamagedError(
                             f"the store member {name} exited unexpectedly with code {ended}: {text}"
                         ) from None
-                    await asyncio.sleep(LOOK_S)
+                    await asyncio.sleep(POLL_S)
 
-    async def look(self, name: str, limit_s: float = 1.0) -> tuple[port.StoreStatus, int] | None:
+    async def query_status(self, name: str, limit_s: float = 1.0) -> tuple[port.StoreStatus, int] | None:
         """Return a member's status and its number of syncs, or None if it does not respond."""
         try:
             async with asyncio.timeout(limit_s):
                 link = await service.dial(self.base, name)
                 try:
-                    return await link.look()
+                    return await link.query_status()
                 finally:
                     await link.close()
         except (OSError, TimeoutError, errors.TiercastError):
@@ -148,7 +148,7 @@ class Group:
         """
         deadline = time.monotonic() + READY_S
         for _ in itertools.count():
-            reports = [await self.look(name) for name in request]
+            reports = [await self.query_status(name) for name in request]
             views = {(item[0].leader, item[0].term, item[0].applied) for item in reports if item is not None}
             if len(views) == 1 and None not in reports:
                 ((leader, _term, _applied),) = views
@@ -162,21 +162,23 @@ class Group:
                     )
             if time.monotonic() > deadline:
                 raise TimeoutError(f"the store members did not agree on a leader in time: {reports}")
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
         raise AssertionError("never reached")
 
     async def present(self) -> None:
         """Wait until every member responds and knows a leader. Raises `TimeoutError` if that takes too long."""
         async with asyncio.timeout(READY_S):
             for name in self.names:
-                while (report := await self.look(name)) is None or report[0].leader is None:  # noqa: ASYNC110 an election sends no event
-                    await asyncio.sleep(LOOK_S)
+                while (report := await self.query_status(name)) is None or report[0].leader is None:  # noqa: ASYNC110 an election sends no event
+                    await asyncio.sleep(POLL_S)
 
     async def leader(self) -> str | None:
         """Ask the running members, and return the member that claims to be the leader. If several do, return the
         one with the highest term. If none does, return None.
         """
-        reports = [(name, await self.look(name)) for name, member in self.members.items() if member.running]
+        reports = [
+            (name, await self.query_status(name)) for name, member in self.members.items() if member.running
+        ]
         leading = [
             (item[0].term, name) for name, item in reports if item is not None and item[0].leader == name
         ]

@@ -42,7 +42,7 @@ class Open(msgspec.Struct, frozen=True, array_like=True, tag=4):
     number: int
 
 
-class Look(msgspec.Struct, frozen=True, array_like=True, tag=5):
+class StatusQuery(msgspec.Struct, frozen=True, array_like=True, tag=5):
     """A request for the member's status and its number of fsyncs."""
 
     number: int
@@ -56,7 +56,7 @@ class Break(msgspec.Struct, frozen=True, array_like=True, tag=6):
     value: float
 
 
-Request = Commit | Get | Scan | Open | Look | Break
+Request = Commit | Get | Scan | Open | StatusQuery | Break
 
 
 class Reply(msgspec.Struct, frozen=True, array_like=True):
@@ -143,7 +143,7 @@ class Service:
                 return Reply(number, items=scan.items, revision=scan.revision)
             case Open():
                 return Reply(number, session=await self._store.open_session())
-            case Look():
+            case StatusQuery():
                 return Reply(number, status=await self._store.status(), syncs=self._syncs())
             case Break(_, fault, value):
                 if self._break is None:
@@ -181,9 +181,9 @@ class Remote:
     async def open_session(self) -> int:
         return (await self._request(Open(self._next()))).session
 
-    async def look(self) -> tuple[port.StoreStatus, int]:
+    async def query_status(self) -> tuple[port.StoreStatus, int]:
         """Return the member's status and the number of journal syncs."""
-        reply = await self._request(Look(self._next()))
+        reply = await self._request(StatusQuery(self._next()))
         assert reply.status is not None
         return reply.status, reply.syncs
 

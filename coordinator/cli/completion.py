@@ -114,12 +114,12 @@ def _complete(
         return []
     names: list[str] = []
 
-    def look() -> None:
+    def fetch_names() -> None:
         with contextlib.suppress(errors.TiercastError, msgspec.MsgspecError, OSError):
             names.extend(name for name in result(console.client()) if name.startswith(prefix))
 
     thread = threading.Thread(
-        target=look, daemon=True
+        target=fetch_names, daemon=True
     )  # a daemon, so that a slow answer does not delay the exit
     thread.start()
     thread.join(PATIENCE_S)

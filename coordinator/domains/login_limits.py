@@ -60,7 +60,7 @@ class Tries:
         the attempt, and return the number of seconds until the next attempt is allowed.
         """
         buckets = self._buckets(account, place(source))
-        wait_s = max(self._tries.look(key, pace, now).wait_s for key, pace in buckets)
+        wait_s = max(self._tries.peek(key, pace, now).wait_s for key, pace in buckets)
         if wait_s > 0:
             return wait_s
         self.marks += 1
@@ -90,7 +90,7 @@ class Tries:
         sources of successful logins. Each list has at most `KEPT_MOST` entries.
         """
         keys = [key for key in self._tries if isinstance(key, tuple)]
-        spent = [(key, self._tries.look(key, _PACES[key[0]], now).spent) for key in keys]
+        spent = [(key, self._tries.peek(key, _PACES[key[0]], now).spent) for key in keys]
         spent = [item for item in spent if item[1] > 0.0]
         spent.sort(key=lambda item: item[1] / _PACES[item[0][0]].burst, reverse=True)
         return Kept(tuple(spent[:KEPT_MOST]), tuple(self._entered)[-KEPT_MOST:])

@@ -97,7 +97,7 @@ class Server:
         address = listener.getsockname()
         self._path = address if isinstance(address, str) else ""
         if self._path:
-            self._loop.call_later(ticks.delay_s(unix_socket.LOOK_S), self._check_socket_file)
+            self._loop.call_later(ticks.delay_s(unix_socket.CHECK_INTERVAL_S), self._check_socket_file)
 
     @property
     def port(self) -> int:
@@ -152,7 +152,7 @@ class Server:
                 self._listener.close()
                 self._listener = listener
                 self._loop.add_reader(listener.fileno(), self._accept)
-        self._loop.call_later(ticks.delay_s(unix_socket.LOOK_S), self._check_socket_file)
+        self._loop.call_later(ticks.delay_s(unix_socket.CHECK_INTERVAL_S), self._check_socket_file)
 
     def _accept(self) -> None:
         """Accept at most `ACCEPT_BATCH` pending connections, so that a flood of new connections cannot starve the

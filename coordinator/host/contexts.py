@@ -27,7 +27,7 @@ from coordinator.support import decoding, redaction
 VARIABLE = "TIERCAST_CONTEXT_FILE"
 WAIT_S = 10.0
 """How long to wait for another command that is writing the file. A write normally takes milliseconds."""
-_LOOK_S = 0.01
+_POLL_S = 0.01
 _NO_LOCKS = frozenset({errno.ENOLCK, errno.ENOTSUP, errno.ENOSYS})
 _FILE = "tiercast/contexts.yaml"
 
@@ -207,7 +207,7 @@ def _file_lock(real: pathlib.Path) -> Iterator[None]:
                 f"timed out after {WAIT_S:g} s waiting for another command to unlock {real}",
                 hint="try again when the other command has finished",
             )
-        time.sleep(_LOOK_S)
+        time.sleep(_POLL_S)
 
 
 def _try_lock(descriptor: int) -> bool:

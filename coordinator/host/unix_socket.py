@@ -18,7 +18,7 @@ from coordinator import limits
 from coordinator.host import lock, logs, ticks
 from coordinator.support import redaction
 
-LOOK_S = 2.0
+CHECK_INTERVAL_S = 2.0
 BACK_S = 5.0  # on a busy machine
 PAUSE_S = 0.05
 
@@ -69,7 +69,7 @@ async def _recreate_when_removed(path: str, mode: int) -> anyio.abc.SocketListen
     """Wait until the socket file has been deleted, then create the file again and return its listener."""
     report = False
     while True:
-        await ticks.until(lambda: not there(path), LOOK_S)
+        await ticks.until(lambda: not there(path), CHECK_INTERVAL_S)
         try:
             fresh = await _listen(path, mode)
         except OSError as problem:

@@ -18,7 +18,7 @@ from coordinator.propagation.parent import requests
 from coordinator.propagation.transfer import encoding
 
 COME_BACK_S = limits.SILENT_S  # children of a MIC that has ended dial again within two seconds
-LOOK_S = 0.02
+POLL_INTERVAL_S = 0.02
 
 _MOVES = errors.NoCoordinatorError(
     "the coordinator is moving to another server", hint="try again in a few seconds"
@@ -73,7 +73,7 @@ class PassingOn:
         missing = set(self.expected)
         with anyio.move_on_after(COME_BACK_S):
             while missing := missing - self._relays_with_document():  # noqa: ASYNC110 the state machine has no event for it
-                await anyio.sleep(LOOK_S)
+                await anyio.sleep(POLL_INTERVAL_S)
         self._act(self.machine.drain(self._clock.monotonic()))
         with anyio.move_on_after(limits.DRAIN_S):
             await self._drained.wait()

@@ -46,10 +46,10 @@ from coordinator.propagation.parent import children, requests
 from coordinator.propagation.protocol import events, join_messages, messages, objects
 from coordinator.support import redaction
 
-RETIRE_LOOK_S = 5.0  # not urgent, and it reads memory only
+RETIRE_CHECK_S = 5.0  # not urgent, and it reads memory only
 BY_LINK = frozenset({operations.WS_CERTIFICATE.name, operations.ROSTER.name})
 """Operations that need no user's token, because the connection has authenticated the role."""
-SETTLE_LOOK_S = 0.1
+SETTLE_POLL_S = 0.1
 ANSWERED_S = 0.1  # sending a response takes about a millisecond
 AGAIN_S = 0.5  # disconnected children retry after this time, when a new leader should be available
 
@@ -64,7 +64,7 @@ async def _retire_keys(ctx: context.RequestContext) -> float:
     """Retire the certificate authorities and signing keys that no server needs any more."""
     if ctx.settled:
         await rotate_keys.retire(ctx)
-    return RETIRE_LOOK_S
+    return RETIRE_CHECK_S
 
 
 async def _renew_lease(ctx: context.RequestContext) -> float | None:
@@ -250,7 +250,7 @@ class Mic:
         with anyio.move_on_after(limits.SILENT_S):
             while not returning.all_linked(self.ctx.master.convergence):
                 await self.ctx.notifier.wait()
-                await anyio.sleep(SETTLE_LOOK_S)  # thousands report within a second
+                await anyio.sleep(SETTLE_POLL_S)  # thousands report within a second
         self.ctx.settle()
 
     async def _step_down_after_move(self) -> None:

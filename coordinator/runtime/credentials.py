@@ -19,7 +19,7 @@ from coordinator.propagation import mirror
 from coordinator.runtime import server_state
 from coordinator.trust import authority, signing
 
-LOOK_S = 2.0  # shorter than the time after which a server reports the use of its new key
+POLL_INTERVAL_S = 2.0  # shorter than the time after which a server reports the use of its new key
 
 
 class Papers(msgspec.Struct, frozen=True):
@@ -67,7 +67,7 @@ async def follow(
                     here.own.renew(current.identity)
                 here.own.trust(current.trust.content.roots, current.trust.content.revoked)
                 on_change(current)
-        await ticks.until(have_changed, LOOK_S)
+        await ticks.until(have_changed, POLL_INTERVAL_S)
 
 
 def _file_stamps(paths: tuple[pathlib.Path, ...]) -> object:

@@ -57,7 +57,7 @@ class Buckets:
         """Iterate over the keys, starting with the least recently charged one."""
         return iter(self._held)
 
-    def look(self, key: Hashable, pace: Pace, now: float) -> Bucket:
+    def peek(self, key: Hashable, pace: Pace, now: float) -> Bucket:
         """Return a key's bucket, refilled up to the time `now`. For an unknown key, return a full bucket without
         storing it.
         """
@@ -69,7 +69,7 @@ class Buckets:
         """Take `cost` tokens from the key's bucket, or give tokens back if `cost` is negative. A bucket can be
         overdrawn by at most `burst` tokens.
         """
-        self._charge(key, self.look(key, pace, now), pace, cost)
+        self._charge(key, self.peek(key, pace, now), pace, cost)
 
     def _charge(self, key: Hashable, bucket: Bucket, pace: Pace, cost: float) -> None:
         bucket.spent = min(2 * pace.burst, max(0.0, bucket.spent + cost))
@@ -83,7 +83,7 @@ class Buckets:
 
     def admits(self, key: Hashable, pace: Pace, now: float) -> bool:
         """Return whether one more request is admitted. If so, charge the bucket for the request."""
-        bucket = self.look(key, pace, now)
+        bucket = self.peek(key, pace, now)
         admitted = bucket.spent + 1.0 <= pace.burst
         self._charge(key, bucket, pace, float(admitted))
         return admitted

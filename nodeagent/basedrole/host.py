@@ -20,7 +20,7 @@ from nodeagent.basedrole import acks, events, lifecycle, role_runner, role_state
 from nodeagent.supervision import secret_cache
 
 log = logs.Log("basedrole.host")
-LOOK_EVERY_S = 1.0  # changes of health that a role does not announce are detected within this time
+HEALTH_POLL_S = 1.0  # changes of health that a role does not announce are detected within this time
 NO_VIEW = role.View(names.NO_VERSION, names.Digest(""), b"")
 
 
@@ -131,7 +131,7 @@ class Host:
         self._wake = anyio.Event()
         while self._inbox or self._dirty:
             while self._dirty:
-                self._lane(self._dirty.pop(), tasks).look()
+                self._lane(self._dirty.pop(), tasks).poll_health()
             if self._inbox:
                 self._take(self._inbox.popleft(), tasks)
 
@@ -143,11 +143,11 @@ class Host:
 
         def poll() -> bool:
             for lane in tuple(self._lanes.values()):
-                lane.look()
+                lane.poll_health()
             return is_announced != all(lane.announces_health for lane in self._lanes.values())
 
         while True:
-            await ticks.until(poll, 2 * LOOK_EVERY_S if is_announced else LOOK_EVERY_S)
+            await ticks.until(poll, 2 * HEALTH_POLL_S if is_announced else HEALTH_POLL_S)
             is_announced = not is_announced
 
     async def _sleep(self) -> None:
@@ -168,7 +168,7 @@ class Host:
 
     async def _await_downloads(self) -> None:
         now, deadline = self._clock.monotonic(), self._machine.deadline
-        delay_s = start_gate.look_s(now - self._awaiting_since)
+        delay_s = start_gate.poll_interval_s(now - self._awaiting_since)
         with anyio.move_on_after(delay_s if deadline is None else min(delay_s, max(0.0, deadline - now))):
             await self._wake.wait()
         awaiting = start_gate.awaiting(self.releases, self._secrets, self._awaiting)

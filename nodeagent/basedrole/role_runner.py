@@ -99,7 +99,7 @@ class Lane:
         """Whether the role is one of Tiercast's own that call `Context.changed`, so that polling is only a safety net."""
         return self._life is not None and getattr(self._life.instance, "announces_health", False) is True
 
-    def look(self) -> None:
+    def poll_health(self) -> None:
         """Ask the role for its health, and notify the role host if the health has changed."""
         if self._life is None or self._life.over:
             return
@@ -151,7 +151,7 @@ class Lane:
         self._around.answer(answer)
         if isinstance(answer, events.RoleStarted | events.RoleAppliedHot):
             self._last_report = None
-            self.look()
+            self.poll_health()
 
     def _operation_timeout_s(self, wanted: events.WantedRole) -> float:
         """Return how many seconds starting or reconfiguring the role may take before the operation times out."""

@@ -10,12 +10,12 @@ from coordinator.propagation.protocol import messages
 from nodeagent.basedrole import events
 from nodeagent.supervision import secret_cache
 
-LOOK_S, LONGEST_LOOK_S = 0.1, 1.0
+POLL_INTERVAL_S, MAX_POLL_INTERVAL_S = 0.1, 1.0
 
 
-def look_s(waited_s: float) -> float:
+def poll_interval_s(waited_s: float) -> float:
     """Return the time until the next check. The checks become rarer, because a download may take hours."""
-    return min(LONGEST_LOOK_S, max(LOOK_S, waited_s / 10))
+    return min(MAX_POLL_INTERVAL_S, max(POLL_INTERVAL_S, waited_s / 10))
 
 
 def awaiting(

@@ -60,7 +60,7 @@ class Row(msgspec.Struct, frozen=True):
     hint: str = ""
 
 
-def look(request: CheckOptions, clock: effects.Clock) -> tuple[Row, ...]:
+def run_checks(request: CheckOptions, clock: effects.Clock) -> tuple[Row, ...]:
     """Check this machine's address, ports, clock, directory, disk and open-file limit, and return one row per
     check. A failed check does not stop the others.
     """

@@ -19,7 +19,7 @@ from nodeagent.supervision import stop_deadline
 TIMEOUT_S = 35.0  # longer than a relayed request may take
 
 STOP_S = limits.SERVER_STOP_TIMEOUT_S + 15.0  # the time for its nodes, and for the ServerShell itself
-LOOK_S = 0.05
+POLL_INTERVAL_S = 0.05
 
 
 def ask(layout: settings.Layout, cluster: names.ClusterId, verb: str, data: bytes = b"") -> tuple[str, bytes]:
@@ -68,7 +68,7 @@ def wait_for_end(
         if deadline.has_passed():
             hint = f"check what is still running with `tiercast server status --dir {layout.word}`, or read the server's logs"
             raise errors.TimedOutError(f"the server did not stop within {within_s:.0f} s", hint=hint)
-        pause.wait(LOOK_S)
+        pause.wait(POLL_INTERVAL_S)
 
 
 def _is_locked(layout: settings.Layout) -> bool:

@@ -198,6 +198,6 @@ def check(  # the options of one check
     request = check_machine.CheckOptions(
         _layout(directory).root, address, None if place is None else join_client.place(place), local_address
     )
-    result = check_machine.look(request, clock.SystemClock())
+    result = check_machine.run_checks(request, clock.SystemClock())
     click.echo(check_machine.as_json(result) if output == "json" else check_machine.as_table(result))
     return check_machine.exit_code(result)

@@ -36,7 +36,7 @@ _OUT = (authorization.REVOKED, authorization.EXPELLED)
 
 OUT_S = 10.0  # until its parents have refused the new connection
 STOPS_S = limits.SERVER_STOP_TIMEOUT_S + 15.0
-LOOK_S = 0.1
+POLL_INTERVAL_S = 0.1
 DELETED = (
     "active.json",
     "bundle",
@@ -159,7 +159,7 @@ def _wait_for_rejection(layout: settings.Layout, within_s: float) -> _Status | N
             return status
         if timer.monotonic() >= deadline:
             return None
-        pause.wait(LOOK_S)
+        pause.wait(POLL_INTERVAL_S)
 
 
 def _delete(layout: settings.Layout) -> None:
@@ -260,4 +260,4 @@ def _wait_for_workers_to_stop(layout: settings.Layout) -> None:
                 f"these worker processes did not stop: {wording.listing(running)}",
                 hint=f"check their logs, or restart them with `tiercast server retry --dir {layout.word}`",
             )
-        pause.wait(LOOK_S)
+        pause.wait(POLL_INTERVAL_S)

@@ -147,9 +147,9 @@ class Node:
             while True:
                 await self._referring.wait()
                 await watch.wait(ticks.delay_s(ACTIVE_READ_AGAIN_S))
-                self._look_at_active()
+                self._poll_active()
 
-    def _look_at_active(self) -> bool:
+    def _poll_active(self) -> bool:
         """Check which instance of each program with standbys is active. If that has changed, reconfigure the roles
         and return True.
         """
@@ -186,7 +186,7 @@ class Node:
     def _configure(self, view: role.View, roles: tuple[events.WantedRole, ...]) -> None:
         if self._follower.refers:
             self._referring.set()
-            if self._look_at_active():
+            if self._poll_active():
                 return  # they are configured with the instances that are active by now, and with no others before
         elif self._referring.is_set():
             self._referring = anyio.Event()

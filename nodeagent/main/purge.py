@@ -38,7 +38,7 @@ SERVER = (
 )
 DATA = ("state", "outbox", "logs", "artifacts", "backups", "no-exec", "store", "store.*", "store-*")
 INSTALLATION = ("download-*", "install.lock", launcher.LOCK, launcher.STATE, launcher.INSTALLED, "versions")
-EXIT_S, LOOK_S = 15.0, 0.25  # the launcher and the fork server exit shortly after the agent
+EXIT_S, POLL_INTERVAL_S = 15.0, 0.25  # the launcher and the fork server exit shortly after the agent
 
 
 class Plan(msgspec.Struct, frozen=True):
@@ -170,10 +170,10 @@ def _delete_server(wanted: Plan, report: Callable[[str], None]) -> None:
 
 def _delete_installation(prefix: pathlib.Path, report: Callable[[str], None]) -> None:
     pause, users = threading.Event(), list[str]()
-    for _ in range(round(EXIT_S / LOOK_S)):
+    for _ in range(round(EXIT_S / POLL_INTERVAL_S)):
         if not (users := _users(prefix)):
             break
-        pause.wait(LOOK_S)
+        pause.wait(POLL_INTERVAL_S)
     else:
         raise errors.InUseError(
             f"the installation in {prefix} was kept, because it is in use by process {wording.listing(users)}",

@@ -12,7 +12,7 @@ from coordinator import errors, limits
 from coordinator.config import long_stops
 from coordinator.host import clock
 
-LOOK_S = 0.5
+POLL_INTERVAL_S = 0.5
 NODE_S = limits.NODE_STOP_TIMEOUT_S + limits.READY_TIMEOUT_S
 """The time that one worker process may take to stop and become ready again."""
 
@@ -36,7 +36,7 @@ def refresh(ask: Callable[[str], bytes], *, everything: bool) -> Iterator[str]:
     timer, pause = clock.SystemClock(), threading.Event()
     deadline = timer.monotonic() + NODE_S
     while old:
-        pause.wait(LOOK_S)
+        pause.wait(POLL_INTERVAL_S)
         now = _nodes(ask("status"))
         if any(
             role.get("code") == long_stops.DRAINING for item in now.values() for role in item.get("roles", ())

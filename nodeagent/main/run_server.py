@@ -90,7 +90,7 @@ def place(layout: settings.Layout, local_address: str | None) -> shell.Place:
     )
 
 
-def look_at(layout: settings.Layout, places: tuple[str, ...]) -> None:
+def save_parent_addresses(layout: settings.Layout, places: tuple[str, ...]) -> None:
     """Store additional parent addresses for this server (`server run --at`). The server tries parents in this
     order:
 
@@ -150,7 +150,7 @@ def start(
     if identity is not None:
         adopt_identity(layout, pathlib.Path(identity))
     if places:
-        look_at(layout, tuple(places))
+        save_parent_addresses(layout, tuple(places))
     if proxy is not None:
         use_proxy(layout, proxy)
     return run(layout, local_address, given.log_level, stop_nodes=stop_nodes)

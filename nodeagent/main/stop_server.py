@@ -19,7 +19,7 @@ from nodeagent.servershell import shell
 from nodeagent.servershell.local import restart_notice
 from nodeagent.supervision import launcher, orphans, spec, stop_deadline, stop_order
 
-LOOK_S = 0.05
+POLL_INTERVAL_S = 0.05
 
 
 def stop(layout: settings.Layout, report: Callable[[str], None], *, wait: bool = True) -> bool:
@@ -109,7 +109,7 @@ async def _wait_until(condition: Callable[[], bool], folder: pathlib.Path) -> No
     """Wait for a condition, for as long as the server agent would wait for the worker process in `folder`."""
     deadline = stop_deadline.Deadline(folder.parent, limits.NODE_STOP_TIMEOUT_S, anyio.current_time)
     while not (condition() or deadline.has_passed()):  # noqa: ASYNC110 the worker processes are not children
-        await anyio.sleep(LOOK_S)
+        await anyio.sleep(POLL_INTERVAL_S)
 
 
 async def _stop_worker(folder: pathlib.Path) -> None:

@@ -27,8 +27,8 @@ from coordinator.trust import authority, certificate_renewal, certificates, sign
 from nodeagent.servershell import core
 from nodeagent.servershell.monitoring import status
 
-LOOK_S = 1.0  # while a renewal is due
-IDLE_LOOKS = 4  # otherwise only the clocks can change without a notification
+POLL_INTERVAL_S = 1.0  # while a renewal is due
+IDLE_POLL_FACTOR = 4  # otherwise only the clocks can change without a notification
 SKEW_S = 300.0  # as at a join; reported in steps, so that a drift does not cause an ack every second
 SPREAD_S = 5.0  # so that a thousand servers that learn of another CA do not send requests at once
 AGAIN_MIN_S, AGAIN_MAX_S = 2.0, 60.0
@@ -118,10 +118,12 @@ class Renewing:
             self._wake = anyio.Event()
             if self._due_at is None:
                 await ticks.until(
-                    functools.partial(self._has_news, self._own), IDLE_LOOKS * LOOK_S, self._wake
+                    functools.partial(self._has_news, self._own),
+                    IDLE_POLL_FACTOR * POLL_INTERVAL_S,
+                    self._wake,
                 )
             else:
-                await ticks.wait(self._wake, 0.0 if now >= self._due_at else LOOK_S)
+                await ticks.wait(self._wake, 0.0 if now >= self._due_at else POLL_INTERVAL_S)
 
     # --- when to renew -------------------------------------------------------------------------------------------------
 
@@ -177,7 +179,7 @@ class Renewing:
             pause = self._ground.random.uniform(AGAIN_MIN_S, longest_s)
             self._due_at = self._ground.clock.monotonic() + pause
             self._wake = anyio.Event()
-            with anyio.move_on_after(min(pause, LOOK_S)):
+            with anyio.move_on_after(min(pause, POLL_INTERVAL_S)):
                 await self._wake.wait()
             return
         self._wanted, self._due_at, self._last_warning = False, None, ""

@@ -281,7 +281,7 @@ class Shell:
                 outputs = self._route_outputs(self.asks.tick(now), now)
                 for part in (self.subscriber, self.peers, self.below):
                     outputs += self._route_outputs(part.handle(event, now), now)
-                return [*outputs, *self.crew.look(now)]
+                return [*outputs, *self.crew.check_responsive(now)]
             case hop.Arrived(peer=peer):
                 side = self.below if peer.startswith(worker_links.UNIX_PEER) else self.peers
                 return self._route_outputs(side.handle(event, now), now)

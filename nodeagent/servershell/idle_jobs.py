@@ -22,7 +22,9 @@ from nodeagent.servershell.workers import node
 from nodeagent.supervision import job_folder
 
 _LOG = logs.Log("servershell")
-LOOK_S = 4.0  # a process exits if it was idle at two checks in a row, so a series of requests needs one start
+POLL_INTERVAL_S = (
+    4.0  # a process exits if it was idle at two checks in a row, so a series of requests needs one start
+)
 PAUSE_S = 90.0  # for a shorter time until the next run, a new start would cost more than it saves
 LEAD_S = 3.0  # the process starts this long before a scheduled run
 CHECK_S = 2.0  # a step of the clock is noticed within this time
@@ -51,7 +53,7 @@ class IdleJobs:
 
         async with anyio.create_task_group() as tasks:
             while True:
-                await ticks.until(has_work, LOOK_S)
+                await ticks.until(has_work, POLL_INTERVAL_S)
                 idle = {}
                 for item in tuple(filter(self._is_candidate, self._shell.nodes.values())):
                     activity = await anyio.to_thread.run_sync(self._last_runs, self._folders(item))

@@ -348,7 +348,9 @@ class ServerShell:
             content = incomplete
         elif body is not None and own is not None:
             now = self.machine.expanded
-            result = await anyio.to_thread.run_sync(prepare_check.look, own.name, body, now, self._catalogue)
+            result = await anyio.to_thread.run_sync(
+                prepare_check.check_body, own.name, body, now, self._catalogue
+            )
             stage = rehearsal.Stage(
                 own.name, self._layout, self._catalogue, self._place.launcher, self._prepares_second_schema()
             )
@@ -386,7 +388,7 @@ class ServerShell:
     async def _metrics(self, _request: None) -> tuple[measurements.Family, ...]:
         histories = await self._programs.histories()
         now = self.machine.status(self._place.ground.clock.monotonic())
-        machine_ = await anyio.to_thread.run_sync(own_metrics.look, self._layout, now.nodes)
+        machine_ = await anyio.to_thread.run_sync(own_metrics.measure, self._layout, now.nodes)
         facts = await self._machine_facts(None)
         return (*own_metrics.families(now, histories, machine_), *machine_facts.families([({}, facts)]))
 

@@ -12,7 +12,7 @@ import pathlib
 from nodeagent.supervision import log_index
 
 OLDER = ".1"
-LOOK_MS = 1000  # interval of the check whether the file was renamed
+RENAME_CHECK_MS = 1000  # interval of the check whether the file was renamed
 
 
 def older(log: pathlib.Path) -> pathlib.Path:
@@ -91,7 +91,7 @@ class Writer:
         Open the files if they are closed, or if the log has been renamed or deleted. Rotate the files if the write
         would exceed the size limit.
         """
-        if self._text != -1 and not 0 <= wall_ms - self._looked_ms < LOOK_MS:
+        if self._text != -1 and not 0 <= wall_ms - self._looked_ms < RENAME_CHECK_MS:
             self._looked_ms = wall_ms
             if self._is_moved():
                 self.close()

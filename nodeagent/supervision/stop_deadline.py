@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from nodeagent.supervision import ready_marks
 
-LOOK_S = 1.0  # each check reads a file of every worker process
+POLL_INTERVAL_S = 1.0  # each check reads a file of every worker process
 
 
 class Deadline:
@@ -32,7 +32,7 @@ class Deadline:
 
     def has_passed(self) -> bool:
         now = self._monotonic()
-        if now >= min(self._looked_at + LOOK_S, self._ends_at):
+        if now >= min(self._looked_at + POLL_INTERVAL_S, self._ends_at):
             self._looked_at = now
             for role in ready_marks.draining(self._nodes):
                 self.renew()

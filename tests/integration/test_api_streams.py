@@ -271,7 +271,7 @@ async def test_a_stranger_gets_a_problem_and_no_stream() -> None:
         assert (response.status, response.content_type) == (401, "application/problem+json")
 
 
-async def test_whoever_may_not_look_any_more_sees_no_more(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_stream_ends_when_its_read_permission_is_revoked(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(event_stream, "RECHECK_S", 0.0)
     mic = Mic()
     async with serving(mic) as session, following(session) as good, following(session, token="gone") as gone:

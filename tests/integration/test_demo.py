@@ -66,7 +66,7 @@ def test_ctrl_c_in_the_middle_leaves_nothing(temporary: pathlib.Path) -> None:
 
 
 @pytest.mark.system
-def test_it_shows_everything_says_how_to_look_and_ends_in_order(temporary: pathlib.Path) -> None:
+def test_the_demo_shows_every_step_prints_the_commands_and_stops_cleanly(temporary: pathlib.Path) -> None:
     running = started(temporary, "--keep")
     text = read_until(running, "curl ")
     context = re.search(r"export TIERCAST_CONTEXT_FILE=(\S+)", text)

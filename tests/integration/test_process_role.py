@@ -212,7 +212,7 @@ def test_a_program_that_has_no_standby_any_more_follows_no_decision(tmp_path: pa
         active_state.write_grant(
             node.layout.nodes, testing.ROLE, active_state.Grant(active_state.Mode.STOPPED)
         )
-        time.sleep(3 * activity.LOOK_S)  # in which it would have ended
+        time.sleep(3 * activity.POLL_INTERVAL_S)  # in which it would have ended
         assert node.report().health is role.Health.HEALTHY
 
 

@@ -145,10 +145,10 @@ def test_sockets_that_a_cleaner_removed_come_back_and_commands_wait_for_them(ser
     )  # at once, or a socket may come back meanwhile
     shutil.rmtree(gone)
     assert server.pids() == before
-    with socket.socket(socket.AF_UNIX) as looking:
-        unix_socket.connect(looking, view, server.layout.root)
-        looking.sendall(b'{"get": "view"}\n')
-        assert json.loads(looking.makefile().readline())["server"] == "c1"
+    with socket.socket(socket.AF_UNIX) as watcher:
+        unix_socket.connect(watcher, view, server.layout.root)
+        watcher.sendall(b'{"get": "view"}\n')
+        assert json.loads(watcher.makefile().readline())["server"] == "c1"
     victim = next(name for name in before if name.startswith("hello1"))
     os.kill(before[victim], signal.SIGKILL)  # the next one must find the ServerShell
     until(lambda: server.pids()[victim] not in (0, before[victim]), "another process of the node")

@@ -83,7 +83,7 @@ def act(root: pathlib.Path, outputs: Sequence[object], released: threading.Event
     return launcher, max(gaps)
 
 
-def test_looking_for_leftovers_holds_up_nobody(
+def test_the_search_for_leftover_processes_blocks_nothing(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     released = threading.Event()

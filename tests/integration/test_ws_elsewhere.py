@@ -166,7 +166,7 @@ def test_without_mic_and_without_a_certificate_it_waits_and_says_for_what(
 def test_it_is_renewed_at_half_of_its_life_and_nobody_notices(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(ws, "LOOK_S", 0.05)
+    monkeypatch.setattr(ws, "RENEWAL_CHECK_S", 0.05)
 
     async def main() -> None:
         async with (

@@ -20,7 +20,7 @@ from coordinator.host import contexts
 from tests.support import conditions
 
 WAIT_S = 90.0
-LOOK_S = 0.05
+POLL_S = 0.05
 PLACES = {
     at.name: at
     for at in (
@@ -241,7 +241,7 @@ class Truth:
         self._thread.join()
 
     def _run(self) -> None:
-        while not self._over.wait(LOOK_S):
+        while not self._over.wait(POLL_S):
             self.lies += self._lies()
             self.queries += 1
 
@@ -255,7 +255,7 @@ class Truth:
 
 
 def until(condition: Callable[[], object], what: conditions.Description, within_s: float = WAIT_S) -> None:
-    conditions.until(condition, what, within_s, pause_s=LOOK_S)
+    conditions.until(condition, what, within_s, pause_s=POLL_S)
 
 
 def mic_answers(world: cluster.World) -> bool:

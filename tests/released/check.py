@@ -79,7 +79,9 @@ def role_errors(running: system.System) -> list[str]:
     return found
 
 
-def look(program: str, name: str, root: pathlib.Path, more: fixture.Part | None = None) -> fixture.Check:
+def check_fixture(
+    program: str, name: str, root: pathlib.Path, more: fixture.Part | None = None
+) -> fixture.Check:
     """Everything about one fixture; `more` runs while the system still has all of its servers."""
     manifest = unpack(name, root)
     with system.System(program, root) as running:
@@ -98,7 +100,7 @@ def run(program: str, name: str, more: fixture.Part | None = None, *, keep: bool
     begun, root = time.monotonic(), pathlib.Path(tempfile.mkdtemp(prefix="tf-"))
     compared = 0
     try:
-        check = look(program, name, root, more)
+        check = check_fixture(program, name, root, more)
         differences, compared = check.differences, check.compared
         if differences:
             differences = [*differences[:SHOWN], *system.problems(root)]

@@ -38,13 +38,13 @@ def _document(*, has_group: bool, word: str = "", **sections: Any) -> str:
 
 
 def _one_is_active(running: system.System, when: str) -> None:
-    def look() -> bool:
+    def poll() -> bool:
         instances = running.ask("describe", "db1")["instances"]
         if sorted(one["does"] for one in instances) != ["active", "synced"]:
             raise system.WrongError(json.dumps(instances))
         return True
 
-    system.until(look, f"one instance is active and the other synced {when}", WITHIN_S)
+    system.until(poll, f"one instance is active and the other synced {when}", WITHIN_S)
     print(f"  ok     one instance is active {when}", flush=True)
 
 

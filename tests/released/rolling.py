@@ -128,7 +128,7 @@ class Rolling:
 
         system.until(taken, "no server has a remark", WITHIN_S)
 
-    def look(self) -> None:
+    def run_daily_commands(self) -> None:
         """What people do every day, by both command lines."""
         for which, program in self.programs.items():
             self.step(f"a change by the {which} command line", functools.partial(self.change, program))
@@ -177,7 +177,7 @@ def play(programs: dict[str, str], order: Sequence[str], *, adopt: bool, back: b
                 rolling.step("replaced", act)
                 if (which, server) == ("new", servers[-1]):
                     rolling.step("all servers count as upgraded", rolling.upgraded)
-                rolling.look()
+                rolling.run_daily_commands()
         return rolling.failures
 
 

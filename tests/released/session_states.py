@@ -15,7 +15,7 @@ CFG = session_script.CFG
 BRANCH, MOVED = "127.0.59.2", "127.0.59.3"
 PROGRAM = 'echo "$1" >> "$OUT/$0.starts"; [ "$1" != broken ] && exec sleep 9999'
 STAGED = "--stages server:n1 --stage-time 1s"
-LOOK = "status --exit-code | rollout status --exit-code | rollout show -o json"
+STATUS_COMMANDS = "status --exit-code | rollout status --exit-code | rollout show -o json"
 
 
 class Script:
@@ -133,7 +133,9 @@ class Script:
             return
         self.document("new", "new")
         self.document("other", "other")
-        self.player.commands(f"apply new.json -y {STAGED} | {LOOK} | status -o json | servers -o json")
+        self.player.commands(
+            f"apply new.json -y {STAGED} | {STATUS_COMMANDS} | status -o json | servers -o json"
+        )
         self.player.commands(
             "apply other.json -y | apply other.json --dry-run | rollout pause | rollout retry"
         )
@@ -141,7 +143,7 @@ class Script:
         self.player.command("rollout resume")
         self.started("new", "a")
         self.system.converged()
-        self.player.commands(f"{LOOK} | rollout abort | rollout resume")
+        self.player.commands(f"{STATUS_COMMANDS} | rollout abort | rollout resume")
         self.effects()
         self.calm()
 
@@ -201,7 +203,7 @@ class Script:
         )
         self.started("calm", "b")
         self.system.converged()
-        self.player.commands(LOOK)
+        self.player.commands(STATUS_COMMANDS)
         self.effects()
         self.calm()
 

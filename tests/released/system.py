@@ -23,7 +23,7 @@ from typing import Any, NamedTuple, Self, TypeVar
 from tests.support import conditions
 
 COMMAND_S = 180.0
-LOOK_S = 0.25
+POLL_S = 0.25
 SETTLED_S = 180.0
 PRELOADED = (
     "coordinator.cli.main",
@@ -61,11 +61,11 @@ class Ran(NamedTuple):
         return f"`tiercast {' '.join(self.words)[:300]}` ended with {self.code}: {text}"
 
 
-def until(look: Callable[[], _Found], what: str, within_s: float = SETTLED_S) -> _Found:
-    """Return the first true result of `look`. Raises `WrongError` with the last problem after the timeout."""
+def until(poll: Callable[[], _Found], what: str, within_s: float = SETTLED_S) -> _Found:
+    """Return the first true result of `poll`. Raises `WrongError` with the last problem after the timeout."""
     try:
         return conditions.until(
-            look, what, within_s, pause_s=LOOK_S, ignoring=(WrongError, OSError, ValueError, KeyError)
+            poll, what, within_s, pause_s=POLL_S, ignoring=(WrongError, OSError, ValueError, KeyError)
         )
     except conditions.NotReachedError as error:
         raise WrongError(str(error)) from error
@@ -252,7 +252,7 @@ class System:
     def converged(self, revision: int | None = None, within_s: float = SETTLED_S) -> Any:
         """The status, once every asked server is ready on the active revision."""
 
-        def look() -> Any:
+        def poll() -> Any:
             ran = self.do("status", "-o", "json", codes=(0, 5, 6, 7))
             if "no coordinator" in ran.stderr:
                 raise WrongError(ran.stderr.strip())
@@ -265,7 +265,7 @@ class System:
                 raise WrongError(f"{rollout['state']}: {missing[:300]}")
             return response
 
-        return until(look, "the system has converged", within_s)
+        return until(poll, "the system has converged", within_s)
 
     def end(self) -> None:
         """Leave no process."""

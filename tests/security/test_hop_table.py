@@ -352,7 +352,7 @@ def test_a_server_and_a_relay_deny_exactly_what_the_table_of_operations_denies(
         assert (outcome(outputs) != "not_allowed") == (who in operations.TABLE[verb].senders), who
 
 
-def test_a_parent_may_look_and_not_touch(made: cluster.Cluster) -> None:
+def test_a_parent_may_read_but_not_write(made: cluster.Cluster) -> None:
     for verb in VERBS:
         served = made.shell()
         up = cluster.linked_upwards(served, made)

@@ -226,7 +226,7 @@ TROUBLES: dict[str, Callable[[Member], object]] = {
 def test_the_port_of_the_store_gives_up_whoever_is_no_member_any_more(
     trouble: str, tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(transport, "LOOK_S", 0.05)
+    monkeypatch.setattr(transport, "CERT_CHECK_INTERVAL_S", 0.05)
 
     async def closed(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         async with asyncio.timeout(WAIT_S):

@@ -190,7 +190,7 @@ OF_ONESELF = {
 """Change what is the caller's own, and nothing of the system."""
 
 
-def test_nothing_that_changes_the_system_is_open_to_those_who_only_look() -> None:
+def test_viewers_can_call_no_operation_that_changes_the_system() -> None:
     weak = {Permission.ANYONE, Permission.VIEWER}
     open_to_all = {route.verb for route in routes.ROUTES if route.mutates and route.permission in weak}
     assert open_to_all == OF_ONESELF

@@ -15,7 +15,7 @@ from coordinator.runtime.relay import state_machine
 from nodeagent.basedrole import events as roles
 from tests.simulation import copies, disk, nodes, office, process
 
-LOOK_S = 1.0  # how often the coordinator's snapshot is checked and its observations are committed
+POLL_S = 1.0  # how often the coordinator's snapshot is checked and its observations are committed
 
 
 class RelayProcess(process.Process):
@@ -148,7 +148,7 @@ class MasterProcess(process.Process):
         self.call(lambda now: made.serve(served, now))
         made.convergence.seen(seat.seen, self.now, self.ground.wall)
         self._breathe()
-        self._look()
+        self._poll()
 
     def configured(self, view: role.View) -> None:
         """It knows better than its own server."""
@@ -192,7 +192,7 @@ class MasterProcess(process.Process):
             self.machine.freshen(raw)
             self.ground.engine.after(limits.FRESH_S, self._breathe)
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         """Commit what was seen, as the tier does once a second."""
         if not self.alive:
             return
@@ -202,7 +202,7 @@ class MasterProcess(process.Process):
             last = wall if facts.links or server not in past else past[server].last
             past[server] = self.machine.convergence.remember(server, facts.ack, last)
         self.office.seen = past
-        self.ground.engine.after(LOOK_S, self._look)
+        self.ground.engine.after(POLL_S, self._poll)
 
     def perform(self, output: object) -> None:
         match output:

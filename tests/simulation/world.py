@@ -28,7 +28,7 @@ from tests.simulation import (
     tiers,
 )
 
-LOOK_S = 0.5
+POLL_S = 0.5
 QUIET = frozenset({"Heartbeat"})
 
 
@@ -80,7 +80,7 @@ class World:
         self.servers[documents.MASTER].start(
             msgspec.structs.replace(seed, admissions=own), model.canonical(first)
         )
-        self.engine.after(LOOK_S, self._look)
+        self.engine.after(POLL_S, self._poll)
 
     def enroll(self, name: str, former: objects.ParentAddress | None = None) -> None:
         """A server with an identity; it is parked until a document names it. `former`: where MIC was at that time."""
@@ -235,14 +235,14 @@ class World:
 
     # --- looking on -----------------------------------------------------------------------------------------------
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         picture = self.picture
         if picture is not None:
             self.checks.counts(picture)
             steady = self.engine.now >= self.ground.steady_from
             self.checks.believes(picture, self.engine.now, steady=steady)
         for server in self.servers.values():
-            self._look_at(server)
+            self._check_server(server)
         if self.mic is not None and self.engine.now >= self.ground.steady_from:
             late = [n for n, since in self.mic.pending.items() if self.engine.now - since > 45.0]
             self.checks.expect(not late, "asks", f"asks {late} have no end")
@@ -251,9 +251,9 @@ class World:
                 for row in relay.machine.table.rows.values():
                     if row.ack is not None:
                         self.checks.holds(relay.tier, row.server, row.ack)
-        self.engine.after(LOOK_S, self._look)
+        self.engine.after(POLL_S, self._poll)
 
-    def _look_at(self, server: servers.Server) -> None:
+    def _check_server(self, server: servers.Server) -> None:
         """What a server runs is what its own newest target says."""
         if server.shell is None or not server.shell.alive:
             return

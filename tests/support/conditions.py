@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import TypeVar
 
 EFFECT_S = 60.0
-LOOK_S = 0.001
+POLL_S = 0.001
 _STOPPED = frozenset("TtDZX")
 _ACCEPTS = 0x10000  # __SO_ACCEPTCON
 _Result = TypeVar("_Result")
@@ -75,7 +75,7 @@ def stopped(pids: Iterable[int]) -> None:
     until(
         lambda: all(state in _STOPPED for pid in wanted for state in _states(pid)),
         "the programs stop",
-        pause_s=LOOK_S,
+        pause_s=POLL_S,
     )
 
 

@@ -13,7 +13,7 @@ import struct
 import subprocess
 
 STOP_S = 10.0
-LOOK_S = 0.001
+POLL_S = 0.001
 GOING_DOWN = 0x8004587D  # FS_IOC_SHUTDOWN
 NO_LOG_FLUSH = 2
 

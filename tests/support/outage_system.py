@@ -32,7 +32,7 @@ PORT = 9000
 PASSWORD = "pw-" + etcd_cluster.RANDOM.token(8)
 BEGUN = 3
 """The revision at which the system has come up."""
-LOOK_S = 0.1
+POLL_S = 0.1
 READY_S = 12.0
 """For so long status may call a program ready that has ended: every hop is silent for 5 s before that is noticed."""
 CLONE_NEWNET = 0x40000000
@@ -110,7 +110,7 @@ class Monitor:
 
     def _ask(self, name: str) -> None:
         enter(self._network.space(name))
-        while not self._over.wait(LOOK_S):
+        while not self._over.wait(POLL_S):
             begun, revision = time.monotonic(), 0
             try:
                 revision = int(observe.line(self._network.hosts[name], PORT).rpartition(" ")[2])
@@ -121,7 +121,7 @@ class Monitor:
 
     def _compare(self) -> None:
         enter(self._network.space(OPERATOR))
-        while not self._over.wait(LOOK_S):
+        while not self._over.wait(POLL_S):
             try:
                 status = self._status()
             except (errors.TiercastError, OSError):
@@ -143,7 +143,7 @@ class Monitor:
         rows = [row for site in reported["sites"] for row in site["servers"] if row["sync"] == "converged"]
         for name in (row["server"] for row in rows):
             while self.replies[name].at < now and not self._over.is_set():
-                time.sleep(LOOK_S / 4)
+                time.sleep(POLL_S / 4)
             reply = self.replies[name]
             self.comparisons += 1
             if 0 < reply.revision < version:

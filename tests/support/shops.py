@@ -117,7 +117,7 @@ class Shops:
     async def steer(self, action: Any, **rest: Any) -> Any:
         return await self.world.ask(self.at, Verb.STEER, stages.Steer(action=action, **rest))
 
-    async def look(self) -> Any:
+    async def prepared_view(self) -> Any:
         code, answer = await self.world.ask(self.at, Verb.STAGES, stages.Look())
         assert code == "", answer
         return answer

@@ -284,7 +284,7 @@ async def lived(base: pathlib.Path, life: Life) -> Result:
         operations = [one for client in clients for one in client.operations]
         operations += await last.read_all()
         marks = await _marks(group)
-        reported = await group.look(group.names[0])
+        reported = await group.query_status(group.names[0])
         result.elections = 0 if reported is None else reported[0].term
     _check_history(result, operations, counts, marks)
     result.seconds = round(time.monotonic() - begun, 1)

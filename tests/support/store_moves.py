@@ -27,7 +27,7 @@ from coordinator.store.backends import raft
 from coordinator.trust import authority
 from tests.support import store_copier
 
-LOOK_S = 0.05
+POLL_S = 0.05
 MOVE_S = 60.0
 STRIKES_S = 15.0
 """How long faults are injected during the change of members."""
@@ -98,7 +98,7 @@ class Group(groups.Group):
                     await strike()
                 if not early:
                     await self._seal(following)
-                await asyncio.sleep(LOOK_S)
+                await asyncio.sleep(POLL_S)
         finally:
             for one in copiers.values():
                 one.kill()

@@ -61,7 +61,7 @@ class Snapshot:
             raise refusals.refused(grpc.StatusCode.OUT_OF_RANGE, refusals.COMPACTED)
         return await scan(self._access, wanted, revision if revision > 0 else self.revision, limit)
 
-    async def look(self, wanted: spans.Span) -> list[port.KeyValue]:
+    async def read_tracked(self, wanted: spans.Span) -> list[port.KeyValue]:
         """Return the keys of a key range, and record that the transaction's outcome depends on them.
 
         The property `conditions` includes every recorded key. Raises `EtcdError` if the keys cannot be read.
@@ -75,7 +75,7 @@ class Snapshot:
     @property
     def conditions(self) -> tuple[commands.Compare, ...]:
         """Return the conditions that protect a transaction's writes against concurrent changes. There is one
-        condition for each key that `look` has read. The condition fails if the key has changed since the snapshot.
+        condition for each key that `read_tracked` has read. The condition fails if the key has changed since the snapshot.
         Raises `EtcdError` if too many keys were read.
         """
         if len(self.seen) > COMPARED_KEYS:

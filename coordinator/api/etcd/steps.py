@@ -49,7 +49,7 @@ async def _put(request: Any, view: snapshot.Snapshot | None) -> Step:
     value, lease = request.value, request.lease
     if request.ignore_value or request.ignore_lease:
         assert view is not None, "what is to stay is read first"
-        result = await view.look(wanted)
+        result = await view.read_tracked(wanted)
         if not result:
             raise refusals.refused(grpc.StatusCode.INVALID_ARGUMENT, refusals.KEY_NOT_FOUND)
         value = result[0].value if request.ignore_value else value

@@ -143,7 +143,7 @@ async def _choose_branch(view: snapshot.Snapshot, request: Any) -> Taken:
         target, field = forms.TARGETS[entry.target]
         wanted, relation = spans.span(entry.key, entry.range_end), forms.RELATIONS[entry.result]
         compare = commands.Compare(wanted.start, target, relation, getattr(entry, field))
-        result = await view.look(wanted)
+        result = await view.read_tracked(wanted)
         holds = holds and all(mvcc.holds(item, compare) for item in (result or (None,)))
     parts: list[steps.Step | Taken] = []
     for entry in request.success if holds else request.failure:

@@ -16,7 +16,7 @@ from coordinator.config import selection
 from coordinator.host import durations
 from coordinator.support import role_copies
 
-LOOK_S = 0.5
+POLL_S = 0.5
 
 
 @click.command(
@@ -136,7 +136,7 @@ def _wait(
         if console.terminal or state != last_state:
             console.progress(state)
         last_state = state
-        console.sleep(LOOK_S)
+        console.sleep(POLL_S)
 
 
 def _poll_standby(client: api_client.Client, accepted: programs.Switching) -> tuple[str, str]:

@@ -15,21 +15,21 @@ from coordinator.propagation import master, operations
 from coordinator.propagation.child import prepared_body
 from coordinator.propagation.parent import requests
 
-LOOK_S = 1.0  # a response up to this age is reused
+POLL_INTERVAL_S = 1.0  # a response up to this age is reused
 NAMED = 200  # servers in one view, those with problems first
 
 
 async def ask(ctx: context.RequestContext, prepared: state_state.Prepared) -> None:
-    """Ask the connected servers whether they have stored the prepared revision. Calls within `LOOK_S` seconds of
+    """Ask the connected servers whether they have stored the prepared revision. Calls within `POLL_INTERVAL_S` seconds of
     the previous round of requests do nothing.
 
     Servers that have already confirmed the revision are not queried again.
     """
-    known, digest = ctx.component(prepare_answers.Looks), prepared.record.digest
+    known, digest = ctx.component(prepare_answers.PrepareResponses), prepared.record.digest
     async with known.turn:
         known.of(digest)
         now = ctx.clock.monotonic()
-        if now - known.time < LOOK_S:
+        if now - known.time < POLL_INTERVAL_S:
             return
         known.time = now
         links = [relay.link for relay in ctx.master.relays]
@@ -123,7 +123,7 @@ def servers(ctx: context.RequestContext, prepared: state_state.Prepared) -> list
 
 def _failing_relays(ctx: context.RequestContext, digest: str) -> Mapping[names.LinkId, master.Relay]:
     """Return the site relays that cannot store the prepared revision, keyed by connection id."""
-    relays, values = ctx.master.relays, ctx.component(prepare_answers.Looks).relays
+    relays, values = ctx.master.relays, ctx.component(prepare_answers.PrepareResponses).relays
     return {relay.link: relay for relay in relays if _state(values.get(relay.link), digest) == "refused"}
 
 
@@ -131,7 +131,7 @@ def _relays(ctx: context.RequestContext, digest: str) -> list[prepare.Relayed]:
     """Return the site relays that have not stored the prepared revision yet."""
     result = []
     for relay in ctx.master.relays:
-        answer = ctx.component(prepare_answers.Looks).relays.get(relay.link, "not asked yet")
+        answer = ctx.component(prepare_answers.PrepareResponses).relays.get(relay.link, "not asked yet")
         state, reason = _state(answer, digest), answer if isinstance(answer, str) else ""
         if isinstance(answer, prepared_body.PrepareStatus) and state == "refused":
             reason = "; ".join(trouble.message for trouble in answer.troubles)
@@ -150,7 +150,7 @@ def _server(
     entry, links = ctx.master.convergence.targets[server], ctx.master.convergence.facts[server].links
     if not links:
         return prepare.Checked(entry.name, entry.site, "absent")
-    answer = ctx.component(prepare_answers.Looks).servers.get(server)
+    answer = ctx.component(prepare_answers.PrepareResponses).servers.get(server)
     state = _state(answer, digest)
     if not isinstance(answer, prepared_body.PrepareStatus):
         return prepare.Checked(entry.name, entry.site, state, reason=answer or "not asked yet")

@@ -20,7 +20,7 @@ LINKED_AGAIN_S = 2 * limits.SILENT_S
 """How long a disconnected server counts as reconnecting. A server notices within `limits.SILENT_S` that its relay
 or coordinator is gone, and then needs a moment to connect to another one.
 """
-LOOK_S = 0.5
+POLL_INTERVAL_S = 0.5
 
 _Servers = frozenset[names.ServerName]
 
@@ -72,6 +72,6 @@ async def waited(ctx: context.RequestContext) -> bool:
         return False
     with anyio.move_on_after(PATIENCE_S):
         while missing & present(ctx):
-            with anyio.move_on_after(LOOK_S):
+            with anyio.move_on_after(POLL_INTERVAL_S):
                 await ctx.notifier.wait()
     return True

@@ -16,7 +16,7 @@ from coordinator.propagation import mirror, signed_revision
 from coordinator.store import commands
 from coordinator.support import name_lists
 
-LOOK_S = 1.0
+CHECK_INTERVAL_S = 1.0
 KIND = "hold"
 """The event kind for maintenance periods and freezes."""
 _Subject = tuple[str, str]
@@ -320,4 +320,4 @@ async def expire(ctx: context.RequestContext) -> float:
     if len(holds.in_force(ctx.state.holds, ctx.clock.wall())) != len(ctx.state.holds):
         async with ctx.write_lock:
             await _commit(ctx, None, (), "")
-    return LOOK_S
+    return CHECK_INTERVAL_S

@@ -11,7 +11,7 @@ from coordinator.mic.request import context
 from coordinator.mic.state import keys
 from coordinator.store import commands
 
-LOOK_S = 2.0
+CHECK_INTERVAL_S = 2.0
 SOON_S = 0.25  # while a move ends, for which the next change of a member waits
 LATE_S = 10.0  # a new member that has everything runs within seconds
 
@@ -39,7 +39,7 @@ async def reconcile(ctx: context.RequestContext) -> float:
     waits = await finish(ctx, late=wait.is_late)
     wait.since = (now if wait.since is None else wait.since) if waits else None
     wait.is_late = wait.since is not None and now - wait.since >= LATE_S
-    return SOON_S if waits and not wait.is_late else LOOK_S
+    return SOON_S if waits and not wait.is_late else CHECK_INTERVAL_S
 
 
 async def finish(ctx: context.RequestContext, *, late: bool = False) -> tuple[str, ...]:

@@ -22,7 +22,7 @@ from coordinator.mic.state import membership
 from coordinator.propagation import operations
 from coordinator.propagation.protocol import activity
 
-LOOK_S = 0.5
+CHECK_INTERVAL_S = 0.5
 ANSWER_S = 3.0
 AGAIN_S = 5.0
 """The interval between attempts for servers that were offline or did not confirm the update."""
@@ -59,7 +59,7 @@ class Followers:
     async def reconcile(self, _ctx: context.RequestContext) -> float:
         """Send the updates that are due, and return the seconds until the next pass."""
         await self.turn()
-        return LOOK_S
+        return CHECK_INTERVAL_S
 
     async def turn(self) -> None:
         """Send the current active instances to every connected server that has not saved them yet."""

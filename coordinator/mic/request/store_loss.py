@@ -8,7 +8,7 @@ from coordinator import errors
 from coordinator.mic.request import context
 from coordinator.store import port
 
-LOOK_S = 1.0  # the check reads memory, and queries the store only after a mismatch
+CHECK_INTERVAL_S = 1.0  # the check reads memory, and queries the store only after a mismatch
 
 
 async def check(ctx: context.RequestContext) -> float | None:
@@ -22,4 +22,4 @@ async def check(ctx: context.RequestContext) -> float | None:
         lost = ()  # the next check tries again
     if lost:
         ctx.require_recovery(ctx.state.version, lost[0])
-    return LOOK_S
+    return CHECK_INTERVAL_S

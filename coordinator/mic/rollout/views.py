@@ -121,7 +121,7 @@ async def is_done(ctx: context.RequestContext, record: Record) -> bool:
     return _UNFINISHED.get(await _own_outcome(ctx, record), record.state) is State.DONE
 
 
-async def look(
+async def poll_rollout(
     ctx: context.RequestContext, _caller: context.Caller, request: stages.Look
 ) -> stages.StagesView:
     """Handle a long poll for the current rollout: wait until the state has changed since `request.index`, then
@@ -268,7 +268,7 @@ def _is_updated(known: convergence.Convergence, record: Record, server: names.Se
     return has_started or (bool(facts.links) and not known.defers(server))
 
 
-async def look_at_revision(
+async def poll_revision(
     ctx: context.RequestContext, caller: context.Caller, request: base.WaitRollout
 ) -> base.RolloutView:
     """Return the response of `status.rollout`. For the active revision, add the progress of its own change."""
@@ -290,7 +290,7 @@ def _may_differ_from_change(ctx: context.RequestContext, state: str) -> bool:
     return state != convergence.RolloutState.CONVERGED or ctx.root.state.prepared is not None
 
 
-async def look_at_migration(
+async def poll_migration(
     ctx: context.RequestContext, _caller: context.Caller, request: migration.Look
 ) -> migration.MigrationView:
     """Handle a long poll for the most recent migration: wait until the state has changed since `request.index`,
@@ -364,7 +364,7 @@ def _blocking(
     return base.Blocking(name, "", "unknown", membership.NOT_ENROLLED, 0.0)
 
 
-async def look_at_prepared(
+async def describe_prepared(
     ctx: context.RequestContext, _caller: context.Caller, _request: prepare.Look
 ) -> prepare.PreparedView:
     """Return how far each server has got with checking the prepared revision. Raises `NotFoundError` if no

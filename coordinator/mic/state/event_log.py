@@ -22,8 +22,8 @@ from coordinator.propagation import convergence
 
 KEPT = 2_048  # more than one observation can make: every site, and the servers
 SERVERS_AT_ONCE = 200
-_LOOK_EVENTS = limits.SITES + SERVERS_AT_ONCE + 2
-assert _LOOK_EVENTS <= KEPT
+_MAX_SNAPSHOT_EVENTS = limits.SITES + SERVERS_AT_ONCE + 2
+assert _MAX_SNAPSHOT_EVENTS <= KEPT
 
 
 class Server(msgspec.Struct, frozen=True):
@@ -34,7 +34,7 @@ class Server(msgspec.Struct, frozen=True):
     sync: str
 
 
-class Look(msgspec.Struct, frozen=True):
+class Snapshot(msgspec.Struct, frozen=True):
     """A snapshot of the active revision, its rollout and the servers' states. Events are derived by comparing two
     such snapshots.
     """
@@ -56,7 +56,7 @@ class Journal:
     def __init__(self, term: int) -> None:
         self._term = term
         self._number = 0
-        self._last: Look | None = None
+        self._last: Snapshot | None = None
         self._kept: deque[views.Event] = deque(maxlen=KEPT)
 
     @property
@@ -64,7 +64,7 @@ class Journal:
         """Return the id of the newest event."""
         return f"{self._term}.{self._number}"
 
-    def look(self, now: Look, reasons: Mapping[names.ServerId, str]) -> None:
+    def record_snapshot(self, now: Snapshot, reasons: Mapping[names.ServerId, str]) -> None:
         """Add an event for each difference between this snapshot of the system and the previous snapshot. The first
         snapshot produces no events.
         """
@@ -101,7 +101,9 @@ class Book:
         """The monotonic time of the last observation, in seconds."""
 
 
-def _differences(before: Look, now: Look, reasons: Mapping[names.ServerId, str]) -> Iterator[views.Event]:
+def _differences(
+    before: Snapshot, now: Snapshot, reasons: Mapping[names.ServerId, str]
+) -> Iterator[views.Event]:
     if now.version != before.version:
         yield views.Event(
             "", "revision", now.wall, now.version, rollout=now.rollout, author=now.author, message=now.message
@@ -116,7 +118,7 @@ def _differences(before: Look, now: Look, reasons: Mapping[names.ServerId, str])
         )  # fmt: skip
 
 
-def _servers(before: Look, now: Look, reasons: Mapping[names.ServerId, str]) -> Iterator[views.Event]:
+def _servers(before: Snapshot, now: Snapshot, reasons: Mapping[names.ServerId, str]) -> Iterator[views.Event]:
     moved = [
         server
         for server in now.servers.keys() | before.servers.keys()
@@ -137,7 +139,7 @@ def _servers(before: Look, now: Look, reasons: Mapping[names.ServerId, str]) -> 
         )  # fmt: skip
 
 
-def _sites(before: Look, now: Look, moved: list[names.ServerId]) -> Iterator[views.Event]:
+def _sites(before: Snapshot, now: Snapshot, moved: list[names.ServerId]) -> Iterator[views.Event]:
     """Yield one event for each affected site, with the number of its servers in each state. These events replace
     the per-server events if too many servers have changed.
     """

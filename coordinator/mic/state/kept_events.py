@@ -99,7 +99,7 @@ class Log:
     def unwell(self) -> AbstractSet[str]:
         """The names of the servers that have not converged according to the event log.
 
-        Callers of `look` must pass the current state of these servers, so that the log can record their recovery.
+        Callers of `events_for_snapshot` must pass the current state of these servers, so that the log can record their recovery.
         Any other server may be omitted if it has converged.
         """
         return self._unwell
@@ -109,8 +109,8 @@ class Log:
         """Return the most recent revision in the log."""
         return self._revision
 
-    def look(
-        self, now: event_log.Look, reasons: Mapping[names.ServerId, str], changed: str
+    def events_for_snapshot(
+        self, now: event_log.Snapshot, reasons: Mapping[names.ServerId, str], changed: str
     ) -> tuple[records.Event, ...]:
         """Compare the current state of the system with the state that the event log records, and return an event
         for each difference. `changed` is a summary of what the active revision changed.
@@ -131,7 +131,7 @@ class Log:
             )
         return tuple(new_events)
 
-    def _ended(self, now: event_log.Look) -> bool:
+    def _ended(self, now: event_log.Snapshot) -> bool:
         """Return whether the event log already records the end of the rollout. Once a rollout has converged,
         later changes are logged only as events of individual servers.
         """
@@ -139,7 +139,7 @@ class Log:
         return version == now.version and state in {now.state, _WELL}
 
     def _of_servers(
-        self, now: event_log.Look, reasons: Mapping[names.ServerId, str]
+        self, now: event_log.Snapshot, reasons: Mapping[names.ServerId, str]
     ) -> Iterator[records.Event]:
         moved = {
             server: one
@@ -156,7 +156,7 @@ class Log:
             )
 
     def _of_sites(
-        self, now: event_log.Look, moved: Mapping[names.ServerId, event_log.Server]
+        self, now: event_log.Snapshot, moved: Mapping[names.ServerId, event_log.Server]
     ) -> Iterator[records.Event]:
         """Yield one summary event per site, for use when many servers change their state simultaneously. The log
         still remembers the state of each server.

@@ -8,7 +8,7 @@ from coordinator import names
 from coordinator.propagation.child import prepared_body
 
 
-class Looks:
+class PrepareResponses:
     """The responses of all servers and site relays about one prepared revision."""
 
     def __init__(self) -> None:

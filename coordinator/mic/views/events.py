@@ -1,6 +1,6 @@
 """Handles `cfg.events`, which follows events, and `cfg.diff`, which compares documents.
 
-However many clients follow the events, the system's state is inspected at most once every `LOOK_S` seconds. If no
+However many clients follow the events, the system's state is inspected at most once every `POLL_INTERVAL_S` seconds. If no
 client follows them, the state is not inspected.
 """
 
@@ -20,28 +20,28 @@ from coordinator.mic.state import event_log
 from coordinator.mic.views import status
 from coordinator.propagation import convergence
 
-LOOK_S = 0.25  # observing 10,000 servers takes a few ms
+POLL_INTERVAL_S = 0.25  # observing 10,000 servers takes a few ms
 
 
 async def _refresh_journal(ctx: context.RequestContext) -> event_log.Journal:
     """Add any new events to the in-memory journal, and return the journal. The system is checked for events at most
-    once every `LOOK_S` seconds, so the call may wait.
+    once every `POLL_INTERVAL_S` seconds, so the call may wait.
     """
     book = ctx.component(event_log.Book)
     if book.journal is None:
         book.journal = event_log.Journal(0 if ctx.office is None else ctx.office.term)
     if long_poll.index(ctx) != book.seen:
-        rest_s = book.looked + LOOK_S - ctx.clock.monotonic()
+        rest_s = book.looked + POLL_INTERVAL_S - ctx.clock.monotonic()
         if book.seen >= 0 and rest_s > 0:
             await anyio.sleep(rest_s)
         book.seen, book.looked = long_poll.index(ctx), ctx.clock.monotonic()
-        book.journal.look(*observe(ctx))
+        book.journal.record_snapshot(*observe(ctx))
     return book.journal
 
 
 def observe(
     ctx: context.RequestContext, unwell: AbstractSet[str] | None = None
-) -> tuple[event_log.Look, dict[names.ServerId, str]]:
+) -> tuple[event_log.Snapshot, dict[names.ServerId, str]]:
     """Take a snapshot of the active revision, its rollout and the servers' states. Return the snapshot, and the
     reasons why servers have not converged.
 
@@ -69,7 +69,7 @@ def observe(
     }
     unconverged = [server for server in targets if not good(server)]
     reasons = {server: status.reason(ctx, server) for server in unconverged[: event_log.SERVERS_AT_ONCE * 10]}
-    snapshot = event_log.Look(
+    snapshot = event_log.Snapshot(
         ctx.clock.wall(),
         current.version,
         "" if record is None else record.author,

@@ -223,7 +223,7 @@ class Watcher:
         if not self._ctx.settled:
             return ()
         now, reasons = events.observe(self._ctx, log.unwell)
-        return log.look(now, reasons, changed)
+        return log.events_for_snapshot(now, reasons, changed)
 
     def _change(
         self, moved: frozenset[names.ServerId], happened: Sequence[commands.Operation]

@@ -44,8 +44,8 @@ from coordinator.store import port
 from coordinator.support import redaction
 from coordinator.trust import authority
 
-LOOK_S = 0.5  # interval at which a standby checks for free leadership
-MOVES_LOOK_S = 0.3  # for an answer of a majority that may not exist yet
+POLL_INTERVAL_S = 0.5  # interval at which a standby checks for free leadership
+MOVES_READ_TIMEOUT_S = 0.3  # for an answer of a majority that may not exist yet
 MOVES_S = 0.05  # while the store moves, and nothing can be changed
 COPY_ENDS_S = 5.0
 _ELSEWHERE = (
@@ -265,7 +265,7 @@ class MicRole:
         if not self._move.waits and self._passing is None:
             return await self._check_current_leader(store)
         await self._stand_by(store)
-        with anyio.move_on_after(MOVES_LOOK_S):
+        with anyio.move_on_after(MOVES_READ_TIMEOUT_S):
             return await self._check_current_leader(store)
         return self._failure_report(errors.NoQuorumError("the store's new members have not started yet"))
 
@@ -529,7 +529,7 @@ class MicRole:
                 if self._move.waits or isinstance(stop_error, leadership.DeposedError):
                     await anyio.sleep(MOVES_S)
                 else:
-                    await takeover.until_change(self._store, LOOK_S)
+                    await takeover.until_change(self._store, POLL_INTERVAL_S)
                 stop_error = None
                 async with self._standing:
                     if not self._over:

@@ -34,7 +34,7 @@ class OwnCertificate:
         self._seen: tuple[bytes, bytes] = b"", b""
         self._read: _Read | None = None
 
-    def look(self, params: core_params.WsParams) -> str:
+    def reload(self, params: core_params.WsParams) -> str:
         """Reload the certificate files named in `params`. Return an empty string on success, or the reason why the
         files are unusable.
         """

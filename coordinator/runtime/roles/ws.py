@@ -29,7 +29,7 @@ from coordinator.trust import tls
 
 AGAIN_S = 1.0  # without a certificate no client can connect
 EXPIRY_WARNING_S = 14 * 86400.0  # ACME clients renew a certificate 30 days before its end
-LOOK_S = 60.0  # interval of the check for renewal
+RENEWAL_CHECK_S = 60.0  # interval of the check for renewal
 
 _LOG = logs.Log("ws")
 
@@ -55,7 +55,7 @@ class WsRole:
         )
         self._unusable = self._expiry = ""
         """Why the operator-supplied certificate cannot be used, or an empty string."""
-        self._look = anyio.Event()
+        self._renewal_trigger = anyio.Event()
         """An event that triggers an immediate check of whether the HTTPS certificate must be replaced."""
         self._waits = role.Report(role.Health.PROGRESSING, "starting")
 
@@ -84,7 +84,7 @@ class WsRole:
     def _on_credentials(self, current: credentials.Papers) -> None:
         assert self._link is not None
         credentials.pass_on(self._link, current)
-        self._look.set()
+        self._renewal_trigger.set()
 
     async def _listen(self, pair: ws_certificate.Pair) -> None:
         """Start serving the HTTPS API. Raises `RoleRefusedError` if the role cannot start."""
@@ -145,7 +145,7 @@ class WsRole:
         """Obtain the role's HTTPS certificate and keep renewing it, until cancelled."""
         pair = self._certificate.kept()
         while True:
-            self._look = anyio.Event()
+            self._renewal_trigger = anyio.Event()
             if pair is None or self._certificate.due(pair):
                 try:
                     pair = self._certificate.here() or await self._certificate.request()
@@ -153,12 +153,12 @@ class WsRole:
                     self._report_no_certificate(problem)
                 else:
                     await self._use_certificate(pair)
-            with anyio.move_on_after(AGAIN_S if pair is None else LOOK_S):
-                await self._look.wait()
+            with anyio.move_on_after(AGAIN_S if pair is None else RENEWAL_CHECK_S):
+                await self._renewal_trigger.wait()
             self._reload_own_certificate()
 
     def _reload_own_certificate(self) -> None:
-        reason = self._own_certificate.look(self._params)
+        reason = self._own_certificate.reload(self._params)
         if self._own_certificate.until is None:
             self._ends.remove("own")
         else:

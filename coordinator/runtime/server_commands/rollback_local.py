@@ -20,7 +20,7 @@ from coordinator.runtime import local_rollback
 from coordinator.runtime.store import control_socket
 from coordinator.support import states, wording
 
-LOOK_S = 2.0
+POLL_INTERVAL_S = 2.0
 PAUSE_S = 0.5  # interval of retries while MIC restarts
 _INTERRUPTED = 130
 _ENDED = {"converged": 0, "failed": 5, "aborted": 5, "superseded": 4}
@@ -200,7 +200,9 @@ class _Waiter:
             before = self._view.index if self._view else 0
             try:
                 request = apitypes_base.WaitRollout(
-                    rollout=self._rollout, index=before, wait_s=min(LOOK_S, left_s) if self._view else 0.0
+                    rollout=self._rollout,
+                    index=before,
+                    wait_s=min(POLL_INTERVAL_S, left_s) if self._view else 0.0,
                 )
                 self._view = self._way.rollout(request)
             except (errors.NoCoordinatorError, errors.UnreachableError, errors.ProtocolError) as passing:

@@ -321,7 +321,9 @@ def recover(  # noqa: PLR0913 one parameter per option
             env.layout.root
         ).release()  # refuses at once, and not after the wait for other servers
     listening = None if listen_s is None else recovery.Listening(listen_s)
-    result = recovery.look(env, file, addresses, etcd_access, recovery_options.say, listen=listening)
+    result = recovery.find_newest_config(
+        env, file, addresses, etcd_access, recovery_options.say, listen=listening
+    )
     result = recovery_options.confirmed(result, revision, yes=yes)
     note = adoption.adopt(env, result, etcd_access)
     click.echo(f"adopted   {result.version}" + (f"; {note}" if note else ""))

@@ -9,7 +9,7 @@ from coordinator.hop.artifacts import depot, download, replication
 from coordinator.host import clock, settings
 from coordinator.runtime import server_state
 
-LOOK_S = 0.1
+POLL_INTERVAL_S = 0.1
 
 
 class ArtifactCopy:
@@ -49,7 +49,7 @@ class ArtifactCopy:
             while True:
                 await replication.pull(artifacts, self._missing, self._note)
                 self.expect(self._missing)
-                await anyio.sleep(LOOK_S)
+                await anyio.sleep(POLL_INTERVAL_S)
 
     def _note(self, name: str, progress: messages.Progress) -> None:
         self.expect(self._missing)

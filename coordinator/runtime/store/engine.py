@@ -166,7 +166,7 @@ async def _lock_directory(directory: pathlib.Path) -> lock.DirectoryLock:
     the directory stays locked.
     """
     await anyio.Path(directory).mkdir(mode=0o700, parents=True, exist_ok=True)
-    attempts_left = round(member_setup.WAIT_S / member_setup.LOOK_S)
+    attempts_left = round(member_setup.WAIT_S / member_setup.POLL_INTERVAL_S)
     while True:
         attempts_left -= 1
         try:
@@ -174,4 +174,4 @@ async def _lock_directory(directory: pathlib.Path) -> lock.DirectoryLock:
         except errors.InUseError:
             if not attempts_left:
                 raise
-            await anyio.sleep(member_setup.LOOK_S)
+            await anyio.sleep(member_setup.POLL_INTERVAL_S)

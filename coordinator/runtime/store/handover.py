@@ -34,7 +34,7 @@ from coordinator.support import format_number, redaction
 from coordinator.trust import authority, signing
 
 QUORUM_S = 30.0
-LOOK_S = 1.0  # interval at which a joined member checks whether a revision places mic on its server
+POLL_INTERVAL_S = 1.0  # interval at which a joined member checks whether a revision places mic on its server
 _FORMAT = 1
 _PART = "store-handover.part"
 
@@ -372,7 +372,7 @@ async def serve(ground: StoreEnv) -> names.Version | None:
         tasks.start_soon(authority_keys.pin, home, store)
         now = home
         while not placed(now):
-            await anyio.sleep(LOOK_S)
+            await anyio.sleep(POLL_INTERVAL_S)
             now = await anyio.to_thread.run_sync(server_state.load, ground.layout, ground.clock)
         tasks.cancel_scope.cancel()
     return now.content.version

@@ -26,7 +26,7 @@ from coordinator.trust import tls
 WAIT_S = (
     15.0  # for the process that holds the directory: `store join` releases it once a revision places mic here
 )
-LOOK_S = 0.25
+POLL_INTERVAL_S = 0.25
 
 
 async def open_store(
@@ -97,7 +97,7 @@ async def _identity(directory: pathlib.Path) -> journal.Identity | None:
     """Read the store's identity, waiting briefly for another process to release the directory. Raises
     `InUseError` if the directory stays locked, and `DamagedError` if the journal is corrupt.
     """
-    attempts_left = round(WAIT_S / LOOK_S)
+    attempts_left = round(WAIT_S / POLL_INTERVAL_S)
     while True:
         attempts_left -= 1
         try:
@@ -105,7 +105,7 @@ async def _identity(directory: pathlib.Path) -> journal.Identity | None:
         except errors.InUseError:
             if not attempts_left:
                 raise
-            await anyio.sleep(LOOK_S)
+            await anyio.sleep(POLL_INTERVAL_S)
             continue
         try:
             return journal.identity(store_files)

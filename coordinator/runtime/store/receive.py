@@ -39,8 +39,10 @@ PROBLEM_FILE: Final = "store.said"
 process cannot connect to the coordinator, the server agent reports the explanation instead.
 """
 RETRY_S: Final = 0.1  # the store accepts no writes while the end of the log is fetched
-LOOK_S: Final = 1.0
-SOON_S: Final = LOOK_S / 4  # shorter interval while the coordinator is waiting for the progress report
+POLL_INTERVAL_S: Final = 1.0
+SOON_S: Final = (
+    POLL_INTERVAL_S / 4
+)  # shorter interval while the coordinator is waiting for the progress report
 # Free space needed in addition to the state, for a journal and the next snapshot.
 SPARE_BYTES: Final = 64 * 1024 * 1024
 NEEDED: Final = 2  # multiple of the state's size: the current and the next snapshot exist at the same time
@@ -184,7 +186,7 @@ class Receiving:
                 self._looked = True
             was_ready = self._looked and not self._trouble
             # The new member starts listening on that port immediately.
-            with anyio.move_on_after(LOOK_S if was_ready else SOON_S):
+            with anyio.move_on_after(POLL_INTERVAL_S if was_ready else SOON_S):
                 await self._taken_all.wait()
         if listening is not None:
             listening.close()

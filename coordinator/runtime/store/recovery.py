@@ -180,7 +180,7 @@ class Listening(msgspec.Struct, frozen=True):
     """Returns the address of this machine, given this server's definition in the document."""
 
 
-def look(
+def find_newest_config(
     ground: handover.StoreEnv,
     file: pathlib.Path | None,
     addresses: Sequence[str] = (),
@@ -219,7 +219,7 @@ def search(
     say: Callable[[str], None],
     listen: Listening | None,
 ) -> Found:
-    """Search for a newer configuration than the one in `stored`. Raises the same errors as `look`."""
+    """Search for a newer configuration than the one in `stored`. Raises the same errors as `find_newest_config`."""
     progress = _Search(ground, stored.state, say)
     places = [fleet_query.Place(names.ServerName(""), address) for address in addresses]
     address = "" if listen is None or _best(progress.sources) is None else progress.own_address(listen)

@@ -20,7 +20,7 @@ from coordinator.mic.request import context
 from coordinator.store import commands
 from coordinator.support import redaction
 
-LOOK_S: Final = 60.0
+POLL_INTERVAL_S: Final = 60.0
 """The interval between checks of whether all coordinator servers are online and upgraded."""
 
 _LOG = logs.Log("mic")
@@ -82,4 +82,4 @@ async def keep_raising(
                     _LOG.info("raised the store's feature level", level=await raise_now(ctx, raise_level))
             except (errors.TiercastError, OSError) as problem:
                 _LOG.warning("cannot raise the store's feature level", reason=redaction.reason(problem))
-        await anyio.sleep(LOOK_S)
+        await anyio.sleep(POLL_INTERVAL_S)

@@ -32,10 +32,10 @@ from nodeagent.roles.programs.duty import ACTIVE, STOPPED, Part
 from nodeagent.supervision import active_state, file_watch, instance_data, lease_timer, machine, renewals
 from nodeagent.supervision.active_state import Mode
 
-LOOK_S = 0.2
-REST_LOOKS = 10
+POLL_INTERVAL_S = 0.2
+SETTLED_POLL_FACTOR = 10
 """An instance whose mode is settled sleeps this many times as long, unless its grant or its program changes."""
-RENEWAL_LOOKS = 5
+RENEWAL_POLLS = 5
 """An instance with a finite lease checks for a renewal after this many polls, because renewals arrive without a
 notification.
 """
@@ -347,7 +347,7 @@ class Activity:
                 if self._write_state(wanted.mode) and self._is_settled():
                     await self._rest(self._files.due_s if wanted == ACTIVE else checked_s + SYNCED_EVERY_S)
                     continue
-            await anyio.sleep(SYNCED_EVERY_S if self.problem else LOOK_S)
+            await anyio.sleep(SYNCED_EVERY_S if self.problem else POLL_INTERVAL_S)
 
     def _is_settled(self) -> bool:
         """Return whether the program runs in its mode, and neither a handover nor the end of its lease is near."""
@@ -356,13 +356,15 @@ class Activity:
         if self.present != ACTIVE:
             return self.present != STOPPED
         stop_s = units.seconds(self._hands.now().params.stop.timeout)
-        return bool(self._ready_s) and active_state.now_s() + REST_LOOKS * LOOK_S < self._duty.stop_at_s(
-            stop_s
-        )
+        return bool(
+            self._ready_s
+        ) and active_state.now_s() + SETTLED_POLL_FACTOR * POLL_INTERVAL_S < self._duty.stop_at_s(stop_s)
 
     async def _rest(self, until_s: float) -> None:
         """Sleep until `until_s`, but wake up if the grant or the program changes."""
-        pause_s = min(max(until_s - active_state.now_s(), 0.0) + ticks.EARLY_S, REST_LOOKS * LOOK_S)
+        pause_s = min(
+            max(until_s - active_state.now_s(), 0.0) + ticks.EARLY_S, SETTLED_POLL_FACTOR * POLL_INTERVAL_S
+        )
         await ticks.wait(self._wake, pause_s)
 
     def _sample_files(self) -> None:
@@ -392,20 +394,20 @@ class Activity:
         Each renewal of the lease postpones a kernel timer that kills the program. If the program is still running
         shortly before the lease expires, this task kills it without waiting for the timer.
         """
-        watch = file_watch.FileWatch(active_state.grant_path(self._node, self._identity), LOOK_S)
+        watch = file_watch.FileWatch(active_state.grant_path(self._node, self._identity), POLL_INTERVAL_S)
         with contextlib.closing(watch):
             while True:
                 self._read_grant()
                 self._set_timer()
                 left_s = self._duty.lease_s - duty.MARGIN_S - active_state.now_s()
                 pause_s = (
-                    RENEWAL_LOOKS if self._may_be_active and left_s < math.inf else REST_LOOKS
-                ) * LOOK_S
+                    RENEWAL_POLLS if self._may_be_active and left_s < math.inf else SETTLED_POLL_FACTOR
+                ) * POLL_INTERVAL_S
                 if left_s > 0:
                     pause_s = min(pause_s, left_s + ticks.EARLY_S)
                 elif self._may_be_active:
                     self._hands.kill()
-                    pause_s = LOOK_S
+                    pause_s = POLL_INTERVAL_S
                 await watch.wait(pause_s)
 
     def _set_timer(self) -> None:
@@ -575,7 +577,7 @@ class Activity:
         another mode to the instance, so that a hanging command cannot delay a failover.
         """
         scope = anyio.CancelScope()
-        with ticks.watching(lambda: self._wanted() != self.present, LOOK_S, scope.cancel), scope:
+        with ticks.watching(lambda: self._wanted() != self.present, POLL_INTERVAL_S, scope.cancel), scope:
             await self._check()
 
     async def _check(self) -> None:

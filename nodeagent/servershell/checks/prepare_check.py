@@ -26,7 +26,7 @@ Trouble = prepared_body.Trouble
 """A problem with a role. Its code is `unknown_type`, `invalid_params`, `address`, `port` or `local`."""
 
 
-def look(
+def check_body(
     server: names.ServerName, body: bytes, now: expansion.Expanded | None, catalogue: role.Catalogue
 ) -> tuple[Trouble, ...]:
     """Decode the prepared document `body`, and return the problems that its roles would have on this server. `now`

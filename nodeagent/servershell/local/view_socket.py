@@ -48,7 +48,7 @@ _GONE = (anyio.EndOfStream, anyio.BrokenResourceError, anyio.ClosedResourceError
 """
 
 What = Literal["view", "document"]
-Look = Callable[[], tuple[local_view.Outlook, bytes]]
+ViewSource = Callable[[], tuple[local_view.Outlook, bytes]]
 """A function that returns this server's view of the configuration, and the whole document as canonical JSON (empty
 if the server has none).
 """
@@ -91,10 +91,13 @@ class Window:
     """Serves this server's configuration and the published keys to local programs over a Unix socket."""
 
     def __init__(
-        self, look: Look, keys: local_keys.Keys | None = None, writes: local_writes.LocalWrites | None = None
+        self,
+        look: ViewSource,
+        keys: local_keys.Keys | None = None,
+        writes: local_writes.LocalWrites | None = None,
     ) -> None:
         self._keys, self._writes = keys, writes
-        self._look = look
+        self._get_view = look
         self._seen: local_view.Outlook | None = None
         self._lines: dict[What, bytes] = {}
         self._news = anyio.Event()
@@ -109,7 +112,7 @@ class Window:
             self._news = anyio.Event()
 
     def _refresh(self) -> bool:
-        outlook, _document = self._look()
+        outlook, _document = self._get_view()
         if outlook == self._seen:
             return False
         self._seen, self._lines = outlook, {}
@@ -117,7 +120,7 @@ class Window:
 
     def _line(self, subject: What) -> bytes:
         if subject not in self._lines:
-            outlook, document = self._look()
+            outlook, document = self._get_view()
             self._lines[subject] = local_view.line(outlook, document if subject == "document" else None)
         return self._lines[subject]
 

@@ -28,7 +28,7 @@ class Machine(msgspec.Struct, frozen=True):
     """The resident memory of each process, by process id."""
 
 
-def look(layout: settings.Layout, nodes: tuple[server_status.NodeStatus, ...]) -> Machine:
+def measure(layout: settings.Layout, nodes: tuple[server_status.NodeStatus, ...]) -> Machine:
     """Measure the server agent's CPU time, the memory of the agent and its worker processes, and the free space for
     the server's directory.
     """

@@ -19,7 +19,7 @@ from coordinator.support import program_messages
 from nodeagent.servershell.workers import node
 from nodeagent.supervision import exits, limit_note, log_reader
 
-LOOK_S = 0.25  # how late a new line is seen by one who waits for it
+POLL_INTERVAL_S = 0.25  # how late a new line is seen by one who waits for it
 WAIT_S = 10.0
 ROLES = 1000  # roles whose exits are reported in one response, about 300 bytes each
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,119}")
@@ -45,7 +45,7 @@ class Programs:
             page = await anyio.to_thread.run_sync(log_reader.read, place, request)
             with anyio.move_on_after(min(request.wait_s, WAIT_S)):
                 while request.follow and request.wait_s > 0 and not page.lines and not page.lost:
-                    await anyio.sleep(LOOK_S)
+                    await anyio.sleep(POLL_INTERVAL_S)
                     later = msgspec.structs.replace(request, after=page.next)
                     page = await anyio.to_thread.run_sync(log_reader.read, place, later)
         except FileNotFoundError as error:

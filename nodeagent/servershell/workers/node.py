@@ -107,7 +107,7 @@ class Node:
 
     @property
     def deadline(self) -> float | None:
-        """The next time at which `look` must be called, or None if no timer is running. The call is due when the
+        """The next time at which `check_responsive` must be called, or None if no timer is running. The call is due when the
         worker process has not responded in time, or when a supervision timer expires.
         """
         if self._unheard_since is None:
@@ -119,7 +119,7 @@ class Node:
             else min(self.process.deadline, response_deadline)
         )
 
-    def look(self, now: float, stood_still_s: float) -> tuple[machine.Input, ...]:
+    def check_responsive(self, now: float, stood_still_s: float) -> tuple[machine.Input, ...]:
         """Check whether the worker process is responsive, and return the resulting inputs for the state machine
         that supervises the process.
 

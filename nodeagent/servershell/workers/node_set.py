@@ -225,14 +225,14 @@ class Crew:
         """
         self._resting = on
 
-    def look(self, now: float) -> list[Output]:
+    def check_responsive(self, now: float) -> list[Output]:
         """Check whether every worker process is responsive. If the server agent itself was suspended, that time
         does not count towards a worker process's timeout.
         """
         elapsed_s, self._looked = now - self._looked, now
         outputs: list[Output] = []
         for name, item in list(self.nodes.items()):
-            for event in item.look(now, elapsed_s if elapsed_s > limits.SILENT_S else 0.0):
+            for event in item.check_responsive(now, elapsed_s if elapsed_s > limits.SILENT_S else 0.0):
                 outputs += self._supervise(name, item.process.handle(event, now))
         return outputs
 

@@ -11,7 +11,7 @@ from tests.simulation.chain.actions import (
     branches,
     changes,
     holds,
-    looking,
+    observing,
     standbys,
     upgrades,
 )
@@ -35,8 +35,8 @@ def finish(world):
         KERNEL.now, only={"line", "cut"}
     ):  # an offline server must keep the deadline too
         world.wait_for(FAILOVER_S, lambda: not any(deadlines.unconfirmed(world.records, KERNEL.now)))
-    for look in world.last_looks.values():
-        look()
+    for final_check in world.checks_before_healing.values():
+        final_check()
     world.end_faults()
     holds.thaw_again(world)
     branches.close_again(world)
@@ -67,7 +67,7 @@ def finish(world):
     _await(
         world,
         "these servers do not converge",
-        lambda: _unexplained(DONE, looking.servers(world)),
+        lambda: _unexplained(DONE, observing.servers(world)),
     )
     for check in world.final_checks:
         _await(world, "after the faults", check)
@@ -96,7 +96,7 @@ def _await_convergence(world):
     if is_broken or world.records.disturbed(0, only={"upgrade"}):
         return  # a failed replica rightly holds the others back
     until, opened = KERNEL.now + SETTLE_S, set()
-    while found := _unexplained(_explained(world) - {"held"}, rows := looking.servers(world)):
+    while found := _unexplained(_explained(world) - {"held"}, rows := observing.servers(world)):
         if KERNEL.now > max([until, *(end + SETTLE_S for _, _, end in world.records.sales)]):
             raise BrokenPromiseError("P7", f"these servers wait for ever: {'; '.join(found)}")
         for row in (row for row in rows or () if row["sync"] == "held" and "window" in row["reason"]):
@@ -151,7 +151,7 @@ def _apply_for_the_last_time(world):
 
 def _waiting_without_reason(world):
     """A late site waits for the last stage of the rollout that adopts its revision."""
-    found = _unexplained(_explained(world), looking.servers(world))
+    found = _unexplained(_explained(world), observing.servers(world))
     return [line for line in found if not (world.notes.get("adopted") and "newer than the recovered" in line)]
 
 

@@ -11,7 +11,7 @@ import re
 import msgspec
 
 from tests.simulation.chain import document, registry, scenario, starts
-from tests.simulation.chain.actions import looking
+from tests.simulation.chain.actions import observing
 from tests.simulation.chain.promises import deadlines
 from tests.simulation.linux.kernel import KERNEL
 
@@ -168,7 +168,7 @@ class Generator:
         for site in sorted({one.site for one in world.records.disturbed(math.inf, only={"line"})}):
             self.take("repair_line", site=site)
             self.take("settle", least=RECONNECT_S)
-        times = {site: looking.next_restart(world, site) for site in world.document["sites"]}
+        times = {site: observing.next_restart(world, site) for site in world.document["sites"]}
         for site in sorted(filter(times.get, times), key=times.get):
             if self.take("await_window", site=site):
                 self.take("settle")

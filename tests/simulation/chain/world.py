@@ -18,7 +18,7 @@ from tests.simulation.linux.network import NETWORK
 
 COMMAND_S = 400.0
 START_S = 60.0
-LOOK_S = 5.0
+POLL_S = 5.0
 SYNC_S = 6.0
 REFUSED = frozenset({1, 3, 4, 8, 9, 64})
 """The exit codes with which a command says that it has changed nothing."""
@@ -64,7 +64,7 @@ class World:
         self.desk = kernel.Machine("desk", "10.0.0.99")
         self.desk.site = "hq"
         self._repairs = {}
-        self.last_looks = {}
+        self.checks_before_healing = {}
         """Checks that run just before the faults end, by name."""
         self.final_checks = []
         """Functions that return what is still wrong. After the faults, each must soon return nothing."""
@@ -219,7 +219,7 @@ class World:
         self.wait(SYNC_S if any(branch.databases > 1 for branch in self.branches.values()) else 1.0)
         for function in registry.FOUNDING:
             function(self)
-        self._look()
+        self._poll()
 
     # --- time and faults ------------------------------------------------------------------------------------------
 
@@ -281,7 +281,7 @@ class World:
                 raise records.BrokenPromiseError("P7", f"the coordinator does not return: {result.errors}")
             self.wait(3.0)
 
-    def _look(self):
-        self.checker.look(KERNEL.now)
+    def _poll(self):
+        self.checker.check_now(KERNEL.now)
         programs.check_releases(self)
-        KERNEL.after(LOOK_S, self._look)
+        KERNEL.after(POLL_S, self._poll)

@@ -15,7 +15,7 @@ from coordinator.cli.output import printing
 from coordinator.client import api_client, waiting
 from coordinator.support import wording
 
-LOOK_S = 1.0
+POLL_S = 1.0
 PREPARED = waiting.PREPARED
 MAX_LISTED = 10  # servers with problems that are listed, one line each
 _STATES = {
@@ -97,7 +97,7 @@ class Waiter:
             if not pending or late or level is rollout_wait.Level.NONE:
                 return self._report_result(answer, view, level, pending=bool(pending))
             self._poller.report("; ".join([_numbers(view), *_downloads(view)[:1]]))
-            self._console.sleep(LOOK_S)
+            self._console.sleep(POLL_S)
 
     def _poll(self, deadline: float) -> api_client.Answer | None:
         """Return the state of the checks, or None if the coordinator has not responded by the deadline."""
@@ -105,7 +105,7 @@ class Waiter:
             while (answer := self._poller.get(PREPARED)) is None:
                 if self._console.clock.monotonic() >= deadline:
                     return None
-                self._console.sleep(LOOK_S)
+                self._console.sleep(POLL_S)
         except errors.TiercastError as error:
             if api_client.code_of(error) == "not_found":
                 raise self._no_longer_prepared("it was activated or withdrawn") from None

@@ -29,7 +29,7 @@ from coordinator.support import exec_messages, tcp, wording
 
 LOOPBACK = "127.0.0.1"
 CONNECTIONS = limits.EXEC_SERVER_CONNECTIONS  # further ones wait in the listener's backlog
-LOOK_S = 0.5
+POLL_S = 0.5
 _PORTS = re.compile(r"(?:([0-9]{0,5}):)?([0-9]{1,5})")
 
 
@@ -123,7 +123,7 @@ class Forwarder:
         with self._api.kept_alive():
             while self._denial is None:
                 for listener in select.select(
-                    listeners if len(self._open) < CONNECTIONS else (), [], [], LOOK_S
+                    listeners if len(self._open) < CONNECTIONS else (), [], [], POLL_S
                 )[0]:
                     with contextlib.suppress(ConnectionError):  # the client has given up already
                         connection, _ = listener.accept()

@@ -19,7 +19,7 @@ from coordinator.cli import session
 from coordinator.cli.commands.remote import sessions
 from coordinator.support import exec_messages
 
-LOOK_S = 0.2
+POLL_S = 0.2
 LEAVE = b"\r~."
 """As in ssh, these keys end the session even if the server does not respond."""
 END_OF_INPUT = b"\x04"
@@ -59,7 +59,7 @@ def attached(console: session.Session, session_id: str, server: str) -> Iterator
 
 def _forward(console: session.Session, api: sessions.Sessions, server: str, done: threading.Event) -> None:
     descriptor, size = console.stdin.fileno(), describe(console)
-    sources, pending, offset, recent, pause_s = [descriptor], b"", 0, b"\r", LOOK_S
+    sources, pending, offset, recent, pause_s = [descriptor], b"", 0, b"\r", POLL_S
     while not done.is_set():
         if (
             select.select(sources if len(pending) < _PENDING_BYTES else [], [], [], pause_s)[0]
@@ -71,7 +71,7 @@ def _forward(console: session.Session, api: sessions.Sessions, server: str, done
             if LEAVE in recent and os.isatty(descriptor):
                 os.kill(os.getpid(), signal.SIGINT)
                 return
-        pause_s, current = LOOK_S, describe(console)
+        pause_s, current = POLL_S, describe(console)
         if pending or current != size:
             data = pending[: limits.EXEC_INPUT_BYTES]
             with contextlib.suppress(
@@ -80,7 +80,7 @@ def _forward(console: session.Session, api: sessions.Sessions, server: str, done
                 request = remote.Input(id=api.id, server=server, offset=offset, data=data, terminal=current)
                 accepted = max(0, api.post("input", request).as_(remote.Typed).offset - offset)
                 pending, offset, size = pending[accepted:], offset + accepted, current
-                pause_s = 0.0 if accepted and pending else LOOK_S
+                pause_s = 0.0 if accepted and pending else POLL_S
 
 
 def _keys(descriptor: int) -> bytes:

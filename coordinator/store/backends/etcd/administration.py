@@ -36,7 +36,7 @@ ROOT_BYTES: Final = 4
 # Data is copied in transactions small enough for etcd to accept without nesting.
 BATCH_BYTES: Final = large_values.INLINE_BYTES // 2
 BATCH_PUTS: Final = 100
-LOOKS: Final = 100  # keys read in one request
+KEYS_PER_READ: Final = 100  # keys read in one request
 _GUARD: Final = msgspec.json.Decoder(keys.Guard)
 _HOLDERS: Final = msgspec.msgpack.Decoder(tuple[bytes, ...])
 
@@ -259,9 +259,11 @@ async def tidy(through: gateway.Gateway, ours: transactions.Ours) -> None:
 async def _is_referenced(
     through: gateway.Gateway, root: keys.Root, group: bytes, holders: Sequence[bytes]
 ) -> bool:
-    for position in range(0, len(holders), LOOKS):
+    for position in range(0, len(holders), KEYS_PER_READ):
         request = {
-            "success": [transactions.ranged(root.data(key)) for key in holders[position : position + LOOKS]]
+            "success": [
+                transactions.ranged(root.data(key)) for key in holders[position : position + KEYS_PER_READ]
+            ]
         }
         answer = await through.call(messages.TXN, request, messages.Txn)
         items = [item for done in answer.responses if done.response_range for item in done.response_range.kvs]

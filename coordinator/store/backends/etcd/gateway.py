@@ -132,7 +132,7 @@ class Gateway:
             if member is not self.members.now:  # the member has failed in another call
                 text = f"etcd at {member.endpoint} is not responding"
                 raise members.NotSentError(errors.NoQuorumError(text))
-            await self.members.look(member, call.turn_s)
+            await self.members.probe(member, call.turn_s)
             guard = {"key": keys.guard(self.access.address.prefix), "keys_only": True, "serializable": True}
             headers = await self.headers(call, member)
             try:

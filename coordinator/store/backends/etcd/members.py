@@ -75,7 +75,7 @@ class Member:
         """Whether the member's version and cluster id have been checked since its last failure."""
         self.checking = asyncio.Lock()
         self.looked: float | None = None
-        self.looking = asyncio.Lock()
+        self.probe_lock = asyncio.Lock()
 
 
 class Members:
@@ -174,13 +174,13 @@ class Members:
             )
             raise NotSentError(tiercast_error or errors.NoQuorumError(f"{text}: {_reason(error)}")) from None
 
-    async def look(self, member: Member, limit_s: float) -> None:
+    async def probe(self, member: Member, limit_s: float) -> None:
         """Check that an etcd member responds and runs a supported version. The check needs no login, and a
         successful result is cached for one second.
 
         Raises `errors.RefusedError` if the version is unsupported. The errors of `ask` are propagated.
         """
-        async with member.looking:
+        async with member.probe_lock:
             now = self._clock.monotonic()
             if member.looked is not None and now - member.looked < LOOKED_S:
                 return

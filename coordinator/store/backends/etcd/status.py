@@ -64,7 +64,7 @@ async def _member(through: gateway.Gateway) -> members.Member:
     for _ in range(len(through.members)):
         member = through.members.now
         try:
-            await through.members.look(member, LOCAL_S)
+            await through.members.probe(member, LOCAL_S)
         except (members.NotSentError, members.UnansweredError, members.RefusedError) as error:
             last = error.error
             through.members.failed(member)

@@ -31,7 +31,7 @@ from coordinator.store.backends.etcd import (
 
 # A frozen member's stream looks like an idle one, so the member is checked after this silence.
 IDLE_S: Final = 2.0
-LOOK_S: Final = 1.0
+POLL_INTERVAL_S: Final = 1.0
 AGAIN_S: Final = 0.2
 LINE_BYTES: Final = 64 * 1024 * 1024  # etcd sends fragments of about 2 MiB
 
@@ -212,9 +212,11 @@ class EtcdWatch:
             "progress_notify": True,
         }
         try:
-            async with asyncio.timeout(LOOK_S):
+            async with asyncio.timeout(POLL_INTERVAL_S):
                 body = messages.encode({"create_request": request})
-                response = await through.members.send(member, messages.WATCH, body, headers, connect_s=LOOK_S)
+                response = await through.members.send(
+                    member, messages.WATCH, body, headers, connect_s=POLL_INTERVAL_S
+                )
         except (TimeoutError, aiohttp.ClientError):
             through.members.failed(member)
             raise
@@ -296,7 +298,7 @@ class _Stream:
                     return await self._response.content.readany()
             except TimeoutError:
                 try:
-                    await self._gateway.members.look(self._member, LOOK_S)
+                    await self._gateway.members.probe(self._member, POLL_INTERVAL_S)
                 except Exception:
                     self._gateway.members.failed(self._member)
                     raise

@@ -22,7 +22,7 @@ from coordinator.store.backends.raft import core, messages, pending, proposal_qu
 from coordinator.store.backends.raft.disk import journal
 
 AHEAD_BYTES: Final = 256 * 1024  # how much a leader may send before it learns that this disk is full
-LOOK_S: Final = 1.0  # interval between attempts to reserve space on a full disk
+RETRY_INTERVAL_S: Final = 1.0  # interval between attempts to reserve space on a full disk
 # Part of the margin; more than enough for one batch of votes, no-op entries and commit notes.
 VITAL_BYTES: Final = 1024
 _IN_TERM: Final = (messages.Append, messages.Appended, messages.Install, messages.Installed)
@@ -73,7 +73,7 @@ class Room:
         try:
             self._writer.reserve(size_bytes + self._ahead)
         except errors.NoSpaceError as cause:
-            self.full, self._cause, self.at = True, cause, now + LOOK_S
+            self.full, self._cause, self.at = True, cause, now + RETRY_INTERVAL_S
         else:
             self.full, self.at = False, float("inf")
 

@@ -10,7 +10,7 @@ Invariants:
 - An unauthenticated peer can occupy only a few KiB of memory, for a few seconds. A member can occupy the memory for
   one message and one fragment.
 - A small message waits for at most one fragment of a large message.
-- A member that is revoked, or whose CA or key is retired, is disconnected within `LOOK_S`.
+- A member that is revoked, or whose CA or key is retired, is disconnected within `CERT_CHECK_INTERVAL_S`.
 """
 
 import asyncio
@@ -33,7 +33,7 @@ QUEUE_BYTES: Final = 2 * peer_connection.MESSAGE_BYTES
 BACKOFF_MIN_S: Final = 0.05
 BACKOFF_MAX_S: Final = 0.5  # there are few members, and a group waits for them
 CONNECTIONS: Final = 32  # limit on connections from members; each has one, and a second while it reconnects
-LOOK_S: Final = 2.0  # checking a few certificates takes a millisecond
+CERT_CHECK_INTERVAL_S: Final = 2.0  # checking a few certificates takes a millisecond
 
 
 class Hello(msgspec.Struct, frozen=True, array_like=True):
@@ -172,7 +172,7 @@ class Transport:
     async def _keep_verifying_peers(self) -> None:
         """Keep checking that the peers of open connections are still members."""
         while True:
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(CERT_CHECK_INTERVAL_S)
             for connection in tuple(self._accepted):
                 connection.judge()
             for other, outgoing in self._outgoing.items():

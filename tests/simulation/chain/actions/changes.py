@@ -3,7 +3,7 @@
 import re
 
 from tests.simulation.chain import document, registry
-from tests.simulation.chain.actions import looking
+from tests.simulation.chain.actions import observing
 from tests.simulation.chain.promises import applications, changes, releases
 from tests.simulation.chain.records import BrokenPromiseError, Steering
 from tests.simulation.linux.kernel import KERNEL
@@ -93,10 +93,10 @@ def rollback(world):
 def roll_back(world, words):
     """P3: if nothing has failed, a rollback undoes the active revision and no earlier one."""
     *older, before, last = [None, *world.records.accepted()]
-    is_clear = _has_plain_history(world) and looking.is_active(world, last.document)
+    is_clear = _has_plain_history(world) and observing.is_active(world, last.document)
     result = world.request("rollback", words)
-    if is_clear and result.status == 0 and not looking.is_active(world, before.document):
-        for one in (one for one in older[1:] if looking.is_active(world, one.document)):
+    if is_clear and result.status == 0 and not observing.is_active(world, before.document):
+        for one in (one for one in older[1:] if observing.is_active(world, one.document)):
             raise BrokenPromiseError(
                 "P3",
                 f"the rollback went back to change {one.number}, although change {before.number} has not failed",
@@ -113,7 +113,7 @@ def _has_plain_history(world):
     are_applies = all(one.is_certain and one.words[0] == "apply" and one.kind == "apply" for one in later)
     have_steps = any(one.option("stages") or one.option("by") for one in later)
     have_steps = have_steps or any(map(changes.is_migration, later))
-    has_rested = later[-1].at - later[-2].at >= looking.REST_S and not _was_in_turns(
+    has_rested = later[-1].at - later[-2].at >= observing.REST_S and not _was_in_turns(
         world.records, *later[-2:]
     )
     is_undone = any(map(changes.can_undo, later))
@@ -123,7 +123,7 @@ def _has_plain_history(world):
 
 def _was_in_turns(records, request, following):
     """Return whether a change was replaced between its restarts. It has then neither run everywhere nor only waited."""
-    since = max(request.at, following.at - 2 * looking.REST_S)
+    since = max(request.at, following.at - 2 * observing.REST_S)
     has_begun = any(since <= run.stopped_at <= following.at for run in records.runs)
     ready = [(run.role, run.settings) for run in records.runs if run.ready_at < following.at - 1]
     wanted = [(role, one[0]) for role, one in request.programs.items() if not role.startswith("report")]

@@ -3,7 +3,7 @@
 import functools
 
 from tests.simulation.chain import document, registry
-from tests.simulation.chain.actions import backups, lines, looking, machines
+from tests.simulation.chain.actions import backups, lines, machines, observing
 from tests.simulation.chain.records import BrokenPromiseError
 from tests.simulation.linux.kernel import KERNEL
 
@@ -67,7 +67,7 @@ def lose_active_coordinator(world, way, seconds):
     has_three = (
         '"mic3"' in world.tiercast("show", "active", "--document", quiet=True).output
     )  # a rollback can remove two
-    must_take_over = is_only_fault and has_three and not looking.is_migrating(world)
+    must_take_over = is_only_fault and has_three and not observing.is_migrating(world)
     {
         "power": machines.cut_power,
         "pause": functools.partial(machines.pause, which="all"),

@@ -1,7 +1,7 @@
 """The operator applies a document that leaves the domains, the site types and the core roles to the defaults."""
 
 from tests.simulation.chain import document, registry
-from tests.simulation.chain.actions import looking
+from tests.simulation.chain.actions import observing
 from tests.simulation.chain.records import BrokenPromiseError
 
 CORE_TYPES = {"mic", "ic", "dc", "ws"}
@@ -25,7 +25,7 @@ def _plan_status(world, source):
 )
 def change_tax_with_defaults(world, site, options):
     """The short form of the active document must describe the same system, wherever its core roles run."""
-    if _plan_status(world, world.document) != 0 or looking.is_migrating(world):
+    if _plan_status(world, world.document) != 0 or observing.is_migrating(world):
         return
     if _plan_status(world, document.edited(world.document, _shorten)) in {2, 3}:
         raise BrokenPromiseError("P7", "the defaults of the short document change the running system")

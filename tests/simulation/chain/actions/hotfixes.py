@@ -1,7 +1,7 @@
 """The operator corrects one branch with `--urgent`, and waits for the result."""
 
 from tests.simulation.chain import registry
-from tests.simulation.chain.actions import looking
+from tests.simulation.chain.actions import observing
 from tests.simulation.chain.promises import applications, changes, releases
 from tests.simulation.linux.kernel import KERNEL
 
@@ -31,4 +31,4 @@ def _is_calm(world, site, program):
     faults = [one for one in records.disturbed(KERNEL.now - CALM_S) if one.kind != "line" or one.site == site]
     are_applies = all(map(changes.is_plain, records.accepted()))
     is_delayed = faults or records.sales or records.broken_versions or records.freezes
-    return are_applies and not is_delayed and not looking.is_migrating(world)
+    return are_applies and not is_delayed and not observing.is_migrating(world)

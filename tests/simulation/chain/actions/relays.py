@@ -38,7 +38,7 @@ def cut_relay_line(world, site, relay, seconds):
     NETWORK.faults.append(fault)
     world.disturb("line", site, seconds, lambda: NETWORK.repair(fault))
     world.notes.setdefault("relay lines", {})[world.records.disturbances[-1]] = name
-    world.last_looks[site] = lambda: expect_site_online(world, site)
+    world.checks_before_healing[site] = lambda: expect_site_online(world, site)
 
 
 @registry.action(

@@ -41,7 +41,7 @@ class Checker:
     def activated(self, run, writes, now):
         data.check_activation(self._records, run, writes, now)
 
-    def look(self, now):
+    def check_now(self, now):
         deadlines.check(self._records, now)
         service.check(self._records, now)
         service.check_failover(self._records, now)

@@ -89,7 +89,7 @@ def test_ctrl_c_detaches_and_says_how_to_come_back(cli: terminal.Terminal) -> No
     assert [verb for verb, _ in cli.system.requests if verb not in {ROLLOUT, base.Verb.APPLY}] == []
 
 
-def test_each_look_asks_for_what_is_newer(cli: terminal.Terminal) -> None:
+def test_each_poll_requests_only_newer_state(cli: terminal.Terminal) -> None:
     cli.system.answers[ROLLOUT] = [RUNNING, REACHED]
     applied(cli, "--timeout", "10s")
     requests = [request for verb, request in cli.system.requests if verb == ROLLOUT]

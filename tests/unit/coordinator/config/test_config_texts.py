@@ -80,7 +80,7 @@ def test_a_long_line_is_cut_around_what_differs() -> None:
         ("", "\n"),
     ],
 )
-def test_lines_that_look_alike_are_told_apart(old: str, new: str) -> None:
+def test_lines_that_appear_identical_are_distinguished(old: str, new: str) -> None:
     shown = [line for line in lines({"files": {"a": old}}, {"files": {"a": new}}) if line.startswith("    ")]
     gone, come = ([line[5:] for line in shown if line[4] == sign] for sign in "-+")
     assert gone != come

@@ -59,7 +59,7 @@ def test_a_long_name_is_bounded_and_still_of_this_set_of_roles_alone() -> None:
     assert long == topology.node_name(list(reversed(roles)), "10.1.0.11")
 
 
-def test_a_server_looks_for_its_ics_then_mic_then_shells_of_its_site_then_all() -> None:
+def test_a_server_tries_its_relays_then_the_coordinator_then_agents_of_its_site_then_all() -> None:
     def change(plain: Any) -> None:
         plain["servers"] |= {
             "n2": {"interfaces": {"lan": "10.2.0.12"}},

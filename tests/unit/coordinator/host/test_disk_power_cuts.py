@@ -58,7 +58,7 @@ class Model:
                 self._synced(given[0])
             elif act in {"pwrite", "ftruncate"}:
                 self._bytes[os.fstat(given[0]).st_ino] = UNSYNCED
-            self.look()
+            self.check()
             return result
 
         return watched
@@ -71,7 +71,7 @@ class Model:
                 ctypes.set_errno(problem.errno or 0)
                 return -1
             result = real(*given)
-            self.look()
+            self.check()
             return result
 
         return exchange
@@ -98,7 +98,7 @@ class Model:
         else:
             self._bytes[found.st_ino] = os.pread(self._open[found.st_ino], found.st_size, 0)
 
-    def look(self) -> None:
+    def check(self) -> None:
         now = self._entries()
         if now != self._folders[-1]:
             self._folders.append(now)
@@ -139,7 +139,7 @@ def test_a_power_cut_leaves_the_old_bytes_or_the_new_ones(
         model.allowed.add(data)
         write(one, "x", data)
         model.allowed = {data}
-        model.look()
+        model.check()
 
 
 @pytest.mark.parametrize("number", [errno.ENOSPC, errno.EIO, errno.EROFS])
@@ -184,4 +184,4 @@ def test_a_mark_that_is_written_beforehand_counts_only_once_it_is_issued(
         model.allowed.add(data)
         mark.raise_to(following)
         model.allowed = {data}
-        model.look()
+        model.check()

@@ -36,7 +36,7 @@ async def test_it_comes_back_with_its_folder_and_open_connections_go_on(tmp_path
         first = await connected(path)
         shutil.rmtree(folder)
         folder.write_text("in the way", encoding="utf-8")
-        await anyio.sleep(unix_socket.LOOK_S * 1.5)
+        await anyio.sleep(unix_socket.CHECK_INTERVAL_S * 1.5)
         folder.unlink()
         second = await connected(path)
         for stream in (first, second):

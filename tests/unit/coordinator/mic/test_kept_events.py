@@ -20,19 +20,19 @@ Verb = base.Verb
 V2, V3 = names.Version(1, 2), names.Version(1, 3)
 
 
-def look(version: names.Version, state: str, **servers: str) -> event_log.Look:
+def snapshot(version: names.Version, state: str, **servers: str) -> event_log.Snapshot:
     found = {
         names.ServerId(name): event_log.Server(names.ServerName(name), names.SiteName("north"), sync)
         for name, sync in servers.items()
     }
-    return event_log.Look(
+    return event_log.Snapshot(
         1.0, version, "ada", "why", names.RolloutId(f"r{version}"), state, (1, 2, len(servers)), found
     )
 
 
-def new_events(log: kept_events.Log, now: event_log.Look) -> list[tuple[str, str, str]]:
+def new_events(log: kept_events.Log, now: event_log.Snapshot) -> list[tuple[str, str, str]]:
     """What is new, taken as if it were in the store."""
-    events = log.look(now, {}, "start web1")
+    events = log.events_for_snapshot(now, {}, "start web1")
     if events:
         log.take((log.next, events))
     return [(one.kind, one.server, one.now) for one in events]
@@ -40,23 +40,25 @@ def new_events(log: kept_events.Log, now: event_log.Look) -> list[tuple[str, str
 
 def test_a_change_is_two_lines_and_a_server_in_trouble_two_more() -> None:
     log = kept_events.Log(())
-    assert new_events(log, look(V2, "running", n1="applying", n2="held")) == [("revision", "", "")]
-    assert new_events(log, look(V2, "running", n1="converged", n2="applying")) == []
-    assert new_events(log, look(V2, "converged", n1="converged", n2="converged")) == [
+    assert new_events(log, snapshot(V2, "running", n1="applying", n2="held")) == [("revision", "", "")]
+    assert new_events(log, snapshot(V2, "running", n1="converged", n2="applying")) == []
+    assert new_events(log, snapshot(V2, "converged", n1="converged", n2="converged")) == [
         ("rollout", "", "converged")
     ]
-    assert new_events(log, look(V2, "reached", n1="converged", n2="pending")) == [("server", "n2", "pending")]
-    assert new_events(log, look(V2, "converged", n1="converged", n2="converged")) == [
+    assert new_events(log, snapshot(V2, "reached", n1="converged", n2="pending")) == [
+        ("server", "n2", "pending")
+    ]
+    assert new_events(log, snapshot(V2, "converged", n1="converged", n2="converged")) == [
         ("server", "n2", "converged")
     ]
 
 
 def test_another_mic_goes_on_where_the_log_ends() -> None:
     log = kept_events.Log(())
-    new_events(log, look(V2, "failed", n1="failed", n2="pending", n3="converged"))
+    new_events(log, snapshot(V2, "failed", n1="failed", n2="pending", n3="converged"))
     again = kept_events.Log(log.batches)
-    assert new_events(again, look(V2, "failed", n1="failed", n2="pending", n3="converged")) == []
-    assert new_events(again, look(V3, "running", n1="applying", n2="pending", n3="lost")) == [
+    assert new_events(again, snapshot(V2, "failed", n1="failed", n2="pending", n3="converged")) == []
+    assert new_events(again, snapshot(V3, "running", n1="applying", n2="pending", n3="lost")) == [
         ("revision", "", ""),
         ("server", "n3", "lost"),
     ]
@@ -66,8 +68,8 @@ def test_another_mic_goes_on_where_the_log_ends() -> None:
 def test_a_thousand_at_once_are_counted_by_site() -> None:
     log = kept_events.Log(())
     many = {f"n{number}": "pending" for number in range(1000)}
-    assert new_events(log, look(V2, "running", **many)) == [("revision", "", ""), ("site", "", "")]
-    assert new_events(log, look(V2, "running", **many)) == []
+    assert new_events(log, snapshot(V2, "running", **many)) == [("revision", "", ""), ("site", "", "")]
+    assert new_events(log, snapshot(V2, "running", **many)) == []
 
 
 def test_of_converged_servers_the_log_needs_those_alone_that_it_mentions() -> None:
@@ -75,7 +77,7 @@ def test_of_converged_servers_the_log_needs_those_alone_that_it_mentions() -> No
     for number in range(300):
         state = rng.choice(["running", "converged", "failed"])
         syncs = {f"n{one}": rng.choice(["converged"] * 4 + ["lost", "applying"]) for one in range(4)}
-        now = look(names.Version(1, number // 5), state, **syncs)
+        now = snapshot(names.Version(1, number // 5), state, **syncs)
         left = {
             server: one
             for server, one in now.servers.items()
@@ -88,10 +90,10 @@ def test_of_converged_servers_the_log_needs_those_alone_that_it_mentions() -> No
 def test_a_server_that_has_recovered_costs_no_more_than_one_without_trouble() -> None:
     log = kept_events.Log(())
     many = {f"n{number}": "pending" for number in range(1000)}
-    new_events(log, look(V2, "running", **many))
-    new_events(log, look(V2, "running", n1="lost"))
+    new_events(log, snapshot(V2, "running", **many))
+    new_events(log, snapshot(V2, "running", n1="lost"))
     assert len(log.unwell) == 1000
-    new_events(log, look(V2, "converged", **dict.fromkeys(many, "converged")))
+    new_events(log, snapshot(V2, "converged", **dict.fromkeys(many, "converged")))
     assert not log.unwell
 
 
@@ -100,7 +102,7 @@ def test_the_log_never_grows_beyond_its_bound() -> None:
     stored: dict[int, int] = {}
     for number in range(limits.EVENTS_KEPT):
         state = "failed" if number % 2 else "lost"
-        events = log.look(look(V2, "running", n1=state, n2=state), {}, "")
+        events = log.events_for_snapshot(snapshot(V2, "running", n1=state, n2=state), {}, "")
         for gone in log.expired(len(events)):
             del stored[gone]
         stored[log.next] = len(events)

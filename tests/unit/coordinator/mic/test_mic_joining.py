@@ -336,7 +336,7 @@ def test_lines_are_listed_without_their_secret_and_what_is_stored_holds_none() -
     anyio.run(main)
 
 
-def test_a_look_at_the_store_reads_its_lines_and_names_one_that_is_spoiled() -> None:
+def test_the_store_check_reads_join_tokens_and_names_a_damaged_one() -> None:
     async def main() -> None:
         world = mic_world.World()
         served, _ = await world.open()

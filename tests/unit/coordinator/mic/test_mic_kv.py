@@ -166,13 +166,13 @@ async def test_a_lease_that_is_too_long_is_refused_with_the_bounds() -> None:
 async def test_the_branch_is_chosen_by_the_state_of_the_keys_at_commit_time() -> None:
     """Another client makes the condition true between the read and the write, so the success branch runs after all."""
     async with served() as (world, at):
-        looks = 0
+        checks = 0
 
         def meddle(txn: commands.Txn) -> None:
-            nonlocal looks
+            nonlocal checks
             writes = [one.key for one in txn.success if isinstance(one, commands.Put)]
-            if keys.KV + b"no" in writes and not looks:
-                looks += 1
+            if keys.KV + b"no" in writes and not checks:
+                checks += 1
                 world.store._apply(commands.Txn(success=(commands.put(keys.KV + b"flag", b"x"),)))
 
         world.store.before = meddle
@@ -182,7 +182,7 @@ async def test_the_branch_is_chosen_by_the_state_of_the_keys_at_commit_time() ->
             failure=(K.Operation(op="put", key="no"),),
         )
         assert (await good(world, at, V.KV_TXN, request))["succeeded"]
-        assert looks == 1
+        assert checks == 1
         assert (await good(world, at, V.KV_GET, K.Range(key="no")))["items"] == []
 
 

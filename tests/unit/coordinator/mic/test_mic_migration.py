@@ -56,7 +56,7 @@ class Cluster:
             if name not in self.away:
                 self.tree.ack(server)
 
-    async def look(self) -> migration.MigrationView:
+    async def reconcile(self) -> migration.MigrationView:
         """Run one check of the controller, and return the resulting state."""
         await mic_world.reconcile(self.served)
         return await self.view()
@@ -112,10 +112,10 @@ async def test_a_change_of_an_address_is_refused_in_one_step_and_made_in_two(clu
     assert code == "", answer
     assert answer["migration"]
     assert cluster.active.servers[N1].former == {"lan": ("10.2.0.11",)}
-    waiting = await cluster.look()
+    waiting = await cluster.reconcile()
     assert [item.server for item in waiting.waits_for] == ["c1", "n1"]
     cluster.ack()
-    assert (await cluster.look()).state == "done"
+    assert (await cluster.reconcile()).state == "done"
     assert cluster.active == GOAL
     last = max(cluster.served.ctx.state.records.values(), key=lambda record: record.revision)
     assert last.message == "step 2 of 2: new network (admin)"
@@ -140,7 +140,7 @@ async def test_the_next_mic_goes_on_after_every_step(cluster: Cluster) -> None:
     await cluster.world.apply(cluster.served, GOAL, steps=-1)
     for _ in range(9):
         await cluster.open()
-        await cluster.look()
+        await cluster.reconcile()
         cluster.ack()
     assert cluster.active == GOAL
     assert (await cluster.view()).state == "done"
@@ -162,7 +162,7 @@ async def test_what_a_mic_of_0_1_0_changes_meanwhile_holds_at_the_end(cluster: C
     await changed_by_released(cluster, lambda plain: plain["servers"]["c1"].update(labels={"rack": "a"}))
     for _ in range(4):
         await cluster.open()
-        await cluster.look()
+        await cluster.reconcile()
         cluster.ack()
     assert (await cluster.view()).state == "done"
     assert cluster.active == builders.modify(
@@ -176,12 +176,12 @@ async def test_it_pauses_where_a_mic_of_0_1_0_has_changed_the_same(cluster: Clus
     both = ["10.2.0.11", "10.2.0.12"]
     await changed_by_released(cluster, lambda plain: plain["servers"]["n1"]["former"].update(lan=both))
     for _ in range(2):
-        view = await cluster.look()
+        view = await cluster.reconcile()
         assert (view.state, "changes servers.n1.former" in view.problem) == ("paused", True)
         await cluster.open()
     await cluster.act("resume")
     for _ in range(3):
-        await cluster.look()
+        await cluster.reconcile()
         cluster.ack()
     assert cluster.active == GOAL
 
@@ -192,14 +192,14 @@ async def test_it_waits_for_a_server_that_is_away_unless_that_may_be_stranded(cl
     cluster.tree.leave(cluster.servers["n1"])
     await cluster.world.apply(cluster.served, system("10.2.0.99"), steps=-1)
     cluster.ack()
-    assert [item.server for item in (await cluster.look()).waits_for] == ["n1"]
+    assert [item.server for item in (await cluster.reconcile()).waits_for] == ["n1"]
     assert (await cluster.act("cancel"))[0] == ""
-    await cluster.look()
+    await cluster.reconcile()
     assert cluster.active.servers[N1].interfaces == {"lan": "10.2.0.11"}
     cluster.away.clear()
     cluster.link()
     for _ in range(3):
-        await cluster.look()
+        await cluster.reconcile()
         cluster.ack()
     assert cluster.active == system()
     assert (await cluster.view()).state == "cancelled"
@@ -214,7 +214,7 @@ async def test_no_step_waits_for_a_server_that_may_have_to_join_again(cluster: C
     _, answer = await cluster.world.apply(cluster.served, GOAL, steps=-1, strand=("n1",))
     assert answer["plan_text"].count("offline n1: will catch up") == 2, "c1 answers where it did"
     cluster.ack()
-    await cluster.look()
+    await cluster.reconcile()
     assert cluster.active == GOAL
     assert (await cluster.view()).stranded == ("n1",)
     cluster.away.clear()
@@ -259,7 +259,7 @@ async def test_a_migration_names_join_lines_and_contexts_that_hold_an_old_addres
     for _ in range(3):
         assert (await cluster.view()).outdated == reported
         cluster.ack()
-        await cluster.look()
+        await cluster.reconcile()
     assert (await cluster.view()).state == "done"
     _, later = await cluster.world.ask(cluster.served, base.Verb.LINE_CREATE, servers.CreateLine(server="n6"))
     assert later["at"] == ["10.1.0.99:7401"]
@@ -272,10 +272,10 @@ async def test_a_server_that_dies_meanwhile_is_given_up_by_the_same_document(clu
     cluster.away.add("n1")
     cluster.tree.leave(cluster.servers["n1"])
     cluster.ack()
-    assert (await cluster.look()).state == "running"
+    assert (await cluster.reconcile()).state == "running"
     code, answer = await cluster.world.apply(cluster.served, GOAL, steps=-1, strand=("n1",))
     assert (code, bool(answer["migration"])) == ("", True)
-    assert (await cluster.look()).stranded == ("n1",)
+    assert (await cluster.reconcile()).stranded == ("n1",)
     assert cluster.active == GOAL
 
 
@@ -293,7 +293,7 @@ async def test_an_ordinary_change_meanwhile_is_made_on_the_way_and_at_the_goal(c
     assert "would need a separate migration" in answer["detail"]
     for _ in range(3):
         cluster.ack()
-        await cluster.look()
+        await cluster.reconcile()
     assert cluster.active == system("10.2.0.99", "hello")
 
 
@@ -309,7 +309,7 @@ async def test_a_rollback_meanwhile_goes_back_to_where_it_began(cluster: Cluster
     assert code == "", answer
     for _ in range(3):
         cluster.ack()
-        await cluster.look()
+        await cluster.reconcile()
     assert cluster.active == system()
 
 
@@ -331,7 +331,7 @@ async def test_mic_waits_for_a_server_that_is_not_enrolled_and_a_rollback_ends_t
     cluster.ack()
     _, answer = await cluster.world.apply(cluster.served, with_c2("c2"), steps=-1)
     assert "waits until each new member of the store is connected (waits for c2)" in answer["plan_text"]
-    seen = await cluster.look()
+    seen = await cluster.reconcile()
     assert [(one.server, one.reason) for one in seen.waits_for] == [("c2", "not installed")]
     assert (await cluster.world.ask(cluster.served, base.Verb.ROLLBACK, base.Rollback()))[0] == ""
     assert (await cluster.view()).state == "cancelled"
@@ -346,13 +346,13 @@ async def test_a_rollback_afterwards_goes_to_the_revision_before_the_first_step(
     await cluster.world.apply(cluster.served, GOAL, steps=-1)
     for _ in range(3):
         cluster.ack()
-        await cluster.look()
+        await cluster.reconcile()
     assert (await cluster.view()).state == "done"
     code, _ = await cluster.world.ask(cluster.served, base.Verb.ROLLBACK, base.Rollback(steps=-1))
     assert code == ""
     for _ in range(3):
         cluster.ack()
-        await cluster.look()
+        await cluster.reconcile()
     assert cluster.active == before
 
 
@@ -360,10 +360,10 @@ async def test_a_rollback_afterwards_goes_to_the_revision_before_the_first_step(
 async def test_a_migration_pauses_after_the_first_step_if_only_that_was_requested(cluster: Cluster) -> None:
     await cluster.world.apply(cluster.served, GOAL, steps=1)
     cluster.ack()
-    assert (await cluster.look()).state == "paused"
+    assert (await cluster.reconcile()).state == "paused"
     assert cluster.active != GOAL
     assert (await cluster.act("resume"))[0] == ""
-    await cluster.look()
+    await cluster.reconcile()
     assert cluster.active == GOAL
 
 
@@ -385,10 +385,10 @@ async def test_an_action_counts_as_a_step_and_says_what_it_waits_for(cluster: Cl
         await cluster.world.apply(cluster.served, GOAL, steps=-1)
         cluster.ack()
         while waits[0]:
-            seen = await cluster.look()
+            seen = await cluster.reconcile()
         assert (seen.done, seen.waits) == (1, ("the store is copied: n1 copies the store",))
-        await cluster.look()
-        seen = await cluster.look()
+        await cluster.reconcile()
+        seen = await cluster.reconcile()
     assert (seen.done, cluster.active) == (3, GOAL)
 
 
@@ -397,9 +397,9 @@ async def test_the_last_requested_step_ends_the_migration(cluster: Cluster) -> N
     await cluster.world.apply(cluster.served, GOAL, steps=2)
     for _ in range(2):
         cluster.ack()
-        await cluster.look()
+        await cluster.reconcile()
     assert cluster.active == GOAL
-    assert (await cluster.look()).state == "done"
+    assert (await cluster.reconcile()).state == "done"
 
 
 @with_cluster
@@ -409,7 +409,7 @@ async def test_one_whose_goal_is_active_is_in_the_way_of_no_other_change(cluster
     cluster.ack()
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(rollout_record, "finished_if_complete", lambda record, _active: record)
-        assert (await cluster.look()).state == "running"
+        assert (await cluster.reconcile()).state == "running"
     assert cluster.active == GOAL
     await cluster.open()
     code, answer = await cluster.world.apply(cluster.served, system("10.2.0.77"), steps=-1)
@@ -423,7 +423,7 @@ async def test_nor_of_a_change_that_needs_a_confirmation(cluster: Cluster) -> No
     code, answer = await cluster.world.apply(cluster.served, system("10.2.0.99", "hello"), confirm_s=60.0)
     assert (code, "migration m" in answer["detail"]) == ("conflict", True)
     cluster.ack()
-    await cluster.look()
+    await cluster.reconcile()
     code, answer = await cluster.world.apply(cluster.served, system("10.2.0.99", "hello"), confirm_s=60.0)
     assert code != "conflict", answer
 

@@ -44,7 +44,7 @@ async def test_it_ends_once_the_ics_that_it_had_have_come_back_and_taken_the_doc
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(drain)
         greets(1, "")
-        await anyio.sleep(2 * passing_on.LOOK_S)
+        await anyio.sleep(2 * passing_on.POLL_INTERVAL_S)
         assert not over.is_set(), "it has an older document"
         greets(2, past.content.digest)
         with anyio.fail_after(passing_on.COME_BACK_S):

@@ -224,7 +224,7 @@ async def test_of_revisions_that_differ_in_parameters_one_is_planned_against_and
     assert [(str(one.version), N1 in one.servers) for one in live] == [("r7", True), ("r2", True)]
 
 
-def test_the_outline_of_a_document_is_all_but_parameters_that_no_rule_looks_at() -> None:
+def test_the_outline_of_a_document_omits_only_parameters_that_no_rule_reads() -> None:
     plain = outline.outline(system(NORTH))
     assert outline.outline(system(NORTH, "other")) == plain
     assert outline.outline(system(CENTRAL)) != plain

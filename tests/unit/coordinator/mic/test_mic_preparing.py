@@ -281,7 +281,7 @@ async def relayed(world: mic_world.World, at: service.Mic) -> tuple[list[tuple[A
     return relays, {one["server"]: one["state"] for one in view["servers"]}
 
 
-async def test_whoever_looks_at_the_same_time_does_not_wait_for_silent_servers_twice(
+async def test_concurrent_callers_do_not_wait_for_silent_servers_twice(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(server_requests, "TIMEOUT_S", 0.05)
@@ -313,7 +313,7 @@ async def test_only_the_one_that_was_meant_is_withdrawn() -> None:
         assert (await good(world, at, V.WITHDRAW, prepare.Withdraw(2)))["revision"] == 2
 
 
-async def test_store_check_looks_at_what_is_prepared_and_at_what_was_withdrawn() -> None:
+async def test_store_check_inspects_prepared_and_withdrawn_revisions() -> None:
     world = mic_world.World()
     async with world.running() as (at, _tree):
         await good(world, at, V.PREPARE, wanted("one"))

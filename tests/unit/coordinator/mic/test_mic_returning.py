@@ -107,7 +107,7 @@ async def test_it_is_refused_as_ever_where_the_server_stays_away() -> None:
     await linked.begin()
     code, answer = await linked.during(lambda: linked.world.apply(linked.served, STRANDING), linked.later)
     assert (code, "n1 would be stranded" in answer["detail"]) == ("refused", True), answer
-    with anyio.fail_after(returning.LOOK_S):
+    with anyio.fail_after(returning.POLL_INTERVAL_S):
         assert (await linked.world.apply(linked.served, STRANDING))[0] == "refused"
 
 
@@ -129,7 +129,7 @@ async def test_a_change_that_nothing_forbids_waits_for_no_server() -> None:
     def other_text(plain: Any) -> None:
         plain["roles"]["web1"]["params"]["environment"] = {"GREETING": "hello"}
 
-    with anyio.fail_after(returning.LOOK_S):
+    with anyio.fail_after(returning.POLL_INTERVAL_S):
         code, answer = await linked.world.apply(linked.served, builders.modify(other_text))
     assert code == "", answer
 

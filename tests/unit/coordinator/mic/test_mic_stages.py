@@ -38,7 +38,7 @@ async def test_servers_run_it_stage_by_stage_and_then_it_is_active() -> None:
         first = shop.new()
         await mic_world.until(lambda: shop.waiting == "healthy_time")
         shop.later(4.0)
-        assert (await shop.look())["stage"] == 1
+        assert (await shop.prepared_view())["stage"] == 1
         shop.later(1.1)
         await shop.until_new(2)
         assert first < shop.new()
@@ -48,7 +48,7 @@ async def test_servers_run_it_stage_by_stage_and_then_it_is_active() -> None:
         shop.later(1.1)
         await mic_world.until(lambda: at.ctx.state.version.revision == 3)
         assert shop.record.state == "done"
-        view = await shop.look()
+        view = await shop.prepared_view()
         assert (view["state"], view["rollout"]) == ("done", at.ctx.state.rollout)
         assert at.ctx.state.records[3].author == at.ctx.state.records[2].author
         assert at.ctx.state.records[3].message == "why"
@@ -97,7 +97,7 @@ async def test_it_stops_at_a_failure_and_an_abort_brings_the_active_one_back() -
         (first,) = shop.new()
         shop.obey(first)
         await mic_world.until(lambda: shop.record.state == "stopped")
-        view = await shop.look()
+        view = await shop.prepared_view()
         assert view["reason"].startswith(f"{first} (north): failed")
         response = (await world.ask(at, Verb.PAST_EVENTS, views.PastEvents()))[1]["events"]
         assert ("stages", "stopped") in [(one["kind"], one.get("now")) for one in response]

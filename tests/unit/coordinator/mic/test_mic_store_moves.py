@@ -97,10 +97,10 @@ async def test_an_office_that_is_free_because_the_store_moves_is_not_taken() -> 
     )
     role._begin_next, role._pass_on, role._stand_by = note("next"), note("pass"), note("by")
     role._serve = note("serve")
-    looks = iter([None, role._waits])
+    checks = iter([None, role._waits])
 
     async def looked(_store: object) -> object:
-        return next(looks)
+        return next(checks)
 
     role._looked = looked
     await role._stand()

@@ -114,7 +114,7 @@ async def _members(members: tuple[str, ...]) -> port.StoreStatus:
 async def test_core_roles_show_and_trust_what_their_server_has_written(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(runtime_credentials, "LOOK_S", 0.01)
+    monkeypatch.setattr(runtime_credentials, "POLL_INTERVAL_S", 0.01)
     world, layout = mic_world.World(), settings.Layout(tmp_path)
     first = world.authority
     root = disk.DirectoryDisk(layout.root)

@@ -53,7 +53,7 @@ def params(tmp_path, own):
 
 def test_a_client_gets_the_certificate_of_the_name_that_it_asks_by(own, params):
     held = own_certificate.OwnCertificate()
-    assert held.look(params) == ""
+    assert held.reload(params) == ""
     mine = ["pages.example", "*.sites.example"]
     for name in ("pages.example", "Pages.Example", "north.sites.example"):
         assert shown(held, own, name) == mine
@@ -63,15 +63,15 @@ def test_a_client_gets_the_certificate_of_the_name_that_it_asks_by(own, params):
 
 def test_renewed_files_are_taken_and_broken_ones_leave_what_was_read(own, params, tmp_path):
     held = own_certificate.OwnCertificate()
-    held.look(params)
+    held.reload(params)
     (tmp_path / "a.pem").write_text("not a certificate")
-    assert "a.pem" in held.look(params)
+    assert "a.pem" in held.reload(params)
     assert shown(held, own, "pages.example") == ["pages.example", "*.sites.example"]
     for name, data in zip(("a.pem", "a.key"), written(own.issue_cert("new.example")), strict=True):
         (tmp_path / name).write_bytes(data)
-    assert held.look(params) == ""
+    assert held.reload(params) == ""
     assert shown(held, own, "new.example") == ["new.example"]
-    assert held.look(core_params.WsParams()) == ""
+    assert held.reload(core_params.WsParams()) == ""
     assert shown(held, own, "new.example") == ["built.in"]
 
 

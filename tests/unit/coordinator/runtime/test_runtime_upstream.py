@@ -104,7 +104,7 @@ def test_whoever_asks_is_answered_that_it_may_not() -> None:
     assert sent == events.Send((LINK,), messages.Answer(9, "not_allowed", True, b""))
 
 
-def test_a_relay_looks_at_a_document_before_it_takes_it() -> None:
+def test_a_relay_validates_a_document_before_it_accepts_it() -> None:
     assert server_state.check(model.canonical(mic_world.basic())) is None
     refusal = server_state.check(b"{}")
     assert refusal is not None

@@ -47,7 +47,7 @@ async def test_it_brings_back_a_way_in_that_http_would_not_and_is_audited() -> N
     assert view.version.revision == 3
 
 
-async def test_a_refusal_is_audited_and_a_look_is_not() -> None:
+async def test_a_rejection_is_audited_and_a_dry_run_is_not() -> None:
     world, served = await moved()
     before = await audited(world, served)
     with pytest.raises(errors.ConflictError):

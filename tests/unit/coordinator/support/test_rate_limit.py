@@ -34,7 +34,7 @@ def test_the_key_used_longest_ago_makes_room_and_a_refused_one_is_still_in_use()
     assert not buckets.admits("busy", once, 0.0)
 
 
-def test_looking_at_a_bucket_remembers_nothing():
+def test_peeking_at_a_bucket_stores_nothing():
     buckets = rate_limit.Buckets()
-    assert buckets.look("a", PACE, 0.0).wait_s == 0.0
+    assert buckets.peek("a", PACE, 0.0).wait_s == 0.0
     assert len(buckets) == 0

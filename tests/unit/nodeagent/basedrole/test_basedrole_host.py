@@ -19,7 +19,7 @@ class Quiet:
     """A role that announces nothing."""
 
     def __init__(self) -> None:
-        self.health, self.looks = role.Health.HEALTHY, 0
+        self.health, self.checks = role.Health.HEALTHY, 0
 
     async def start(self, params: role.Params, context: role.Context) -> None: ...
 
@@ -31,14 +31,14 @@ class Quiet:
     async def stop(self) -> None: ...
 
     def report(self) -> role.Report:
-        self.looks += 1
+        self.checks += 1
         return role.Report(self.health)
 
 
-async def test_a_change_that_is_not_announced_is_seen_and_a_look_without_one_costs_no_step(
+async def test_an_unannounced_change_is_seen_and_a_poll_without_one_costs_no_step(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(host, "LOOK_EVERY_S", 0.001)
+    monkeypatch.setattr(host, "HEALTH_POLL_S", 0.001)
     quiet, received = Quiet(), list[acks.NodeAck]()
     catalogue = {KIND: role.RoleType(name=KIND, params=role.Params, load=lambda: lambda: quiet)}
     one = host.Host(catalogue, lambda *_: cast("Any", None), received.append, clock.SystemClock())
@@ -57,8 +57,8 @@ async def test_a_change_that_is_not_announced_is_seen_and_a_look_without_one_cos
         with anyio.fail_after(PATIENCE_S):
             while not received or received[-1].level is not messages.Level.READY:  # noqa: ASYNC110 a list sends no event
                 await anyio.sleep(0.001)
-            before, looks = len(steps), quiet.looks
-            while quiet.looks < looks + 5:  # noqa: ASYNC110 as above
+            before, checks = len(steps), quiet.checks
+            while quiet.checks < checks + 5:  # noqa: ASYNC110 as above
                 await anyio.sleep(0.001)
             assert len(steps) == before
             quiet.health = role.Health.FAILED

@@ -28,7 +28,7 @@ def made() -> cluster.Cluster:
 
 
 @pytest.fixture
-def looks_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+def polls_immediately(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(node, "ACTIVE_LOOKED_AT_S", 0.0)
 
 
@@ -82,7 +82,7 @@ class Stand:
                 await anyio.sleep(0.001)
 
 
-@pytest.mark.usefixtures("looks_at_once")
+@pytest.mark.usefixtures("polls_immediately")
 async def test_a_node_without_such_a_role_reads_nothing(
     made: cluster.Cluster, tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -98,7 +98,7 @@ async def test_a_node_without_such_a_role_reads_nothing(
     assert not reads
 
 
-@pytest.mark.usefixtures("looks_at_once")
+@pytest.mark.usefixtures("polls_immediately")
 async def test_a_role_that_refers_gets_the_active_instance_at_once_and_each_later_one(
     made: cluster.Cluster, tmp_path: pathlib.Path
 ) -> None:
@@ -122,7 +122,7 @@ async def test_a_role_that_refers_gets_the_active_instance_at_once_and_each_late
         tasks.cancel_scope.cancel()
 
 
-async def test_a_revision_runs_with_the_instance_that_became_active_since_the_last_look(
+async def test_a_revision_runs_with_the_instance_that_became_active_since_the_last_poll(
     made: cluster.Cluster, tmp_path: pathlib.Path
 ) -> None:
     one = Stand(made, tmp_path)
@@ -137,5 +137,5 @@ async def test_a_removed_file_is_no_news(made: cluster.Cluster, tmp_path: pathli
     active_state.write_followed(tmp_path, SECOND)
     one.accept(document())
     (tmp_path / active_state.FOLLOWED).unlink()
-    assert not one.node._look_at_active()
+    assert not one.node._poll_active()
     assert list(one.used()) == [SECOND_USES]

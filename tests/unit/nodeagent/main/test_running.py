@@ -103,17 +103,17 @@ def test_a_server_prefers_given_addresses_to_those_where_it_joined(
 ) -> None:
     file = layout.root / authority.JOINED_FILE
     with pytest.raises(errors.NotFoundError):
-        run_server.look_at(settings.Layout(layout.root / "nowhere"), ("10.1.0.99",))
+        run_server.save_parent_addresses(settings.Layout(layout.root / "nowhere"), ("10.1.0.99",))
     layout.identity.mkdir(parents=True, exist_ok=True)
     file.write_text('[["10.1.0.11",7401]]')
-    run_server.look_at(layout, ("10.1.0.99", "[fd00::9]:7402", "10.1.0.11:7401"))
+    run_server.save_parent_addresses(layout, ("10.1.0.99", "[fd00::9]:7402", "10.1.0.11:7401"))
     assert mend_identity.JOINED.decode(file.read_bytes()) == (
         ("10.1.0.99", 7401),
         ("fd00::9", 7402),
         ("10.1.0.11", 7401),
     )
     with pytest.raises(errors.UsageError):
-        run_server.look_at(layout, ("nowhere at all",))
+        run_server.save_parent_addresses(layout, ("nowhere at all",))
 
 
 def test_a_full_disk_is_reported_with_the_directory_and_the_command_to_repeat(tmp_path: pathlib.Path) -> None:

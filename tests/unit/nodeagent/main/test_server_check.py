@@ -20,11 +20,12 @@ def rows(
     clock = mic_world.Clock()
     clock.now = wall - 1_700_000_000.0
     return {
-        one.what: one for one in check_machine.look(check_machine.CheckOptions(root, address, None), clock)
+        one.what: one
+        for one in check_machine.run_checks(check_machine.CheckOptions(root, address, None), clock)
     }
 
 
-def test_a_good_machine_is_good_and_nothing_is_left_of_the_look(tmp_path: pathlib.Path) -> None:
+def test_a_good_machine_passes_and_the_check_leaves_nothing_behind(tmp_path: pathlib.Path) -> None:
     found = rows(tmp_path / "not" / "there" / "yet")
     failing = {one.what for one in found.values() if one.state == check_machine.FAIL}
     assert failing <= {"file system", "directory"}  # temporary files may be in memory, and deep
@@ -89,7 +90,7 @@ def test_too_few_descriptors_fail(tmp_path: pathlib.Path) -> None:
 
 def test_a_server_that_does_not_answer_the_clock_query_fails_the_check(tmp_path: pathlib.Path) -> None:
     request = check_machine.CheckOptions(tmp_path, None, join_client.place(f"{ADDRESS}:1"))
-    found = {one.what: one for one in check_machine.look(request, mic_world.Clock())}
+    found = {one.what: one for one in check_machine.run_checks(request, mic_world.Clock())}
     assert found[f"clock of {ADDRESS}:1"].state == check_machine.FAIL
 
 

@@ -47,7 +47,7 @@ class World:
         monkeypatch.setattr(captured, "run", self._run)
         monkeypatch.setattr(memory_directory, "BASES", (str(node.parent),))
         monkeypatch.setattr(memory_directory, "_file_system", lambda _directory: "tmpfs")
-        monkeypatch.setattr(activity, "LOOK_S", 0.001)
+        monkeypatch.setattr(activity, "POLL_INTERVAL_S", 0.001)
         monkeypatch.setattr(activity, "SYNCED_EVERY_S", 0.002)
 
     @functools.cached_property

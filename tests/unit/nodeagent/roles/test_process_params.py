@@ -225,7 +225,7 @@ def test_a_crash_loop_quotes_the_program_before_it_suggests_a_cause(daemonized):
     [("127.0.0.1", None, True), ("localhost:80", None, True), ("[::1]:80", None, True), ("::1", None, True),
      ("shop.example.com", None, False), ("localhost", "127.0.0.1", False)],
 )  # fmt: skip
-def test_a_host_header_that_looks_like_an_address_gets_a_warning(host, address, warns):
+def test_a_host_header_that_resembles_an_address_gets_a_warning(host, address, warns):
     probe = {"http": {"port": 80, "host": host}, "address": address}
     doubts = process_params.doubts(process_type.TYPE.read({"command": ["run"], "health": probe}))
     assert [doubt.path for doubt in doubts] == [("health", "http", "host")] * warns

@@ -34,7 +34,7 @@ async def test_a_problem_of_one_revision_is_not_reported_for_the_next_prepared_o
 ) -> None:
     machine = Machine()
 
-    def look(*_given: object) -> tuple[prepared_body.Trouble, ...]:
+    def check(*_given: object) -> tuple[prepared_body.Trouble, ...]:
         machine.intake.holding.want(SECOND, held=False)
         return (TROUBLE,)
 
@@ -44,7 +44,7 @@ async def test_a_problem_of_one_revision_is_not_reported_for_the_next_prepared_o
     async def downloaded(_content: object) -> None:
         return None
 
-    monkeypatch.setattr(prepare_check, "look", look)
+    monkeypatch.setattr(prepare_check, "check_body", check)
     monkeypatch.setattr(rehearsal, "troubles", rehearsed)
     one = SimpleNamespace(
         machine=machine,

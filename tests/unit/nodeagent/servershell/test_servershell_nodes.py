@@ -39,7 +39,7 @@ def with_node(made: cluster.Cluster, now: float = 1.0) -> core.Shell:
     return shell
 
 
-def test_its_heartbeats_cost_no_look_at_all_nodes(
+def test_a_heartbeat_does_not_scan_all_workers(
     made: cluster.Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     shell = with_node(made)

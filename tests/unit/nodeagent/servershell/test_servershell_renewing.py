@@ -108,7 +108,7 @@ class Stand:
 
 @pytest.fixture
 def stand(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> Stand:
-    monkeypatch.setattr(servershell_certificate_renewal, "LOOK_S", 0.01)
+    monkeypatch.setattr(servershell_certificate_renewal, "POLL_INTERVAL_S", 0.01)
     monkeypatch.setattr(servershell_certificate_renewal, "SAYS_AFTER_S", 0.02)
     monkeypatch.setattr(servershell_certificate_renewal, "AGAIN_MIN_S", 0.01)
     return Stand(tmp_path)

@@ -71,10 +71,10 @@ def test_a_draining_process_is_not_killed_and_keeps_what_it_depends_on_until_it_
     for item in crew.nodes.values():
         item.link = 1
     while (now := min(crew.deadlines)) < 1000:
-        assert (crew.look(now), signalled(crew, now)) == ([], [])
+        assert (crew.check_responsive(now), signalled(crew, now)) == ([], [])
     proxy.unlinked()
-    assert crew.look(now) == []
-    assert [output.name for output in crew.look(now + limits.NODE_STOP_TIMEOUT_S)] == [proxy.name]
+    assert crew.check_responsive(now) == []
+    assert [output.name for output in crew.check_responsive(now + limits.NODE_STOP_TIMEOUT_S)] == [proxy.name]
 
 
 def test_other_processes_start_and_get_changes_while_a_removed_role_drains():

@@ -61,12 +61,12 @@ def test_under_systemd_only_a_delegated_group_is_used(
     monkeypatch.setattr(control_group, "SYSTEMD", tmp_path)
     delegated = {tmp_path / "system.slice" / "tiercast.service"}
     monkeypatch.setattr(control_group, "_delegated", lambda one: one in delegated)
-    look = control_group.root.__wrapped__
-    assert look() == tmp_path / "system.slice" / "tiercast.service"
+    find_root = control_group.root.__wrapped__
+    assert find_root() == tmp_path / "system.slice" / "tiercast.service"
     delegated.clear()
-    assert look() is None
+    assert find_root() is None
     monkeypatch.setattr(control_group, "SYSTEMD", tmp_path / "none")
-    assert look() == tmp_path / "system.slice" / "tiercast.service" / "main"
+    assert find_root() == tmp_path / "system.slice" / "tiercast.service" / "main"
 
 
 def test_limits_never_enable_controllers_in_a_unit_that_systemd_could_not_restart(tmp_path, monkeypatch):

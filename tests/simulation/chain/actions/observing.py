@@ -19,8 +19,8 @@ from tests.simulation.chain.promises import (
 )
 from tests.simulation.linux.kernel import KERNEL
 
-LOOK_AFTER_S = 15
-LOOKS = 2
+CHECK_AFTER_S = 15
+CHECKS = 2
 OPENING_S = 12.0  # until a server has noticed that the calendar has moved
 AHEAD_S = 14 * 86400  # more than a weekly window needs, and less than a freeze lasts
 REST_S = 4.0  # longer than the stage time and the pause before a crashed program starts again
@@ -29,7 +29,7 @@ REST_S = 4.0  # longer than the stage time and the pause before a crashed progra
 @registry.action(weight=0, seconds=(1,))
 def wait(world, seconds):
     world.wait(seconds)
-    if seconds >= LOOK_AFTER_S:
+    if seconds >= CHECK_AFTER_S:
         servers(world)
 
 
@@ -38,7 +38,7 @@ def settle(world, least, most):
     """Wait until nothing starts or stops any more, and look at the status."""
     began_at = KERNEL.now
     world.wait(least)
-    for _ in range(LOOKS):
+    for _ in range(CHECKS):
         world.wait_for(most, functools.partial(_is_at_rest, world.records, began_at))
         result = world.tiercast("rollout", "-o", "json")
         world.sight.rollout = result.json() if result.output else {}
@@ -66,7 +66,7 @@ def _is_at_rest(records, since):
     runs = [run for run in records.runs if run.program != "report" and not run.is_jammed]
     moments = [at for run in runs for at in (run.started_at, run.stopped_at, run.ended_at) if at <= now]
     failing = [run for run in runs if run.settings.get("version") in records.broken_versions]
-    if failing and now - max(since, failing[0].started_at) > LOOK_AFTER_S:
+    if failing and now - max(since, failing[0].started_at) > CHECK_AFTER_S:
         moments = []  # a program without good settings crashes for ever
     if now - max([since, *moments]) < REST_S:
         return False

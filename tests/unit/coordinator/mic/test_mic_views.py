@@ -19,12 +19,12 @@ from tests.support import builders, mic_world
 
 pytestmark = pytest.mark.anyio
 Verb = base.Verb
-LOOKING = views
+VIEWS = views
 
 
 @pytest.fixture(autouse=True)
 def _at_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(events, "LOOK_S", 0.0)
+    monkeypatch.setattr(events, "POLL_INTERVAL_S", 0.0)
 
 
 async def placed(
@@ -52,9 +52,9 @@ async def test_a_list_is_followed_by_its_cursor_and_shows_everything_once() -> N
     await placed(world, served, tree)
     await world.enroll(served, "spare")
     for verb, kind, part in (
-        (Verb.SERVERS, LOOKING.Servers, "servers"),
-        (Verb.NODES, LOOKING.Nodes, "nodes"),
-        (Verb.ROLES, LOOKING.Roles, "roles"),
+        (Verb.SERVERS, VIEWS.Servers, "servers"),
+        (Verb.NODES, VIEWS.Nodes, "nodes"),
+        (Verb.ROLES, VIEWS.Roles, "roles"),
     ):
         whole = await call(world, served, verb, kind())
         assert whole["next"] == ""
@@ -89,10 +89,10 @@ def with_awkward_names() -> model.Document:
 @pytest.mark.parametrize(
     ("verb", "kind", "part"),
     [
-        (Verb.SERVERS, LOOKING.Servers, "servers"),
-        (Verb.NODES, LOOKING.Nodes, "nodes"),
-        (Verb.ROLES, LOOKING.Roles, "roles"),
-        (Verb.STATE, LOOKING.State, "deviations"),
+        (Verb.SERVERS, VIEWS.Servers, "servers"),
+        (Verb.NODES, VIEWS.Nodes, "nodes"),
+        (Verb.ROLES, VIEWS.Roles, "roles"),
+        (Verb.STATE, VIEWS.State, "deviations"),
     ],
 )
 async def test_no_name_makes_a_page_leave_anything_out(verb: Verb, kind: Any, part: str) -> None:
@@ -119,9 +119,9 @@ async def test_servers_come_by_site_and_the_parked_ones_last() -> None:
     served, tree = await world.open()
     await placed(world, served, tree)
     await world.enroll(served, "a-spare")
-    shown = await call(world, served, Verb.SERVERS, LOOKING.Servers())
+    shown = await call(world, served, Verb.SERVERS, VIEWS.Servers())
     assert [one["server"] for one in shown["servers"]] == ["c1", "n1", "a-spare"]
-    north = await call(world, served, Verb.SERVERS, LOOKING.Servers(site="north"))
+    north = await call(world, served, Verb.SERVERS, VIEWS.Servers(site="north"))
     assert [one["server"] for one in north["servers"]] == ["n1"]
 
 
@@ -129,7 +129,7 @@ async def test_a_role_is_ready_with_its_server_and_says_itself_what_troubles_it(
     world = mic_world.World()
     served, tree = await world.open()
     ids = await placed(world, served, tree)
-    roles = await call(world, served, Verb.ROLES, LOOKING.Roles())
+    roles = await call(world, served, Verb.ROLES, VIEWS.Roles())
     assert {one["state"] for one in roles["roles"]} == {"ready"}
     assert (
         roles["total"]
@@ -140,11 +140,11 @@ async def test_a_role_is_ready_with_its_server_and_says_itself_what_troubles_it(
         names.RoleName("web1"), messages.Level.ACCEPTED, messages.Outcome.FAILED, "exited", "with 1"
     )
     tree.ack(ids["n1"], messages.Level.ACCEPTED, messages.Outcome.FAILED, roles=(trouble,))
-    (web,) = (await call(world, served, Verb.ROLES, LOOKING.Roles(type="process")))["roles"]
+    (web,) = (await call(world, served, Verb.ROLES, VIEWS.Roles(type="process")))["roles"]
     assert (web["state"], web["reason"]) == ("failed", "exited: with 1")
-    nodes = await call(world, served, Verb.NODES, LOOKING.Nodes(server="n1"))
+    nodes = await call(world, served, Verb.NODES, VIEWS.Nodes(server="n1"))
     assert nodes["counts"]["failed"] >= 1
-    there = (await call(world, served, Verb.ROLES, LOOKING.Roles(server="n1")))["roles"]
+    there = (await call(world, served, Verb.ROLES, VIEWS.Roles(server="n1")))["roles"]
     assert {one["state"] for one in there if one["role"] != "web1"} == {"ready"}, "neighbours are left alone"
 
 
@@ -152,10 +152,10 @@ async def test_a_healthy_system_has_no_deviations_and_a_sick_one_names_them() ->
     world = mic_world.World()
     served, tree = await world.open()
     ids = await placed(world, served, tree)
-    healthy = await call(world, served, Verb.STATE, LOOKING.State())
+    healthy = await call(world, served, Verb.STATE, VIEWS.State())
     assert (healthy["deviations"], healthy["total"], healthy["coordinator"]) == ([], 0, "active")
     tree.leave(ids["n1"])
-    sick = await call(world, served, Verb.STATE, LOOKING.State())
+    sick = await call(world, served, Verb.STATE, VIEWS.State())
     assert [(one["site"], one["server"], one["state"]) for one in sick["deviations"]] == [
         ("north", "n1", "pending")
     ]
@@ -273,27 +273,25 @@ async def test_an_unknown_name_is_reported_with_similar_names(
 async def test_events_tell_what_changed_since_and_go_on_where_one_was() -> None:
     world = mic_world.World()
     async with world.running() as (served, tree):
-        first = await call(world, served, Verb.EVENTS, LOOKING.Events())
+        first = await call(world, served, Verb.EVENTS, VIEWS.Events())
         assert (first["events"], first["reset"]) == ([], False)
         assert first["state"]["version"] == [1, 1]
         await placed(world, served, tree)
-        response = await call(world, served, Verb.EVENTS, LOOKING.Events(after=first["last"], wait_s=5.0))
+        response = await call(world, served, Verb.EVENTS, VIEWS.Events(after=first["last"], wait_s=5.0))
         kinds = [one["kind"] for one in response["events"]]
         assert kinds[0] == "revision"
         assert set(kinds) == {"revision", "server", "rollout"}
         assert [one["id"] for one in response["events"]] == [f"1.{n}" for n in range(1, len(kinds) + 1)]
-        rest = await call(world, served, Verb.EVENTS, LOOKING.Events(after="1.1"))
+        rest = await call(world, served, Verb.EVENTS, VIEWS.Events(after="1.1"))
         assert rest["events"] == response["events"][1:]
-        assert (await call(world, served, Verb.EVENTS, LOOKING.Events(after=response["last"])))[
-            "events"
-        ] == []
+        assert (await call(world, served, Verb.EVENTS, VIEWS.Events(after=response["last"])))["events"] == []
 
 
 @pytest.mark.parametrize("after", ["0.7", "1.999", "nonsense", "1.-1", "\N{DEVANAGARI DIGIT ONE}.1"])
 async def test_an_event_that_is_not_known_any_more_is_a_reset_with_the_state(after: str) -> None:
     world = mic_world.World()
     served, _ = await world.open()
-    response = await call(world, served, Verb.EVENTS, LOOKING.Events(after=after))
+    response = await call(world, served, Verb.EVENTS, VIEWS.Events(after=after))
     assert response["reset"]
     assert response["state"]["version"] == [1, 1]
 
@@ -301,12 +299,12 @@ async def test_an_event_that_is_not_known_any_more_is_a_reset_with_the_state(aft
 async def test_whoever_waits_for_events_is_woken_by_one() -> None:
     world = mic_world.World()
     async with world.running() as (served, tree):
-        first = await call(world, served, Verb.EVENTS, LOOKING.Events())
+        first = await call(world, served, Verb.EVENTS, VIEWS.Events())
         received: list[Any] = []
 
         async def waits() -> None:
             received.append(
-                await call(world, served, Verb.EVENTS, LOOKING.Events(after=first["last"], wait_s=20.0))
+                await call(world, served, Verb.EVENTS, VIEWS.Events(after=first["last"], wait_s=20.0))
             )
 
         async with anyio.create_task_group() as tasks:
@@ -316,14 +314,14 @@ async def test_whoever_waits_for_events_is_woken_by_one() -> None:
         assert received[0]["events"][0]["kind"] == "server"
 
 
-def look(**changes: Any) -> event_log.Look:
+def snapshot(**changes: Any) -> event_log.Snapshot:
     servers = {
         names.ServerId(f"s{n}"): event_log.Server(
             names.ServerName(f"n{n}"), names.SiteName("north"), "converged"
         )
         for n in range(changes.pop("count", 3))
     }
-    plain = event_log.Look(
+    plain = event_log.Snapshot(
         1.0, names.Version(1, 1), "admin", "", names.RolloutId("r1"), "converged", (3, 3, 3), servers
     )
     return msgspec.structs.replace(plain, **changes)
@@ -331,18 +329,18 @@ def look(**changes: Any) -> event_log.Look:
 
 def test_nothing_is_written_of_what_has_not_changed() -> None:
     book = event_log.Journal(4)
-    book.look(look(), {})
-    book.look(look(wall=2.0), {})
+    book.record_snapshot(snapshot(), {})
+    book.record_snapshot(snapshot(wall=2.0), {})
     assert book.last == "4.0"
     assert book.after("4.0") == ()
 
 
 def test_very_many_servers_at_once_are_counted_by_site() -> None:
     book = event_log.Journal(4)
-    many = look(count=event_log.SERVERS_AT_ONCE + 1)
-    book.look(many, {})
+    many = snapshot(count=event_log.SERVERS_AT_ONCE + 1)
+    book.record_snapshot(many, {})
     gone = {server: msgspec.structs.replace(one, sync="lost") for server, one in many.servers.items()}
-    book.look(msgspec.structs.replace(many, servers=gone), {})
+    book.record_snapshot(msgspec.structs.replace(many, servers=gone), {})
     reported = book.after("4.0")
     assert reported is not None
     (event,) = reported
@@ -356,7 +354,7 @@ def test_very_many_servers_at_once_are_counted_by_site() -> None:
 def test_only_the_last_events_are_kept_and_a_lagging_reader_gets_a_reset() -> None:
     book = event_log.Journal(4)
     for number in range(event_log.KEPT + 2):
-        book.look(look(numbers=(number, 3, 3)), {})
+        book.record_snapshot(snapshot(numbers=(number, 3, 3)), {})
     assert book.after("4.0") is None
     kept = book.after("4.1")
     assert kept is not None
@@ -375,12 +373,12 @@ async def test_a_difference_names_both_sides_and_what_changes() -> None:
     served, tree = await world.open()
     await placed(world, served, tree)
     response = await call(
-        world, served, Verb.DIFF, LOOKING.Diff(old=base.Source(revision=1), new=base.Source())
+        world, served, Verb.DIFF, VIEWS.Diff(old=base.Source(revision=1), new=base.Source())
     )
     assert (response["old"], response["new"], response["same"]) == ("revision 1", "revision 2", False)
     assert "to start" in response["text"]
     assert response["difference"]["roles"]
-    same = await call(world, served, Verb.DIFF, LOOKING.Diff())
+    same = await call(world, served, Verb.DIFF, VIEWS.Diff())
     assert same["same"]
 
 
@@ -407,7 +405,7 @@ async def test_drafts_are_listed_newest_first() -> None:
         world.clock.now += 1
         what = base.Upload((mic_world.file(builders.document()),), f"try {number}")
         made.append((await call(world, served, Verb.UPLOAD, what))["draft"])
-    listed = await call(world, served, Verb.DRAFTS, LOOKING.Drafts())
+    listed = await call(world, served, Verb.DRAFTS, VIEWS.Drafts())
     assert [one["draft"] for one in listed["drafts"]] == made[::-1]
     assert listed["drafts"][0]["message"] == "try 2"
 
