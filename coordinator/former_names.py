@@ -62,6 +62,7 @@ BY_MODULE: dict[str, str] = {
     "coordinator.runtime.roles.own_certificate": "OwnCertificate.look=reload",
     "coordinator.runtime.roles.ws": "LOOK_S=RENEWAL_CHECK_S",
     "coordinator.runtime.server_commands.rollback_local": "LOOK_S=POLL_INTERVAL_S",
+    "coordinator.runtime.server_state": "Home.ground=driver_env",
     "coordinator.runtime.store.artifact_copy": "LOOK_S=POLL_INTERVAL_S",
     "coordinator.runtime.store.copies": "HEARD_S=REPORT_MAX_AGE_S Said=CopyProgress",
     "coordinator.runtime.store.fleet_query": "Told=QueryResult",

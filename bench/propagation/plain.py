@@ -39,7 +39,7 @@ class PlainDriver(driver.Driver):
 
     async def _dial(self, output: events.Dial) -> None:
         if output.delay_s > 0:
-            await asyncio.sleep(self._ground.random.uniform(0.0, output.delay_s))
+            await asyncio.sleep(self._env.random.uniform(0.0, output.delay_s))
         try:
             await _dial(output.parent, self.server_id, driver.Side(self, output.dial))
         except (OSError, TimeoutError, errors.IdentityError) as problem:

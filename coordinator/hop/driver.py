@@ -123,7 +123,7 @@ class Driver:
     ) -> None:
         self._machine = machine
         self._table = machine if isinstance(machine, AckTable) else None
-        self._ground = ground
+        self._env = ground
         self._now = ground.clock.monotonic
         self._acks = ack_batch.AckBatch(
             self._awaited, self._take_acks, self._take_group, self._take_beats, self._refuse, self._now
@@ -165,8 +165,8 @@ class Driver:
         """Listen for children over TLS. `strangers` handles unauthenticated clients, such as joining machines.
         Raises `InUseError` if the port is in use, and `UnreachableError` if the address is not local.
         """
-        assert self._ground.own is not None
-        own, side = self._ground.own, Side(self, None)
+        assert self._env.own is not None
+        own, side = self._env.own, Side(self, None)
         server = await serve.serve(address, port, own, side, strangers=strangers)
         self._servers.append(server)
         return server
@@ -305,12 +305,12 @@ class Driver:
         Outgoing connections are closed after a random delay, so that the children do not all reconnect
         simultaneously.
         """
-        own = self._ground.own
+        own = self._env.own
         for connection in tuple(self._links.values()):
             peer = connection.peer
             if own is None or not isinstance(peer, peers.PeerIdentity) or own.counts(peer):
                 continue
-            wait_s = self._ground.random.uniform(0.0, WEED_S) if connection.id in self._dialled else 0.0
+            wait_s = self._env.random.uniform(0.0, WEED_S) if connection.id in self._dialled else 0.0
             self._loop.call_later(
                 wait_s, connection.close, "the peer's certificate was issued by a retired CA"
             )
@@ -452,15 +452,15 @@ class Driver:
 
     async def _dial(self, output: events.Dial) -> None:
         if output.delay_s > 0:
-            await asyncio.sleep(self._ground.random.uniform(0.0, output.delay_s))
+            await asyncio.sleep(self._env.random.uniform(0.0, output.delay_s))
         side, parent = Side(self, output.dial), output.parent
         try:
             if parent.port == 0:
                 await dial.dial_unix(parent.address, side)
             else:
-                assert self._ground.own is not None
-                local = self._ground.local_address
-                await dial.dial(parent.address, parent.port, self._ground.own, side, local_address=local)
+                assert self._env.own is not None
+                local = self._env.local_address
+                await dial.dial(parent.address, parent.port, self._env.own, side, local_address=local)
         except errors.TiercastError as problem:
             self.feed(events.DialFailed(output.dial, problem.message, isinstance(problem, dial.BusyError)))
         except Exception as problem:  # noqa: BLE001 whatever it is: an attempt without an answer would be the last one
@@ -496,8 +496,8 @@ class Driver:
     async def close(self, reason: str) -> None:
         """Close all listeners and connections, and cancel pending connection attempts and timers."""
         self._closed = True
-        if self._ground.own is not None:
-            self._ground.own.unwatch(self._close_untrusted)
+        if self._env.own is not None:
+            self._env.own.unwatch(self._close_untrusted)
         if self._timer is not None:
             self._timer.cancel()
         for task in list(self._tasks):

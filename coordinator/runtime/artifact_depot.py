@@ -27,5 +27,5 @@ def own_admission(content: mirror.Content, home: server_state.Home) -> bytes:
 def create(
     context: role.Context, home: server_state.Home, folder: pathlib.Path, route: Callable[[], download.Route]
 ) -> depot.Depot:
-    uplink = download.Uplink(home.own, home.ground(context).local_address, route, context.clock)
+    uplink = download.Uplink(home.own, home.driver_env(context).local_address, route, context.clock)
     return depot.Depot(store.Store(folder), uplink, context.background)

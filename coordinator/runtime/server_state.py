@@ -78,7 +78,7 @@ class Home(msgspec.Struct, frozen=True):
         claim = functools.partial(claims.read, self.root.root, self.identity.server_id)
         return subscriber.Me(self.identity.cluster, kind, context.role, self.identity.server_id, claim)
 
-    def ground(self, context: role.Context) -> driver.DriverEnv:
+    def driver_env(self, context: role.Context) -> driver.DriverEnv:
         """Return the clock, random source, credentials and source address for a role's network driver. If several
         servers share one machine, each server connects from its own loopback address.
         """

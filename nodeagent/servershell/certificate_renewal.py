@@ -58,7 +58,7 @@ class Renewing:
         ask: Ask,
     ) -> None:
         self._root = disk.DirectoryDisk(layout.root)
-        self._ground = ground
+        self._env = ground
         self._machine = machine
         self._driver = used
         self._own = ground.own if isinstance(ground.own, credentials.Credentials) else None
@@ -106,11 +106,11 @@ class Renewing:
         """Renew the certificate whenever a renewal is due, until the task is cancelled."""
         while self._own is not None:
             self._show(self._own)
-            now = self._ground.clock.monotonic()
+            now = self._env.clock.monotonic()
             if not self._is_due(self._own):
                 self._due_at = None
             elif self._due_at is None:
-                spread = 0.0 if self._wanted else self._ground.random.uniform(0.0, SPREAD_S)
+                spread = 0.0 if self._wanted else self._env.random.uniform(0.0, SPREAD_S)
                 self._due_at = now + spread
             elif now >= self._due_at:
                 await self._try(self._own)
@@ -137,12 +137,12 @@ class Renewing:
         trust = self._machine.content.trust.content
         own.trust(trust.roots, trust.revoked)
         self._shown = self._certificate_details(own)
-        self._driver.act(self._machine.shows(self._shown, self._ground.clock.monotonic()))
+        self._driver.act(self._machine.shows(self._shown, self._env.clock.monotonic()))
 
     def _certificate_details(self, own: credentials.Credentials) -> status.Papers:
-        identity, wall = own.identity, self._ground.clock.wall()
+        identity, wall = own.identity, self._env.clock.wall()
         _begins, until, public = self._parse(identity)
-        ahead_s = self._machine.subscriber.freshness.ahead_s(wall, self._ground.clock.monotonic())
+        ahead_s = self._machine.subscriber.freshness.ahead_s(wall, self._env.clock.monotonic())
         minutes = round(ahead_s / SKEW_S) * round(SKEW_S / 60)
         return status.Papers(signing.root_id(identity.ca_pem), public, until, until < wall, minutes)
 
@@ -158,11 +158,11 @@ class Renewing:
         has_newer_ca = bool(roots) and roots[-1].strip() != own.identity.ca_pem.strip()
         if self._wanted or (has_newer_ca and roots[-1] != self._last_renewal_ca):
             return True
-        if membership is not None and membership.former and self._ground.clock.monotonic() >= self._says_from:
+        if membership is not None and membership.former and self._env.clock.monotonic() >= self._says_from:
             return True  # the cluster waits for a report that the new key is used
         begins, ends, _public = self._parse(own.identity)
-        is_past_half = self._ground.clock.wall() > (begins + ends) / 2
-        return is_past_half and self._ground.clock.monotonic() >= self._settled_until
+        is_past_half = self._env.clock.wall() > (begins + ends) / 2
+        return is_past_half and self._env.clock.monotonic() >= self._settled_until
 
     # --- renewal -------------------------------------------------------------------------------------------------------
 
@@ -176,15 +176,15 @@ class Renewing:
                 self._last_warning = redaction.reason(problem)
                 _LOG.warning("could not renew the server's certificate yet", reason=self._last_warning)
             longest_s = backoff.delay_s(self._failures, AGAIN_MIN_S, AGAIN_MAX_S)
-            pause = self._ground.random.uniform(AGAIN_MIN_S, longest_s)
-            self._due_at = self._ground.clock.monotonic() + pause
+            pause = self._env.random.uniform(AGAIN_MIN_S, longest_s)
+            self._due_at = self._env.clock.monotonic() + pause
             self._wake = anyio.Event()
             with anyio.move_on_after(min(pause, POLL_INTERVAL_S)):
                 await self._wake.wait()
             return
         self._wanted, self._due_at, self._last_warning = False, None, ""
         self._failures = 0
-        self._settled_until = self._ground.clock.monotonic() + SETTLED_S
+        self._settled_until = self._env.clock.monotonic() + SETTLED_S
 
     async def _renew_once(self, own: credentials.Credentials) -> None:
         """Make one attempt to renew the certificate. Raises `TiercastError` or `OSError`, in which case nothing
@@ -196,7 +196,7 @@ class Renewing:
         request = certificate_renewal.request(old.cluster, old.server_id, old.key_pem, key, uses=same_key)
         answer = await self._send_request(request)
         identity = self._verify_response(answer, old, key)
-        now = self._ground.clock.monotonic()
+        now = self._env.clock.monotonic()
         self._driver.act(self._machine.takes((answer.trust, answer.admission), now))
         await anyio.to_thread.run_sync(self._keep, identity)
         reconnect = own.expired or old.ca_pem != identity.ca_pem

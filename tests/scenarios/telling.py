@@ -196,7 +196,7 @@ class Story:
     def do_standby(self, server: str) -> None:
         own = _at(server, limits.PORT_MIC)
         machine = standby.Standby(lambda: (own, _at(documents.MASTER, limits.PORT_MIC)))
-        listener = process.Process(self.stage.ground, server, self._server(server).id, machine, None)
+        listener = process.Process(self.stage.env, server, self._server(server).id, machine, None)
         self.stage.network.listen(own.address, own.port, listener)
 
     def do_place(self, server: str, site: str) -> None:

@@ -76,13 +76,13 @@ class Stage:
         self.made = made
         self.machine = machine
         own = made.identity(name, WALL)
-        ground = driver.DriverEnv(
+        env = driver.DriverEnv(
             clock.SystemClock(),
             clock.SystemRandom(),
             credentials.Credentials(own, clock.SystemClock()),
             ADDRESS,
         )
-        self.driver = driver.Driver(machine, ground, self._perform)
+        self.driver = driver.Driver(machine, env, self._perform)
         self.door = enrollment.Door(lambda: enrollment.Shown(own), self._join, clock.SystemClock())
         self.port = 0
         self.parent = cluster.sid(name)

@@ -95,8 +95,8 @@ class Silent:
 @contextlib.asynccontextmanager
 async def parent_of(own: credentials.Credentials) -> AsyncIterator[tuple[Silent, serve.Server]]:
     machine = Silent()
-    ground = driver.DriverEnv(clock.SystemClock(), clock.SystemRandom(), own)
-    one = driver.Driver(machine, ground, lambda _output: None)
+    env = driver.DriverEnv(clock.SystemClock(), clock.SystemRandom(), own)
+    one = driver.Driver(machine, env, lambda _output: None)
     server = await one.listen(ADDRESS, 0)
     try:
         yield machine, server
@@ -140,8 +140,8 @@ def test_a_child_leaves_a_parent_whose_certificate_is_of_a_ca_that_has_gone(
         rotation = Rotation()
         server = await serve.serve(ADDRESS, 0, rotation.own(rotation.old, PARENT), LinkRecorder())
         own, machine = rotation.own(rotation.new, CHILD), Silent()
-        ground = driver.DriverEnv(clock.SystemClock(), clock.SystemRandom(), own)
-        one = driver.Driver(machine, ground, lambda _output: None)
+        env = driver.DriverEnv(clock.SystemClock(), clock.SystemRandom(), own)
+        one = driver.Driver(machine, env, lambda _output: None)
         parent = events.Parent(names.ServerName("parent"), ADDRESS, server.port)
         one.act((events.Dial(1, parent, 0.0),))
         await conditions.eventually(

@@ -62,7 +62,7 @@ class Faults:
             heal()
         self._heals.clear()
         self._world.network.weather = CALM
-        self._world.ground.disk_delay_s.clear()
+        self._world.env.disk_delay_s.clear()
         for server in self._world.servers.values():
             server.spawns_fail = 0
             for disk in (server.disk, *server.states.values()):
@@ -181,11 +181,11 @@ class Faults:
 
     def slow_disk(self) -> None:
         host = self._server().name
-        self._world.ground.disk_delay_s[host] = self._rng.uniform(0.05, 3.0)
+        self._world.env.disk_delay_s[host] = self._rng.uniform(0.05, 3.0)
         self._later(5.0, 40.0, lambda: self._fast(host))
 
     def _fast(self, host: str) -> None:
-        self._world.ground.disk_delay_s.pop(host, None)
+        self._world.env.disk_delay_s.pop(host, None)
 
     def snap(self) -> None:
         self._world.network.snap()

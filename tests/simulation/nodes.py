@@ -28,7 +28,7 @@ class NodeProcess(process.Process):
 
     def __init__(
         self,
-        ground: process.Ground,
+        env: process.ProcessEnv,
         spec: Spec,
         memory: dict[names.RoleName, events.WantedRole],
         services: Callable[["NodeProcess", events.WantedRole], roles.Service | None],
@@ -36,7 +36,7 @@ class NodeProcess(process.Process):
     ) -> None:
         """`memory` is the node's directory, which outlives it."""
         made = follower.Follower(spec.identity)
-        super().__init__(ground, spec.identity.server, names.ServerId(f"process {spec.pid}"), made, None)
+        super().__init__(env, spec.identity.server, names.ServerId(f"process {spec.pid}"), made, None)
         self.spec = spec
         self.server = spec.identity.server
         self.view = NO_VIEW
@@ -75,7 +75,7 @@ class NodeProcess(process.Process):
                 self.act(self.machine.report(ack, self.now))
             case events.Start() | events.Apply() | events.Stop() | events.Cancel() | events.Tell():
                 if output.name not in self.hosted:
-                    self.hosted[output.name] = roles.Hosted(self.ground, self, output.name)
+                    self.hosted[output.name] = roles.Hosted(self.env, self, output.name)
                 self.hosted[output.name].perform(output)
             case events.Remember(name, good):
                 self._memory[name] = good
@@ -85,10 +85,10 @@ class NodeProcess(process.Process):
                 super().perform(output)
 
     def _configure(self, view: role.View, wanted: tuple[events.WantedRole, ...]) -> None:
-        self.ground.checks.configured(f"{self.spec.identity.node}", view.version, view.digest)
+        self.env.checks.configured(f"{self.spec.identity.node}", view.version, view.digest)
         target = self.machine.intake.content.target
         assert target is not None
-        self.ground.checks.accepted(f"node {self.spec.pid} of {self.server}", target.content.version)
+        self.env.checks.accepted(f"node {self.spec.pid} of {self.server}", target.content.version)
         self.view = view
         fallen = self.spec.given_up and view.version == self.spec.version
         given_up = events.GivenUp("node_crash", self.spec.given_up) if fallen else None

@@ -64,7 +64,7 @@ class Outages(faults.Faults):
         tiers = [*stage.relays.values(), *([] if stage.master is None else [stage.master])]
         found = [one for one in tiers if one.host == server.name]
         found += [*server.nodes.values(), *([] if server.shell is None else [server.shell])]
-        stage.ground.stands_still(FROZEN_S)
+        stage.env.stands_still(FROZEN_S)
         halted = [one.halt() for one in found if one.alive]
 
         def thaw() -> None:
@@ -85,4 +85,4 @@ class Outages(faults.Faults):
 
     def set_clock(self) -> None:
         """MIC's wall clock jumps, to and fro."""
-        self._world.ground.clock_error_s = self._rng.uniform(-DAY_S, DAY_S)
+        self._world.env.clock_error_s = self._rng.uniform(-DAY_S, DAY_S)

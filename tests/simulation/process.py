@@ -19,7 +19,7 @@ NOTICE_S = limits.SILENT_S + limits.HEARTBEAT_S
 TICKS_PER_S = 100  # a machine that wants more has a deadline that it does not serve
 
 
-class Ground:
+class ProcessEnv:
     """What every process stands on."""
 
     def __init__(self, clock: engine.Engine, net: network.Network, checks: checkers.Checks) -> None:
@@ -59,9 +59,9 @@ class Process:
     """See the module. Tiers override `perform`."""
 
     def __init__(
-        self, ground: Ground, host: str, peer: names.ServerId, machine: Machine, book: ledger.Ledger | None
+        self, env: ProcessEnv, host: str, peer: names.ServerId, machine: Machine, book: ledger.Ledger | None
     ) -> None:
-        self.ground = ground
+        self.env = env
         self.host = host
         self.peer = peer
         self.alive = True
@@ -117,7 +117,7 @@ class Process:
 
     @property
     def now(self) -> float:
-        return self.ground.engine.now
+        return self.env.engine.now
 
     @property
     def deadline(self) -> float:
@@ -127,14 +127,14 @@ class Process:
         due = max(self.now + TICK_MIN_S, self.deadline)
         if self._tick_at is None or due < self._tick_at:
             self._tick_at = due
-            self.ground.engine.after(due - self.now, lambda: self._tick(due))
+            self.env.engine.after(due - self.now, lambda: self._tick(due))
 
     def _tick(self, due: float) -> None:
         if self.alive and self._tick_at == due:
             self._tick_at = None
             self._ticks = self._ticks + 1 if due - self._ticked_at < 1.0 else 0
             self._ticked_at = due if self._ticks == 0 else self._ticked_at
-            self.ground.checks.expect(self._ticks < TICKS_PER_S, "busy", f"{self.host} ticks without end")
+            self.env.checks.expect(self._ticks < TICKS_PER_S, "busy", f"{self.host} ticks without end")
             self.feed(events.Tick())
 
     # --- out ------------------------------------------------------------------------------------------------------
@@ -142,26 +142,24 @@ class Process:
     def _do(self, output: object) -> None:
         match output:
             case events.Send(links, frame):
-                self.ground.network.send(links, frame)
+                self.env.network.send(links, frame)
                 if isinstance(frame, messages.Chunk):
                     for link in links:
-                        self.ground.engine.after(0.01, lambda link=link: self._drained(link))  # type: ignore[misc]
+                        self.env.engine.after(0.01, lambda link=link: self._drained(link))  # type: ignore[misc]
             case events.Close(link, reason):
-                self.ground.network.close(link, reason)
+                self.env.network.close(link, reason)
             case events.Authenticated(link, _documents, protocol):
-                self.ground.network.authenticated(link, protocol)
+                self.env.network.authenticated(link, protocol)
             case events.Dial():
-                self.ground.network.dial(self, output)
+                self.env.network.dial(self, output)
             case events.Store():
                 self._store(output)
             case events.Validate(digest, body, check):
-                self.ground.engine.after(
-                    VALIDATION_S, lambda: self.feed(events.Validated(digest, check(body)))
-                )
+                self.env.engine.after(VALIDATION_S, lambda: self.feed(events.Validated(digest, check(body))))
             case events.Note():
-                self.ground.checks.noted(self.host, output)
+                self.env.checks.noted(self.host, output)
                 facts = ", ".join(f"{name} {value}" for name, value in output.facts.items())
-                self.ground.engine.tell(f"{self.host}: {output.phrase} ({facts})")
+                self.env.engine.tell(f"{self.host}: {output.phrase} ({facts})")
             case _:
                 self.perform(output)
 
@@ -175,13 +173,13 @@ class Process:
     def _store(self, store: events.Store) -> None:
         self._storing = store
         self._stalls += 1
-        slow = self.ground.disk_delay_s.get(self.host, 0.0)
+        slow = self.env.disk_delay_s.get(self.host, 0.0)
         if slow == 0.0:
             self._stored(store)
         else:
-            wait = self.ground.engine.rng.uniform(0.0, slow)
-            self.ground.stands_still(wait)
-            self.ground.engine.after(wait, lambda: self._stored(store))
+            wait = self.env.engine.rng.uniform(0.0, slow)
+            self.env.stands_still(wait)
+            self.env.engine.after(wait, lambda: self._stored(store))
 
     def _stored(self, store: events.Store) -> None:
         if not self.alive:
@@ -192,11 +190,11 @@ class Process:
         try:
             self._book.store(store.objects, store.body, store.keep, store.frame, store.base)
         except disk.PowerCutError:
-            self.ground.power_cut(self.host)
+            self.env.power_cut(self.host)
             return
         except disk.FullError as full:
             if not store.spare:  # the tier ends, and its supervisor starts it again
-                self.ground.power_cut(self.host)
+                self.env.power_cut(self.host)
                 return
             problem = str(full)
         self._stalls -= 1
@@ -207,8 +205,8 @@ class Process:
 
     def pause(self, duration_s: float) -> None:
         """It stands still, and then goes on as if nothing had happened."""
-        self.ground.stands_still(duration_s)
-        self.ground.engine.after(duration_s, self.halt())
+        self.env.stands_still(duration_s)
+        self.env.engine.after(duration_s, self.halt())
 
     def halt(self) -> Callable[[], None]:
         """It stands still until what this returns is called."""
@@ -224,7 +222,7 @@ class Process:
         if not self.alive:
             return
         self.alive = False
-        if self._storing is not None and self._book is not None and self.ground.engine.rng.random() < 0.5:
+        if self._storing is not None and self._book is not None and self.env.engine.rng.random() < 0.5:
             store = self._storing
             self._book.store(store.objects, store.body, store.keep, store.frame, store.base)
-        self.ground.network.gone(self, silently=silently)
+        self.env.network.gone(self, silently=silently)

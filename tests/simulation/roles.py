@@ -53,8 +53,8 @@ class Home(Protocol):
 class Hosted:
     """One role of one node."""
 
-    def __init__(self, ground: process.Ground, home: Home, name: names.RoleName) -> None:
-        self._ground = ground
+    def __init__(self, env: process.ProcessEnv, home: Home, name: names.RoleName) -> None:
+        self._env = env
         self._home = home
         self._name = name
         self._life = 0
@@ -90,12 +90,12 @@ class Hosted:
             self._service.die(silently=silently)
         if self.running:
             self.running = False
-            self._ground.checks.ends(self._home.server, self._name, self._ground.engine.now)
+            self._env.checks.ends(self._home.server, self._name, self._env.engine.now)
 
     def _soon(self, low: float, high: float, act: Callable[[], None]) -> None:
         life = self._life
-        wait = self._ground.engine.rng.uniform(low, high)
-        self._ground.engine.after(wait, lambda: act() if self._home.alive and life == self._life else None)
+        wait = self._env.engine.rng.uniform(low, high)
+        self._env.engine.after(wait, lambda: act() if self._home.alive and life == self._life else None)
 
     def _unless_cancelled(self, act: Callable[[events.WantedRole], None], wanted: events.WantedRole) -> None:
         """Slow roles stand for the role types that can be cancelled."""
@@ -110,7 +110,7 @@ class Hosted:
             return
         self.running = True
         self.starts += 1
-        self._ground.checks.starts(self._home.server, self._name, _print(wanted))
+        self._env.checks.starts(self._home.server, self._name, _print(wanted))
         self._service = self._home.service(wanted)
         self._home.answer(events.RoleStarted(self._name))
         self._settle(wanted)
@@ -122,8 +122,8 @@ class Hosted:
         elif mode in (Mode.RESTART, Mode.CRASH):
             self._home.answer(events.RoleRestartNeeded(self._name))
         else:
-            self._ground.checks.ends(self._home.server, self._name, self._ground.engine.now)
-            self._ground.checks.runs(self._home.server, self._name, _print(new))
+            self._env.checks.ends(self._home.server, self._name, self._env.engine.now)
+            self._env.checks.runs(self._home.server, self._name, _print(new))
             self._home.answer(events.RoleAppliedHot(self._name))
             self._settle(new)
 
@@ -164,7 +164,7 @@ class Hosted:
             return
         self._life += 1
         self.running = False
-        self._ground.checks.ends(self._home.server, self._name, self._ground.engine.now)
+        self._env.checks.ends(self._home.server, self._name, self._env.engine.now)
         self._home.answer(events.RoleStopped(self._name))
 
 

@@ -30,9 +30,9 @@ class ShellProcess(process.Process):
     machine: core.Shell
 
     def __init__(
-        self, ground: process.Ground, server: "Server", made: core.Shell, book: ledger.Ledger
+        self, env: process.ProcessEnv, server: "Server", made: core.Shell, book: ledger.Ledger
     ) -> None:
-        super().__init__(ground, server.name, server.id, made, book)
+        super().__init__(env, server.name, server.id, made, book)
         self._server = server
         self._ledger = book
         self._listens = ""
@@ -40,17 +40,17 @@ class ShellProcess(process.Process):
     def handle(self, event: hop.Input) -> tuple[object, ...]:
         outputs = self.machine.handle(event, self.now)
         if isinstance(event, hop.Stored):
-            self.ground.checks.accepted(f"shell {self._server.name}", self._ledger.load().accepted)
-            self.ground.checks.accepted(f"shell {self._server.name}", self.machine.content.version)
+            self.env.checks.accepted(f"shell {self._server.name}", self._ledger.load().accepted)
+            self.env.checks.accepted(f"shell {self._server.name}", self.machine.content.version)
         return outputs
 
     def _do(self, output: object) -> None:
         """Each report of the server about itself is checked as soon as it is sent."""
         match output:
             case hop.Send(frame=messages.Ack(state)):
-                self.ground.checks.says(self._server.id, state)
+                self.env.checks.says(self._server.id, state)
             case hop.Send(frame=messages.Hello(ack=ack)) if ack is not None:
-                self.ground.checks.says(self._server.id, ack)
+                self.env.checks.says(self._server.id, ack)
             case _:
                 pass
         super()._do(output)
@@ -65,10 +65,10 @@ class ShellProcess(process.Process):
         if address == self._listens:
             return
         self._listens = address
-        self.ground.network.deaf(self)
-        self.ground.network.listen(self._server.socket, 0, self)
+        self.env.network.deaf(self)
+        self.env.network.listen(self._server.socket, 0, self)
         if address:
-            self.ground.network.listen(address, limits.PORT_SHELL, self)
+            self.env.network.listen(address, limits.PORT_SHELL, self)
 
     def perform(self, output: object) -> None:
         match output:
@@ -97,7 +97,7 @@ class ShellProcess(process.Process):
         try:
             self._ledger.begin_trial(effective.Began(version, self._server.machine, self.now))
         except disk.PowerCutError:
-            self.ground.power_cut(self.host)
+            self.env.power_cut(self.host)
         except disk.FullError:
             self._server.crash_shell(RESTART_S)
 
@@ -105,7 +105,7 @@ class ShellProcess(process.Process):
         try:
             boot = self._ledger.raise_boot(least)
         except disk.PowerCutError:
-            self.ground.power_cut(self.host)
+            self.env.power_cut(self.host)
             return
         except disk.FullError:
             self._server.crash_shell(RESTART_S)
@@ -118,7 +118,7 @@ class Server:
 
     def __init__(
         self,
-        ground: process.Ground,
+        env: process.ProcessEnv,
         admission: mirror.SignedAdmission,
         address: str,
         trust: bytes,
@@ -137,7 +137,7 @@ class Server:
         self.spawns_fail = 0
         self.starts = 0
         """Of the machine."""
-        self._ground = ground
+        self._env = env
         self._admission = admission
         self._trust = trust
         self.joined = admission.content.parents
@@ -154,9 +154,9 @@ class Server:
         try:
             self._start(ledger.Ledger(self.disk), seed, body)
         except disk.PowerCutError:
-            self._ground.power_cut(self.name)
+            self._env.power_cut(self.name)
         except disk.FullError:
-            self._ground.engine.after(RESTART_S, self.start)
+            self._env.engine.after(RESTART_S, self.start)
 
     def _start(self, book: ledger.Ledger, seed: mirror.Content | None, body: bytes) -> None:
         if not book.load().objects:
@@ -167,7 +167,7 @@ class Server:
 
     def _boot(self, book: ledger.Ledger) -> None:
         content, shelf, floor = copies.load(self._trust, book)
-        self._ground.checks.accepted(f"shell {self.name}", content.version)
+        self._env.checks.accepted(f"shell {self.name}", content.version)
         me = subscriber.Me(office.CLUSTER, messages.ChildKind.SHELL, "", self.id)
         boot = book.next_boot()
         joined = tuple(hop.Parent(p.server, p.address, p.port) for p in self.joined)
@@ -176,9 +176,9 @@ class Server:
             made.running.resume(began, self.machine)
         if (kept := book.kept()) is not None:
             made.revisions.restore(kept, book.body)
-        self.shell = ShellProcess(self._ground, self, made, book)
+        self.shell = ShellProcess(self._env, self, made, book)
         self._spawned = boot * BOOTS_PER_START
-        self._ground.network.listen(self.socket, 0, self.shell)
+        self._env.network.listen(self.socket, 0, self.shell)
         for pid, node in self.nodes.items():
             self.shell.call(_NodeInput(events.NodeAdopted(node.spec.identity.node, self._process(pid)), made))
         self.shell.feed(hop.Tick())
@@ -209,10 +209,10 @@ class Server:
         spec = nodes.Spec(identity, self.shell.machine.running.content.version, given_up, self._pids)
         memory = self.memory.setdefault(name, {})
         node = nodes.NodeProcess(
-            self._ground, spec, memory, lambda one, wanted: self._services(self, one, wanted), self._ended
+            self._env, spec, memory, lambda one, wanted: self._services(self, one, wanted), self._ended
         )
         self.nodes[self._pids] = node
-        self._ground.engine.after(self._ground.engine.rng.uniform(0.05, 0.5), node.begin)
+        self._env.engine.after(self._env.engine.rng.uniform(0.05, 0.5), node.begin)
         self._tell(events.NodeStarted(name, self._process(self._pids)))
 
     def signal(self, name: names.NodeName, target: effects.ProcessId, signal: int) -> None:
@@ -220,7 +220,7 @@ class Server:
         if node is None or target.boot_id != self.name:
             return
         if signal == machine.SIGTERM:
-            self._ground.checks.expect(not self._wants(name), "I8", f"{name} is stopped, and is wanted")
+            self._env.checks.expect(not self._wants(name), "I8", f"{name} is stopped, and is wanted")
             node.terminate()
         else:
             self._ended(node, -signal)
@@ -241,7 +241,7 @@ class Server:
             return
         node.die()
         ended = events.NodeExited(node.spec.identity.node, effects.Exit(self._process(pid), status))
-        self._ground.engine.after(self._ground.engine.rng.uniform(0.0, 0.05), lambda: self._tell(ended))
+        self._env.engine.after(self._env.engine.rng.uniform(0.0, 0.05), lambda: self._tell(ended))
 
     # --- faults ---------------------------------------------------------------------------------------------------
 
@@ -253,7 +253,7 @@ class Server:
     def crash_shell(self, back_after_s: float) -> None:
         if self.shell is not None:
             self.shell.die()
-            self._ground.engine.after(back_after_s, self.start)
+            self._env.engine.after(back_after_s, self.start)
 
     def power_off(self) -> None:
         """Everything at once; the disk stays."""
@@ -279,7 +279,7 @@ class Server:
     def lose_disk(self) -> None:
         """Only what is stored; the identity is kept apart."""
         self.disk.files.clear()
-        self._ground.checks.disk_lost(f"shell {self.name}")
+        self._env.checks.disk_lost(f"shell {self.name}")
 
 
 class _NodeInput:

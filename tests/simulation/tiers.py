@@ -25,7 +25,7 @@ class RelayProcess(process.Process):
 
     def __init__(
         self,
-        ground: process.Ground,
+        env: process.ProcessEnv,
         node: nodes.NodeProcess,
         wanted: roles.WantedRole,
         server: names.ServerId,
@@ -41,13 +41,13 @@ class RelayProcess(process.Process):
         self._enough = 0
         book = ledger.Ledger(state)
         content, shelf, _ = copies.load(node.spec.identity.trust, book)
-        ground.checks.accepted(self.tier, content.version)
+        env.checks.accepted(self.tier, content.version)
         me = subscriber.Me(office.CLUSTER, messages.ChildKind.IC, wanted.name, server)
         made = state_machine.Relay(me, content, shelf, lambda _body: None)
-        super().__init__(ground, wanted.server, server, made, book)
+        super().__init__(env, wanted.server, server, made, book)
         port = wanted.params.get("port", limits.PORT_IC)
         assert isinstance(port, int)
-        ground.network.listen(wanted.address, port, self)
+        env.network.listen(wanted.address, port, self)
         self.feed(events.Tick())
 
     def call(self, item: events.Input | process.Thunk) -> None:
@@ -67,7 +67,7 @@ class RelayProcess(process.Process):
         if not (self._acks or self._groups):
             self._enough = self.machine.awaited
             if self._enough > 1:
-                self.ground.engine.after(ack_batch.WAIT_S, self._end_waiting)
+                self.env.engine.after(ack_batch.WAIT_S, self._end_waiting)
         if isinstance(ack, messages.Ack):
             self._acks.append((link, ack.state, self.now))
         else:
@@ -79,7 +79,7 @@ class RelayProcess(process.Process):
         if link in self._beats:
             self._end_waiting()
         if not self._beats:
-            self.ground.engine.after(ack_batch.BEATS_WAIT_S, self._end_waiting)
+            self.env.engine.after(ack_batch.BEATS_WAIT_S, self._end_waiting)
         self._beats[link] = beat, self.now
 
     def _end_waiting(self) -> None:
@@ -108,7 +108,7 @@ class RelayProcess(process.Process):
     def perform(self, output: object) -> None:
         match output:
             case events.Accepted(version):
-                self.ground.checks.accepted(self.tier, version)
+                self.env.checks.accepted(self.tier, version)
             case state_machine.Drained():
                 self.die()
                 if self._done is not None:
@@ -125,7 +125,7 @@ class MasterProcess(process.Process):
     machine: master.Master
 
     def __init__(
-        self, ground: process.Ground, node: nodes.NodeProcess, wanted: roles.WantedRole, seat: office.Office
+        self, env: process.ProcessEnv, node: nodes.NodeProcess, wanted: roles.WantedRole, seat: office.Office
     ) -> None:
         self.office = seat
         self._done: Callable[[], None] | None = None
@@ -143,10 +143,10 @@ class MasterProcess(process.Process):
         seat.take_office()
         served = seat.served()
         made = master.Master(office.CLUSTER, server, served, seat.shelf)
-        super().__init__(ground, wanted.server, server, made, None)
-        ground.network.listen(wanted.address, limits.PORT_MIC, self)
+        super().__init__(env, wanted.server, server, made, None)
+        env.network.listen(wanted.address, limits.PORT_MIC, self)
         self.call(lambda now: made.serve(served, now))
-        made.convergence.seen(seat.seen, self.now, self.ground.wall)
+        made.convergence.seen(seat.seen, self.now, self.env.wall)
         self._breathe()
         self._poll()
 
@@ -190,19 +190,19 @@ class MasterProcess(process.Process):
         if self.alive:
             raw = self.office.fresh()
             self.machine.freshen(raw)
-            self.ground.engine.after(limits.FRESH_S, self._breathe)
+            self.env.engine.after(limits.FRESH_S, self._breathe)
 
     def _poll(self) -> None:
         """Commit what was seen, as the tier does once a second."""
         if not self.alive:
             return
-        wall = self.ground.wall
+        wall = self.env.wall
         past = dict(self.office.seen)
         for server, facts in self.machine.convergence.facts.items():
             last = wall if facts.links or server not in past else past[server].last
             past[server] = self.machine.convergence.remember(server, facts.ack, last)
         self.office.seen = past
-        self.ground.engine.after(POLL_S, self._poll)
+        self.env.engine.after(POLL_S, self._poll)
 
     def perform(self, output: object) -> None:
         match output:
@@ -212,7 +212,7 @@ class MasterProcess(process.Process):
             case master.NewerAdmission():
                 pass  # the store of these worlds is never restored from an older copy
             case master.NeedsRecovery(version, reason):
-                self.ground.checks.expect(False, "recovery", f"{version}: {reason}")
+                self.env.checks.expect(False, "recovery", f"{version}: {reason}")
             case master.Drained():
                 self.die()
                 if self._done is not None:
@@ -225,7 +225,7 @@ class MasterProcess(process.Process):
                 super().perform(output)
 
     def _answered(self, number: int, code: str, data: bytes) -> None:
-        self.ground.checks.expect(number in self.pending, "asks", f"ask {number} answered twice")
+        self.env.checks.expect(number in self.pending, "asks", f"ask {number} answered twice")
         self.pending.pop(number)
         if number == self._ordering:
             self.ordered = code or "restarts"

@@ -51,8 +51,8 @@ class World:
         self.engine = engine.Engine(seed)
         self.checks = checkers.Checks()
         self.network = network.Network(self.engine)
-        self.ground = process.Ground(self.engine, self.network, self.checks)
-        self.ground.power_cut = self._power_cut
+        self.env = process.ProcessEnv(self.engine, self.network, self.checks)
+        self.env.power_cut = self._power_cut
         self.network.watch = self._watched
         if weather is not None:
             self.network.weather = weather
@@ -86,7 +86,7 @@ class World:
         """A server with an identity; it is parked until a document names it. `former`: where MIC was at that time."""
         admission = self.office.enroll(names.ServerName(name), former)
         made = servers.Server(
-            self.ground, admission, documents.address(name), self.office.content.trust.raw, self._service
+            self.env, admission, documents.address(name), self.office.content.trust.raw, self._service
         )
         self.servers[name] = made
         self.serve()
@@ -95,11 +95,11 @@ class World:
         self, server: servers.Server, node: nodes.NodeProcess, wanted: role_events.WantedRole
     ) -> roles.Service | None:
         if wanted.type == core_params.MIC:
-            self.master = tiers.MasterProcess(self.ground, node, wanted, self.office)
+            self.master = tiers.MasterProcess(self.env, node, wanted, self.office)
             return self.master
         if wanted.type == core_params.IC:
             state = server.states.setdefault(wanted.name, disk.MemoryDisk())
-            made = tiers.RelayProcess(self.ground, node, wanted, server.id, state)
+            made = tiers.RelayProcess(self.env, node, wanted, server.id, state)
             self.relays[wanted.name] = made
             made.configured(node.view)
             return made
@@ -177,7 +177,7 @@ class World:
             self.requested_at + requests.ASK_TIMEOUT_S + 1.0
         )  # an ask whose server went away is answered as late
         # a process that the last fault let stand still connects anew when it goes on
-        self.engine.run(max(self.engine.now + duration_s, answered, self.ground.steady_from))
+        self.engine.run(max(self.engine.now + duration_s, answered, self.env.steady_from))
         self._frames.clear()
         self.engine.run(self.engine.now + duration_s)
         busy = {kind: count for kind, count in self._frames.items() if kind not in QUIET}
@@ -239,11 +239,11 @@ class World:
         picture = self.picture
         if picture is not None:
             self.checks.counts(picture)
-            steady = self.engine.now >= self.ground.steady_from
+            steady = self.engine.now >= self.env.steady_from
             self.checks.believes(picture, self.engine.now, steady=steady)
         for server in self.servers.values():
             self._check_server(server)
-        if self.mic is not None and self.engine.now >= self.ground.steady_from:
+        if self.mic is not None and self.engine.now >= self.env.steady_from:
             late = [n for n, since in self.mic.pending.items() if self.engine.now - since > 45.0]
             self.checks.expect(not late, "asks", f"asks {late} have no end")
         for relay in self.relays.values():

@@ -43,7 +43,7 @@ class Place:
         self.base = base
         self.file = base / "members.file"
 
-    def ground(self, name: str) -> handover.StoreEnv:
+    def env(self, name: str) -> handover.StoreEnv:
         return handover.StoreEnv(settings.Layout(self.base / name), clock.SystemClock(), clock.SystemRandom())
 
     def make(self) -> None:
@@ -54,7 +54,7 @@ class Place:
             master_domain="acme",
             fqdn="acme.example",
         )
-        at = self.ground("c1")
+        at = self.env("c1")
         document = server_commands_bootstrap.basic_document(first)
         made = server_commands_bootstrap.initialise(at.layout, first, document, at.clock, at.random)
         held = authority.Authority.load(disk.DirectoryDisk(at.layout.root))
@@ -89,16 +89,16 @@ class Place:
             await store.commit(commands.Txn(success=tuple(puts)))
 
     def members(self) -> None:
-        list(handover.hand_over(self.ground("c1"), ADDRESSES, self.file))
+        list(handover.hand_over(self.env("c1"), ADDRESSES, self.file))
 
     def join(self) -> None:
-        list(handover.join(self.ground("c2"), handover.decode(self.file.read_bytes())))
+        list(handover.join(self.env("c2"), handover.decode(self.file.read_bytes())))
 
     # --- checks -----------------------------------------------------------------------------------------------------
 
     def standing(self, name: str) -> str:
         """The state of one server: `old`, `ended`, `between` or `new`; asserts that it is one of them."""
-        layout = self.ground(name).layout
+        layout = self.env(name).layout
         following = member_setup.next_to(layout.store)
         whole = following.exists() and self._identity(following) is not None
         found = self._identity(layout.store) if layout.store.exists() else None
@@ -114,7 +114,7 @@ class Place:
 
     def check_new(self, name: str) -> None:
         """Check that the new group has all data of the old group, and the members that the file lists."""
-        layout = self.ground(name).layout
+        layout = self.env(name).layout
         with files.held(layout.store) as held:
             found = journal.identity(held)
             assert found is not None

@@ -56,9 +56,9 @@ class Result(msgspec.Struct):
 class Nemesis:
     """Injects one fault at a time, and undoes it."""
 
-    def __init__(self, group: store_moves.Group, ground: "Ground", source: random.Random) -> None:
+    def __init__(self, group: store_moves.Group, env: "RunEnv", source: random.Random) -> None:
         self._group = group
-        self._network, self._disk = ground.network, ground.disk
+        self._network, self._disk = env.network, env.disk
         self._source = source
         self.done: collections.Counter[str] = collections.Counter()
 
@@ -236,7 +236,7 @@ POWER = frozenset({"power cut"})
 DISK_MIB = 256
 
 
-class Ground(NamedTuple):
+class RunEnv(NamedTuple):
     """The environment of one run."""
 
     base: pathlib.Path
@@ -266,21 +266,20 @@ async def lived(base: pathlib.Path, life: Life) -> Result:
     result = Result(life.seed, life.members, faults={}, violations=[])
     begun = time.monotonic()
     with ExitStack() as stack:
-        ground = _ground(stack, base, life)
-        group = _group(stack, ground, life)
+        env = _create_env(stack, base, life)
+        group = _group(stack, env, life)
         await group.make()
         os.sync()  # files from before the first power cut must be durable too
         await group.start()
         clients = [
-            store_clients.Client(ground.base, number, group.pool, life.seed)
-            for number in range(1, CLIENTS + 1)
+            store_clients.Client(env.base, number, group.pool, life.seed) for number in range(1, CLIENTS + 1)
         ]
         counts = store_clients.Counts(set(), set(), acks=[])
-        nemesis = Nemesis(group, ground, random.Random(life.seed))
+        nemesis = Nemesis(group, env, random.Random(life.seed))
         await _suffered(life, nemesis, clients, counts)
         result.faults = dict(nemesis.done)
         await group.agreed(group.names)
-        last = store_clients.Client(ground.base, 0, group.names, life.seed)
+        last = store_clients.Client(env.base, 0, group.names, life.seed)
         operations = [one for client in clients for one in client.operations]
         operations += await last.read_all()
         marks = await _marks(group)
@@ -291,21 +290,21 @@ async def lived(base: pathlib.Path, life: Life) -> Result:
     return result
 
 
-def _ground(stack: ExitStack, base: pathlib.Path, life: Life) -> Ground:
+def _create_env(stack: ExitStack, base: pathlib.Path, life: Life) -> RunEnv:
     names = [f"m{number}" for number in range(1, life.members + 2)]  # a spare member that may join
     network = stack.enter_context(store_network.Network(names)) if life.network else None
     if not life.power:
-        return Ground(base, network, None)
+        return RunEnv(base, network, None)
     disk = loop_disk.LoopDisk(base, DISK_MIB)
     stack.callback(disk.throw_away)
     (disk.path / "group").mkdir()
-    return Ground(disk.path / "group", network, disk)
+    return RunEnv(disk.path / "group", network, disk)
 
 
-def _group(stack: ExitStack, ground: Ground, life: Life) -> store_moves.Group:
-    network = ground.network
+def _group(stack: ExitStack, env: RunEnv, life: Life) -> store_moves.Group:
+    network = env.network
     hosts, inside = (None, None) if network is None else (network.hosts, network.inside())
-    group = store_moves.Group(ground.base, life.members, hosts, inside)
+    group = store_moves.Group(env.base, life.members, hosts, inside)
     stack.callback(group.end)
     return group
 

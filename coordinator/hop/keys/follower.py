@@ -61,7 +61,7 @@ class Follower:
         A site relay also passes the function `servers`. It reports which revision each of the relay's
         children has stored.
         """
-        self._copy, self._ground, self._cluster, self._servers = copy, ground, cluster, servers
+        self._copy, self._env, self._cluster, self._servers = copy, ground, cluster, servers
         self._route: Route | None = None
         self._keyring: signing.Keyring | None = None
         self._is_configured = False
@@ -104,7 +104,7 @@ class Follower:
         Return False if this process is not ready to receive published keys yet. Raises `SignatureError` or
         `ProtocolError` if the keys are invalid, and `OSError` if they cannot be stored.
         """
-        route, clock = self._route, self._ground.clock
+        route, clock = self._route, self._env.clock
         if route is None or not self._copy.loaded.is_set():
             return False
         update = msgspec.structs.replace(
@@ -137,7 +137,7 @@ class Follower:
                 order, first, self._failures, self._fallbacks = route.parents(), 0, 0, 0
             delay_s = backoff.delay_s(self._failures, RETRY_FIRST_S, RETRY_LIMIT_S)
             self._failures += 1
-            await anyio.sleep(self._ground.random.uniform(delay_s / 2, delay_s))
+            await anyio.sleep(self._env.random.uniform(delay_s / 2, delay_s))
 
     def _report(self, error: Exception) -> None:
         """Log a failure to update the published keys. The first failure of an outage is always logged. A later
@@ -152,9 +152,9 @@ class Follower:
         self, address: Address, route: Route, order: parent_search.Order, *, is_fallback: bool
     ) -> None:
         """Receive updates of the published keys from one parent, and return when it is time to try another parent."""
-        assert self._ground.own is not None
+        assert self._env.own is not None
         assert self._route is not None
-        clock, scope = self._ground.clock, self._scope
+        clock, scope = self._env.clock, self._scope
         questions: asyncio.Queue[messages.Update | Exception] = asyncio.Queue()
 
         def take(message: bytes) -> None:
@@ -174,7 +174,7 @@ class Follower:
         line.on_lost = lambda: questions.put_nowait(
             errors.UnreachableError("the connection for published keys was lost")
         )
-        await line.dial(address, self._ground.own, self._ground.local_address)
+        await line.dial(address, self._env.own, self._env.local_address)
         try:
             hello = self._receiver.hello(self._route.admission.raw, is_relay=self._servers is not None)
             line.send(msgspec.msgpack.encode(hello))
@@ -207,7 +207,7 @@ class Follower:
             raise errors.UnreachableError(
                 f"the parent denied the connection for published keys: {update.refusal[:200]}"
             )
-        trust, now = route.trust(), self._ground.clock.monotonic()
+        trust, now = route.trust(), self._env.clock.monotonic()
         if self._keyring is None or self._keyring.body is not trust:
             self._keyring = signing.Keyring(self._cluster, trust)
         new = self._receiver.take(update, self._keyring, route.admission.content.site, now)
@@ -245,7 +245,7 @@ class Follower:
     @property
     def _is_stale(self) -> bool:
         current = self._copy.verified
-        return current is None or current.age_s(self._ground.clock.monotonic()) > RECONSIDER_S
+        return current is None or current.age_s(self._env.clock.monotonic()) > RECONSIDER_S
 
 
 def _is_still_chosen(address: Address, before: parent_search.Order, now: parent_search.Order) -> bool:

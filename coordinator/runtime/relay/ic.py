@@ -97,7 +97,7 @@ class IcRole:
             self._body,
         )
         self._outboxes = forwarding.Forwarder(
-            self._home.ground(context), self._home.identity.server_id, self._content, self._parent
+            self._home.driver_env(context), self._home.identity.server_id, self._content, self._parent
         )
         receiver = courier.Receiver(
             context.role, self._home.identity.server_id, lambda: self._machine.intake, self._on_import,
@@ -131,7 +131,7 @@ class IcRole:
         self._relay = state_machine.Relay(me, content, body_cache, _any_document, floor=cache.load().accepted)
         self._relay.from_bundle = self._courier.answer
         self._timed = timed_relay.TimedRelay(self._relay)
-        self._driver = driver.Driver(self._timed, self._home.ground(context), self._perform, cache)
+        self._driver = driver.Driver(self._timed, self._home.driver_env(context), self._perform, cache)
         view = context.view()
         self._follow(
             view.body if self._prefers_server_document(view) else self._body(content.digest) or view.body

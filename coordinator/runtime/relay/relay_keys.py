@@ -47,7 +47,10 @@ class RelayKeys:
             service.Source(content, self._accepts, self._current), home.own, context.clock
         )
         self.follower = follower.Follower(
-            self.copy, home.ground(context), home.identity.cluster, lambda: self.service.report(self._site)
+            self.copy,
+            home.driver_env(context),
+            home.identity.cluster,
+            lambda: self.service.report(self._site),
         )
         self.copy.listeners.append(lambda: self.service.notify(self._site))
         self.copy.on_problem = context.changed

@@ -51,7 +51,7 @@ class DcRole:
         except errors.TiercastError as problem:
             raise server_state.refused(problem, "") from problem
         me = self._home.me(messages.ChildKind.DC, context)
-        self._link = mic_client.Upstream(me, self._home.content, self._home.ground(context))
+        self._link = mic_client.Upstream(me, self._home.content, self._home.driver_env(context))
         self._link.start(server_state.coordinators(self._home, context.view().body))
         context.background(self._watch)
         context.background(self._copy)

@@ -249,7 +249,7 @@ class MicRole:
     async def _stand_by(self, store: engine.MicStore) -> None:
         if self._driver is None:
             standby_driver = driver.Driver(
-                standby.Standby(self._mics.known), self._home.ground(self._context), _reject_output
+                standby.Standby(self._mics.known), self._home.driver_env(self._context), _reject_output
             )
             await self._listen(standby_driver, _reject_join)
             standby_driver.start()
@@ -312,7 +312,7 @@ class MicRole:
         await self._stop_listening("the store has moved")
         if distributor is not None:
             move_driver = driver.Driver(
-                distributor.machine, self._home.ground(self._context), distributor.perform
+                distributor.machine, self._home.driver_env(self._context), distributor.perform
             )
             await self._listen(move_driver, _reject_join)
             distributor.expected = self._relays
@@ -326,7 +326,7 @@ class MicRole:
             return None
         identity = self._home.identity
         active = etcd_relay.Active(store, identity.cluster, identity.server_id)
-        proxy = etcd_relay.Relay(active.find, self._home.ground(self._context).local_address, active.wait)
+        proxy = etcd_relay.Relay(active.find, self._home.driver_env(self._context).local_address, active.wait)
         endpoint = self._context.address, self._params.etcd_port
         self._context.background(functools.partial(proxy.run, *endpoint))
         return proxy
@@ -407,7 +407,7 @@ class MicRole:
         await export.attach(served.ctx, export.Source(home.root, backups, store.snapshot))
         await self._stop_listening("this coordinator is becoming the leader")
         self._move.copies.active = True
-        leader_driver = driver.Driver(served.machine, home.ground(context), served.perform)
+        leader_driver = driver.Driver(served.machine, home.driver_env(context), served.perform)
         key_publisher = publishing.Publisher(served.ctx, home.own)
         outboxes = outbox_service.Service(served.ctx, home.own)
         served.ctx.component(site_lines.Lines).connections = functools.partial(

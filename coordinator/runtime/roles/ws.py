@@ -70,7 +70,7 @@ class WsRole:
         except errors.TiercastError as problem:
             raise server_state.refused(problem, "") from problem
         me = self._home.me(messages.ChildKind.WS, context)
-        self._link = link = mic_client.Upstream(me, self._home.content, self._home.ground(context))
+        self._link = link = mic_client.Upstream(me, self._home.content, self._home.driver_env(context))
         link.start(server_state.coordinators(self._home, context.view().body))
         self._certificate = ws_certificate.Certificate(context, self._home, link)
         pair = self._certificate.kept() or self._certificate.here()

@@ -57,29 +57,29 @@ def adopt(ground: handover.StoreEnv, result: recovery.Found, into: access.Access
 
 
 def _into_raft(
-    ground: handover.StoreEnv, home: server_state.Home, result: recovery.Found, state: mvcc.State
+    env: handover.StoreEnv, home: server_state.Home, result: recovery.Found, state: mvcc.State
 ) -> str:
     header = snapshot.Header(snapshot.FORMAT, home.identity.cluster, result.end, ())
-    member = ground.random.token(membership.TOKEN_BYTES)
-    handover.begin(ground, home.identity.cluster, member, (member,), b"".join(snapshot.encode(header, state)))
-    text = _put_aside(ground)
-    member_setup.rename(ground.next, ground.layout.store)
+    member = env.random.token(membership.TOKEN_BYTES)
+    handover.begin(env, home.identity.cluster, member, (member,), b"".join(snapshot.encode(header, state)))
+    text = _put_aside(env)
+    member_setup.rename(env.next, env.layout.store)
     return text
 
 
-def _put_aside(ground: handover.StoreEnv) -> str:
+def _put_aside(env: handover.StoreEnv) -> str:
     """Move the files of the built-in Raft store aside, if there are any. Return a note that says where they are."""
-    if not ground.layout.store.exists():
+    if not env.layout.store.exists():
         return ""
-    aside = ground.layout.root / f"store.before-{ground.random.token(membership.TOKEN_BYTES)}"
-    with files.held(ground.layout.store) as store_files:
+    aside = env.layout.root / f"store.before-{env.random.token(membership.TOKEN_BYTES)}"
+    with files.held(env.layout.store) as store_files:
         has_journal = journal.exists(store_files)
-        member_setup.rename(ground.layout.store, aside)
+        member_setup.rename(env.layout.store, aside)
     return f"the old store's files are in {aside}" if has_journal else ""
 
 
 def _write_local_cache(
-    ground: handover.StoreEnv, home: server_state.Home, result: recovery.Found, values: Mapping[bytes, bytes]
+    env: handover.StoreEnv, home: server_state.Home, result: recovery.Found, values: Mapping[bytes, bytes]
 ) -> None:
     """Write the recovered configuration to the server's local configuration cache. Without this step, a server that
     has lost its cache would never start the coordinator.
@@ -93,7 +93,7 @@ def _write_local_cache(
     if keys.admission(me) in values:
         raws[mirror.ADMISSION_PREFIX + me] = values[keys.admission(me)]
     body = (model.digest(result.body), result.body)
-    ledger.Ledger(disk.DirectoryDisk(ground.layout.ledger)).store(raws, body, ())
+    ledger.Ledger(disk.DirectoryDisk(env.layout.ledger)).store(raws, body, ())
 
 
 def with_puts(state: mvcc.State, operations: tuple[commands.Put, ...]) -> mvcc.State:
@@ -105,10 +105,10 @@ def with_puts(state: mvcc.State, operations: tuple[commands.Put, ...]) -> mvcc.S
 
 
 def _puts(
-    ground: handover.StoreEnv, home: server_state.Home, result: recovery.Found
+    env: handover.StoreEnv, home: server_state.Home, result: recovery.Found
 ) -> tuple[commands.Put, ...]:
-    signer, wall = _signer(home.root, home.identity, result), ground.clock.wall()
-    rollout = names.RolloutId(f"r{result.version.revision}-{ground.random.token(ROLLOUT_BYTES)}")
+    signer, wall = _signer(home.root, home.identity, result), env.clock.wall()
+    rollout = names.RolloutId(f"r{result.version.revision}-{env.random.token(ROLLOUT_BYTES)}")
     record, target = _reissue(result, signer, rollout, wall)
     digest, expanded = record.content.digest, expansion.expand(model.decode(result.body))
     pending = (target.content.window and target.content.window.pending) or ()

@@ -141,7 +141,7 @@ def hand_over(
 
 
 async def _seal_and_snapshot(
-    ground: StoreEnv,
+    env: StoreEnv,
     home: server_state.Home,
     wanted: dict[names.ServerName, str],
     part: pathlib.Path,
@@ -149,7 +149,7 @@ async def _seal_and_snapshot(
     """Seal (permanently close) the old Raft group unless it is already sealed, and write its final snapshot to
     `part`. Return the members of the new group.
     """
-    store = await member_setup.open_store(ground.layout.store, home, ground.clock, ground.random)
+    store = await member_setup.open_store(env.layout.store, home, env.clock, env.random)
     async with store:
         with anyio.move_on_after(QUORUM_S):
             while not await _has_quorum(store):
@@ -165,7 +165,7 @@ async def _seal_and_snapshot(
         # discarded.
         if not store.sealed:
             seats = [
-                membership.Seat(ground.random.token(membership.TOKEN_BYTES), servers[name], address)
+                membership.Seat(env.random.token(membership.TOKEN_BYTES), servers[name], address)
                 for name, address in wanted.items()
             ]
             await store.seal(tuple(seat.member for seat in seats))
@@ -307,21 +307,21 @@ def join(ground: StoreEnv, content: HandOver) -> Iterator[str]:
     yield f"member    {own.member} of {len(seats)}"
 
 
-def _make_way(ground: StoreEnv, cluster: names.ClusterId, member: str) -> bool:
+def _make_way(env: StoreEnv, cluster: names.ClusterId, member: str) -> bool:
     """Clear the store's directory for the new store member `member`. If the directory holds a sealed (permanently
     closed) Raft group, that group's files are moved aside.
 
     Return True if the new member must still be created, and False if it already exists. Raises `InUseError` if the
     directory holds another group that is not sealed.
     """
-    member_setup.finish(ground.layout.store)
-    if not ground.layout.store.exists():
+    member_setup.finish(env.layout.store)
+    if not env.layout.store.exists():
         return True
-    with files.held(ground.layout.store) as store_files:
+    with files.held(env.layout.store) as store_files:
         identity = journal.identity(store_files)
         sealed = identity is not None and bool(files.read(store_files, cluster).state.sealed)
     if identity is None:
-        shutil.rmtree(ground.layout.store)
+        shutil.rmtree(env.layout.store)
         return True
     if identity.member == member:
         return False
@@ -329,9 +329,9 @@ def _make_way(ground: StoreEnv, cluster: names.ClusterId, member: str) -> bool:
         raise errors.InUseError(
             "this server already has a store from another Raft group, and that store was not handed "
             f"over (member {identity.member})",
-            hint=f"if the other Raft group is no longer in use, move {ground.layout.store} aside manually",
+            hint=f"if the other Raft group is no longer in use, move {env.layout.store} aside manually",
         )
-    member_setup.rename(ground.layout.store, ground.layout.root / f"store.before-{_short(identity.member)}")
+    member_setup.rename(env.layout.store, env.layout.root / f"store.before-{_short(identity.member)}")
     return True
 
 

@@ -264,14 +264,14 @@ def search(
 class _Search:
     """The sources that a recovery has found so far."""
 
-    def __init__(self, ground: handover.StoreEnv, state: mvcc.State, say: Callable[[str], None]) -> None:
-        self._ground, self._say = ground, say
-        home = server_state.load(ground.layout, ground.clock)
-        self.sources = [*_of_state(state, home), *_of_ledgers(ground, home), *_of_seed(home)]
+    def __init__(self, env: handover.StoreEnv, state: mvcc.State, say: Callable[[str], None]) -> None:
+        self._env, self._say = env, say
+        home = server_state.load(env.layout, env.clock)
+        self.sources = [*_of_state(state, home), *_of_ledgers(env, home), *_of_seed(home)]
         if home.content.target is not None:
             self.sources.append(Source("this server", home.content, home.body))
         home = _with_newest_admission(home, self.sources)
-        self.home = server_state.with_current_certificate(home, home.content.trust, ground.clock)
+        self.home = server_state.with_current_certificate(home, home.content.trust, env.clock)
         own = self.home.content.admissions.get(home.identity.server_id)
         self.server = names.ServerName("") if own is None else own.content.name
         self.running: dict[names.ServerName, Running] = {}
@@ -291,14 +291,14 @@ class _Search:
 
     def query(self, places: Sequence[fleet_query.Place]) -> None:
         """Query the `places` and the servers of the newest configuration, until no newer one lists more servers."""
-        ground = self._ground
+        env = self._env
         while places := [
             place
             for place in (*places, *_places(_best(self.sources), self.home))
             if place not in self._queried and place.server not in self.running
         ]:
             self._say(fleet_query.announced(places))
-            replies = anyio.run(fleet_query.ask, self.home, ground.clock, ground.random, places)
+            replies = anyio.run(fleet_query.ask, self.home, env.clock, env.random, places)
             self._queried.update(places)
             self.unanswered += [place.title for place in places if place not in replies]
             for reply in replies.values():
@@ -343,7 +343,7 @@ class _Search:
             listening.listen, at=at, limit_s=limit_s, missing=self._missing, say=self._say
         )
         home = msgspec.structs.replace(self.home, content=content)
-        responses = anyio.run(listen, home, self._ground.clock, self._ground.random)
+        responses = anyio.run(listen, home, self._env.clock, self._env.random)
         self.sources += _of_offers(responses)
         for trust in (content.trust, *responses.trusts.values()):
             self.sources.append(Source("", mirror.Content(trust, admissions=responses.admissions), None))
@@ -450,7 +450,7 @@ def _places(best: Source | None, home: server_state.Home) -> list[fleet_query.Pl
 
 
 def _read_stored(
-    ground: handover.StoreEnv, home: server_state.Home, file: pathlib.Path | None, into: access.Access | None
+    env: handover.StoreEnv, home: server_state.Home, file: pathlib.Path | None, into: access.Access | None
 ) -> tuple[mvcc.State, log.Position, str]:
     """Return the state in the snapshot `file` or, if no file is given, in the local store. If the store cannot be
     read, return an empty state and the reason.
@@ -467,7 +467,7 @@ def _read_stored(
         state, reason = etcd.stored(etcd_access, home.identity.cluster)
         return state, log.NOTHING, reason
     try:
-        with files.held(ground.layout.store) as store_files:
+        with files.held(env.layout.store) as store_files:
             image = files.read(store_files, home.identity.cluster)
     except (errors.NotFoundError, errors.DamagedError) as problem:
         state = mvcc.State() if into is None else etcd.stored(into, home.identity.cluster)[0]
@@ -510,12 +510,12 @@ def _of_seed(home: server_state.Home) -> tuple[Source, ...]:
     return (Source("the initial configuration", bootstrap.content(first, home.identity.cluster), first.body),)
 
 
-def _of_ledgers(ground: handover.StoreEnv, home: server_state.Home) -> Iterator[Source]:
+def _of_ledgers(env: handover.StoreEnv, home: server_state.Home) -> Iterator[Source]:
     """Yield the configurations that the site relays on this server have cached. A relay's cache also contains all
     membership records.
     """
     keyring = signing.Keyring.trusting(home.first_trust, home.identity.cluster)
-    for head in safe_files.find_own(ground.layout.state, ledger.HEAD):
+    for head in safe_files.find_own(env.layout.state, ledger.HEAD):
         cache = ledger.Ledger(disk.DirectoryDisk(head.parent))
         try:
             content = mirror.from_ledger(cache.load().objects, keyring)

@@ -52,7 +52,7 @@ class Releases:
         ground: driver.DriverEnv,
         feed: Callable[[events.Downloads | events.Stocked], None],
     ) -> None:
-        self._layout, self._shell, self._ground, self._feed = layout, shell, ground, feed
+        self._layout, self._shell, self._env, self._feed = layout, shell, ground, feed
         self._store = store.Store(layout.releases, read_only=True)
         self._wake = anyio.Event()
         self._jobs: dict[str, depot.Job] = {}
@@ -82,10 +82,8 @@ class Releases:
 
     async def run(self) -> None:
         """Fetch the needed artifacts and remove the unused ones until the task is cancelled."""
-        assert self._ground.own is not None
-        uplink = download.Uplink(
-            self._ground.own, self._ground.local_address, self._route, self._ground.clock
-        )
+        assert self._env.own is not None
+        uplink = download.Uplink(self._env.own, self._env.local_address, self._route, self._env.clock)
         async with anyio.create_task_group() as tasks:
             self._depot = depot.Depot(self._store, uplink, tasks.start_soon)
             while True:
@@ -160,7 +158,7 @@ class Releases:
     def _fetch(self, wanted: Mapping[str, Reference]) -> None:
         for digest in self._jobs.keys() - wanted.keys():
             self._jobs[digest].scope.cancel()
-        now = self._ground.clock.monotonic()
+        now = self._env.clock.monotonic()
         self._verified_at = {digest: time for digest, time in self._verified_at.items() if digest in wanted}
         for digest, reference in wanted.items():
             is_due = digest not in self._verified_at or now - self._verified_at[digest] > VERIFY_S
@@ -175,7 +173,7 @@ class Releases:
             self._errors[digest] = job.error
             await anyio.sleep(BUSY_S)
         elif not job.scope.cancel_called:
-            self._verified_at[digest] = self._ground.clock.monotonic()
+            self._verified_at[digest] = self._env.clock.monotonic()
         del self._jobs[digest]
         self.notify()
 
@@ -220,7 +218,7 @@ class Releases:
     def _is_tidy_due(self, wanted: Mapping[str, Reference]) -> bool:
         """Return whether to look for unused artifacts, which is costly and pointless after a change at another site."""
         acks = [(ack.role, ack.level, ack.code, ack.artifacts) for ack in self._shell.role_acks]
-        usage, now = (set(wanted), set(self._planned()), acks), self._ground.clock.monotonic()
+        usage, now = (set(wanted), set(self._planned()), acks), self._env.clock.monotonic()
         if usage != self._usage or self._jobs or self._errors:
             self._usage, self._usage_changed_at = usage, now
         if now >= self._usage_changed_at + SETTLING_S and now < self._tidied_at + TIDY_S:
@@ -259,7 +257,7 @@ class Releases:
         folder, history = disk.DirectoryDisk(self._store.root), dict[str, retention.Ran]()
         with contextlib.suppress(msgspec.DecodeError):
             history = msgspec.json.decode(folder.read(HISTORY) or b"{}", type=dict[str, retention.Ran])
-        updated = retention.remember(history, ready, roles, self._ground.clock.wall())
+        updated = retention.remember(history, ready, roles, self._env.clock.wall())
         if updated != history:
             with contextlib.suppress(OSError):  # on a full disk, removing unused versions matters most
                 folder.write(HISTORY, msgspec.json.encode(updated))

@@ -55,7 +55,7 @@ class Uplink:
     """Delivers the contents of a spool."""
 
     def __init__(self, stored: spool.Spool, ground: driver.DriverEnv) -> None:
-        self._spool, self._ground = stored, ground
+        self._spool, self._env = stored, ground
         self._route: Route | None = None
         self._checked: Route | None = None
         """The route on which the coordinator has last reported what its store holds of every outbox."""
@@ -99,7 +99,7 @@ class Uplink:
                 self._problem = redaction.reason(error)
                 delay_s = backoff.delay_s(self._failures, RETRY_FIRST_S, RETRY_LIMIT_S)
                 self._failures += 1
-                await anyio.sleep(self._ground.random.uniform(delay_s / 2, delay_s))
+                await anyio.sleep(self._env.random.uniform(delay_s / 2, delay_s))
 
     async def _try_parents(self) -> None:
         """Hold one session with the first parent that leads to the coordinator. Raises the first parent's failure."""
@@ -116,15 +116,13 @@ class Uplink:
         raise failures[0] if failures else errors.UnreachableError("the server has no parent")
 
     async def _deliver(self, address: streams.Address) -> None:
-        route, ground = self._route, self._ground
+        route, env = self._route, self._env
         assert route is not None
-        assert ground.own is not None
-        nonce = ground.random.token(16)
+        assert env.own is not None
+        nonce = env.random.token(16)
         hello = messages.Hello(route.admission.raw, nonce, route.me.claim())
         try:
-            async with pipe.dial(
-                address, ground.own, ground.local_address, pipe.Line(), route.parents
-            ) as parent:
+            async with pipe.dial(address, env.own, env.local_address, pipe.Line(), route.parents) as parent:
                 with anyio.fail_after(streams.OUTBOX.silent_s):
                     await parent.send(msgspec.msgpack.encode(hello))
                     session = sending.Session(nonce, _verified(await parent.receive(), route))
@@ -151,7 +149,7 @@ class Uplink:
     def _take(self, session: sending.Session, route: Route, following: messages.Receipt | None) -> None:
         """Process the first receipt of a session, or a following one."""
         stored = self._spool
-        report = following and session.confirm(following, self._ground.clock.monotonic())
+        report = following and session.confirm(following, self._env.clock.monotonic())
         receipt = self._receipt = session.receipt
         for template, outbox in receipt.outboxes.items():
             if template in stored.logs:
@@ -166,7 +164,7 @@ class Uplink:
         """Send batches until there has been nothing to do for `LINGER_S`, or until the route has changed."""
         reported, reported_at = None, -BACKLOG_S
         while self._route is not None and self._route.is_covered_by(route):
-            changed, now = self._spool.changed, self._ground.clock.monotonic()
+            changed, now = self._spool.changed, self._env.clock.monotonic()
             next_batch = functools.partial(self._next_batch, session, reported, now - reported_at)
             batch = await self._spool.use(next_batch) if session.may_send else None
             if batch is not None:
@@ -191,7 +189,7 @@ class Uplink:
         self, session: sending.Session, reported: backlog.Backlog | None, since_report_s: float
     ) -> messages.Batch | None:
         """Return the next batch, or None if there is nothing to send now. The outboxes and reports take turns."""
-        stored, now, entries, report = self._spool, self._ground.clock.monotonic(), None, None
+        stored, now, entries, report = self._spool, self._env.clock.monotonic(), None, None
         positions = {key: session.position(key) for key in stored.logs}
         self._turn += 1
         for template in _rotated(list(positions), self._turn):

@@ -65,8 +65,8 @@ class Own:
 def test_a_dial_that_breaks_in_an_unforeseen_way_has_failed() -> None:
     async def dial() -> list[object]:
         machine = Machine()
-        ground = driver.DriverEnv(clock.SystemClock(), clock.SystemRandom(), Own())
-        one = driver.Driver(machine, ground, lambda _output: None)
+        env = driver.DriverEnv(clock.SystemClock(), clock.SystemRandom(), Own())
+        one = driver.Driver(machine, env, lambda _output: None)
         one.start()
         with anyio.fail_after(5.0):
             await machine.answered.wait()
@@ -174,8 +174,8 @@ def test_no_output_is_carried_out_after_a_nested_output_has_failed() -> None:
             performed.append(output)
             one.act((events.Store(1, {}, None, ()),))
 
-        ground = driver.DriverEnv(clock.SystemClock(), clock.SystemRandom(), Own())
-        one = driver.Driver(Machine(), ground, perform, ledger.Ledger(FullDisk(errno.EIO)))
+        env = driver.DriverEnv(clock.SystemClock(), clock.SystemRandom(), Own())
+        one = driver.Driver(Machine(), env, perform, ledger.Ledger(FullDisk(errno.EIO)))
         one.act(("first", "second"))
         reported = performed, one.failed.done()
         await one.close("the test ends")

@@ -41,7 +41,7 @@ class Stand:
         content = mirror.Content(mirror.SignedTrust(raw, body))
         here = server_state.Home(self.disk, self.own.identity, raw, content, None, self.own)
         context = self.context()
-        link = mic_client.Upstream(here.me(messages.ChildKind.WS, context), content, here.ground(context))
+        link = mic_client.Upstream(here.me(messages.ChildKind.WS, context), content, here.driver_env(context))
         return ws_certificate.Certificate(context, here, link)
 
     def context(self) -> role.Context:

@@ -20,8 +20,8 @@ def content(revision):
 
 def server(root, newest=2):
     shell = types.SimpleNamespace(content=content(newest), running=types.SimpleNamespace(content=content(2)))
-    ground = types.SimpleNamespace(own=None, clock=mic_world.Clock(), random=mic_world.Random())
-    writes = local_writes.LocalWrites(settings.Layout(root), shell, ground)
+    env = types.SimpleNamespace(own=None, clock=mic_world.Clock(), random=mic_world.Random())
+    writes = local_writes.LocalWrites(settings.Layout(root), shell, env)
     writes._outboxes = {b"/kv/sales/a1/": "/kv/sales/{server}/"}
     writes._reports = {b"/kv/status/a1/": "/kv/status/{server}/"}
     return writes

@@ -95,9 +95,9 @@ class Stand:
         machine = self.made.shell()
         machine.handle(shell_events.Begin(), 0.0)
         own = credentials.Credentials(authority.Identity.load(self.disk), self.clock)
-        ground = driver.DriverEnv(self.clock, mic_world.Random(), own)
+        env = driver.DriverEnv(self.clock, mic_world.Random(), own)
         acting = cast("Any", Acting(machine))
-        used = servershell_certificate_renewal.Renewing(self.layout, ground, machine, acting, self.ask)
+        used = servershell_certificate_renewal.Renewing(self.layout, env, machine, acting, self.ask)
         if new_key is not None:
             used.ask_now(new_key=new_key)
         async with anyio.create_task_group() as tasks:
@@ -273,9 +273,9 @@ async def test_a_clock_that_is_minutes_off_the_coordinators_is_reported(
         machine.handle(events.FrameReceived(link, beat), stand.clock.monotonic())
     stand.clock.ahead_s = ahead_s
     own = credentials.Credentials(authority.Identity.load(stand.disk), stand.clock)
-    ground = driver.DriverEnv(stand.clock, mic_world.Random(), own)
+    env = driver.DriverEnv(stand.clock, mic_world.Random(), own)
     used = servershell_certificate_renewal.Renewing(
-        stand.layout, ground, machine, cast("Any", Acting(machine)), stand.ask
+        stand.layout, env, machine, cast("Any", Acting(machine)), stand.ask
     )
     detail = machine.status(stand.clock.monotonic()).detail
     assert detail == "" if not expected_text else f"{messages.CLOCK}: " in detail
