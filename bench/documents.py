@@ -167,10 +167,12 @@ def _of_source(servers: int, folder: pathlib.Path) -> Mapping[str, _Act]:
     }
 
 
-def _steps(before: model.Document, after: model.Document, known: role.Catalogue) -> steps.Way:
+def _steps(before: model.Document, after: model.Document, known: role.Catalogue) -> steps.MigrationPlan:
     """Plan all steps of a migration."""
     before, after = _fresh(before), _fresh(after)
-    migration = steps.way(before, after, kinds.Observed(known, (transition.Live(None, before),), today=TODAY))
+    migration = steps.plan_migration(
+        before, after, kinds.Observed(known, (transition.Live(None, before),), today=TODAY)
+    )
     assert migration.steps, migration.refusals
     assert not migration.refusals, migration.refusals
     return migration

@@ -16,7 +16,7 @@ from coordinator.support import wording
 NAMED = 3
 
 
-class Way(msgspec.Struct, frozen=True):
+class AdminEndpoint(msgspec.Struct, frozen=True):
     """An admin endpoint: a web role that serves the administration API."""
 
     role: names.RoleName
@@ -45,7 +45,7 @@ class Lost(msgspec.Struct, frozen=True):
     steps: tuple[str, ...] = ()
 
 
-def ways(expanded: expansion.Expanded) -> tuple[Way, ...]:
+def endpoints(expanded: expansion.Expanded) -> tuple[AdminEndpoint, ...]:
     """Return the endpoints of the administration API, sorted by the `order` of their roles. Every web server on the
     master site serves that API. A web server on another site serves it only if the role has `admin: true`.
     """
@@ -55,14 +55,14 @@ def ways(expanded: expansion.Expanded) -> tuple[Way, ...]:
         if placed.server is None or not (placed.site == master or placed.params.get("admin") is True):
             continue
         former = expansion.listens(expanded.document.servers[placed.server], placed.interface)[1:]
-        result.append(Way(placed.name, placed.server, placed.address, port(placed), former))
+        result.append(AdminEndpoint(placed.name, placed.server, placed.address, port(placed), former))
     return tuple(result)
 
 
 def serves_every_site(expanded: expansion.Expanded, placed: expansion.PlacedRole) -> bool:
     """Return whether a role is a coordinator, a domain centre, or a web role with the administration API."""
     if placed.type == core_params.WS:
-        return any(endpoint.role == placed.name for endpoint in ways(expanded))
+        return any(endpoint.role == placed.name for endpoint in endpoints(expanded))
     return placed.type in {core_params.MIC, core_params.DC}
 
 
@@ -72,14 +72,14 @@ def port(placed: expansion.PlacedRole) -> int:
     return configured_port if isinstance(configured_port, int) else limits.PORT_WS
 
 
-def linked(some: tuple[Way, ...], away: frozenset[names.ServerName]) -> tuple[Way, ...]:
+def linked(some: tuple[AdminEndpoint, ...], away: frozenset[names.ServerName]) -> tuple[AdminEndpoint, ...]:
     """Return the admin endpoints on connected servers. If none of the endpoints is on a connected server, return
     all of them. `away` lists the offline servers.
     """
     return tuple(endpoint for endpoint in some if endpoint.server not in away) or some
 
 
-def places(some: Iterable[Way]) -> frozenset[tuple[str, int]]:
+def places(some: Iterable[AdminEndpoint]) -> frozenset[tuple[str, int]]:
     """Return every address and port on which the endpoints listen, including previous addresses."""
     return frozenset(
         (address, endpoint.port) for endpoint in some for address in (endpoint.address, *endpoint.former)
@@ -90,7 +90,7 @@ def lost(between: document_pair.Pair) -> Lost | None:
     """Check whether a change would lock administrators out of the API (rule D12). Return the reason, or None if a
     working admin endpoint remains.
     """
-    entry, old, new = between.entry, ways(between.old), ways(between.new)
+    entry, old, new = between.entry, endpoints(between.old), endpoints(between.new)
     if entry is None or not old:
         return None
     through = (
@@ -111,11 +111,11 @@ def lost(between: document_pair.Pair) -> Lost | None:
     return None
 
 
-def _forwarded_request(endpoint: Way, through: document_pair.Through) -> bool:
+def _forwarded_request(endpoint: AdminEndpoint, through: document_pair.Through) -> bool:
     return (endpoint.server, endpoint.role) == (through.server, through.role)
 
 
-def _no_endpoint_left(old: tuple[Way, ...]) -> Lost:
+def _no_endpoint_left(old: tuple[AdminEndpoint, ...]) -> Lost:
     return Lost(
         f"no web server would serve the administration API (currently {_listed(old)}), so administrators could not connect",
         (
@@ -125,18 +125,18 @@ def _no_endpoint_left(old: tuple[Way, ...]) -> Lost:
     )
 
 
-def _all_endpoints_replaced(answering: tuple[Way, ...], new: tuple[Way, ...]) -> Lost:
+def _all_endpoints_replaced(answering: tuple[AdminEndpoint, ...], new: tuple[AdminEndpoint, ...]) -> Lost:
     return Lost(
         f"every working admin endpoint would be removed ({_listed(answering)}) before a new endpoint has been tested ({_listed(new)})"
     )
 
 
-def _own_endpoint_removed(through: Way, staying: tuple[Way, ...]) -> Lost:
+def _own_endpoint_removed(through: AdminEndpoint, staying: tuple[AdminEndpoint, ...]) -> Lost:
     return Lost(
         f"this request came through {_listed((through,))}, which would be removed, so the command could not follow the rollout",
         (f"send the request through an endpoint that remains: --server {staying[0].url}",),
     )
 
 
-def _listed(endpoints: Iterable[Way]) -> str:
+def _listed(endpoints: Iterable[AdminEndpoint]) -> str:
     return wording.listing((f"{endpoint.role} at {endpoint.url}" for endpoint in endpoints), NAMED)

@@ -157,7 +157,7 @@ class Upstream:
         coordinator could reject the connection's other requests.
         """
         accepted = self._machine.asks.accepted
-        return max(accepted // 2, accepted - limits.ASKS_UNDER_WAY)
+        return max(accepted // 2, accepted - limits.REQUESTS_IN_FLIGHT)
 
     @property
     def linked(self) -> bool:

@@ -55,7 +55,7 @@ class _Incoming:
         self.link: link.Link | None = None
         self._connected = connected
 
-    def give_way(self) -> None:
+    def evict(self) -> None:
         """Evict this unauthenticated connection, so that a source address with fewer connections can connect."""
         if self.link is not None:
             self.link.drop("evicted: too many unauthenticated connections")
@@ -183,7 +183,7 @@ class Server:
         connected.setblocking(False)
         incoming = _Incoming(connected)
         before = self._unknown.pushed_out
-        incoming.ticket = self._unknown.enter(connection_limit.of_one(source), incoming.give_way)
+        incoming.ticket = self._unknown.enter(connection_limit.of_one(source), incoming.evict)
         self._log_crowded(source, crowded=self._unknown.pushed_out > before)
         task = self._loop.create_task(self._attend(connected, incoming))
         self._handlers.add(task)

@@ -26,7 +26,7 @@ from coordinator.mic.config import drafts, returning, running_system
 from coordinator.mic.holds import verbs
 from coordinator.mic.jobs import collector
 from coordinator.mic.members import finish
-from coordinator.mic.migration import ways_in
+from coordinator.mic.migration import admin_endpoints
 from coordinator.mic.monitoring import rollout_trace
 from coordinator.mic.people import domain_roster, login_attempts
 from coordinator.mic.problems import notifying
@@ -309,7 +309,7 @@ class Mic:
         now = self.ctx.clock.monotonic()
         self.ctx.act(self.ctx.master.answer(request.link, request.id, code, data, now))
         if request.verb == base.Verb.MIGRATION and request.link in self.ctx.master.publisher.children:
-            ways_in.followed(self.ctx)
+            admin_endpoints.followed(self.ctx)
         self.ctx.publish_owed()
 
     async def _handle_forwarded_write(self, data: bytes) -> tuple[str, bytes]:
@@ -368,7 +368,7 @@ class Mic:
 
         async def act(ctx: context.RequestContext, caller: context.Caller) -> msgspec.Struct:
             caller = msgspec.structs.replace(caller, entry=entry)
-            ways_in.note(ctx, caller)
+            admin_endpoints.note(ctx, caller)
             return await dispatch.VERBS[base.Verb(verb)](ctx, caller, call.body)
 
         return await self.on_behalf(call, verb, act, over)

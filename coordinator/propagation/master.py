@@ -386,7 +386,7 @@ class Master:
         facts = self.convergence.facts.get(server)
         if facts is not None and facts.links:
             return next(reversed(facts.links))
-        return self.sightings.way(server)
+        return self.sightings.route_to(server)
 
     def _process(self, inner: tuple[_Inner, ...], now: float) -> tuple[Output, ...]:
         outputs: list[Output] = []

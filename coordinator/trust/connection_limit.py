@@ -63,10 +63,10 @@ class Crowd:
             return False
         largest = max(self._by_source.values(), key=len)
         own = self._by_source.get(source, largest)
-        ticket, give_way = next(iter((own if len(own) == len(largest) else largest).items()))
+        ticket, evict = next(iter((own if len(own) == len(largest) else largest).items()))
         self.leave(ticket)
         self.pushed_out += 1
-        give_way()
+        evict()
         return True
 
 

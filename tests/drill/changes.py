@@ -57,8 +57,8 @@ def _window(chain, open_at, new):
 
 
 def _kinds_of_release(chain):
-    ways = ["now", "staged", "staged", "window-nowhere", *(f"window-{name}" for name in chain.branches)]
-    return [(target, way) for target in ("all", "all", *chain.branches) for way in ways]
+    methods = ["now", "staged", "staged", "window-nowhere", *(f"window-{name}" for name in chain.branches)]
+    return [(target, method) for target in ("all", "all", *chain.branches) for method in methods]
 
 
 @step(_kinds_of_release, weight=5)

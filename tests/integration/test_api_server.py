@@ -215,7 +215,7 @@ async def test_a_body_announced_as_too_large_is_refused_before_it_is_sent() -> N
     assert mic.calls == []
 
 
-async def test_a_body_that_grows_too_large_on_the_way_is_refused() -> None:
+async def test_a_body_that_exceeds_the_limit_during_the_upload_is_rejected() -> None:
     head = f"POST {CFG}/rollback HTTP/1.1\nHost: x\nContent-Type: application/json\nTransfer-Encoding: chunked\n\n"
     size = routes.Body.SMALL.size_bytes + 1
     async with serving(fake_mic.FakeUpstream()) as client:
@@ -333,19 +333,19 @@ class Waiting:
 
     def __init__(self) -> None:
         self.go = anyio.Event()
-        self.under_way = 0
+        self.in_flight = 0
 
     async def ask(self, _verb: str, _data: bytes) -> tuple[str, bytes]:
-        self.under_way += 1
+        self.in_flight += 1
         try:
             await self.go.wait()
         finally:
-            self.under_way -= 1
+            self.in_flight -= 1
         return "", msgspec.json.encode(fake_mic.rollout())
 
     async def until(self, count: int) -> None:
         with anyio.fail_after(30):
-            while self.under_way != count:
+            while self.in_flight != count:
                 await anyio.sleep(0.01)
 
 

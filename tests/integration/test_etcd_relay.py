@@ -30,7 +30,7 @@ async def connected(port: int) -> anyio.abc.SocketStream:
                 await anyio.sleep(0.01)
 
 
-async def test_bytes_go_both_ways_until_either_end_closes() -> None:
+async def test_bytes_flow_in_both_directions_until_either_end_closes() -> None:
     active, standby = ports.several(2)
 
     async def find() -> endpoints.Endpoint | None:

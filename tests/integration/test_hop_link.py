@@ -69,7 +69,7 @@ def large(size: int) -> messages.Chunk:
     return messages.Chunk(names.Digest("d"), "", 0, size, size, b"x" * size)
 
 
-def test_frames_go_both_ways_between_peers_who_know_each_other(run: Run, ours: authority.Authority) -> None:
+def test_authenticated_peers_exchange_frames_in_both_directions(run: Run, ours: authority.Authority) -> None:
     async def main() -> None:
         async with listening(ours) as (server, parent):
             parent.echo, child = True, linkends.Recorder()

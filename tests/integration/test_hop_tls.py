@@ -83,7 +83,7 @@ async def linked(serves):
         await asyncio.gather(ours.lost, theirs.lost)
 
 
-async def test_much_data_goes_both_ways_and_the_writer_is_paused_meanwhile(serves):
+async def test_a_large_transfer_in_both_directions_pauses_the_writer(serves):
     async with linked(serves) as (ours, theirs):
         ours.transport.write(MUCH)
         theirs.transport.write(MUCH)

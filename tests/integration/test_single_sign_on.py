@@ -232,7 +232,7 @@ async def test_claims_may_be_nested_or_come_from_the_userinfo_endpoint(system):
     assert (await system.who(await system.token("bea")))["role"] == "administrator"
 
 
-async def test_each_way_of_client_authentication_works_and_a_wrong_secret_is_not_shown(system):
+async def test_each_client_authentication_method_works_and_a_wrong_secret_is_not_shown(system):
     await system.ok(Verb.SECRET_PUT, secrets.Put(name="sso/client", value=b"mistyped-value"))
     code, problem = await system.login()
     assert (code, "client secret" in problem["detail"]) == ("unauthenticated", True)
@@ -281,7 +281,7 @@ async def test_site_limits_and_scopes_apply_and_follow_the_mapping(system):
     assert await system.who(token) == "unauthenticated"
 
 
-async def test_sessions_expire_and_can_be_ended_in_every_way(system):
+async def test_sessions_expire_and_every_method_of_ending_them_works(system):
     await system.ok(Verb.SSO_CONFIGURE, sso.Configure(session_ttl_s=60.0))
     for end in (
         lambda token: system.ok(Verb.LOGOUT, token=token),
@@ -405,7 +405,7 @@ async def test_local_accounts_and_sessions_work_while_the_provider_is_down_or_ha
         release.wait()
 
     system.provider.intercept = hang
-    monkeypatch.setattr(limits, "SSO_CALLS_UNDER_WAY", 1)
+    monkeypatch.setattr(limits, "SSO_CALLS_IN_FLIGHT", 1)
     monkeypatch.setattr(limits, "SSO_PROVIDER_S", 3600.0)
     try:
         async with anyio.create_task_group() as tasks:

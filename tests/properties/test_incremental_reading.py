@@ -76,7 +76,7 @@ def sources(*edits):
     return [reading.Source("system.json", json.dumps(source_documents.data(THIRD, *edits)).encode())]
 
 
-def check_both_ways(files, memo, earlier=None):
+def check_full_and_incremental(files, memo, earlier=None):
     """Return the document if it is valid."""
     result, whole = reading.check(files, CATALOGUE, memo=memo), reading.check(files, CATALOGUE)
     assert result.findings == whole.findings
@@ -112,9 +112,9 @@ def check_difference(old, new):
 @hypothesis.given(st.lists(st.sampled_from(EDITS), min_size=2, max_size=6))
 def test_a_series_of_edits_gives_the_same_results_with_and_without_a_memo(edits):
     memo, kept = reading.Memo(), []
-    history = [check_both_ways(sources(), memo)]
+    history = [check_full_and_incremental(sources(), memo)]
     for edit in edits:
-        if document := check_both_ways(sources(*kept, edit), memo, history[-1]):
+        if document := check_full_and_incremental(sources(*kept, edit), memo, history[-1]):
             check_difference(history[-1], document)
             kept.append(edit)
             history.append(document)
@@ -129,8 +129,8 @@ def test_a_series_of_edits_gives_the_same_results_with_and_without_a_memo(edits)
 @pytest.mark.parametrize("edit", ["{labels: {ring: late}}", "{roles: {pg: {enabled: false}}}", "null"])
 def test_a_file_that_lists_the_roles_of_another_site_follows_that_site(template, edit):
     memo = reading.Memo()
-    check_both_ways(sources(template), memo)
-    check_both_ways(sources(template, f"sites: {{b002: {edit}}}"), memo)
+    check_full_and_incremental(sources(template), memo)
+    check_full_and_incremental(sources(template, f"sites: {{b002: {edit}}}"), memo)
 
 
 def test_a_change_at_one_site_compiles_and_validates_only_that_site(monkeypatch):
@@ -157,5 +157,5 @@ def test_the_limits_count_the_unchanged_sites_too(monkeypatch, module, limit, va
             f"c{n}": {"like": "branch", "servers": {"a": f"10.2.{n}.1", "b": f"10.2.{n}.2"}}
             for n in range(count)
         }
-        outcomes.add(check_both_ways(sources({"sites": sites}), memo) is None)
+        outcomes.add(check_full_and_incremental(sources({"sites": sites}), memo) is None)
     assert outcomes == {False, True}

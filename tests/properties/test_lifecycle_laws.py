@@ -29,7 +29,7 @@ class AnyHistory(RuleBasedStateMachine):
         self.wanted: dict[names.RoleName, events.WantedRole] = {}
         self.truth: dict[names.RoleName, events.WantedRole] = {}
         self.health: dict[names.RoleName, role.Health] = {}
-        self.under_way: dict[names.RoleName, events.RoleOutput] = {}
+        self.in_progress: dict[names.RoleName, events.RoleOutput] = {}
         self.cancelled: set[names.RoleName] = set()
         self.ack: acks.NodeAck | None = None
 
@@ -39,14 +39,14 @@ class AnyHistory(RuleBasedStateMachine):
                 case events.Acked(ack=ack):
                     self.ack = ack
                 case events.Start(name=name) | events.Apply(name=name) | events.Stop(name=name):
-                    assert name not in self.under_way
+                    assert name not in self.in_progress
                     assert (name in self.truth) != isinstance(act, events.Start)
                     if isinstance(act, events.Apply):
                         assert act.old == self.truth[name]
-                    self.under_way[name] = act
+                    self.in_progress[name] = act
                     self.cancelled.discard(name)
                 case events.Cancel(name=name):
-                    assert isinstance(self.under_way[name], events.Start | events.Apply)
+                    assert isinstance(self.in_progress[name], events.Start | events.Apply)
                     self.cancelled.add(name)
                 case _:
                     pass
@@ -58,11 +58,11 @@ class AnyHistory(RuleBasedStateMachine):
         view = role.View(names.Version(1, self.revision), names.Digest("0" * 64), b"")
         self.feed(events.Configured(view, tuple(self.wanted.values())))
 
-    @precondition(lambda self: self.under_way)
+    @precondition(lambda self: self.in_progress)
     @rule(data=st.data())
     def answer(self, data: st.DataObject) -> None:
-        name = data.draw(st.sampled_from(sorted(self.under_way)))
-        act = self.under_way.pop(name)
+        name = data.draw(st.sampled_from(sorted(self.in_progress)))
+        act = self.in_progress.pop(name)
         match act:
             case events.Start() | events.Apply() if name in self.cancelled and data.draw(st.booleans()):
                 self.feed(events.RoleCancelled(name))
@@ -126,29 +126,29 @@ class AnyHistory(RuleBasedStateMachine):
             runs = self.truth.get(ack.role) == self.wanted[ack.role]
             if ack.level >= messages.Level.APPLIED:
                 assert runs
-                assert ack.role not in self.under_way
+                assert ack.role not in self.in_progress
             assert (ack.level is messages.Level.READY) <= (
                 runs and self.health[ack.role] is role.Health.HEALTHY
             )
 
     @invariant()
-    def whoever_falls_short_says_why_or_is_on_its_way(self) -> None:
+    def a_role_that_is_not_ready_gives_a_reason_or_is_in_progress(self) -> None:
         for ack in self.ack.roles if self.ack else ():
             if ack.level < messages.Level.APPLIED and ack.outcome is messages.Outcome.OK:
-                assert ack.role in self.under_way
+                assert ack.role in self.in_progress
 
     @invariant()
     def whoever_runs_nothing_will_be_tried_again(self) -> None:
         for name, one in self.machine.slots.items():
             if one.phase is role_state.Phase.DOWN:
-                assert name not in self.under_way
+                assert name not in self.in_progress
                 assert one.deadline is not None
 
     def teardown(self) -> None:
         """Once the roles behave and somebody says retry, everything wanted is ready and nothing else runs."""
         for _ in range(8):
-            for name, act in tuple(self.under_way.items()):
-                del self.under_way[name]
+            for name, act in tuple(self.in_progress.items()):
+                del self.in_progress[name]
                 match act:
                     case events.Start(wanted=params):
                         self.runs(name, params, events.RoleStarted(name))

@@ -179,7 +179,7 @@ def _goal(changes: Sequence[str]) -> model.Document | None:
 def _check(goal: model.Document) -> None:
     """Every step is valid, leads to the goal and back, and starts no program elsewhere without its data."""
     before = _base()
-    made = steps.way(before, goal, _seen(before))
+    made = steps.plan_migration(before, goal, _seen(before))
     if any(
         refusal.rule == "D12" for refusal in made.refusals
     ):  # a remote ws does not count as an admin endpoint
@@ -191,7 +191,7 @@ def _check(goal: model.Document) -> None:
         assert not _wrong(step.document)
         members = members if step.action is None else step.action.arguments["members"]
         for end in (goal, before):
-            rest = steps.way(step.document, end, _seen(step.document, members=members))
+            rest = steps.plan_migration(step.document, end, _seen(step.document, members=members))
             assert not rest.refusals, (end == goal, rest.refusals)
         placed = expansion.expand(step.document).roles["db"]
         if placed.running:
@@ -218,7 +218,7 @@ def test_several_kinds_of_moves_in_one_document_have_steps(changes: list[str]) -
 def test_an_address_is_taken_once_the_other_server_has_left_it() -> None:
     """Also while only an older document, which some server still holds, has it there."""
     before, goal = _base(), _base(_taken)
-    documents = [step.document for step in steps.way(before, goal, _seen(before)).steps]
+    documents = [step.document for step in steps.plan_migration(before, goal, _seen(before)).steps]
     at = [
         [
             name
@@ -238,7 +238,7 @@ def test_servers_that_exchange_their_addresses_get_a_migration_plan() -> None:
         _address("n2", "10.2.0.11")(plain)
 
     before = _base()
-    refusals = steps.way(before, _base(exchanged), _seen(before)).refusals
+    refusals = steps.plan_migration(before, _base(exchanged), _seen(before)).refusals
     assert [refusal.steps for refusal in refusals] == [
         ("give n1 an unused address, and apply", "then apply this document")
     ]

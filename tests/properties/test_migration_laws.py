@@ -65,7 +65,7 @@ def seen(*documents: model.Document) -> kinds.Observed:
 @settings(max_examples=40)
 @given(changed())
 def test_steps_are_valid_safe_beside_each_other_and_end_at_the_goal(goal: model.Document) -> None:
-    made = steps.way(BEFORE, goal, seen(BEFORE))
+    made = steps.plan_migration(BEFORE, goal, seen(BEFORE))
     assert not made.refusals, made.refusals
     active = BEFORE
     for step in made.steps:
@@ -82,9 +82,9 @@ def test_steps_are_valid_safe_beside_each_other_and_end_at_the_goal(goal: model.
 @settings(max_examples=25)
 @given(changed())
 def test_a_migration_goes_on_from_every_step_and_can_go_back_from_it(goal: model.Document) -> None:
-    for step in steps.way(BEFORE, goal, seen(BEFORE)).steps:
+    for step in steps.plan_migration(BEFORE, goal, seen(BEFORE)).steps:
         for end in (goal, BEFORE):
-            rest = steps.way(step.document, end, seen(step.document))
+            rest = steps.plan_migration(step.document, end, seen(step.document))
             assert not rest.refusals, rest.refusals
             assert (rest.steps[-1].document if rest.steps else step.document) == end
 
@@ -92,7 +92,7 @@ def test_a_migration_goes_on_from_every_step_and_can_go_back_from_it(goal: model
 @settings(max_examples=25)
 @given(changed())
 def test_no_step_follows_while_a_server_holds_what_the_step_would_strand(goal: model.Document) -> None:
-    made = steps.way(BEFORE, goal, seen(BEFORE)).steps
+    made = steps.plan_migration(BEFORE, goal, seen(BEFORE)).steps
     if len(made) > 1:
         outcome = steps.next_step(made[0].document, goal, seen(made[0].document, BEFORE))
         if isinstance(outcome, steps.Step):  # the next few servers, whose old addresses stay too

@@ -394,9 +394,9 @@ class Asker:
         match word:
             case "ask":
                 self.request_count += 1
-                way = None if number == 5 else link
+                route = None if number == 5 else link
                 return self.machine.ask(
-                    requests.Owner(None, self.request_count), way, "status", "s1", b"", self.now
+                    requests.Owner(None, self.request_count), route, "status", "s1", b"", self.now
                 )
             case "answer" | "part":
                 return self.machine.answered(there, messages.Answer(ask_id, "", word == "answer", b"x"))

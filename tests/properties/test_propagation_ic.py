@@ -64,7 +64,7 @@ def test_an_ack_without_outputs_changes_neither_what_is_due_nor_when(
 
 
 @given(st.lists(ACK, max_size=8))
-def test_a_server_is_timed_alike_by_either_way_of_its_ack(
+def test_the_fast_and_the_general_path_time_an_ack_alike(
     reports: list[tuple[int, messages.Level, messages.Outcome, int, float]],
 ) -> None:
     made, took = signed(), []
@@ -114,7 +114,9 @@ BEAT = st.tuples(st.sampled_from(sorted(CHILDREN)), st.integers(0, 2), st.intege
 
 
 @given(st.lists(BEAT, max_size=8))
-def test_a_heartbeat_is_handled_alike_by_either_way(reports: list[tuple[int, int, int, float]]) -> None:
+def test_the_fast_and_the_general_path_handle_a_heartbeat_alike(
+    reports: list[tuple[int, int, int, float]],
+) -> None:
     made, left = signed(), []
     for shortest in (True, False):
         machine, now, outputs = made.ic(), 2.0, list[object]()
@@ -132,7 +134,7 @@ def test_a_heartbeat_is_handled_alike_by_either_way(reports: list[tuple[int, int
 
 
 @given(st.lists(st.tuples(st.sampled_from(sorted(CHILDREN)), *[st.booleans()] * 3), max_size=12))
-def test_heartbeats_of_servers_that_have_acked_are_handled_alike_by_either_way(reports):
+def test_both_paths_handle_heartbeats_of_acknowledged_servers_alike(reports):
     made, left = signed(), []
     for shortest in (True, False):
         machine, outputs = made.ic(), []

@@ -281,7 +281,7 @@ def test_no_more_than_so_many_are_inside_at_once_however_many_sources_they_have(
     anyio.run(main)
 
 
-def test_whoever_comes_in_and_asks_nothing_gives_way_to_whoever_does() -> None:
+def test_an_idle_connection_is_evicted_for_one_with_a_request() -> None:
     """Sixteen of them kept a site from being set up, five seconds at a time."""
 
     def act(stage: Stage) -> None:

@@ -85,4 +85,4 @@ async def _ic_speaks_for(served: service.Mic, tree: mic_world.Tree, server: name
     tree.connect_relay("icc1", mic_world.FIRST, server)
     facts = served.ctx.master.convergence.facts.get(server)
     assert facts is None or not facts.links
-    assert served.ctx.master.sightings.way(server) is None
+    assert served.ctx.master.sightings.route_to(server) is None

@@ -219,24 +219,24 @@ def test_empty_request_parts_use_no_memory(made: cluster.Cluster) -> None:
 @pytest.mark.parametrize(
     ("size", "most"),
     [
-        (0, limits.ASKS_UNDER_WAY + limits.ASKS_WAITING),
-        (limits.ASK_WAITING_BYTES + 1, limits.ASKS_UNDER_WAY),
+        (0, limits.REQUESTS_IN_FLIGHT + limits.ASKS_WAITING),
+        (limits.ASK_WAITING_BYTES + 1, limits.REQUESTS_IN_FLIGHT),
     ],
 )
-def test_of_ten_thousand_requests_a_link_has_only_a_few_under_way(
+def test_of_ten_thousand_requests_a_connection_has_only_a_few_in_flight(
     made: cluster.Cluster, size: int, most: int
 ) -> None:
     served = made.mic()
     cluster.come(served, 1, cluster.sid("n1"), made.hello(KINDS.WS, "ws2", "n1"))
-    under_way, busy = 0, 0
+    in_flight, busy = 0, 0
     for number in range(10_000):
         outputs = cluster.hear(served, 1, messages.Ask(number, "cfg.status", "", True, bytes(size)))
-        under_way += sum(isinstance(one, requests.RequestReceived) for one in outputs)
+        in_flight += sum(isinstance(one, requests.RequestReceived) for one in outputs)
         busy += sum(
             isinstance(f, messages.Answer) and f.code == requests.BUSY
             for f in cluster.sent_frames(outputs, messages.Answer)
         )
-    assert (under_way, busy) == (most, 10_000 - most)
+    assert (in_flight, busy) == (most, 10_000 - most)
     answered = served.answer(names.LinkId(1), 0, "", b"", 1.0)
     assert cluster.sent_frames(answered, messages.Answer)
     again = cluster.hear(served, 1, messages.Ask(10_001, "cfg.status", "", True, bytes(size)))
@@ -413,7 +413,7 @@ def test_a_pull_of_a_missing_body_gets_no_response(made: cluster.Cluster, offset
         assert cluster.hear(served, 1, messages.Pull(digest, "", offset)) == () or offset == 0
 
 
-def test_a_child_that_pulls_without_end_has_one_piece_under_way(made: cluster.Cluster) -> None:
+def test_a_child_that_pulls_without_end_has_one_chunk_in_flight(made: cluster.Cluster) -> None:
     served = made.ic()
     come_as_shell(made, served, 1, "n2")
     pull = messages.Pull(made.digest, "", 0)

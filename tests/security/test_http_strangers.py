@@ -285,7 +285,7 @@ async def test_whoever_comes_and_goes_is_not_kept(monkeypatch: pytest.MonkeyPatc
                 await anyio.sleep(TICK_S)
 
 
-async def test_whoever_connects_and_says_nothing_gives_way_to_whoever_does_not_crowd(
+async def test_silent_connections_are_evicted_for_clients_of_other_sources(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """They kept everybody else out, for ten seconds at a time, again and again."""
@@ -315,7 +315,7 @@ async def test_who_is_being_answered_is_not_disturbed_by_a_crowd(monkeypatch: py
             await stream.aclose()
 
 
-async def test_handshakes_that_never_end_are_counted_and_give_way(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_unfinished_handshakes_are_counted_and_evicted(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(connections, "CONNECTIONS", 3)
     wall, key = clock.SystemClock().wall(), certificates.new_key()
     held = authority.create_authority(cluster.CLUSTER, wall)

@@ -190,7 +190,7 @@ async def test_a_question_about_the_audit_that_cannot_be_read_is_refused(query: 
         assert (status, bool(current_status["code"])) == (400, True)
 
 
-async def test_a_password_that_came_the_wrong_way_is_in_no_log_and_not_in_the_audit(
+async def test_a_password_in_the_wrong_field_is_in_no_log_and_not_in_the_audit(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     caplog.set_level(logging.DEBUG)

@@ -391,7 +391,7 @@ def test_markers_survive_a_voter_that_drops_them() -> None:
     assert active(world) is None
 
 
-def test_a_holder_that_keeps_crashing_after_a_power_cut_gives_way() -> None:
+def test_a_holder_that_keeps_crashing_after_a_power_cut_is_replaced() -> None:
     world = site(2)
     for on in (False, True):
         for name in world.servers:

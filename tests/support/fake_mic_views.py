@@ -50,7 +50,7 @@ STAGED_PAST = (
     views.Event("44", "stages", 1_700_000_099.0, names.Version(1, 43), now="stopped", reason="n2 (north): failed"),
 )  # fmt: skip
 """Of a rollout in stages."""
-WAY = (
+CRITICAL_PATH = (
     traces.Step("ic", "icn1", "link", 12.4),
     traces.Step("ic", "icn1", "store", 5.5),
     traces.Step("server", "n2", "link", 3.0),
@@ -63,9 +63,13 @@ TRACED = traces.TraceView(
     state="converged",
     started=1_700_000_000.0,
     total_ms=451.0,
-    critical=(traces.Step("mic", "c1", "plan", 35.0), traces.Step("mic", "c1", "commit", 4.0), *WAY),
+    critical=(
+        traces.Step("mic", "c1", "plan", 35.0),
+        traces.Step("mic", "c1", "commit", 4.0),
+        *CRITICAL_PATH,
+    ),
     sites=(
-        traces.SiteTrace("north", 3, 2, 80.0, 412.0, "n2", WAY),
+        traces.SiteTrace("north", 3, 2, 80.0, 412.0, "n2", CRITICAL_PATH),
         traces.SiteTrace("central", 3, 3, 60.5, 77.0, "c3"),
     ),
 )

@@ -109,7 +109,7 @@ def plan(change: Any, live: dict[str, Any], **world: Any) -> transition.Plan:
 
 
 @pytest.mark.parametrize(("rule", "refused", "passes"), CHANGES.findall(TEXT))
-def test_a_change_of_the_page_is_refused_and_passes_in_the_way_that_it_says(
+def test_a_change_of_the_page_is_rejected_and_passes_with_the_documented_steps(
     rule: str, refused: str, passes: str
 ) -> None:
     world = WORLD.get(rule, {})
@@ -127,9 +127,9 @@ def test_a_change_of_the_page_is_refused_and_passes_in_the_way_that_it_says(
             today=TODAY,
             entry=BY_WS1,
         )
-        way = steps.way(document(), goal, observed)
-        assert not way.refusals, way.refusals
-        assert way.steps[-1].document == goal
+        migration_plan = steps.plan_migration(document(), goal, observed)
+        assert not migration_plan.refusals, migration_plan.refusals
+        assert migration_plan.steps[-1].document == goal
         return
     made = plan(plain(passes.strip("`")), {}, **world)
     assert made.verdict == "direct", made.refusals

@@ -61,10 +61,10 @@ def test_no_text_of_a_caught_exception_is_shown_as_it_is() -> None:
     assert not found, "say redaction.reason(...), or redaction.summary(...) of what nobody expected"
 
 
-def test_the_rule_sees_every_way_to_show_one() -> None:
-    ways = ("f'{e}'", "f'{e!r}'", "str(e)", "repr(e)", "e.args[0]", "e.strerror")
-    for way in ways:
-        assert list(texts(ast.parse(f"try: x()\nexcept ValueError as e: told({way})")))
+def test_the_rule_detects_every_form_of_printing_an_exception() -> None:
+    variants = ("f'{e}'", "f'{e!r}'", "str(e)", "repr(e)", "e.args[0]", "e.strerror")
+    for variant in variants:
+        assert list(texts(ast.parse(f"try: x()\nexcept ValueError as e: told({variant})")))
     assert list(texts(ast.parse("def told(e: OSError): return str(e)")))
     assert not list(texts(ast.parse("try: x()\nexcept ValueError as e: told(reason(e), e.errno)")))
 

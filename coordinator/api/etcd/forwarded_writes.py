@@ -65,7 +65,7 @@ class Forwarder:
         the etcd port of an older coordinator.
         """
         self._upward, self._leader, self._tls = upward, leader, tls
-        self._slots = anyio.Semaphore(limits.ASKS_UNDER_WAY // 2)
+        self._slots = anyio.Semaphore(limits.REQUESTS_IN_FLIGHT // 2)
         self._large_slots = anyio.Semaphore(LARGE_AT_ONCE)
 
     async def forward(self, row: service.Row, request: Any, context: Any) -> Any:

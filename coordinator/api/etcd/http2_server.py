@@ -462,11 +462,11 @@ class Exchange(responders.Responder):
         return limits.KV_ETCD_WATCH_STALL_S if self.is_stream else limits.KV_ETCD_STALL_S
 
     def _reader_patience_s(self) -> float:
-        is_in_the_way = (
+        is_blocking_others = (
             self.response_claim.size_bytes > budgets.FREE_BYTES
             and self.connection.server.responses.is_contended
         )
-        return min(limits.KV_ETCD_CONTENDED_S, self._stall_s) if is_in_the_way else self._stall_s
+        return min(limits.KV_ETCD_CONTENDED_S, self._stall_s) if is_blocking_others else self._stall_s
 
     async def _wait(self, position: Callable[[], int | None], patience_s: Callable[[], float] | None) -> bool:
         """Wait until `position` returns None, and return True. Return False if the position does not change for

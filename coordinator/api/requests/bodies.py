@@ -15,7 +15,7 @@ from coordinator import errors, limits
 from coordinator.api.requests import parameters
 from coordinator.apitypes import routes
 
-UNDER_WAY_BYTES = (
+IN_FLIGHT_BYTES = (
     4 * limits.HTTP_BODY_BYTES
 )  # a few administrators at once; the same is held once more as a request
 SMALL_BYTES = 64 * 1024  # for unauthenticated callers; the rest of the memory is for authenticated ones
@@ -32,7 +32,7 @@ class SlowError(errors.TiercastError):
 class Budget:
     """Limits the total size of the request bodies that are in memory at the same time."""
 
-    def __init__(self, size_bytes: int = UNDER_WAY_BYTES) -> None:
+    def __init__(self, size_bytes: int = IN_FLIGHT_BYTES) -> None:
         self._left = size_bytes
 
     @contextlib.contextmanager

@@ -59,7 +59,7 @@ def waits_for_windows(view: base.RolloutView) -> bool:
     return not view.interrupted and 0 < view.waiting_for_window == view.reachable - view.ready
 
 
-def ways_on(view: base.RolloutView, undo: str = "tiercast rollback", option: str = "") -> str:
+def next_steps_hint(view: base.RolloutView, undo: str = "tiercast rollback", option: str = "") -> str:
     """Return a hint on what to run next if the rollout has failed or is waiting for a maintenance window.
     Otherwise return an empty string. `option` limits a command to the application of the rollout.
     """

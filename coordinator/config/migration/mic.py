@@ -119,7 +119,7 @@ def _is_spare(placed: expansion.PlacedRole, active: expansion.Expanded, sites: P
     server moves to another site.
 
     A domain centre (`dc`) can be spared if the master site has another domain centre. A web server (`ws`) can
-    always be spared, because the module `ways_in` ensures that an admin endpoint remains.
+    always be spared, because the module `admin_endpoints` ensures that an admin endpoint remains.
     """
     if placed.type != core_params.DC:
         return placed.type == core_params.WS

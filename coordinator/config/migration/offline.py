@@ -16,7 +16,9 @@ SUPPOSED = (
 """The assumptions that an offline plan makes in place of the observed state of a running system."""
 
 
-def way(old: model.Document, new: model.Document, catalogue: role.Catalogue, today: dt.date) -> steps.Way:
+def plan_migration(
+    old: model.Document, new: model.Document, catalogue: role.Catalogue, today: dt.date
+) -> steps.MigrationPlan:
     """Return all steps of the migration from the old document to the new one, assuming that every server is
     connected and ready.
     """
@@ -28,10 +30,10 @@ def way(old: model.Document, new: model.Document, catalogue: role.Catalogue, tod
         facts={mic.FACT: mic.format_members(members)},
         today=today,
     )
-    return steps.way(old, new, observed)
+    return steps.plan_migration(old, new, observed)
 
 
-def refused(made: transition.Plan, found: steps.Way) -> transition.Plan:
+def refused(made: transition.Plan, found: steps.MigrationPlan) -> transition.Plan:
     """Update the rule violations in the plan `made` for a change that runs as a migration. Violations that the
     migration resolves are dropped. `found` is the planned migration.
     """

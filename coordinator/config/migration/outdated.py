@@ -16,7 +16,7 @@ _CLIENT_FACING = frozenset({core_params.MIC, core_params.WS})
 
 def contexts(old: model.Document, new: model.Document) -> Iterator[str]:
     """For each admin API address that is removed, yield the command that points a CLI context to the new address."""
-    before, after = admin_access.ways(_bare(old)), admin_access.ways(_bare(new))
+    before, after = admin_access.endpoints(_bare(old)), admin_access.endpoints(_bare(new))
     known = {endpoint.url for endpoint in after}
     for endpoint in before:
         if endpoint.url in known or not after:

@@ -9,7 +9,7 @@ from coordinator.support import wording
 INDENT = "    "
 
 
-def page(way: steps.Way, *, full: bool, room: int = rendering.UNBOUNDED) -> rendering.Rendered:
+def page(way: steps.MigrationPlan, *, full: bool, room: int = rendering.UNBOUNDED) -> rendering.Rendered:
     """Format a migration as text: each step with its preconditions and changes, and then how the migration can be
     undone.
     """
@@ -51,7 +51,7 @@ def difference(step: steps.Step, *, full: bool, room: int) -> rendering.Rendered
     return rendering.plan_page(step.plan, full=full, room=room)
 
 
-def back(way: steps.Way) -> str:
+def back(way: steps.MigrationPlan) -> str:
     """Describe how to undo the migration, or name the first step that cannot be undone."""
     last = next((number for number, step in enumerate(way.steps, 1) if step.final), 0)
     if last:

@@ -15,6 +15,7 @@ from coordinator.config import document_pair, expansion, findings, model, networ
 from coordinator.config.changes import data_sets, removal_guard, transition
 from coordinator.config.migration import (
     addresses,
+    admin_endpoints,
     free_ports,
     kinds,
     mic,
@@ -26,7 +27,6 @@ from coordinator.config.migration import (
     site_names,
     stateful,
     takeovers,
-    ways_in,
 )
 from coordinator.config.rules import change_rules
 
@@ -44,13 +44,13 @@ KINDS: Mapping[str, kinds.Kind] = {
     "site_names": site_names.propose,
     "addresses": addresses.propose,
     "mic": mic.propose,
-    "ways_in": ways_in.propose,
+    "ways_in": admin_endpoints.propose,
     "role_references": role_references.propose,
 }
 """The `propose` function for each kind of change, in the order in which they edit the draft of the next step.
 
 Functions that place roles come before functions that read placements. `mic` follows them, because it has to revert
-the moves of any roles that must stay with the coordinator. `ways_in` and `role_references` come last, because they
+the moves of any roles that must stay with the coordinator. `admin_endpoints` and `role_references` come last, because they
 inspect the draft that results from all other edits.
 """
 
@@ -89,7 +89,7 @@ class Refused(msgspec.Struct, frozen=True):
 Outcome = Step | Wait | Done | Refused
 
 
-class Way(msgspec.Struct, frozen=True):
+class MigrationPlan(msgspec.Struct, frozen=True):
     """The complete plan of a migration: all steps that are expected until the goal document is active, assuming
     that every precondition is eventually met.
     """
@@ -116,17 +116,17 @@ def next_step(
     return _restored(outcome, left_out, goal) if isinstance(outcome, Step) else outcome
 
 
-def way(
+def plan_migration(
     active: model.Document,
     goal: model.Document,
     observed: kinds.Observed,
     table: Mapping[str, kinds.Kind] = KINDS,
-) -> Way:
+) -> MigrationPlan:
     """Plan a migration: return all steps from the active document to the `goal` document."""
     left_out, observed = _reduced(active, goal, observed)
     reduced_plan = _plan_steps(left_out.reduced(active), left_out.reduced(goal), observed, table)
     steps = tuple(_restored(step, left_out, goal) for step in reduced_plan.steps)
-    return Way(steps, reduced_plan.refusals)
+    return MigrationPlan(steps, reduced_plan.refusals)
 
 
 def _reduced(
@@ -145,7 +145,7 @@ def _reduced(
     return left_out, msgspec.structs.replace(observed, live=live, abandoned=abandoned, skipped=skipped)
 
 
-def standing(way: Way, refusals: tuple[transition.Refusal, ...]) -> tuple[transition.Refusal, ...]:
+def standing(way: MigrationPlan, refusals: tuple[transition.Refusal, ...]) -> tuple[transition.Refusal, ...]:
     """Return the reasons why a change is impossible even as a migration.
 
     `refusals` are the rules that the change would violate if it were made in a single step, and `way` is the
@@ -171,7 +171,7 @@ def _restored(step: Step, left_out: reduction.Reduction, goal: model.Document) -
 
 def _plan_steps(
     active: model.Document, goal: model.Document, observed: kinds.Observed, table: Mapping[str, kinds.Kind]
-) -> Way:
+) -> MigrationPlan:
     steps: list[Step] = []
     pair, observed = _pair(active, goal, observed)
     while pair.active.document != pair.goal.document:
@@ -181,15 +181,15 @@ def _plan_steps(
             observed = _settled(observed)
             outcome = _add_wait_gates(_next(pair, observed, table, ideal=True), outcome)
         if isinstance(outcome, Refused):
-            return Way(tuple(steps), outcome.refusals)
+            return MigrationPlan(tuple(steps), outcome.refusals)
         assert isinstance(outcome, Step), outcome
         if len(steps) == STEPS:
-            return Way(tuple(steps), (_too_many_steps(),))
+            return MigrationPlan(tuple(steps), (_too_many_steps(),))
         steps.append(outcome)
         observed = _after(outcome, observed)
         if outcome.action is None:
             pair = _Pair(expansion.expand(outcome.document), pair.goal, pair.validated)
-    return Way(tuple(steps))
+    return MigrationPlan(tuple(steps))
 
 
 def _settled(observed: kinds.Observed) -> kinds.Observed:

@@ -337,7 +337,7 @@ def _twice(between: document_pair.Pair) -> Iterator[Obstacle]:
         )
 
 
-def _way_in(between: document_pair.Pair) -> Iterator[Obstacle]:
+def _admin_lockout(between: document_pair.Pair) -> Iterator[Obstacle]:
     lost = admin_access.lost(between)
     if lost is not None:
         assert between.entry is not None, "`admin_access.lost` reports a lockout only if `entry` is set"
@@ -359,7 +359,7 @@ _CHECKS: tuple[Callable[[document_pair.Pair], Iterator[Obstacle]], ...] = (
     _other_site,
     _last_ic,
     _twice,
-    _way_in,
+    _admin_lockout,
 )
 
 

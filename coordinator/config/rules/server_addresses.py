@@ -74,10 +74,10 @@ def _needs(scope: rule_input.Scope) -> Iterator[tuple[tuple[names.ServerName | N
             reason = f"the other instances of {placed.name} connect to it"
             yield (placed.server, placed.interface), reason
             yield (placed.server, expansion.control_interface(document.servers[placed.server])), reason
-    for way in admin_access.ways(expanded):
+    for endpoint in admin_access.endpoints(expanded):
         yield (
-            (way.server, expanded.roles[way.role].interface),
-            f"administrators connect to its web role {way.role}",
+            (endpoint.server, expanded.roles[endpoint.role].interface),
+            f"administrators connect to its web role {endpoint.role}",
         )
     for relay in expanded.by_type.get(core_params.IC, ()):
         servers = () if relay.site is None else topology.servers_of(document, relay.site)

@@ -67,8 +67,8 @@ async def resolve(
 
 
 def announce(
-    found: Found, plan: transition.Plan, way: steps.Way | None
-) -> tuple[transition.Plan, steps.Way | None]:
+    found: Found, plan: transition.Plan, migration_plan: steps.MigrationPlan | None
+) -> tuple[transition.Plan, steps.MigrationPlan | None]:
     """Add the inferred renames and the harmless ambiguities to a plan, and to the last step of its migration."""
     inferred = (*found.sites.renames, *found.roles)
     warnings = tuple(
@@ -77,15 +77,19 @@ def announce(
         if not one.forbids
     )
     if not (inferred or warnings) or plan.verdict == "unchanged":
-        return plan, way
+        return plan, migration_plan
 
     def extended(one: transition.Plan) -> transition.Plan:
         return msgspec.structs.replace(one, renames=inferred, warnings=(*one.warnings, *warnings))
 
-    if way is not None and way.steps and (last := way.steps[-1]).plan is not None:
+    if (
+        migration_plan is not None
+        and migration_plan.steps
+        and (last := migration_plan.steps[-1]).plan is not None
+    ):
         last = msgspec.structs.replace(last, plan=extended(last.plan))
-        way = msgspec.structs.replace(way, steps=(*way.steps[:-1], last))
-    return extended(plan), way
+        migration_plan = msgspec.structs.replace(migration_plan, steps=(*migration_plan.steps[:-1], last))
+    return extended(plan), migration_plan
 
 
 def check_doubts(found: Found) -> None:

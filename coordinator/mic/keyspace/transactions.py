@@ -97,11 +97,11 @@ class Keyspace:
         self._lock = write_lock.WriteLock()
         self._can_lose_results = self.replica is None or not held.is_alone
         """Whether the store's response can be lost on the network. If so, transactions need request ids for retries."""
-        slots = limits.KV_WRITES_UNDER_WAY if self._can_lose_results else LOCAL_WRITES
+        slots = limits.KV_WRITES_IN_FLIGHT if self._can_lose_results else LOCAL_WRITES
         self._slots = anyio.Semaphore(slots, fast_acquire=True)
         self._session = 0
         self._number = 0
-        self._under_way: set[int] = set()
+        self._in_flight: set[int] = set()
         self._marker_lease = 0
         self._marker_made = 0.0
         self._remembered: deque[tuple[float, int]] = deque()
@@ -299,12 +299,12 @@ class Keyspace:
             self._session = await self.store.open_session()
         self._number += 1
         number, session = self._number, self._session
-        self._under_way.add(number)
+        self._in_flight.add(number)
         try:
             for attempt in range(leadership.TRIES):
                 if not self._office.left_s:
                     raise self._failure_error(doubtful=attempt > 0)
-                request = commands.RequestId(session, number, min(self._under_way))
+                request = commands.RequestId(session, number, min(self._in_flight))
                 txn = commands.Txn((self._office.guard, *compare), tuple(success), tuple(failure), request)
                 try:
                     return await self.store.commit(txn)
@@ -316,7 +316,7 @@ class Keyspace:
                     await anyio.sleep(leadership.RETRY_S)
             raise self._failure_error(doubtful=True)
         finally:
-            self._under_way.discard(number)
+            self._in_flight.discard(number)
 
     def _failure_error(self, *, doubtful: bool) -> errors.TiercastError:
         self._session = 0  # a new session starts without the forgotten results

@@ -13,7 +13,7 @@ from coordinator.config.changes import transition
 from coordinator.config.migration import kinds, stateful
 from coordinator.mic.config import known_versions, plan
 from coordinator.mic.members import prepare
-from coordinator.mic.migration import free_ports, ways_in
+from coordinator.mic.migration import admin_endpoints, free_ports
 from coordinator.mic.request import context
 from coordinator.mic.state import failover, membership
 from coordinator.mic.views import status
@@ -37,7 +37,7 @@ async def _instances(ctx: context.RequestContext, _goal: model.Document) -> Mapp
     return modes | failures | {stateful.reason(name): cause for name, cause in board.waits.items()}
 
 
-FACTS: tuple[Fact, ...] = (_instances, prepare.fact, ways_in.fact, free_ports.fact)
+FACTS: tuple[Fact, ...] = (_instances, prepare.fact, admin_endpoints.fact, free_ports.fact)
 
 
 async def observe(

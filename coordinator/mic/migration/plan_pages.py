@@ -5,7 +5,7 @@ import msgspec
 from coordinator import limits
 from coordinator.apitypes import base, listed_steps
 from coordinator.config.changes import rendering
-from coordinator.config.migration import rendering as way_rendering
+from coordinator.config.migration import rendering as migration_rendering
 from coordinator.config.migration import steps
 from coordinator.mic.config import plan
 from coordinator.mic.migration import outdated
@@ -14,13 +14,15 @@ from coordinator.mic.restarts import outlook
 
 
 async def page(
-    ctx: context.RequestContext, way: steps.Way, *, full: bool
+    ctx: context.RequestContext, way: steps.MigrationPlan, *, full: bool
 ) -> tuple[rendering.Rendered, tuple[str, ...]]:
     """Format the steps of a migration as text. Return the text, and a list of the join tokens and CLI contexts that
     will need a new address. The same list also appears at the end of the text.
     """
     stale = await outdated.describe_clients(ctx, ctx.state.document, way.steps[-1].document)
-    rendered = await plan.beside(ctx.state, way_rendering.page, way, full=full, room=limits.PLAN_TEXT_BYTES)
+    rendered = await plan.beside(
+        ctx.state, migration_rendering.page, way, full=full, room=limits.PLAN_TEXT_BYTES
+    )
     heading = f"after step {len(way.steps)}, these join tokens or CLI contexts need a new address:"
     text = "\n    ".join((f"{rendered.text}\n{heading}", *stale)) if stale else rendered.text
     return msgspec.structs.replace(rendered, text=text), stale
@@ -29,7 +31,7 @@ async def page(
 async def with_steps(
     ctx: context.RequestContext,
     planned: base.Planned,
-    way: steps.Way,
+    way: steps.MigrationPlan,
     *,
     full: bool,
     opens_windows: bool = False,

@@ -30,7 +30,7 @@ _RUNNING = convergence.RolloutState.RUNNING
 _LOG = logs.Log("mic")
 
 
-class Way(msgspec.Struct, frozen=True):
+class CriticalPath(msgspec.Struct, frozen=True):
     """The timings of a revision's path to the slowest server of a site. They consist of the time at which the
     coordinator received the server's ack, and the durations that the server and its site relay measured.
     """
@@ -42,7 +42,7 @@ class Way(msgspec.Struct, frozen=True):
     at_server: stopwatch.Took | None = None
 
 
-def steps(way: Way) -> tuple[traces.Step, ...]:
+def steps(way: CriticalPath) -> tuple[traces.Step, ...]:
     """Break down how long a revision took to reach one server. The result lists consecutive steps, such as the
     network, the site relay and the start of roles. The steps add up to the time that the coordinator waited for the
     server.
@@ -133,11 +133,13 @@ async def _build_trace(
         max(0.0, ctx.master.convergence.activated - ctx.rollout_progress.activated_at[entry.id]) * 1000
     )
     sites, slowest = _sites(ctx)
-    ways = await _request_timings(
+    critical_paths = await _request_timings(
         ctx, entry.version, [slowest[names.SiteName(site.site)] for site in sites[:DETAILED]]
     )
     sites = [
-        msgspec.structs.replace(site, steps=steps(ways[site.slowest])) if site.slowest in ways else site
+        msgspec.structs.replace(site, steps=steps(critical_paths[site.slowest]))
+        if site.slowest in critical_paths
+        else site
         for site in sites
     ]
     first: tuple[traces.Step, ...] = (traces.Step("mic", ctx.deps.server, "commit", commit_ms),)
@@ -189,18 +191,18 @@ def _sites(
 
 async def _request_timings(
     ctx: context.RequestContext, version: names.Version, servers: Sequence[names.ServerId]
-) -> dict[str, Way]:
+) -> dict[str, CriticalPath]:
     """Ask these servers and their site relays how long they took to process a revision, and return the timings by
     server name. Timings that arrive too late are omitted.
     """
     observed = ctx.master.convergence
-    ways: dict[str, Way] = {}
+    critical_paths: dict[str, CriticalPath] = {}
 
     targets: dict[tuple[str, str], tuple[server_requests.Peer, stopwatch.TraceRequest]] = {}
     for server in servers:
         facts, name = observed.facts[server], observed.targets[server].name
         link, ic = _relay(ctx, facts.links)
-        ways[name] = Way(name, max(0.0, facts.since - observed.activated) * 1000, ic)
+        critical_paths[name] = CriticalPath(name, max(0.0, facts.since - observed.activated) * 1000, ic)
         targets[name, "at_server"] = (server, stopwatch.TraceRequest(version))
         if link is not None:
             targets[name, "at_ic"] = (link, stopwatch.TraceRequest(version, server))
@@ -208,8 +210,10 @@ async def _request_timings(
         await ctx.servers.call_each(operations.TRACE, targets, REQUEST_TIMEOUT_S)
     ).items():
         if isinstance(took, stopwatch.Took):
-            ways[server_name] = msgspec.structs.replace(ways[server_name], **{field: took})
-    return ways
+            critical_paths[server_name] = msgspec.structs.replace(
+                critical_paths[server_name], **{field: took}
+            )
+    return critical_paths
 
 
 def _relay(ctx: context.RequestContext, links: Iterable[names.LinkId]) -> tuple[names.LinkId | None, str]:

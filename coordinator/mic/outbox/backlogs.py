@@ -42,7 +42,9 @@ def of_server(ctx: context.RequestContext, server: names.ServerId) -> backlog.Ba
 def is_online(ctx: context.RequestContext, server: names.ServerId) -> bool:
     """Return whether a server is connected. A backlog grows while its server is not, and so cannot be known."""
     facts = ctx.master.convergence.facts.get(server)
-    return bool(facts and facts.links) or (facts is None and ctx.master.sightings.way(server) is not None)
+    return bool(facts and facts.links) or (
+        facts is None and ctx.master.sightings.route_to(server) is not None
+    )
 
 
 def present(ctx: context.RequestContext, server: names.ServerId) -> backlog.Backlog | None:

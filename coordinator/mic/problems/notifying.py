@@ -224,7 +224,7 @@ async def _transmit(url: str, body: bytes, receiver: receivers.Receiver, wall: f
 
 def _web_url(ctx: context.RequestContext, receiver: receivers.Receiver) -> str:
     """Return the address of the web UI, or an empty string if no web role has an address that others can use."""
-    endpoints = admin_access.ways(ctx.state.expanded)
+    endpoints = admin_access.endpoints(ctx.state.expanded)
     urls = (one.url for one in endpoints if one.address != expansion.ANY_ADDRESS)
     return receiver.web_url.rstrip("/") or next(urls, "")
 

@@ -107,8 +107,8 @@ class _Budget:
     """
 
     def __init__(self) -> None:
-        self.slots = anyio.Semaphore(limits.ASKS_UNDER_WAY, fast_acquire=True)
-        self.bulk_slots = anyio.Semaphore(limits.ASKS_UNDER_WAY // 2, fast_acquire=True)
+        self.slots = anyio.Semaphore(limits.REQUESTS_IN_FLIGHT, fast_acquire=True)
+        self.bulk_slots = anyio.Semaphore(limits.REQUESTS_IN_FLIGHT // 2, fast_acquire=True)
 
 
 class _Call:

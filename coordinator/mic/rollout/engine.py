@@ -390,7 +390,7 @@ async def revert(txn: transaction.Transaction, record: Record, reason: str, outc
         return record
     return_steps: tuple[steps.Step, ...] = ()
     if txn.state.version == ctx.state.version:
-        return_steps = await _way_back(ctx, record.migration)
+        return_steps = await _revert_steps(ctx, record.migration)
         issued = len(return_steps)
     txn.summarise(record)  # the stages or the confirmation of this step have ended
     return _going_back(txn, record, return_steps, issued)
@@ -475,15 +475,18 @@ async def _revert_in_steps(
     ctx = txn.ctx
     if ctx.track or folding.staged_elsewhere(ctx):  # a migration concerns the whole system
         raise request.RuledOutError(refusals, "apply the earlier document, which needs a migration")
-    way = await way_to(ctx, document.document, (), is_abort=True)
-    if way.refusals or not way.steps:
-        raise request.RuledOutError(steps.standing(way, refusals) or refusals)
+    migration_plan = await plan_migration(ctx, document.document, (), is_abort=True)
+    if migration_plan.refusals or not migration_plan.steps:
+        raise request.RuledOutError(steps.standing(migration_plan, refusals) or refusals)
     txn.announce(record, State.ABORTED, reason)
     record = rollout_record.aborted(record, reason)
     txn.summarise(record)
     migration = rollout_record.Migration(ctx.state.content.digest, document.digest)
     record = _going_back(
-        txn, msgspec.structs.replace(record, migration=migration, applications=()), way.steps, len(way.steps)
+        txn,
+        msgspec.structs.replace(record, migration=migration, applications=()),
+        migration_plan.steps,
+        len(migration_plan.steps),
     )
     txn.save(record, migrations.Documents(ctx.state.document, document.document, (), document.texts))
     return record
@@ -503,7 +506,7 @@ def _undo_policy(
     )
 
 
-async def _way_back(
+async def _revert_steps(
     ctx: context.RequestContext, migration: rollout_record.Migration
 ) -> tuple[steps.Step, ...]:
     documents = ctx.state.latest_rollout.documents
@@ -512,24 +515,27 @@ async def _way_back(
         raise errors.ConflictError(
             "the migration is already being undone", hint="run `tiercast rollout` to see its progress"
         )
-    return_plan = await way_to(ctx, documents.base, migration.stranded, is_abort=True)
+    return_plan = await plan_migration(ctx, documents.base, migration.stranded, is_abort=True)
     if return_plan.refusals:
         raise request.RuledOutError(return_plan.refusals)
     return return_plan.steps
 
 
-async def way_to(
+async def plan_migration(
     ctx: context.RequestContext,
     goal: model.Document,
     stranded: tuple[names.ServerName, ...],
     caller: context.Caller | None = None,
     *,
     is_abort: bool = False,
-) -> steps.Way:
+) -> steps.MigrationPlan:
     """Return the steps of a migration from the active document to `goal`."""
     observed = await observe.observe(ctx, goal, frozenset(stranded), None if caller is None else caller.entry)
     observed = msgspec.structs.replace(observed, is_just_aborted=is_abort)
     inputs = (await plan.beside(ctx.state, model.canonical, goal), observed)
     return await plan.once(
-        ctx, "way", inputs, lambda: plan.beside(ctx.state, steps.way, ctx.state.document, goal, observed)
+        ctx,
+        "way",
+        inputs,
+        lambda: plan.beside(ctx.state, steps.plan_migration, ctx.state.document, goal, observed),
     )

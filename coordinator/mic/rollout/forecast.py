@@ -319,7 +319,7 @@ async def _later_steps(
     is_own = bool(steps) or earlier is None or earlier.back != migration.back
     if not steps:
         destination, is_abort = documents.ends(migration)[1], migration.back and not migration.done
-        steps = (await engine.way_to(ctx, destination, migration.stranded, is_abort=is_abort)).steps
+        steps = (await engine.plan_migration(ctx, destination, migration.stranded, is_abort=is_abort)).steps
     previous = [ctx.state.document, *(step.document for step in steps)]
     for index, step in enumerate(steps):
         number = migration.done + is_staged + 1 + index - has_begun

@@ -146,7 +146,7 @@ def _no_rollout_in_progress(_ctx: context.RequestContext, proposal: request.Prop
         if proposal.policy.window or proposal.request.options.auto_revert:
             raise conflict(record, ", so this change cannot use a maintenance window or auto-revert")
     elif not (proposal.request.is_rollback and record.activated and record.migration is None):
-        raise _with_way_past(conflict(record), record, proposal.request)
+        raise _with_overtake_hint(conflict(record), record, proposal.request)
 
 
 def _no_application_in_progress(ctx: context.RequestContext, proposal: request.Proposal) -> None:
@@ -167,7 +167,7 @@ def _no_application_in_progress(ctx: context.RequestContext, proposal: request.P
         if not is_allowed:
             error = conflict(record, ", and this change needs a joint release with that application")
             raise (
-                _with_way_past(error, record, change)
+                _with_overtake_hint(error, record, change)
                 if change.applications and not change.rotations
                 else error
             )
@@ -196,7 +196,7 @@ def _applications_agree(ctx: context.RequestContext, proposal: request.Proposal)
                 )
 
 
-def _with_way_past(
+def _with_overtake_hint(
     error: errors.ConflictError, record: rollout_record.Record, change: request.ChangeRequest
 ) -> errors.ConflictError:
     can_be_urgent = not (change.options.urgent or change.prepare_only or change.adopted)

@@ -10,11 +10,11 @@ from coordinator import names
 from coordinator.apitypes import prepare
 from coordinator.config import applications
 from coordinator.config.changes import diff
-from coordinator.config.migration import kinds, steps, ways_in
+from coordinator.config.migration import admin_endpoints, kinds, steps
 from coordinator.mic.config import plan, prepare_status, returning
 from coordinator.mic.holds import freezes
+from coordinator.mic.migration import admin_endpoints as admin_access
 from coordinator.mic.migration import observe
-from coordinator.mic.migration import ways_in as admin_access
 from coordinator.mic.request import context, tracks
 from coordinator.mic.rollout import decide, faults, owed_releases, replicas, scopes, turns
 from coordinator.mic.state import holds, rollout_record
@@ -199,7 +199,7 @@ class Observer:
         if migration is None or documents is None:
             return steps.Done()
         access, index = ctx.component(admin_access.Access), view.index
-        is_followed = ways_in.is_waited_for(ctx.rollout_progress.waiting.gates)
+        is_followed = admin_endpoints.is_waited_for(ctx.rollout_progress.waiting.gates)
         situation = (
             migration,
             ctx.state.version,

@@ -52,15 +52,16 @@ async def propose(
     change_plan = await planning.plan(ctx, document, caller.entry, restored=restored if is_known else 0)
     change_plan = await _with_warnings(ctx, change, document, change_plan)
     passes = passes or urgent.passes_applications(ctx, change, document, change_plan.difference)
-    way = None
+    migration_plan = None
     if change_plan.refusals and merged is None and not passes and not change.prepare_only:
-        way = await engine.way_to(ctx, document.document, change.stranded, caller)
-    change_plan, way = renames.announce(requested.inferred, change_plan, way)
+        migration_plan = await engine.plan_migration(ctx, document.document, change.stranded, caller)
+    change_plan, migration_plan = renames.announce(requested.inferred, change_plan, migration_plan)
     facts = msgspec.structs.replace(
         await situation.of_change(ctx, change, requested.document, change_plan),
         passes_rollout=passes,
         joins_migration=merged is not None,
-        is_irreversible=way is not None and any(step.final or step.action for step in way.steps),
+        is_irreversible=migration_plan is not None
+        and any(step.final or step.action for step in migration_plan.steps),
         is_mode_0_2=bool(ctx.mode(caller)),
     )
     kind = Kind.SOURCE if requested.has_new_source and not change.prepare_only else change.kind
@@ -82,7 +83,7 @@ async def propose(
         running=record,
         policy=resolved,
         plan=change_plan,
-        way=way,
+        way=migration_plan,
         merged=merged,
         passes=passes,
         staged=staged,

@@ -103,7 +103,7 @@ def window(target: objects.Target) -> objects.Window | None:
     )
 
 
-def with_way_back(
+def with_return_conditions(
     settings: objects.Window | None,
     lost: objects.Target,
     restored: objects.Pointer,
@@ -114,11 +114,11 @@ def with_way_back(
     whose document is `document`. Healthy replicas return in turn if they had started in turn.
     """
     for view in _views(lost):
-        settings = _with_way_back(settings, view, restored, document, admissions)
+        settings = _add_return_conditions(settings, view, restored, document, admissions)
     return settings
 
 
-def _with_way_back(
+def _add_return_conditions(
     settings: objects.Window | None,
     lost: objects.Target,
     restored: objects.Pointer,

@@ -95,7 +95,7 @@ class Proposal(msgspec.Struct, frozen=True, kw_only=True):
     """The rollout that is already in progress, if there is one."""
     policy: rollout_record.Policy
     plan: transition.Plan
-    way: steps.Way | None = None
+    way: steps.MigrationPlan | None = None
     """The steps of a migration, if the rules reject the change as a single step."""
     merged: migrations.Documents | None = None
     """The documents of the migration in progress, with this change included."""
@@ -152,8 +152,12 @@ class Proposal(msgspec.Struct, frozen=True, kw_only=True):
         Normally, the reasons explain why a single step is not enough. If a migration is impossible too, only the
         reasons against the migration are listed.
         """
-        way, refusals = self.way, self.plan.refusals
-        return steps.standing(way, refusals) if way and way.refusals else refusals
+        migration_plan, refusals = self.way, self.plan.refusals
+        return (
+            steps.standing(migration_plan, refusals)
+            if migration_plan and migration_plan.refusals
+            else refusals
+        )
 
     @property
     def stranded(self) -> tuple[names.ServerName, ...]:

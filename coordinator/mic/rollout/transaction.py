@@ -138,7 +138,7 @@ class Transaction:
             window = msgspec.structs.replace(window, hold=objects.Hold(everyone=True))
         # Numbers from different generations cannot be compared, so only the documents decide what goes back.
         restored = lost.active if is_kept else objects.Pointer(0, current.content.digest)
-        window = recovered_limits.with_way_back(
+        window = recovered_limits.with_return_conditions(
             window, lost, restored, current.document, current.content.admissions
         )
         self.retarget(recovered=recovered, window=window)

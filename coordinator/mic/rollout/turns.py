@@ -32,7 +32,7 @@ class _Documents(dict[names.Digest, expansion.Expanded]):
     """Caches the expanded documents of the revisions that waiting servers run."""
 
 
-class _GaveWay(dict[names.ServerId, int]):
+class _YieldedTurns(dict[names.ServerId, int]):
     """The servers that have given up their turn because of `restart_when`, each with the revision that it awaited."""
 
     is_per_track = True
@@ -203,10 +203,10 @@ class _Round:
         }
         instances = self._ctx.component(failover.Board).instances
         active = {server for (server, _), status in instances.items() if status == activity.ACTIVE}
-        waiting, gave_way = self._due.intersection(self._window.queued), self._ctx.component(_GaveWay)
+        waiting, yielded = self._due.intersection(self._window.queued), self._ctx.component(_YieldedTurns)
 
         def position(one: names.ServerId) -> tuple[bool, bool, bool, bool, str]:
-            name, is_last = self._view.targets[one].name, gave_way.get(one) == self._owing[one].revision
+            name, is_last = self._view.targets[one].name, yielded.get(one) == self._owing[one].revision
             has_waited = one in waiting and self._reasons[one] is not _Reason.BUSY
             return self._is_removed(one), has_waited, name in active, is_last, name
 
@@ -216,9 +216,9 @@ class _Round:
                 queued.add(server)
                 continue
             self._spend(server)
-            may_give_way = bool(waiting and restart.stops) and gave_way.get(server) != revision
-            if self._reasons[server] is _Reason.BUSY and (server in waiting or may_give_way):
-                gave_way[server] = revision
+            may_yield = bool(waiting and restart.stops) and yielded.get(server) != revision
+            if self._reasons[server] is _Reason.BUSY and (server in waiting or may_yield):
+                yielded[server] = revision
                 queued.add(server)
         return queued
 
@@ -242,7 +242,7 @@ class _Round:
         unfinished = {
             self._view.targets[server].name
             for server in self._due | opening
-            if self._reasons[server] is not _Reason.BUSY and server not in self._ctx.component(_GaveWay)
+            if self._reasons[server] is not _Reason.BUSY and server not in self._ctx.component(_YieldedTurns)
         }
         unfinished.update(
             entry.name

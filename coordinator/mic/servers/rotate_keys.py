@@ -231,10 +231,10 @@ def progress(ctx: context.RequestContext) -> Progress:
     """
     body = ctx.state.content.trust.content
     active = len(body.keys) - len(body.retired)
-    under_way = len(body.roots) > 1 or active > 1
+    in_progress = len(body.roots) > 1 or active > 1
     live = (
         sorted(membership.by_name(ctx.state.content).values(), key=lambda admission: admission.name)
-        if under_way
+        if in_progress
         else []
     )
     missing = [admission for admission in live if not _has_newest_keys(ctx, admission)]

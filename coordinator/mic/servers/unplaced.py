@@ -58,7 +58,7 @@ def place(ctx: context.RequestContext, server: names.ServerId) -> str:
     facts = ctx.master.convergence.facts.get(server)
     if facts is not None and facts.links:
         through = next(reversed(facts.links))
-    elif (relay_link := ctx.master.sightings.way(server)) is not None:
+    elif (relay_link := ctx.master.sightings.route_to(server)) is not None:
         through = relay_link
     else:
         return ""

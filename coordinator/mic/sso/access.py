@@ -46,9 +46,9 @@ async def provider(
             f"too many single sign-on requests from {caller.source or 'this address'}",
             hint="try again in a minute",
         )
-    if calls.running >= limits.SSO_CALLS_UNDER_WAY:
+    if calls.running >= limits.SSO_CALLS_IN_FLIGHT:
         raise password_workers.CrowdedError(
-            f"too many logins are waiting for the identity provider (limit {limits.SSO_CALLS_UNDER_WAY})",
+            f"too many logins are waiting for the identity provider (limit {limits.SSO_CALLS_IN_FLIGHT})",
             hint="try again shortly; local accounts can still log in with a password",
         )
     calls.running += 1

@@ -39,7 +39,7 @@ def begin(record: records.Record, view: evidence.View, intent: evidence.Intent) 
     if record.successor is not None or seen is None or not seen.current:
         return None
     if motive := _vacancy(record, seen, view):
-        return _give_way(record, seen, view, motive)
+        return _begin_handover(record, seen, view, motive)
     wanted = desired_successor(record, intent, view)
     if wanted is None or (intent.request is None and (record.failure or wanted in view.unsteady)):
         return None
@@ -63,7 +63,7 @@ def _vacancy(record: records.Record, holder: evidence.Seen, view: evidence.View)
     return holders.SHUTDOWN if is_stopping and record.settings.lease_s != records.INDEFINITE else ""
 
 
-def _give_way(
+def _begin_handover(
     record: records.Record, holder: evidence.Seen, view: evidence.View, motive: str
 ) -> records.Record | None:
     """Begin the handover from a lease holder that cannot stay active. If the holder was stopped on request, the

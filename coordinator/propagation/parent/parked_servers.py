@@ -42,7 +42,7 @@ class Sightings:
         for row in self._rows.values():
             row.pop(link, None)
 
-    def way(self, server: names.ServerId) -> names.LinkId | None:
+    def route_to(self, server: names.ServerId) -> names.LinkId | None:
         """Return the connection to the site relay that can reach this unassigned server. Return None if the server
         is disconnected.
         """
@@ -56,7 +56,7 @@ class Sightings:
         """Return the relay's warning about the server's connection, or an empty string if the server is
         disconnected.
         """
-        link = self.way(server)
+        link = self.route_to(server)
         return "" if link is None else self._rows[server][link].remark
 
     def keep(self, parked: Iterable[names.ServerId]) -> None:

@@ -10,7 +10,7 @@ The publisher follows these rules:
 - An offer contains only objects that are newer than those of the child. Each offer is encoded once for all children
   that need it.
 - If a child has rejected a target, that target is not sent to the child again.
-- At most `limits.SENDS_UNDER_WAY` chunks are in flight, and a slow child does not affect the other children.
+- At most `limits.SENDS_IN_FLIGHT` chunks are in flight, and a slow child does not affect the other children.
 - A child that is silent for `limits.SILENT_S` is disconnected. `metered_sites` extends that timeout for the relays
   of metered sites.
 """

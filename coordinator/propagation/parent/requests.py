@@ -5,7 +5,7 @@ Invariants:
 
 - Every request that `ask` sends produces exactly one `Answered` for its owner. If no response arrives, the code is
   `unreachable`, `lost` or `timed_out`.
-- The number of pending requests is limited for each connection and direction. At most `limits.ASKS_UNDER_WAY` of
+- The number of pending requests is limited for each connection and direction. At most `limits.REQUESTS_IN_FLIGHT` of
   those requests may be large.
 - The caller limits the total size of the incomplete requests on each connection, and each request has a size limit
   for its response.
@@ -109,7 +109,7 @@ class _PendingRequests:
         pending = self._of.setdefault(link, {})
         if number in pending or len(pending) >= most:
             return False
-        if large and sum(pending.values()) >= limits.ASKS_UNDER_WAY:
+        if large and sum(pending.values()) >= limits.REQUESTS_IN_FLIGHT:
             return False
         pending[number] = large
         return True
@@ -130,7 +130,7 @@ class Asks:
         self._sent, self._open = _PendingRequests(), _PendingRequests()
         self._ids = 0
         self._check_at = 0.0
-        self.accepted = limits.ASKS_UNDER_WAY
+        self.accepted = limits.REQUESTS_IN_FLIGHT
         """The number of concurrent requests that the peer accepts."""
         self.timeouts_s: Mapping[str, float] = {}
         """The timeout of each operation that does not use `ASK_TIMEOUT_S`."""
@@ -175,7 +175,7 @@ class Asks:
         frame: messages.Ask,
         *,
         most_bytes: int = DOWNWARD_BYTES,
-        most: int = limits.ASKS_UNDER_WAY,
+        most: int = limits.REQUESTS_IN_FLIGHT,
     ) -> tuple[Output, ...]:
         """Handle one part of an incoming request.
 

@@ -66,7 +66,7 @@ def requests_accepted(protocol: int) -> int:
     """Return how many concurrent requests a coordinator with this protocol accepts from a web role or a domain
     centre.
     """
-    return limits.ASKS_UNDER_WAY + (limits.ASKS_WAITING if protocol > 1 else 0)
+    return limits.REQUESTS_IN_FLIGHT + (limits.ASKS_WAITING if protocol > 1 else 0)
 
 
 def refusal(greeting: messages.Hello | messages.Welcome) -> str:

@@ -2,7 +2,7 @@
 
 Invariants:
 
-- At most `limits.SENDS_UNDER_WAY` chunks are in flight.
+- At most `limits.SENDS_IN_FLIGHT` chunks are in flight.
 - Each connection has at most one chunk in flight and one request (pull) waiting. A child that pulls endlessly or
   stops reading therefore cannot affect the other children.
 """
@@ -76,7 +76,7 @@ class Pieces:
         """Return `Send` outputs for as many queued chunk requests as the limit on chunks in flight allows."""
         outputs: list[events.Send] = []
         early: list[tuple[names.LinkId, _Pull]] = []
-        while self._queue and len(self._sending) < limits.SENDS_UNDER_WAY:
+        while self._queue and len(self._sending) < limits.SENDS_IN_FLIGHT:
             link, pull = self._queue.popleft()
             if link in self._sending:
                 early.append((link, pull))  # its last chunk has not been sent yet

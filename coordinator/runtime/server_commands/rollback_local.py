@@ -165,8 +165,8 @@ class _ControlClient:
 class _Waiter:
     """Waits for one rollout, and tolerates a restart of the coordinator while it waits."""
 
-    def __init__(self, way: _ControlClient, rollout: str, measured: effects.Clock) -> None:
-        self._way = way
+    def __init__(self, client: _ControlClient, rollout: str, measured: effects.Clock) -> None:
+        self._client = client
         self._rollout = rollout
         self._clock = measured
         self._view: apitypes_base.RolloutView | None = None
@@ -204,7 +204,7 @@ class _Waiter:
                     index=before,
                     wait_s=min(POLL_INTERVAL_S, left_s) if self._view else 0.0,
                 )
-                self._view = self._way.rollout(request)
+                self._view = self._client.rollout(request)
             except (errors.NoCoordinatorError, errors.UnreachableError, errors.ProtocolError) as passing:
                 self._say(f"waiting for the coordinator to respond: {passing.message}")
                 threading.Event().wait(min(PAUSE_S, left_s))

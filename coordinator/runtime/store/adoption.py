@@ -191,7 +191,9 @@ def _recovered_window(result: recovery.Found, wall: float) -> objects.Window | N
     assert result.best.content.target is not None
     chosen, document = result.best.content.target.content, model.decode(result.body)
     window = recovered_limits.window(chosen)
-    window = recovered_limits.with_way_back(window, result.newest, chosen.active, document, result.admissions)
+    window = recovered_limits.with_return_conditions(
+        window, result.newest, chosen.active, document, result.admissions
+    )
     frozen = holds.for_target(result.holds(wall), wall)
     return None if window is None else msgspec.structs.replace(window, frozen=frozen)
 

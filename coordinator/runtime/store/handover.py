@@ -301,13 +301,13 @@ def join(ground: StoreEnv, content: HandOver) -> Iterator[str]:
         engine.save(home.root, content.etcd)
         yield f"etcd      {content.etcd.address}, for {len(seats)} servers"
         return
-    if _make_way(ground, cluster, own.member):
+    if _clear_store_directory(ground, cluster, own.member):
         begin(ground, cluster, own.member, content.members, content.snapshot)
         member_setup.rename(ground.next, ground.layout.store)
     yield f"member    {own.member} of {len(seats)}"
 
 
-def _make_way(env: StoreEnv, cluster: names.ClusterId, member: str) -> bool:
+def _clear_store_directory(env: StoreEnv, cluster: names.ClusterId, member: str) -> bool:
     """Clear the store's directory for the new store member `member`. If the directory holds a sealed (permanently
     closed) Raft group, that group's files are moved aside.
 

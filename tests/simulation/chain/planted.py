@@ -372,7 +372,9 @@ def each_transfer_has_its_own_budget():
     replace(
         site_lines.Lines,
         "wait",
-        lambda lines, site, way, piece, *rest: wait(lines, f"{site} {piece.traffic}", way, piece, *rest),
+        lambda lines, site, direction, piece, *rest: wait(
+            lines, f"{site} {piece.traffic}", direction, piece, *rest
+        ),
     )
 
 

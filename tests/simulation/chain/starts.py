@@ -23,7 +23,7 @@ def possible(world):
         "signs waiting": world.chain.applications,
         "both waiting": world.chain.applications,
     }
-    return [name for name in WAYS if needs.get(name, True)]
+    return [name for name in ROUTES if needs.get(name, True)]
 
 
 def reach(generator, start):
@@ -35,7 +35,7 @@ def reach(generator, start):
             generator.take("settle")
     for name in possible(world) if start != "quiet" else ():
         if name == start or (name in OVERLAPPING and rng.random() < OVERLAP):
-            WAYS[name](generator)
+            ROUTES[name](generator)
             generator.take("settle")
     if registry.is_waiting(world) and world.branches["b1"].printers and rng.random() < JAMS:
         generator.take("jam_printers", site="b1")
@@ -132,7 +132,7 @@ def _owe_fix(generator):
     generator.take("hotfix", site=_cut_line(generator))
 
 
-WAYS = {
+ROUTES = {
     "failed over": _fail_over,
     "rotation waiting": _hold_rotation,
     "waiting": _hold_release,

@@ -115,7 +115,7 @@ class End:
         if (
             target is not None
             and target.is_on
-            and not any(NETWORK.is_blocked(*way) for way in (pair, pair[::-1]))
+            and not any(NETWORK.is_blocked(*direction) for direction in (pair, pair[::-1]))
         ):
             KERNEL.after(2 * NETWORK.delay_s(*pair), self._answered, target, (seen, port))
         elif attempt < len(SYN_AGAIN_S):

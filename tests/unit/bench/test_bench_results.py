@@ -104,9 +104,9 @@ def test_a_saved_file_is_shown_again_with_its_page(tmp_path: pathlib.Path) -> No
 
 def test_modes_and_transports_never_share_a_bar_of_the_picture():
     kinds = [
-        result(mode=mode, transport=way)
+        result(mode=mode, transport=variant)
         for mode in ("lean", "propagation", "full")
-        for way in ("plain", "tls")
+        for variant in ("plain", "tls")
     ]
     assert len(set(png_plots._labels(results.rows(kinds)))) == len(kinds)
 

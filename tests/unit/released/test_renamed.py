@@ -87,7 +87,7 @@ def test_an_old_name_is_the_present_module_and_says_so(old):
     assert found.__spec__.name == renamed.MODULES[old]
 
 
-def test_both_ways_to_import_work_in_a_fresh_process():
+def test_both_import_forms_work_in_a_fresh_process():
     program = (
         "from coordinator.tiers import requests, mic\n"
         "import nodeagent.main.local\n"

@@ -386,9 +386,9 @@ class Change:
         if (
             view
             and waited.exit is not exits.Exit.OK
-            and (ways_on := rollouts.ways_on(view, self.undo + option, option))
+            and (next_steps := rollouts.next_steps_hint(view, self.undo + option, option))
         ):
-            self._console.message(f"  hint: {ways_on}")
+            self._console.message(f"  hint: {next_steps}")
         if waited.exit is exits.Exit.TIMED_OUT:
             self._console.message(
                 f"the rollout is still running; follow it with `tiercast status {rollout} -w`"

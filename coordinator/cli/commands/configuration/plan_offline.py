@@ -15,7 +15,7 @@ from coordinator.cli.output import findings, plan_text, printing
 from coordinator.config import applications, equivalence, expansion, identities, model, reading
 from coordinator.config.changes import excerpt, rendering, transition
 from coordinator.config.migration import offline
-from coordinator.config.migration import rendering as way_rendering
+from coordinator.config.migration import rendering as migration_rendering
 from coordinator.config.reading import application_sections
 
 STEPS = "steps"
@@ -45,7 +45,9 @@ def show(
     new = equivalence.kept(old, new, target.texts.values())
     today = dt.datetime.fromtimestamp(shown.clock.wall(), dt.UTC).date()
     change_plan = transition.plan([transition.Live(None, old)], new, catalogue, today=today)
-    migration = offline.way(old, new, catalogue, today) if change_plan.verdict == "refused" else None
+    migration = (
+        offline.plan_migration(old, new, catalogue, today) if change_plan.verdict == "refused" else None
+    )
     if migration is not None and migration.refusals:
         change_plan, migration = offline.refused(change_plan, migration), None
     data = excerpt.of_plan(change_plan, rendering.UNBOUNDED)
@@ -59,7 +61,7 @@ def show(
     page = (
         rendering.plan_page(change_plan, full=not again)
         if migration is None
-        else way_rendering.page(migration, full=not again)
+        else migration_rendering.page(migration, full=not again)
     )
     plan_text.say(shown, page.text, page.left_out, again)
     if migration is not None:

@@ -107,7 +107,7 @@ class GroupCalls:
             try:
                 result, doubtful = await self._retry(msgspec.structs.replace(txn, request=request))
             finally:
-                session.under_way.discard(request.number)
+                session.in_flight.discard(request.number)
             if not isinstance(result, mvcc.Rejected) or result.code != "session_unknown" or doubtful:
                 return result
             if self._session is session:
@@ -155,12 +155,12 @@ class _Session:
     def __init__(self, number: int) -> None:
         self._session = number
         self._last = 0
-        self.under_way: set[int] = set()
+        self.in_flight: set[int] = set()
 
     def begin(self) -> commands.RequestId:
         self._last += 1
-        self.under_way.add(self._last)
-        return commands.RequestId(self._session, self._last, min(self.under_way))
+        self.in_flight.add(self._last)
+        return commands.RequestId(self._session, self._last, min(self.in_flight))
 
 
 def _reconcile_retry(command: commands.Command, result: mvcc.Result) -> mvcc.Result:

@@ -22,7 +22,7 @@ from coordinator.store.backends.raft import log, messages
 
 APPEND_BYTES: Final = 1088 * 1024  # fits two entries of 512 KiB, which then share one sync on the follower
 APPEND_ENTRIES: Final = 512
-UNDER_WAY: Final = 8  # limit on in-flight appends per follower, which bounds a slow follower's queue
+MAX_IN_FLIGHT: Final = 8  # limit on in-flight appends per follower, which bounds a slow follower's queue
 STALLED_BEATS: Final = 20  # number of unanswered heartbeats after which in-flight appends count as lost
 FULL: Final = "its disk is full"
 
@@ -194,7 +194,7 @@ class Leading:
         for member, progress in self.others.items():
             while (
                 progress.mode is Mode.STREAM
-                and progress.under_way < UNDER_WAY
+                and progress.under_way < MAX_IN_FLIGHT
                 and progress.next <= self._log.last.index
             ):
                 outputs += self._entries(member, progress, commit)

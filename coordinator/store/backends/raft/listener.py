@@ -59,8 +59,8 @@ class Accepting:
         with contextlib.suppress(OSError):  # it is closed already
             silence.bound(connected)
         task = self._loop.create_task(self._greet(connected))
-        give_way = functools.partial(connection_limit.hang_up, connected)
-        ticket = self._crowd.enter(connection_limit.of_one(address), give_way)
+        evict = functools.partial(connection_limit.hang_up, connected)
+        ticket = self._crowd.enter(connection_limit.of_one(address), evict)
         self._greeted[task] = connected
         task.add_done_callback(functools.partial(self._ended, ticket))
 

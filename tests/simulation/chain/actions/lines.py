@@ -22,8 +22,8 @@ def _inside(place):
     return lambda machine: machine.name == place.name
 
 
-def _directions(way):
-    return {"blocks_out": way != "in", "blocks_in": way != "out"}
+def _directions(direction):
+    return {"blocks_out": direction != "in", "blocks_in": direction != "out"}
 
 
 @registry.fault(

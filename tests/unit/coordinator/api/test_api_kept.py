@@ -36,11 +36,11 @@ def link() -> Link:
 
 
 @pytest.fixture
-def way(link: Link) -> forwarding.Upward:
+def upward(link: Link) -> forwarding.Upward:
     return forwarding.Upward(link, mic_world.Clock(), answer_cache.Kept(answer_cache.no_own))
 
 
-async def response_source(way: forwarding.Upward, who: forwarding.Asking, verb: Verb) -> str:
+async def response_source(upward: forwarding.Upward, who: forwarding.Asking, verb: Verb) -> str:
     """`now`, `before`, or the code."""
     request: Any = {
         STATUS: base.Status(),
@@ -48,7 +48,7 @@ async def response_source(way: forwarding.Upward, who: forwarding.Asking, verb: 
         LOGOUT: people.Logout(),
     }[verb]
     route = next(one for one in routes.ROUTES if one.verb == verb)
-    answer = await way.ask(route, who, request)
+    answer = await upward.ask(route, who, request)
     return answer.code or ("before" if answer.as_of else "now")
 
 
@@ -61,34 +61,34 @@ async def response_source(way: forwarding.Upward, who: forwarding.Asking, verb: 
     ],
 )
 async def test_a_caller_that_the_coordinator_has_since_rejected_gets_no_cached_response(
-    link: Link, way: forwarding.Upward, code: str, status: str, history: str
+    link: Link, upward: forwarding.Upward, code: str, status: str, history: str
 ) -> None:
     for who in (ANN, BOB):
-        assert [await response_source(way, who, verb) for verb in (STATUS, HISTORY)] == ["now", "now"]
+        assert [await response_source(upward, who, verb) for verb in (STATUS, HISTORY)] == ["now", "now"]
     link.code = code
-    assert await response_source(way, ANN, STATUS) == code
+    assert await response_source(upward, ANN, STATUS) == code
     link.code = "no_coordinator"
-    assert [await response_source(way, ANN, verb) for verb in (STATUS, HISTORY)] == [status, history]
-    assert [await response_source(way, BOB, verb) for verb in (STATUS, HISTORY)] == ["before", "before"], (
+    assert [await response_source(upward, ANN, verb) for verb in (STATUS, HISTORY)] == [status, history]
+    assert [await response_source(upward, BOB, verb) for verb in (STATUS, HISTORY)] == ["before", "before"], (
         "nobody else"
     )
     link.code = ""
-    assert await response_source(way, ANN, STATUS) == "now"
+    assert await response_source(upward, ANN, STATUS) == "now"
     link.code = "no_coordinator"
-    assert await response_source(way, ANN, STATUS) == "before", "let in again"
+    assert await response_source(upward, ANN, STATUS) == "before", "let in again"
 
 
 async def test_a_caller_that_has_logged_out_gets_no_cached_response(
-    link: Link, way: forwarding.Upward
+    link: Link, upward: forwarding.Upward
 ) -> None:
-    assert await response_source(way, ANN, STATUS) == "now"
-    assert await response_source(way, ANN, LOGOUT) == "now"
+    assert await response_source(upward, ANN, STATUS) == "now"
+    assert await response_source(upward, ANN, LOGOUT) == "now"
     link.code = "unreachable"
-    assert await response_source(way, ANN, STATUS) == "unreachable"
+    assert await response_source(upward, ANN, STATUS) == "unreachable"
 
 
 async def test_while_the_certificate_of_a_web_role_is_renewed_no_coordinator_answers(
-    way: forwarding.Upward, link: Link, monkeypatch: pytest.MonkeyPatch
+    upward: forwarding.Upward, link: Link, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A relay refuses a link with an expired certificate by the code alone; no person is refused."""
 
@@ -97,4 +97,4 @@ async def test_while_the_certificate_of_a_web_role_is_renewed_no_coordinator_ans
 
     monkeypatch.setattr(link, "ask", refuse)
     with pytest.raises(errors.NoCoordinatorError, match="is being renewed"):
-        await response_source(way, ANN, STATUS)
+        await response_source(upward, ANN, STATUS)

@@ -45,7 +45,7 @@ async def test_writes_that_their_clients_have_given_up_cannot_overflow_a_slow_co
                 tasks.start_soon(relay.put, size_bytes)
             await anyio.wait_all_tasks_blocked()
             tasks.cancel_scope.cancel()
-    assert len(relay.sent) == limits.ASKS_UNDER_WAY // 2
+    assert len(relay.sent) == limits.REQUESTS_IN_FLIGHT // 2
     assert sum(map(len, relay.sent.values())) < limits.WRITE_BUFFER_BYTES
     relay.upward.abandon()
     async with anyio.create_task_group() as tasks:

@@ -142,7 +142,9 @@ def test_one_that_was_cancelled_meanwhile_is_no_success(cli: terminal.Terminal) 
     assert cli.run("apply", "system.yaml", "--yes").exit == 11
 
 
-def test_the_waiting_command_asks_at_the_new_way_in_and_keeps_its_address(cli: terminal.Terminal) -> None:
+def test_the_waiting_command_uses_the_new_admin_endpoint_and_saves_its_address(
+    cli: terminal.Terminal,
+) -> None:
     """The next step waits until an administrator has asked there."""
     url = "https://10.1.0.12:8443"
     waits = (f"an administrator has been answered at {url}: tiercast status --server {url}",)

@@ -61,7 +61,7 @@ def test_login_accepts_a_pasted_address_and_waits_for_a_failover(shell, occupied
     assert (request.query, request.ttl_s) == ("code=c0de&state=5e", 3600.0)
 
 
-def test_login_fails_at_once_if_the_redirect_can_arrive_in_neither_way(shell, occupied_port):
+def test_login_fails_at_once_if_the_redirect_cannot_arrive(shell, occupied_port):
     assert shell.run("login", "--sso", "--port", occupied_port).exit == exits.Exit.USAGE
 
 

@@ -69,8 +69,11 @@ def test_no_server_connects_to_another_private_site():
 def test_the_same_address_on_another_private_site_does_not_hold_up_a_change():
     new = compiled(BRANCHES, "sites: {b001: {servers: {b: 192.168.1.13}}}")
     assert taken_addresses.waits(OLD, new) == {}
-    way = steps.way(OLD, new, kinds.Observed(CATALOGUE, (transition.Live(None, OLD),)))
-    assert [step.document.servers["b001-b"].former for step in way.steps] == [{"lan": ("192.168.1.12",)}, {}]
+    migration_plan = steps.plan_migration(OLD, new, kinds.Observed(CATALOGUE, (transition.Live(None, OLD),)))
+    assert [step.document.servers["b001-b"].former for step in migration_plan.steps] == [
+        {"lan": ("192.168.1.12",)},
+        {},
+    ]
 
 
 def test_an_outdated_address_is_reported_only_on_its_own_private_site():
@@ -101,7 +104,7 @@ def test_the_number_of_steps_for_new_addresses_does_not_grow_with_the_servers():
         }
         bare = msgspec.structs.replace(document, roles=roles, structure=structure)
         observed = kinds.Observed(CATALOGUE, (transition.Live(None, bare),))
-        return len(steps.way(bare, chain_document.renumbered(bare), observed).steps)
+        return len(steps.plan_migration(bare, chain_document.renumbered(bare), observed).steps)
 
     assert count(60) == count(210) == 11
 

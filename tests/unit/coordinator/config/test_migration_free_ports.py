@@ -26,7 +26,7 @@ def test_an_ic_waits_for_its_port_on_the_new_server_and_goes_on_when_that_is_fre
     assert isinstance(waiting, steps.Wait)
     reported = [(gate.text, gate.closed) for gate in waiting.gates]
     assert reported == [("n2 can listen on 10.2.0.12:7402", "nginx (pid 812) listens there")]
-    first, second = steps.way(before, goal, common.seen(before, facts=held)).steps
+    first, second = steps.plan_migration(before, goal, common.seen(before, facts=held)).steps
     assert [gate.text for gate in first.gates] == ["n2 can listen on 10.2.0.12:7402"]
     assert "n2 can listen on 10.2.0.12:7402" not in [gate.text for gate in second.gates], "its own ic does"
     assert isinstance(steps.next_step(before, goal, common.seen(before)), steps.Step)

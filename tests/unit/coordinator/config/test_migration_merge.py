@@ -42,9 +42,9 @@ def test_roles_that_are_added_and_taken_away_on_one_server_go_together() -> None
 
         return builders.modify(change, document)
 
-    on_the_way = with_role("second", system())
-    made = merge.merge(on_the_way, system(), system(), with_role("web", on_the_way))
-    assert made.active == with_role("web", on_the_way)
+    intermediate = with_role("second", system())
+    made = merge.merge(intermediate, system(), system(), with_role("web", intermediate))
+    assert made.active == with_role("web", intermediate)
     assert made.goal == with_role("web", system())
 
 

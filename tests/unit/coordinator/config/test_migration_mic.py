@@ -44,15 +44,17 @@ def seen(*documents: model.Document, members: str = "c1=10.1.0.11") -> kinds.Obs
     return common.seen(*documents, members=servers, facts={mic.FACT: members})
 
 
-def way(active: model.Document, goal: model.Document, members: str = "c1=10.1.0.11") -> steps.Way:
-    return steps.way(active, goal, seen(active, members=members))
+def plan_migration(
+    active: model.Document, goal: model.Document, members: str = "c1=10.1.0.11"
+) -> steps.MigrationPlan:
+    return steps.plan_migration(active, goal, seen(active, members=members))
 
 
 @pytest.mark.parametrize("change", CHANGES.values(), ids=CHANGES)
 def test_the_store_is_copied_before_a_document_places_mic_anywhere_else(change: world.Change) -> None:
     goal = world.base(change)
     assert [item for item in validation.validate(goal, builders.CATALOGUE) if item.severity == "error"] == []
-    made = way(world.base(), goal)
+    made = plan_migration(world.base(), goal)
     assert not made.refusals, made.refusals
     assert made.steps[-1].document == goal
     copied = next(index for index, step in enumerate(made.steps) if step.action is not None)
@@ -67,7 +69,7 @@ def test_no_step_only_sorts_the_roles_of_a_server(first: str) -> None:
         plain["structure"]["central"]["c1"].sort(key=lambda role: role != first)
 
     active = world.base(sorted_so)
-    made = way(active, world.base(world.both(sorted_so, CHANGES["another server"])))
+    made = plan_migration(active, world.base(world.both(sorted_so, CHANGES["another server"])))
     assert [bool(step.action) for step in made.steps] == [True, False]
 
 
@@ -80,12 +82,12 @@ def common_places(document: model.Document) -> list[Any]:
 @pytest.mark.parametrize("change", CHANGES.values(), ids=CHANGES)
 def test_a_move_of_mic_goes_on_from_each_of_its_documents_and_back(change: world.Change) -> None:
     goal = world.base(change)
-    for step in way(world.base(), goal).steps[:-1]:
-        rest = way(step.document, goal)
+    for step in plan_migration(world.base(), goal).steps[:-1]:
+        rest = plan_migration(step.document, goal)
         assert not rest.refusals, rest.refusals
         assert rest.steps[-1].document == goal
     members = mic.format_members(mic.places(steps.expansion.expand(goal)))
-    back = way(goal, world.base(), members)
+    back = plan_migration(goal, world.base(), members)
     assert not back.refusals, back.refusals
     assert back.steps[-1].document == world.base()
 
@@ -98,7 +100,7 @@ def test_members_get_their_new_addresses_before_the_old_ones_go() -> None:
         )
     )
     members = "c1=10.1.0.11,c2=10.1.0.12,c3=10.1.0.13"
-    made = way(active, goal, members)
+    made = plan_migration(active, goal, members)
     assert not made.refusals, made.refusals
     beside, copied, last = made.steps
     assert beside.document.servers["c2"].former == {"lan": ("10.1.0.12",)}

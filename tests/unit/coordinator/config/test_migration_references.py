@@ -37,8 +37,8 @@ def system(change: Change = world.nothing) -> model.Document:
     return world.base(wider)
 
 
-def way(goal: model.Document) -> steps.Way:
-    return offline.way(system(), goal, CATALOGUE, world.TODAY)
+def plan_migration(goal: model.Document) -> steps.MigrationPlan:
+    return offline.plan_migration(system(), goal, CATALOGUE, world.TODAY)
 
 
 def other_address(plain: Any) -> None:
@@ -55,7 +55,7 @@ def to_central(server: str) -> Change:
 @pytest.mark.parametrize("change", [other_address, to_central("n2"), to_central("n3")])
 def test_every_step_is_valid_and_no_program_loses_the_address_that_it_knows(change: Change) -> None:
     goal = system(change)
-    found = way(goal)
+    found = plan_migration(goal)
     assert not found.refusals, found.refusals
     assert found.steps[-1].document == goal
     for step in found.steps:
@@ -65,7 +65,7 @@ def test_every_step_is_valid_and_no_program_loses_the_address_that_it_knows(chan
 
 
 def test_a_program_runs_without_its_standby_while_the_server_of_that_one_changes_its_site() -> None:
-    made = [step.document for step in way(system(to_central("n3"))).steps]
+    made = [step.document for step in plan_migration(system(to_central("n3"))).steps]
     assert ["n3" in topology.places(document) for document in made] == [False, True]
     assert [len(expansion.expand(document).seconds) for document in made] == [0, 1]
 
@@ -95,13 +95,13 @@ def the_old_machine_too(plain: Any) -> None:
 
 @pytest.mark.parametrize("change", [other_master, the_old_machine_too])
 def test_the_master_site_moves_and_comes_back(change: Change) -> None:
-    def second_way_in(plain: Any) -> None:
+    def add_admin_endpoint(plain: Any) -> None:
         plain["roles"]["ws2"] = {"type": "ws", "order": 2, "params": {"admin": True}}
         plain["structure"]["central"]["c2"].append("ws2")
 
-    before, goal = system(second_way_in), system(world.both(second_way_in, change))
+    before, goal = system(add_admin_endpoint), system(world.both(add_admin_endpoint, change))
     for old, new in ((before, goal), (goal, before)):
-        found = offline.way(old, new, CATALOGUE, world.TODAY)
+        found = offline.plan_migration(old, new, CATALOGUE, world.TODAY)
         assert not found.refusals, found.refusals
 
 
@@ -118,26 +118,26 @@ def renamed(address: str) -> Change:
 
 def test_a_new_server_with_the_address_of_a_removed_one_gets_a_migration_plan() -> None:
     before, goal = system(), system(renamed("10.2.0.12"))
-    found = offline.way(before, goal, CATALOGUE, world.TODAY)
+    found = offline.plan_migration(before, goal, CATALOGUE, world.TODAY)
     made = transition.plan((transition.Live(None, before),), goal, CATALOGUE)
     (refusal,) = steps.standing(found, made.refusals)
     assert refusal.steps == ("give n8 an address that no server has, and apply", "then apply this document")
     between = system(renamed("10.2.0.88"))
     for old, new in ((before, between), (between, goal)):
-        assert not offline.way(old, new, CATALOGUE, world.TODAY).refusals
+        assert not offline.plan_migration(old, new, CATALOGUE, world.TODAY).refusals
 
 
-def test_where_the_only_way_in_that_answers_would_go_the_refusal_names_another_way_than_steps() -> None:
-    def two_ways_in(plain: Any) -> None:
+def test_removing_the_only_reachable_admin_endpoint_suggests_an_alternative_to_steps() -> None:
+    def add_admin_endpoint(plain: Any) -> None:
         plain["roles"]["ws2"] = {"type": "ws", "order": 2, "params": {"admin": True}}
         plain["structure"]["central"]["c1"].remove("ws1")
         plain["structure"]["central"]["c2"].append("ws1")
         plain["structure"]["north"]["n2"].append("ws2")
 
-    before, goal = system(two_ways_in), system(world.both(two_ways_in, to_central("n2")))
+    before, goal = system(add_admin_endpoint), system(world.both(add_admin_endpoint, to_central("n2")))
     live = (transition.Live(names.Version(1, 9), before),)
     away = frozenset({names.ServerName("c2")})
-    (refusal,) = steps.way(before, goal, kinds.Observed(CATALOGUE, live, absent=away)).refusals
+    (refusal,) = steps.plan_migration(before, goal, kinds.Observed(CATALOGUE, live, absent=away)).refusals
     assert (refusal.rule, refusal.steps) == (
         "D12",
         ("place a role of type ws on a connected server, and apply", "then apply this document"),

@@ -51,25 +51,29 @@ def places(made: model.Document) -> tuple[str | None, str | None]:
 
 def test_a_program_with_a_standby_moves_in_three_steps() -> None:
     old, goal = document("n1"), document("n2")
-    way = steps.way(old, goal, seen(old))
-    assert not way.refusals, way.refusals
-    assert [places(step.document) for step in way.steps] == [("n1", "n2"), ("n2", "n1"), ("n2", None)]
-    assert way.steps[-1].document == goal
-    assert [gate.text for step in way.steps for gate in step.gates if "redis1" in gate.text] == [
+    migration_plan = steps.plan_migration(old, goal, seen(old))
+    assert not migration_plan.refusals, migration_plan.refusals
+    assert [places(step.document) for step in migration_plan.steps] == [
+        ("n1", "n2"),
+        ("n2", "n1"),
+        ("n2", None),
+    ]
+    assert migration_plan.steps[-1].document == goal
+    assert [gate.text for step in migration_plan.steps for gate in step.gates if "redis1" in gate.text] == [
         "redis1 on n2 is synced",
         "redis1 on n2 is active",
     ]
-    for step in way.steps:
-        rest = steps.way(step.document, goal, seen(step.document))
+    for step in migration_plan.steps:
+        rest = steps.plan_migration(step.document, goal, seen(step.document))
         assert (rest.steps[-1].document if rest.steps else step.document) == goal
-        back = steps.way(step.document, old, seen(step.document))
+        back = steps.plan_migration(step.document, old, seen(step.document))
         assert not back.refusals
         assert back.steps[-1].document == old
 
 
 def test_each_step_waits_for_what_the_instance_says() -> None:
     old, goal = document("n1"), document("n2")
-    first, second, _ = (step.document for step in steps.way(old, goal, seen(old)).steps)
+    first, second, _ = (step.document for step in steps.plan_migration(old, goal, seen(old)).steps)
     for made, good in ((first, "synced"), (second, "active")):
         closed = steps.next_step(made, goal, seen(made, facts={"stateful.redis1@n2": "standby"}))
         assert isinstance(closed, steps.Wait)
@@ -84,7 +88,7 @@ def test_each_step_waits_for_what_the_instance_says() -> None:
 
 def test_a_step_that_waits_for_a_dead_server_says_what_to_do() -> None:
     old, goal = document("n1"), document("n2")
-    _, second, _ = (step.document for step in steps.way(old, goal, seen(old)).steps)
+    _, second, _ = (step.document for step in steps.plan_migration(old, goal, seen(old)).steps)
     away = "n1 is away, and redis1 may still be active there"
     observed = seen(second, facts={"stateful.redis1@n2": "standby", "stateful.redis1": away})
     for absent, more in (
@@ -106,18 +110,18 @@ def test_a_step_that_waits_for_a_dead_server_says_what_to_do() -> None:
 def test_a_program_does_not_begin_anew_in_steps_where_its_server_is_lost_with_the_only_data() -> None:
     old, goal = document("n1"), document("n2")
     lost = msgspec.structs.replace(seen(old), absent=frozenset({N1}), stranded=frozenset({N1}))
-    (refusal,) = steps.way(old, goal, lost).refusals
+    (refusal,) = steps.plan_migration(old, goal, lost).refusals
     assert refusal.rule == "D4"
     assert refusal.steps[1].startswith("or override D4 and D10")
-    standing_by = steps.way(old, goal, seen(old)).steps[0].document
-    assert not steps.way(
+    standing_by = steps.plan_migration(old, goal, seen(old)).steps[0].document
+    assert not steps.plan_migration(
         standing_by, goal, msgspec.structs.replace(lost, live=seen(standing_by).live)
     ).refusals
 
 
 def test_stranding_the_old_server_does_not_let_an_unsynced_standby_take_over() -> None:
     old, goal = document("n1"), document("n2")
-    first = steps.way(old, goal, seen(old)).steps[0].document
+    first = steps.plan_migration(old, goal, seen(old)).steps[0].document
     observed = seen(first, facts={"stateful.redis1@n2": "standby"})
     stranded = msgspec.structs.replace(observed, absent=frozenset({N1}), stranded=frozenset({N1}))
     assert isinstance(steps.next_step(first, goal, stranded), steps.Wait)
@@ -140,9 +144,9 @@ def group(**servers: str) -> model.Document:
 )
 def test_a_group_stays_one_set_while_its_roles_move(goal: dict[str, str]) -> None:
     old = group(r1="n1", r2="n2")
-    way = steps.way(old, group(**goal), seen(old))
-    assert not way.refusals, way.refusals
-    for step in way.steps:
+    migration_plan = steps.plan_migration(old, group(**goal), seen(old))
+    assert not migration_plan.refusals, migration_plan.refusals
+    for step in migration_plan.steps:
         (contest,) = standby.contests(expansion.expand(step.document)).values()
         assert (contest.name, contest.lease_s) == ("group:cache", 30.0)
 
@@ -150,7 +154,7 @@ def test_a_group_stays_one_set_while_its_roles_move(goal: dict[str, str]) -> Non
 def test_a_standby_leaves_its_old_server_once_it_is_synced_and_the_plan_names_the_active_instance() -> None:
     old, goal = group(r1="n1", r2="n2"), group(r1="n1", r2="n3")
     facts = {"stateful.r1@n1": "active", "stateful.r2@n3": "synced"}
-    second = steps.way(old, goal, seen(old, facts=facts)).steps[1]
+    second = steps.plan_migration(old, goal, seen(old, facts=facts)).steps[1]
     assert second.notes == ("r2 stays a standby on n3, and r1 on n1 stays active",)
     assert isinstance(steps.next_step(second.document, goal, seen(second.document, facts=facts)), steps.Step)
     facts = {"stateful.r2@n2": "active", "stateful.r2@n3": "synced"}
@@ -195,11 +199,15 @@ def test_the_old_server_may_leave_with_the_role() -> None:
         plain["roles"]["icn1"],
     )
     gone = builders.document(**plain)
-    way = steps.way(old, gone, seen(old))
-    assert not way.refusals, way.refusals
-    assert [places(step.document) for step in way.steps] == [("n1", "n2"), ("n2", "n1"), ("n2", None)]
-    assert all(N1 in topology.places(step.document) for step in way.steps[:2])
-    assert way.steps[-1].document == gone
+    migration_plan = steps.plan_migration(old, gone, seen(old))
+    assert not migration_plan.refusals, migration_plan.refusals
+    assert [places(step.document) for step in migration_plan.steps] == [
+        ("n1", "n2"),
+        ("n2", "n1"),
+        ("n2", None),
+    ]
+    assert all(N1 in topology.places(step.document) for step in migration_plan.steps[:2])
+    assert migration_plan.steps[-1].document == gone
 
 
 def test_without_a_standby_the_refusal_names_the_parameters_that_it_lacks() -> None:
@@ -245,7 +253,7 @@ def test_a_standby_that_cannot_be_is_refused(params: dict[str, Any], rule: str, 
 
 def test_an_abandoned_handover_halts_the_move() -> None:
     old, goal = document("n1"), document("n2")
-    second = steps.way(old, goal, seen(old)).steps[1].document
+    second = steps.plan_migration(old, goal, seen(old)).steps[1].document
     facts = {"stateful.redis1@n2": "synced", stateful.failure("redis1"): "it is behind"}
     waits = steps.next_step(second, goal, seen(second, facts=facts))
     assert isinstance(waits, steps.Wait)

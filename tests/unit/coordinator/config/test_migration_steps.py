@@ -8,7 +8,7 @@ import pytest
 from coordinator import names
 from coordinator.config import model
 from coordinator.config.changes import transition
-from coordinator.config.migration import kinds, mic, steps, ways_in
+from coordinator.config.migration import admin_endpoints, kinds, mic, steps
 from coordinator.config.rules import change_rules
 from tests.support import builders
 from tests.unit.coordinator.config import test_config_dynamic_rules as world
@@ -27,8 +27,8 @@ def seen(
     return kinds.Observed(builders.CATALOGUE, tuple(live), today=world.TODAY, **rest)
 
 
-def way(change: world.Change, **rest: Any) -> steps.Way:
-    return steps.way(world.base(), world.base(change), seen(world.base(), **rest))
+def plan_migration(change: world.Change, **rest: Any) -> steps.MigrationPlan:
+    return steps.plan_migration(world.base(), world.base(change), seen(world.base(), **rest))
 
 
 CHANGES = {
@@ -59,19 +59,19 @@ def under_another_name(plain: Any) -> None:
     plain["structure"]["central"]["c2"] = ["web"]
 
 
-WAYS_IN = {
+ADMIN_ENDPOINTS = {
     "way in": (world.move("ws1", "central.c1", "central.c2"), "10.1.0.12:8443"),
     "port of the way in": (other_port, "10.1.0.11:9443"),
     "way in on another site": (off_the_master_site, "10.2.0.12:8443"),
     "way in under another name": (under_another_name, "10.1.0.12:8443"),
 }
 """With the place where an administrator must have been answered; servers that hold an older document are not waited for."""
-ALL = CHANGES | {name: change for name, (change, _) in WAYS_IN.items()}
+ALL = CHANGES | {name: change for name, (change, _) in ADMIN_ENDPOINTS.items()}
 
 
 @pytest.mark.parametrize("change", ALL.values(), ids=ALL)
-def test_a_refused_change_has_a_way(change: world.Change) -> None:
-    made = way(change)
+def test_a_rejected_change_has_a_migration_plan(change: world.Change) -> None:
+    made = plan_migration(change)
     assert not made.refusals, made.refusals
     assert all(change_rules.IN_STEPS[0] in refusal.steps for refusal in world.plan(change).refusals)
     assert len(made.steps) == 2
@@ -82,15 +82,15 @@ def test_a_refused_change_has_a_way(change: world.Change) -> None:
 def test_a_migration_that_goes_on_from_any_prefix_ends_at_the_goal(change: world.Change) -> None:
     """Each document on the way is all that is remembered."""
     goal = world.base(change)
-    for step in way(change).steps:
-        rest = steps.way(step.document, goal, seen(step.document))
+    for step in plan_migration(change).steps:
+        rest = steps.plan_migration(step.document, goal, seen(step.document))
         assert not rest.refusals, rest.refusals
         assert (rest.steps[-1].document if rest.steps else step.document) == goal
 
 
 @pytest.mark.parametrize("change", CHANGES.values(), ids=CHANGES)
 def test_the_second_step_waits_for_who_holds_the_document_before_the_first(change: world.Change) -> None:
-    goal, first = world.base(change), way(change).steps[0].document
+    goal, first = world.base(change), plan_migration(change).steps[0].document
     waiting = steps.next_step(first, goal, seen(first, world.base(), holders=frozenset({N1, world.C1})))
     assert isinstance(waiting, steps.Wait)
     assert N1 in {server for gate in waiting.gates for server in gate.servers}
@@ -99,8 +99,8 @@ def test_the_second_step_waits_for_who_holds_the_document_before_the_first(chang
 
 @pytest.mark.parametrize("change", ALL.values(), ids=ALL)
 def test_a_migration_can_go_back_from_its_first_step(change: world.Change) -> None:
-    first = way(change).steps[0].document
-    back = steps.way(first, world.base(), seen(first, world.base()))
+    first = plan_migration(change).steps[0].document
+    back = steps.plan_migration(first, world.base(), seen(first, world.base()))
     assert not back.refusals
     assert back.steps[-1].document == world.base()
 
@@ -114,7 +114,7 @@ def test_many_servers_change_their_addresses_a_few_at_a_time() -> None:
             server["interfaces"]["lan"] = server["interfaces"]["lan"].replace("10.", "172.", 1)
 
     after = builders.modify(moved, before)
-    made = steps.way(before, after, seen(before))
+    made = steps.plan_migration(before, after, seen(before))
     assert not made.refusals
     assert made.steps[-1].document == after
     restarted = []
@@ -139,34 +139,34 @@ def test_an_old_address_stays_while_a_member_of_the_store_has_no_other() -> None
     members = {name: before.servers[names.ServerName(name)].interfaces["lan"] for name in ("c1", "c2", "c3")}
     facts = {mic.FACT: mic.format_members({names.ServerName(name): at for name, at in members.items()})}
     there = frozenset(names.ServerName(name) for name in members)
-    made = steps.way(before, goal, seen(before, facts=facts, members=there))
+    made = steps.plan_migration(before, goal, seen(before, facts=facts, members=there))
     assert not made.refusals, made.refusals
     assert [step.action and step.action.name for step in made.steps] == [None, mic.ACTION, None]
     assert made.steps[1].document.servers[world.C2].former == {"lan": ("10.1.0.12",)}
     assert made.steps[-1].document == goal
 
 
-@pytest.mark.parametrize(("change", "place"), WAYS_IN.values(), ids=WAYS_IN)
-def test_the_old_way_in_stays_until_an_administrator_was_answered_at_the_new_one(
+@pytest.mark.parametrize(("change", "place"), ADMIN_ENDPOINTS.values(), ids=ADMIN_ENDPOINTS)
+def test_the_old_admin_endpoint_stays_until_an_administrator_has_used_the_new_one(
     change: world.Change, place: str
 ) -> None:
-    goal, first = world.base(change), way(change).steps[0].document
+    goal, first = world.base(change), plan_migration(change).steps[0].document
     older = seen(first, world.base(), holders=frozenset({N1}))
     waiting = steps.next_step(first, goal, older)
     assert isinstance(waiting, steps.Wait)
     assert [gate.asks for gate in waiting.gates] == [(f"https://{place}",)]
     address, port = place.split(":")
-    answered = {ways_in.fact((address, int(port))): ways_in.ANSWERED}
+    answered = {admin_endpoints.fact((address, int(port))): admin_endpoints.ANSWERED}
     last = steps.next_step(first, goal, msgspec.structs.replace(older, facts=answered))
     assert isinstance(last, steps.Step)
     assert last.document == goal
 
 
-def test_a_way_in_on_a_server_without_a_link_waits_for_that_server() -> None:
-    made = way(WAYS_IN["way in"][0], absent=frozenset({world.C2}))
+def test_an_admin_endpoint_on_a_disconnected_server_waits_for_that_server() -> None:
+    made = plan_migration(ADMIN_ENDPOINTS["way in"][0], absent=frozenset({world.C2}))
     assert world.C2 in {server for gate in made.steps[1].gates for server in gate.servers}
 
 
-def test_a_document_without_any_way_in_has_no_steps() -> None:
-    made = way(lambda plain: plain["roles"]["ws1"].update(enabled=False))
+def test_a_document_without_an_admin_endpoint_has_no_steps() -> None:
+    made = plan_migration(lambda plain: plain["roles"]["ws1"].update(enabled=False))
     assert [refusal.rule for refusal in made.refusals] == ["D12"]

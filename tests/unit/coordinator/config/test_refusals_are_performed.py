@@ -13,7 +13,10 @@ from tests.soak import refusals
 
 IN_STEPS = {"_mic_servers", "_mic_without_store", "_mic_site", "_addresses", "_site_names", "_other_site"}
 """Performed by the suite `migrations`, and those of mic by tests/integration/test_store_moves.py."""
-ELSEWHERE = {"_old_addresses": "it only warns", "_way_in": "tests/integration/test_way_in.py"}
+ELSEWHERE = {
+    "_old_addresses": "it only warns",
+    "_way_in": "tests/integration/test_admin_endpoint_recovery.py",
+}
 
 
 def document(change: refusals.Change) -> model.Document:
@@ -29,7 +32,9 @@ def test_a_refusal_prints_what_is_performed(case: refusals.Case) -> None:
     before = document(lambda plain: None)
     live = transition.Live(names.Version(1, 1), before, frozenset(), **kept)
     observed = kinds.Observed(role_types.load(), (live,), **world)
-    refused = {one.rule: one for one in steps.way(before, document(case.change), observed).refusals}
+    refused = {
+        one.rule: one for one in steps.plan_migration(before, document(case.change), observed).refusals
+    }
     assert refused[case.rule].steps == tuple(sentence for act in case.acts for sentence in act.printed)
 
 

@@ -62,7 +62,7 @@ class Own:
     def unwatch(self, reported: object) -> None: ...
 
 
-def test_a_dial_that_breaks_in_an_unforeseen_way_has_failed() -> None:
+def test_a_dial_that_raises_an_unexpected_error_has_failed() -> None:
     async def dial() -> list[object]:
         machine = Machine()
         env = driver.DriverEnv(clock.SystemClock(), clock.SystemRandom(), Own())

@@ -108,11 +108,11 @@ def test_after_any_crash_the_cache_holds_the_previous_or_the_new_revision(
     steps: int, crash_at: int, done: bool, small_bytes: int
 ) -> None:
     disk = CrashingDisk(crash_at, done=done)
-    acknowledged, under_way = 0, 0
+    acknowledged, in_flight = 0, 0
     try:
         book = ledger.Ledger(disk, small_bytes=small_bytes)
         for revision in range(1, steps + 1):
-            under_way = revision
+            in_flight = revision
             store(book, revision)
             acknowledged = revision
             if revision % 3 == 0:  # occasionally another object changes too, or is the only change
@@ -123,7 +123,7 @@ def test_after_any_crash_the_cache_holds_the_previous_or_the_new_revision(
     again = ledger.Ledger(disk, small_bytes=small_bytes)
     found = again.load()
     revision = found.accepted.revision
-    assert revision in {acknowledged, under_way}
+    assert revision in {acknowledged, in_flight}
     assert {key: raw for key, raw in found.objects.items() if key != "trust"} == (
         state(revision) if revision else {}
     )
@@ -135,7 +135,7 @@ def test_after_any_crash_the_cache_holds_the_previous_or_the_new_revision(
     assert found.damaged == ()
     if revision:
         assert again.body(body(revision)[0]) == body(revision)[1]
-    store(again, under_way + 1, acknowledged)
+    store(again, in_flight + 1, acknowledged)
     assert len(again.load().bodies) <= limits.BODIES_KEPT_BY_MIRROR + 1
 
 
@@ -226,11 +226,11 @@ def test_after_a_crash_anywhere_a_body_that_came_as_a_delta_is_whole(
     steps: int, crash_at: int, done: bool, others: int
 ) -> None:
     disk = CrashingDisk(crash_at, done=done)
-    acknowledged, under_way = 0, 0
+    acknowledged, in_flight = 0, 0
     try:
         book = ledger.Ledger(disk, small_bytes=2000)
         for number in range(1, steps + 1):
-            under_way = number
+            in_flight = number
             store_change(book, number, also={"trust": b"t"} if number % others == 0 else None)
             acknowledged = number
     except CrashError:
@@ -238,12 +238,12 @@ def test_after_a_crash_anywhere_a_body_that_came_as_a_delta_is_whole(
     disk.crash_at = -1
     again = ledger.Ledger(disk, small_bytes=2000)
     number = again.load().accepted.revision
-    assert number in {acknowledged, under_way}
+    assert number in {acknowledged, in_flight}
     assert again.load().damaged == ()
     if number:
         assert again.body(digest_of(large(number))) == large(number)
-    store_change(again, under_way + 1)
-    assert again.body(digest_of(large(under_way + 1))) == large(under_way + 1)
+    store_change(again, in_flight + 1)
+    assert again.body(digest_of(large(in_flight + 1))) == large(in_flight + 1)
 
 
 @given(st.lists(st.integers(0, 20), max_size=12), st.integers(0, 40), st.booleans())

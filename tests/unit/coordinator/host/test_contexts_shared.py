@@ -69,19 +69,19 @@ def test_a_command_that_writes_for_ever_is_not_waited_for(
         contexts.write(place, contexts.Contexts())
 
 
-@pytest.mark.parametrize("way", ["beside", "elsewhere", "twice", "to nothing"])
-def test_a_link_stays_one_and_what_it_leads_to_is_written(way: str, tmp_path: pathlib.Path) -> None:
+@pytest.mark.parametrize("variant", ["beside", "elsewhere", "twice", "to nothing"])
+def test_a_link_stays_one_and_what_it_leads_to_is_written(variant: str, tmp_path: pathlib.Path) -> None:
     cli = terminal.Terminal(tmp_path)
     link = contexts.path(cli.environment)
-    real = (tmp_path / "dotfiles" if way != "beside" else link.parent) / "mine.yaml"
+    real = (tmp_path / "dotfiles" if variant != "beside" else link.parent) / "mine.yaml"
     real.parent.mkdir(exist_ok=True)
     link.rename(real)
-    if way == "twice":
+    if variant == "twice":
         (tmp_path / "between").symlink_to(real)
         link.symlink_to(tmp_path / "between")
     else:
         link.symlink_to(os.path.relpath(real, link.parent))
-    if way == "to nothing":
+    if variant == "to nothing":
         real.unlink()
         contexts.write_context(link, "demo", "https://a:1", b"PEM", "t")
     assert cli.run("context", "servers", "https://10.1.0.11:8443").exit == 0

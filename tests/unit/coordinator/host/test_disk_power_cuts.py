@@ -120,18 +120,18 @@ def staged(one: disk.DirectoryDisk, name: str, data: bytes) -> None:
     one.swap(name)
 
 
-WAYS: dict[str, tuple[tuple[str, ...], Callable[[disk.DirectoryDisk, str, bytes], None]]] = {
+WRITE_METHODS: dict[str, tuple[tuple[str, ...], Callable[[disk.DirectoryDisk, str, bytes], None]]] = {
     "as others": ((), disk.DirectoryDisk.write),
     "replaced often": (("x",), disk.DirectoryDisk.write),
     "written beforehand": ((), staged),
 }
 
 
-@pytest.mark.parametrize("way", WAYS)
+@pytest.mark.parametrize("variant", WRITE_METHODS)
 def test_a_power_cut_leaves_the_old_bytes_or_the_new_ones(
-    model: Model, tmp_path: pathlib.Path, way: str
+    model: Model, tmp_path: pathlib.Path, variant: str
 ) -> None:
-    often, write = WAYS[way]
+    often, write = WRITE_METHODS[variant]
     one = disk.DirectoryDisk(tmp_path, often)
     for number, data in enumerate(WRITES * 2):
         if number == len(WRITES):
@@ -143,11 +143,11 @@ def test_a_power_cut_leaves_the_old_bytes_or_the_new_ones(
 
 
 @pytest.mark.parametrize("number", [errno.ENOSPC, errno.EIO, errno.EROFS])
-@pytest.mark.parametrize("way", WAYS)
+@pytest.mark.parametrize("variant", WRITE_METHODS)
 def test_an_error_at_any_operation_leaves_one_of_them_too_and_the_next_write_succeeds(
-    model: Model, tmp_path: pathlib.Path, way: str, number: int
+    model: Model, tmp_path: pathlib.Path, variant: str, number: int
 ) -> None:
-    often, write = WAYS[way]
+    often, write = WRITE_METHODS[variant]
     one = disk.DirectoryDisk(tmp_path, often)
     for at in itertools.count():
         for data in WRITES[:2]:

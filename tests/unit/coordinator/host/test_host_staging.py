@@ -86,7 +86,7 @@ def test_a_file_in_its_place_is_named(tmp_path: pathlib.Path) -> None:
         fill(tmp_path / "c1")
 
 
-def test_a_try_that_a_crash_ended_is_no_server_and_not_in_the_way(
+def test_an_attempt_that_crashed_leaves_no_server_and_blocks_no_retry(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(staging, "emptied", lambda *_given, **_named: None)  # a crash tidies nothing

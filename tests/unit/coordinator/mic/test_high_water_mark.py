@@ -65,7 +65,7 @@ def test_a_need_of_recovery_is_stored_after_the_mark_that_is_being_prepared() ->
     assert high_water_mark.HighWater(slow).mark == needed
 
 
-def test_a_change_under_way_does_not_hide_that_the_store_is_outdated() -> None:
+def test_a_change_in_progress_does_not_hide_that_the_store_is_outdated() -> None:
     world = mic_world.World()
 
     async def play() -> None:

@@ -221,7 +221,7 @@ async def test_a_repeated_request_is_answered_with_what_it_did_the_first_time(wo
 
 
 @world_of
-async def test_a_repetition_that_comes_while_the_first_is_under_way_is_answered_with_the_same(
+async def test_a_repetition_of_a_request_in_progress_gets_the_same_response(
     world: mic_world.World,
 ) -> None:
     served, _ = await world.open()

@@ -15,7 +15,7 @@ from coordinator.apitypes import base, migration, servers
 from coordinator.config import model
 from coordinator.config.migration import kinds, steps
 from coordinator.mic import service
-from coordinator.mic.migration import actions, ways_in
+from coordinator.mic.migration import actions, admin_endpoints
 from coordinator.mic.rollout import controller, observation
 from coordinator.mic.state import rollout_record
 from coordinator.store import commands
@@ -64,7 +64,7 @@ class Cluster:
     async def view(self) -> migration.MigrationView:
         code, answer = await self.world.ask(self.served, base.Verb.MIGRATION, migration.Look())
         assert code == "", answer
-        ways_in.followed(self.served.ctx)  # as for a request over a link
+        admin_endpoints.followed(self.served.ctx)  # as for a request over a link
         return msgspec.convert(answer, migration.MigrationView)
 
     async def act(self, act: str) -> tuple[str, Any]:
@@ -227,13 +227,13 @@ async def test_a_plan_says_who_will_not_find_back(cluster: Cluster) -> None:
     """n1 holds the first document, also where the step before has both addresses."""
     cluster.away.add("n1")
     cluster.tree.leave(cluster.servers["n1"])
-    _, answer = await cluster.world.apply(cluster.served, other_ways_in(), steps=-1, strand=("n1",))
+    _, answer = await cluster.world.apply(cluster.served, with_new_admin_address(), steps=-1, strand=("n1",))
     first, _, second = answer["plan_text"].partition("step 2:")
     assert "offline n1: will catch up" in first
     assert "offline n1: would be stranded" in second
 
 
-def other_ways_in() -> model.Document:
+def with_new_admin_address() -> model.Document:
     """c1, where everything answers, has another address."""
 
     def change(plain: Any) -> None:
@@ -247,7 +247,7 @@ async def test_a_migration_names_join_lines_and_contexts_that_hold_an_old_addres
     line = servers.CreateLine(server="n5", ttl_s=3600.0)
     _, made = await cluster.world.ask(cluster.served, base.Verb.LINE_CREATE, line)
     cluster.world.clock.now += 1
-    _, answer = await cluster.world.apply(cluster.served, other_ways_in(), steps=-1)
+    _, answer = await cluster.world.apply(cluster.served, with_new_admin_address(), steps=-1)
     reported = (
         f"join token {made['id']} for n5 (valid for 59 m 59 s): use --at 10.1.0.99:7401 on that machine",
         (
@@ -280,7 +280,7 @@ async def test_a_server_that_dies_meanwhile_is_given_up_by_the_same_document(clu
 
 
 @with_cluster
-async def test_an_ordinary_change_meanwhile_is_made_on_the_way_and_at_the_goal(cluster: Cluster) -> None:
+async def test_a_concurrent_ordinary_change_is_applied_to_the_steps_and_the_goal(cluster: Cluster) -> None:
     await cluster.world.apply(cluster.served, GOAL, steps=-1)
     request = base.Plan(source=base.Source(files=(mic_world.file(system("10.2.0.99", "hello")),)))
     code, planned = await cluster.world.ask(cluster.served, base.Verb.PLAN, request)
@@ -403,7 +403,7 @@ async def test_the_last_requested_step_ends_the_migration(cluster: Cluster) -> N
 
 
 @with_cluster
-async def test_one_whose_goal_is_active_is_in_the_way_of_no_other_change(cluster: Cluster) -> None:
+async def test_a_migration_whose_goal_is_active_blocks_no_other_change(cluster: Cluster) -> None:
     """A MIC of an older version ends it one check after its last step, and may end itself before that."""
     await cluster.world.apply(cluster.served, GOAL, steps=-1)
     cluster.ack()

@@ -150,9 +150,9 @@ async def test_a_full_table_without_it_and_one_that_is_out_show_no_link() -> Non
         request = servers.Expel(server="n9")
         code, answer = await world.ask(served, base.Verb.EXPEL, request)
         assert code == "", answer
-        assert served.ctx.master.sightings.way(server) is None
+        assert served.ctx.master.sightings.route_to(server) is None
         site.tell(messages.Row(server, True, holding(served, server, 1)))
-        assert served.ctx.master.sightings.way(server) is None
+        assert served.ctx.master.sightings.route_to(server) is None
         assert (
             await served.ctx.servers.try_call(operations.STATUS, server, None)
         ).code == requests.UNREACHABLE

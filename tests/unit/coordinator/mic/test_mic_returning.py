@@ -39,11 +39,11 @@ TARGETS = {N1: server_facts.TargetServer(names.ServerName("n1"), names.SiteName(
     ],
     ids=["left a second ago", "linked", "away for longer", "mic has just taken office", "never heard of"],
 )
-def test_who_is_on_the_way_back(facts: Any, settled: bool, is_returning: bool) -> None:
+def test_which_servers_count_as_reconnecting(facts: Any, settled: bool, is_returning: bool) -> None:
     assert bool(returning.returning(TARGETS, facts, NOW, settled=settled)) is is_returning
 
 
-def other_way(plain: Any) -> None:
+def move_all_parents(plain: Any) -> None:
     """Everything that n1 knows answers elsewhere."""
     plain["servers"]["c1"]["interfaces"]["lan"] = "10.1.0.99"
     plain["overrides"] = {
@@ -51,7 +51,7 @@ def other_way(plain: Any) -> None:
     }
 
 
-STRANDING = builders.modify(other_way)
+STRANDING = builders.modify(move_all_parents)
 
 
 class Linked:

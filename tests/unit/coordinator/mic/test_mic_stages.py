@@ -156,7 +156,7 @@ async def test_a_failure_in_a_stage_is_none_of_the_active_revision() -> None:
         assert "web (4 roles)" in begun["changed"]
 
 
-async def test_a_plan_says_that_another_change_is_under_way() -> None:
+async def test_a_plan_says_that_another_change_is_in_progress() -> None:
     world = mic_world.World()
     async with world.running() as (at, tree):
         shop = shops.Shops(world, at, tree)

@@ -207,7 +207,7 @@ async def test_who_is_there_already_and_different_is_named_and_nothing_is_import
     assert (await world.who(served, bea))["role"] == "viewer"
 
 
-async def test_an_import_lets_nobody_in_elsewhere_and_takes_nobodys_way_in() -> None:
+async def test_an_import_grants_no_access_elsewhere_and_locks_nobody_out() -> None:
     world, served, _ = await begun()
     bea = await world.entered(served, "bea", BRANCH, accounts.Rank.ADMINISTRATOR)
     file = await exported(world, served)

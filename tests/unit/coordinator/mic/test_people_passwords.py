@@ -30,7 +30,7 @@ def test_a_password_matches_its_own_form_and_no_other(password: str) -> None:
     assert password not in stored
 
 
-def test_two_ways_of_typing_one_letter_are_one_password() -> None:
+def test_two_unicode_forms_of_a_letter_are_one_password() -> None:
     assert passwords.matches("cafe\u0301 au lait 1", kept("caf\u00e9 au lait 1"), CHEAP)
 
 

@@ -285,7 +285,7 @@ async def test_the_one_time_secret_does_not_go_with_somebody_of_its_name() -> No
     assert (await world.who(served, world.token.text))["first"]
 
 
-async def test_the_way_back_in_makes_an_administrator_and_ends_what_was_known_of_that_name() -> None:
+async def test_reset_admin_creates_an_administrator_and_ends_the_earlier_credentials_of_that_name() -> None:
     world, served, token = await claimed()
     done = await login.reset_administrator(served.ctx, "admin", OTHER)
     assert "administrator with a new password" in done.detail

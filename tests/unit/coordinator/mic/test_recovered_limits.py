@@ -54,7 +54,7 @@ async def test_a_target_of_release_0_4_0_adds_its_freezes_to_those_of_the_backup
 async def test_canaries_go_back_with_the_keep_of_their_rollout(chain):
     await chain.change(document("v2"), 20, stages=("site:a",), stage_s=1.0, keep=3, keep_per="site")
     state = chain.ctx.state
-    window = recovered_limits.with_way_back(
+    window = recovered_limits.with_return_conditions(
         None, chain.target, chain.target.active, state.document, state.content.admissions
     )
     owed = {name: restarts.conditions(window, state.document.servers, name, 0, 2) for name in ("a1", "b1")}

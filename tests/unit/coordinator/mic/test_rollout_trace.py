@@ -86,11 +86,11 @@ IC, SERVER = Took(20.0, 300.0), Took(30.0, 250.0, "web1", 249.0)
 
 
 @pytest.mark.parametrize(
-    ("way", "expected"),
+    ("route", "expected"),
     [
-        (rollout_trace.Way("n1", 400.0), [("server", "n1", "all", 400.0)]),
+        (rollout_trace.CriticalPath("n1", 400.0), [("server", "n1", "all", 400.0)]),
         (
-            rollout_trace.Way("n1", 400.0, "icn1", IC, SERVER),
+            rollout_trace.CriticalPath("n1", 400.0, "icn1", IC, SERVER),
             [
                 ("ic", "icn1", "link", 100.0),
                 ("ic", "icn1", "store", 20.0),
@@ -100,11 +100,11 @@ IC, SERVER = Took(20.0, 300.0), Took(30.0, 250.0, "web1", 249.0)
             ],
         ),
         (
-            rollout_trace.Way("n1", 400.0, "icn1", IC),
+            rollout_trace.CriticalPath("n1", 400.0, "icn1", IC),
             [("ic", "icn1", "link", 100.0), ("ic", "icn1", "store", 20.0), ("server", "n1", "all", 280.0)],
         ),
         (
-            rollout_trace.Way("n1", 400.0, "", None, SERVER),
+            rollout_trace.CriticalPath("n1", 400.0, "", None, SERVER),
             [
                 ("server", "n1", "link", 150.0),
                 ("server", "n1", "store", 30.0),
@@ -113,15 +113,17 @@ IC, SERVER = Took(20.0, 300.0), Took(30.0, 250.0, "web1", 249.0)
         ),
     ],
 )
-def test_the_steps_of_a_way_take_as_long_as_mic_waited(way: rollout_trace.Way, expected: list[Any]) -> None:
-    found = rollout_trace.steps(way)
+def test_the_steps_of_the_critical_path_add_up_to_the_coordinators_wait(
+    route: rollout_trace.CriticalPath, expected: list[Any]
+) -> None:
+    found = rollout_trace.steps(route)
     assert [(one.tier, one.name, one.what, one.took_ms) for one in found] == expected
-    assert sum(one.took_ms for one in found) == way.heard_ms
+    assert sum(one.took_ms for one in found) == route.heard_ms
 
 
 def test_a_machine_that_tells_too_much_makes_no_step_negative() -> None:
     long = Took(9000.0, 9000.0, "web1", 1.0)
-    found = rollout_trace.steps(rollout_trace.Way("n1", 400.0, "icn1", long, long))
+    found = rollout_trace.steps(rollout_trace.CriticalPath("n1", 400.0, "icn1", long, long))
     assert min(one.took_ms for one in found) == 0.0
     assert sum(one.took_ms for one in found) == 400.0
 

@@ -43,7 +43,7 @@ class Site:
         sent = []
         await anyio.wait_all_tasks_blocked()
         while self.pending:
-            assert len(self.pending) <= limits.ASKS_UNDER_WAY
+            assert len(self.pending) <= limits.REQUESTS_IN_FLIGHT
             for number in list(self.pending):
                 sent.append(self.pending.pop(number))
                 self.requests.answered(number, code, data)
@@ -74,12 +74,12 @@ async def test_concurrent_fan_outs_all_succeed_and_leave_room_for_a_single_reque
 async def test_abandoned_requests_keep_their_slots_and_a_further_one_is_busy_rather_than_offline():
     site = Site()
     async with anyio.create_task_group() as tasks:
-        for server in SERVERS[: limits.ASKS_UNDER_WAY]:
+        for server in SERVERS[: limits.REQUESTS_IN_FLIGHT]:
             tasks.start_soon(site.requests.try_call, operations.STATUS, server, None)
         await anyio.wait_all_tasks_blocked()
         tasks.cancel_scope.cancel()
     failure = await site.requests.try_call(operations.STATUS, SERVERS[0], None, 0.01)
-    assert (failure.code, len(site.pending)) == (requests.BUSY, limits.ASKS_UNDER_WAY)
+    assert (failure.code, len(site.pending)) == (requests.BUSY, limits.REQUESTS_IN_FLIGHT)
     assert isinstance(failure.error, errors.BusyError)
     await site.respond()
     assert len(site.requests) == 0

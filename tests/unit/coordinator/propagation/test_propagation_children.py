@@ -63,7 +63,7 @@ def test_two_workers_or_two_servers_count_as_separate_children() -> None:
     assert parent.linked() == [1, 2, 3, 4]
 
 
-def test_the_way_to_a_child_decides_how_a_body_travels() -> None:
+def test_the_route_to_a_child_decides_how_a_body_is_encoded() -> None:
     parent = Parent()
     for number, (kind, local) in enumerate(
         [(messages.ChildKind.SHELL, True), (messages.ChildKind.SHELL, False), (messages.ChildKind.IC, True)]

@@ -31,7 +31,7 @@ def test_a_first_server_is_made_once(tmp_path: pathlib.Path) -> None:
     assert isinstance(made(tmp_path / "c1", tmp_path / "contexts"), errors.InUseError)
 
 
-def test_a_disk_that_is_full_half_way_leaves_nothing_behind(
+def test_a_disk_that_fills_up_during_init_leaves_nothing_behind(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def full(*_given: object) -> None:

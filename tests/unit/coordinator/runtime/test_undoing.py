@@ -15,7 +15,7 @@ from coordinator.mic import service
 from coordinator.runtime import local_rollback
 from coordinator.runtime.store import control_socket
 from tests.support import conditions, mic_world
-from tests.unit.coordinator.mic.test_mic_way_in import Verb, apply_by, document
+from tests.unit.coordinator.mic.test_mic_admin_endpoints import Verb, apply_by, document
 
 pytestmark = pytest.mark.anyio
 
@@ -33,7 +33,7 @@ async def audited(world: mic_world.World, served: service.Mic) -> list[tuple[str
     return [(one["who"], one["source"], one["verb"], one["outcome"]) for one in answer["entries"]]
 
 
-async def test_it_brings_back_a_way_in_that_http_would_not_and_is_audited() -> None:
+async def test_a_local_rollback_restores_an_admin_endpoint_and_is_audited() -> None:
     world, served = await moved()
     assert (await world.ask(served, Verb.ROLLBACK, base.Rollback()))[0] == "refused"
     planned = await local_rollback.rollback(served.ctx, base.Rollback(dry_run=True))

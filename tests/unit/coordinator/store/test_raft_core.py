@@ -209,13 +209,13 @@ def test_leader_without_a_quorum_steps_down_and_rejects_pending_reads() -> None:
     assert chief.handle(messages.Read(9), 11.0) == (messages.Declined(9),)
 
 
-def test_a_slow_follower_has_a_bounded_amount_on_its_way() -> None:
+def test_a_slow_follower_has_a_bounded_amount_in_flight() -> None:
     chief = leader()
     got(chief, TWO, messages.Appended(chief.term, success=True, index=1, round=0))
     big = bytes(leadership.APPEND_BYTES)
     outputs = chief.handle(messages.Propose(tuple((at, big) for at in range(100))), 9.1)
     count = sum(len(m.entries) for to, m in sent(outputs) if to == TWO and isinstance(m, messages.Append))
-    assert 0 < count <= leadership.UNDER_WAY
+    assert 0 < count <= leadership.MAX_IN_FLIGHT
 
 
 def test_resigning_leader_transfers_leadership_to_the_most_up_to_date_member() -> None:

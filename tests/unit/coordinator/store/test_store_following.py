@@ -194,7 +194,7 @@ class Route:
         return mvcc.Applied()
 
 
-async def test_what_is_under_way_in_a_session_is_not_settled_by_one_of_an_older_session() -> None:
+async def test_a_pending_request_is_not_settled_by_one_of_an_older_session() -> None:
     route = Route()
     through = client_calls.GroupCalls(cast("forwarding.Forwarding", route), store_writer.RealClock())
     first = asyncio.ensure_future(through.carry(PUT))

@@ -30,7 +30,7 @@ def fill(disk: store_disk.FakeFiles, writer: journal.Journal, free_bytes: int) -
     writer._appender.write([bytes(used)])
 
 
-def test_a_member_says_that_its_disk_is_full_while_it_still_takes_what_is_under_way() -> None:
+def test_a_member_reports_a_full_disk_while_it_still_accepts_entries_in_flight() -> None:
     disk = store_disk.FakeFiles()
     writer = begun(disk)
     held = room.Room(writer, alone=False)

@@ -227,7 +227,7 @@ def test_a_node_that_was_given_up_starts_with_the_remembered_parameters() -> Non
     assert node.says() == (2, "accepted", "failed", "crash_loop")
 
 
-def test_a_newer_configuration_overtakes_one_under_way_and_nothing_in_between_is_started() -> None:
+def test_a_newer_configuration_supersedes_one_in_progress_and_nothing_in_between_is_started() -> None:
     node = Node().running(a=1)
     node.feed(configured(2, wanted(a=2)))
     assert node.feed(configured(3, wanted(a=3)), configured(4, wanted(a=4))) == [events.Cancel(ONE)] * 2
@@ -296,7 +296,7 @@ def test_a_role_that_is_not_wanted_any_more_is_stopped_and_leaves_the_ack() -> N
     assert node.says() == (2, "ready", "ok", "")
 
 
-def test_stopping_the_node_waits_for_what_is_under_way() -> None:
+def test_stopping_the_worker_waits_for_operations_in_progress() -> None:
     node = Node().running(a=1)
     node.feed(configured(2, wanted(a=2)))
     assert node.feed(events.StopAll()) == [events.Cancel(ONE)]
@@ -324,14 +324,14 @@ def test_a_node_without_roles_stops_at_once() -> None:
 )
 def test_every_event_is_taken_in_every_phase(phase: role_state.Phase, event: events.RoleInput) -> None:
     node = Node()
-    ways: dict[role_state.Phase, tuple[events.Input, ...]] = {
+    variants: dict[role_state.Phase, tuple[events.Input, ...]] = {
         role_state.Phase.DOWN: (events.RoleRefused(ONE, "params", "no"),),
         role_state.Phase.STARTING: (),
         role_state.Phase.UP: (events.RoleStarted(ONE),),
         role_state.Phase.APPLYING: (events.RoleStarted(ONE), configured(2, wanted(a=2))),
         role_state.Phase.STOPPING: (events.RoleStarted(ONE), configured(2)),
     }
-    node.feed(configured(1, wanted(a=1)), *ways[phase])
+    node.feed(configured(1, wanted(a=1)), *variants[phase])
     assert node.machine.slots[ONE].phase is phase
     node.feed(event)
     assert set(role_state.TABLE) == set(role_state.Phase)

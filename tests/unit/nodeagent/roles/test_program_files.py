@@ -50,7 +50,7 @@ def test_what_somebody_else_wrote_under_a_listed_name_is_set_aside(tmp_path: pat
     assert aside == {"edited", "edited too", "the program's"}
 
 
-def test_a_folder_of_the_program_in_the_way_is_refused_and_nothing_changes(tmp_path: pathlib.Path) -> None:
+def test_a_conflicting_folder_of_the_program_is_refused_and_nothing_changes(tmp_path: pathlib.Path) -> None:
     files = program_files.Files(tmp_path, "app")
     put(files, one="1")
     (files.directory / "two").mkdir()

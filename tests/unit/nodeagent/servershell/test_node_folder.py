@@ -79,7 +79,7 @@ def run_by_released(directory: pathlib.Path, role: str, data: str, files: dict[s
     (directory / "temp.rdb").rename(directory / "dump.rdb")
 
 
-def test_a_program_finds_its_newest_data_after_every_way_back_and_forth(tmp_path: pathlib.Path) -> None:
+def test_a_program_finds_its_newest_data_after_every_downgrade_and_upgrade(tmp_path: pathlib.Path) -> None:
     directory, state = old_node(tmp_path, "redis"), tmp_path / "state"
     for turn in range(3):
         node_folder.take_along(directory, state)

@@ -206,9 +206,7 @@ def test_the_single_position_of_an_earlier_release_covers_all_earlier_runs(machi
 
 
 @pytest.mark.anyio
-async def test_copies_of_delivered_entries_give_way_on_a_full_disk_and_undelivered_entries_do_not(
-    machine, monkeypatch
-):
+async def test_a_full_disk_evicts_copies_of_delivered_entries_but_no_undelivered_entry(machine, monkeypatch):
     monkeypatch.setattr(log, "FILE_ENTRIES", 1)
     write = disk.DirectoryDisk.write
 

@@ -32,10 +32,10 @@ def test_a_role_that_is_not_well_is_named_with_those_that_are_not_ready_yet() ->
     crew = test_crew_rest.running()
     first, second, *_ = roles(crew)
     assert verdict_after_acks(crew).roles == ()
-    on_the_way = (messages.Level.APPLIED, messages.Outcome.OK, "starting", "", "progressing")
-    assert verdict_after_acks(crew, **{second: on_the_way}).roles == (), "a rollout is no trouble"
+    starting = (messages.Level.APPLIED, messages.Outcome.OK, "starting", "", "progressing")
+    assert verdict_after_acks(crew, **{second: starting}).roles == (), "a rollout is no trouble"
     ill = (messages.Level.APPLIED, messages.Outcome.OK, "probe_failed", "no answer", "degraded")
-    verdict = verdict_after_acks(crew, **{first: ill, second: on_the_way})
+    verdict = verdict_after_acks(crew, **{first: ill, second: starting})
     assert (verdict.outcome, verdict.code) == (messages.Outcome.OK, "probe_failed")
     assert verdict.detail == f"{first}: no answer"
     assert [one.role for one in verdict.roles] == [first, second]

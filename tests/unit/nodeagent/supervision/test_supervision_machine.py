@@ -18,7 +18,7 @@ def exited(status: int | None = 1, process: effects.ProcessId = PROCESS) -> mach
 def in_state(state: machine.State) -> machine.Machine:
     restart = machine.Restart.ON_FAILURE if state is machine.State.DONE else machine.Restart.ALWAYS
     one = machine.Machine(machine.Policy(restart=restart))
-    ways: dict[machine.State, tuple[machine.Input, ...]] = {
+    variants: dict[machine.State, tuple[machine.Input, ...]] = {
         machine.State.STOPPED: (),
         machine.State.STARTING: (RUN,),
         machine.State.RUNNING: (RUN, machine.Started(PROCESS)),
@@ -27,7 +27,7 @@ def in_state(state: machine.State) -> machine.Machine:
         machine.State.BACKOFF: (RUN, machine.Started(PROCESS), exited()),
         machine.State.DONE: (RUN, machine.Started(PROCESS), exited(0)),
     }
-    for event in ways[state]:
+    for event in variants[state]:
         now = limits.STOP_TIMEOUT_S if isinstance(event, machine.Tick) else 0.0
         one.handle(event, now)
     assert one.state is state

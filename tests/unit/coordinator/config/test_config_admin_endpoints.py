@@ -122,7 +122,9 @@ GONE = {
 
 
 @pytest.mark.parametrize(("before", "change", "expected_text"), GONE.values(), ids=GONE)
-def test_nobody_is_left_without_a_way_in(before: Change, change: Change, expected_text: str) -> None:
+def test_a_change_that_removes_the_last_admin_endpoint_is_rejected(
+    before: Change, change: Change, expected_text: str
+) -> None:
     made = plan(document(before), document(before, change))
     assert made.verdict == "refused"
     found = refusals(made)
@@ -146,13 +148,13 @@ STAYS = {
 
 
 @pytest.mark.parametrize(("before", "change", "world"), STAYS.values(), ids=STAYS)
-def test_where_a_way_in_stays_the_rule_is_silent(
+def test_the_rule_is_silent_if_an_admin_endpoint_remains(
     before: Change, change: Change, world: dict[str, Any]
 ) -> None:
     assert not refusals(plan(document(before), document(before, change), **world))
 
 
-def test_a_way_in_to_a_server_that_is_away_is_none() -> None:
+def test_an_admin_endpoint_on_an_offline_server_does_not_count() -> None:
     made = plan(document(second), document(second, removed), absent=frozenset({C2}))
     assert "every working admin endpoint would be removed (ws1" in refusals(made)[0].message
 
@@ -162,7 +164,7 @@ def test_the_one_by_which_a_request_came_answers_whatever_is_known_of_its_server
     assert refusals(made)
 
 
-def test_nobody_takes_away_the_way_by_which_they_came() -> None:
+def test_a_caller_cannot_remove_the_admin_endpoint_in_use() -> None:
     made = plan(document(second), document(second, removed), entry=by(C1, "ws1"))
     (found,) = refusals(made)
     assert found.message.startswith(
@@ -181,7 +183,7 @@ def test_an_override_and_a_local_caller_get_a_warning() -> None:
         assert [one.rule for one in made.warnings] == ["D12"]
 
 
-def test_an_older_document_that_somebody_still_holds_is_no_way_in() -> None:
+def test_an_admin_endpoint_of_an_older_live_document_does_not_count() -> None:
     live = [
         transition.Live(names.Version(1, 2), document(second, removed), frozenset({C1})),
         transition.Live(names.Version(1, 1), document(), frozenset({N1})),
@@ -219,7 +221,7 @@ def placed(some: dict[str, tuple[str, int, bool]]) -> model.Document:
 
 
 @given(KINDS, KINDS, st.frozensets(st.sampled_from([C1, C2, N1])))
-def test_law_what_passes_leaves_a_way_that_answers_now(
+def test_every_accepted_change_keeps_a_reachable_admin_endpoint(
     old: dict[str, tuple[str, int, bool]],
     new: dict[str, tuple[str, int, bool]],
     away: frozenset[names.ServerName],
@@ -227,7 +229,7 @@ def test_law_what_passes_leaves_a_way_that_answers_now(
     """Whatever the documents: silence means that somebody who could come in before still can, at the same place."""
     before, after = placed(old), placed(new)
     passes = not refusals(plan(before, after, absent=away))
-    known = admin_access.ways(expansion.expand(before))
+    known = admin_access.endpoints(expansion.expand(before))
     answering = {one.place for one in known if one.server not in away} or {one.place for one in known}
-    left = answering & {one.place for one in admin_access.ways(expansion.expand(after))}
+    left = answering & {one.place for one in admin_access.endpoints(expansion.expand(after))}
     assert passes == (bool(left) or not known)

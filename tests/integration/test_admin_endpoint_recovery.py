@@ -51,7 +51,9 @@ def in_a_week() -> str:
     return str((dt.datetime.now(dt.UTC) + dt.timedelta(days=7)).date())
 
 
-def test_whoever_has_taken_the_last_way_in_comes_back_on_the_machine_of_mic(running: cluster.World) -> None:
+def test_a_removed_last_admin_endpoint_is_restored_on_the_coordinators_machine(
+    running: cluster.World,
+) -> None:
     refused = running.run(
         "apply", "--prepare", written(running, "moved", ws="ws1: {type: ws, params: {port: 9443}}"), "--yes"
     )

@@ -5,7 +5,7 @@ address only after a new address has worked.
 from collections.abc import Mapping
 
 from coordinator.config import admin_access, model
-from coordinator.config.migration import ways_in
+from coordinator.config.migration import admin_endpoints
 from coordinator.domains import accounts
 from coordinator.mic.request import context
 from coordinator.mic.state import membership
@@ -26,7 +26,7 @@ def note(ctx: context.RequestContext, caller: context.Caller) -> None:
     person, through = caller.person, caller.entry.through
     if through is None or person.rank < accounts.Rank.ADMINISTRATOR or person.domain != ctx.master_domain:
         return
-    place = ways_in.place(ctx.state.expanded, through)
+    place = admin_endpoints.place(ctx.state.expanded, through)
     if place is not None and place not in ctx.component(Access).endpoints:
         ctx.component(Access).endpoints |= {place}
         ctx.notifier.notify()
@@ -46,13 +46,15 @@ async def fact(ctx: context.RequestContext, _goal: model.Document) -> Mapping[st
     The result lists the API endpoints that administrators have used. If the API has a new address, the result also
     says whether clients that follow the migration may still be unaware of that address.
     """
-    result = {ways_in.fact(place): ways_in.ANSWERED for place in ctx.component(Access).endpoints}
+    result = {
+        admin_endpoints.fact(place): admin_endpoints.ANSWERED for place in ctx.component(Access).endpoints
+    }
     now, known = ctx.clock.monotonic(), membership.by_name(ctx.state.content)
-    for endpoint in admin_access.ways(ctx.state.expanded):
+    for endpoint in admin_access.endpoints(ctx.state.expanded):
         admission = known.get(endpoint.server) if endpoint.former else None
         facts = admission and ctx.master.convergence.facts.get(admission.server_id)
         if not facts or facts.sync is not convergence.Sync.CONVERGED:
             continue  # other preconditions wait for this server, unless it is stranded
-        if ctx.component(Access).followed_at < facts.since and now - facts.since < ways_in.LEARN_S:
-            result[ways_in.FOLLOWED] = endpoint.url
+        if ctx.component(Access).followed_at < facts.since and now - facts.since < admin_endpoints.LEARN_S:
+            result[admin_endpoints.FOLLOWED] = endpoint.url
     return result

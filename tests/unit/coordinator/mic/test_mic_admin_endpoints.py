@@ -11,9 +11,9 @@ import pytest
 from coordinator import names
 from coordinator.apitypes import base, migration
 from coordinator.config import document_pair, model
-from coordinator.config.migration import ways_in as config_ways_in
+from coordinator.config.migration import admin_endpoints as endpoint_rules
 from coordinator.mic import service
-from coordinator.mic.migration import ways_in
+from coordinator.mic.migration import admin_endpoints
 from coordinator.propagation.protocol import events, messages, objects
 from tests.support import builders, mic_world
 
@@ -79,7 +79,7 @@ async def test_in_two_steps_it_is() -> None:
         assert code == "", answer
 
 
-async def test_a_rollback_takes_no_way_in_away_either() -> None:
+async def test_a_rollback_cannot_remove_the_last_admin_endpoint_either() -> None:
     world = mic_world.World()
     served, _ = await world.open()
     for wanted in (
@@ -180,9 +180,9 @@ async def test_a_former_address_goes_once_clients_know_the_present_one(follows: 
     (gate,) = served.ctx.rollout_progress.waiting.gates
     assert gate.text == "waiting clients have learned https://10.1.0.99:8443"
     if follows:
-        ways_in.followed(served.ctx)
+        admin_endpoints.followed(served.ctx)
     else:
-        world.clock.now += config_ways_in.LEARN_S
+        world.clock.now += endpoint_rules.LEARN_S
     await mic_world.reconcile(served)
     assert served.ctx.state.document == wanted
 
@@ -203,4 +203,4 @@ async def test_a_client_knows_the_address_once_it_has_an_answer_over_a_link_that
             if ends:
                 tree.feed(events.Gone(link, "gone"))
             await anyio.wait_all_tasks_blocked()
-            assert bool(served.ctx.component(ways_in.Access).followed_at) is not ends
+            assert bool(served.ctx.component(admin_endpoints.Access).followed_at) is not ends

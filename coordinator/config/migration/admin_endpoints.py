@@ -26,7 +26,7 @@ poll again within seconds after their web role has restarted.
 """
 _KNOWN = "waiting clients have learned"
 
-Ways = tuple[admin_access.Way, ...]
+AdminEndpoints = tuple[admin_access.AdminEndpoint, ...]
 
 
 def fact(place: tuple[str, int]) -> str:
@@ -58,18 +58,18 @@ def is_waited_for(gates: Iterable[kinds.Gate]) -> bool:
 
 def _leaves_former(turn: kinds.Turn, draft: model.Document) -> bool:
     before, after = (
-        admin_access.places(admin_access.ways(expanded))
+        admin_access.places(admin_access.endpoints(expanded))
         for expanded in (turn.active, expansion.expand(draft))
     )
     return not before <= after
 
 
 def _keep_endpoint(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
-    old = admin_access.ways(turn.active)
-    if not old or old == admin_access.ways(turn.goal):
+    old = admin_access.endpoints(turn.active)
+    if not old or old == admin_access.endpoints(turn.goal):
         return kinds.Proposal(draft)
     after = expansion.expand(draft)
-    new = admin_access.ways(after)
+    new = admin_access.endpoints(after)
     new_addresses = admin_access.places(new)
     staying = tuple(endpoint for endpoint in old if endpoint.place in new_addresses)
     if not new or len(staying) == len(old):
@@ -81,7 +81,9 @@ def _keep_endpoint(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
     return _add_endpoint(turn, after, admin_access.linked(old, turn.observed.absent), new)
 
 
-def _remove_endpoints(turn: kinds.Turn, draft: model.Document, staying: Ways, going: Ways) -> kinds.Proposal:
+def _remove_endpoints(
+    turn: kinds.Turn, draft: model.Document, staying: AdminEndpoints, going: AdminEndpoints
+) -> kinds.Proposal:
     """Propose the step that removes the admin endpoints in `going`. The step waits until an administrator has
     used one of the endpoints in `staying`.
     """
@@ -99,7 +101,9 @@ def _remove_endpoints(turn: kinds.Turn, draft: model.Document, staying: Ways, go
     return kinds.Proposal(draft, (gate,), notes=notes)
 
 
-def _add_endpoint(turn: kinds.Turn, after: expansion.Expanded, old: Ways, new: Ways) -> kinds.Proposal:
+def _add_endpoint(
+    turn: kinds.Turn, after: expansion.Expanded, old: AdminEndpoints, new: AdminEndpoints
+) -> kinds.Proposal:
     """Propose a migration step that keeps the old admin endpoints and adds a new endpoint at one of the new
     addresses.
     """
@@ -144,7 +148,7 @@ def _restore_web_role(
     return edits.role_at(draft, old.name, (home, old.server), active)
 
 
-def _urls(endpoints: Ways) -> str:
+def _urls(endpoints: AdminEndpoints) -> str:
     return ", ".join(endpoint.url for endpoint in endpoints)
 
 
