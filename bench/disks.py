@@ -18,7 +18,7 @@ from coordinator.artifacts import store
 from coordinator.cli.output import printing
 from coordinator.host import settings
 
-OFFICE = addresses.Place("hq", "hq", "127.0.94.1")
+HEAD_OFFICE = addresses.Place("hq", "hq", "127.0.94.1")
 BRANCH = (addresses.Place("n1", "north", "127.0.94.11"), addresses.Place("n2", "north", "127.0.94.12"))
 FILES, FILE_BYTES = 40, 50_000
 DISK_BYTES = 600 << 20  # mkfs.ext4 gives a smaller disk unusually small blocks
@@ -59,11 +59,11 @@ def _measure(releases: int, idle_s: int) -> Iterator[measures.Measure]:
 
 def _ship(releases: int) -> dict[str, int]:
     """Ship releases that each replace one file, and return how much the head office's directory and a backup grow."""
-    with cluster.World({place.name: place for place in (OFFICE, BRANCH[0])}) as world:
+    with cluster.World({place.name: place for place in (HEAD_OFFICE, BRANCH[0])}) as world:
         _start(world, BRANCH[0])
         empty_backup, empty_disk = (
             _backup_bytes(world, "empty.tcb"),
-            _used_bytes(world.directory(OFFICE.name)),
+            _used_bytes(world.directory(HEAD_OFFICE.name)),
         )
         build, noise = world.root / "build", random.Random(0)
         build.mkdir()
@@ -75,19 +75,19 @@ def _ship(releases: int) -> dict[str, int]:
             shop = _program(artifacts={"app": f"shop/{release}"}, ready={"after": "0s"})
             _apply(world, {BRANCH[0]: {"shop": shop}})
         backup = _backup_bytes(world, "full.tcb")
-        artifacts = store.Store(settings.Layout(world.directory(OFFICE.name)).artifacts)
+        artifacts = store.Store(settings.Layout(world.directory(HEAD_OFFICE.name)).artifacts)
         servers.until(lambda: not artifacts.unshared(), "the coordinator did not link equal files", READY_S)
         return {
             "distinct_bytes": (FILES + releases - 1) * FILE_BYTES,
             "backup_growth_bytes": backup - empty_backup,
-            "disk_growth_bytes": _used_bytes(world.directory(OFFICE.name)) - empty_disk,
+            "disk_growth_bytes": _used_bytes(world.directory(HEAD_OFFICE.name)) - empty_disk,
         }
 
 
 def _idle(idle_s: int) -> dict[str, int]:
     """Return the bytes per day that the servers of an idle standby group write, including the file system's journal."""
     with (
-        cluster.World({place.name: place for place in (OFFICE, *BRANCH)}) as world,
+        cluster.World({place.name: place for place in (HEAD_OFFICE, *BRANCH)}) as world,
         contextlib.ExitStack() as stack,
     ):
         folders = [stack.enter_context(_own_disk(world.directory(place.name))) for place in BRANCH]
@@ -108,9 +108,9 @@ def _idle(idle_s: int) -> dict[str, int]:
 
 
 def _start(world: cluster.World, *branch: addresses.Place) -> None:
-    servers.start_office(world, OFFICE)
+    servers.start_first_server(world, HEAD_OFFICE)
     for place in branch:
-        servers.join(world, OFFICE, place)
+        servers.join(world, HEAD_OFFICE, place)
         world.start(place.name)
 
 

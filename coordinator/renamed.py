@@ -241,6 +241,7 @@ MODULES = {
     "coordinator.runtime.keyholding": "coordinator.runtime.credentials",
     "coordinator.runtime.mic": "coordinator.runtime.roles.mic",
     "coordinator.runtime.mic_store": "coordinator.runtime.store.member_setup",
+    "coordinator.runtime.office_seen": "coordinator.runtime.leader_seen",
     "coordinator.runtime.people_commands": "coordinator.runtime.server_commands.reset_admin",
     "coordinator.runtime.recovering": "coordinator.runtime.store.recovery",
     "coordinator.runtime.roles.ic": "coordinator.runtime.relay.ic",

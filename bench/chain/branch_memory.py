@@ -34,11 +34,11 @@ def branch(form: str, archive: pathlib.Path) -> int:
 
 def measure(archive: pathlib.Path, settle_s: float) -> Iterator[measures.Measure]:
     """Yield the figures, which are each taken `settle_s` after a change. Raises `UnseenError` on a failure."""
-    with cluster.World({place.name: place for place in (branches.OFFICE, BRANCH)}) as world:
+    with cluster.World({place.name: place for place in (branches.HEAD_OFFICE, BRANCH)}) as world:
         showing.progress("installing the release")
         command = _install(archive, world)
-        servers.start_office(world, branches.OFFICE)
-        servers.join(world, branches.OFFICE, BRANCH)
+        servers.start_first_server(world, branches.HEAD_OFFICE)
+        servers.join(world, branches.HEAD_OFFICE, BRANCH)
         options = ["--dir", str(world.directory(BRANCH.name)), "--local-address", BRANCH.address]
         world.launch(BRANCH.name, [command, "server", "run", *options])
         one, many = (_memory_bytes(world, programs, settle_s) for programs in (1, MANY))

@@ -14,7 +14,7 @@ from bench.chain import counters, table, uplink
 from bench.demo import addresses, observe
 from bench.propagation import cpu_load
 
-OFFICE = addresses.Place("office", "central", "127.0.36.1")
+HEAD_OFFICE = addresses.Place("office", "central", "127.0.36.1")
 MAX_BRANCHES = 250
 BRANCH_BYTES = 120 * 2**20
 """The memory that a branch needs while it starts."""
@@ -68,7 +68,7 @@ class System(Protocol):
         """Return the settings file and the release of a branch's program."""
 
     @property
-    def office_pid(self) -> int:
+    def central_pid(self) -> int:
         """The process from which all processes of the head office descend."""
 
 
@@ -91,7 +91,7 @@ class Day:
             yield from self._step("release", self._ship)
         else:
             payload_bytes = RELEASE_BYTES * len(self._places)
-            with uplink.limited(OFFICE.address, plan.uplink_bytes_per_s, payload_bytes):
+            with uplink.limited(HEAD_OFFICE.address, plan.uplink_bytes_per_s, payload_bytes):
                 figures = self._step("release", self._ship)
             yield from figures
             needed_ms = 1000 * payload_bytes / plan.uplink_bytes_per_s
@@ -110,12 +110,12 @@ class Day:
         idle = self._measure(lambda: time.sleep(idle_s))
         elapsed_s = idle.pop("ms") / 1000 + SETTLE_S
         idle = {name: value / elapsed_s if name.endswith("_us") else value for name, value in idle.items()}
-        office, everything = (
-            counters.tree_memory_bytes(pid) for pid in (self._system.office_pid, os.getpid())
+        central, everything = (
+            counters.tree_memory_bytes(pid) for pid in (self._system.central_pid, os.getpid())
         )
         memory = {
-            "office_memory_bytes": office,
-            "branch_memory_bytes": (everything - office) / len(self._places),
+            "office_memory_bytes": central,
+            "branch_memory_bytes": (everything - central) / len(self._places),
         }
         yield from self._figures("idle", idle | memory)
 
@@ -150,8 +150,8 @@ class Day:
     def _cpu_s(self) -> tuple[float, float]:
         """Return the CPU time of the head office with the commands, and that of the whole system."""
         commands = sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2])
-        office = counters.tree_cpu_s(self._system.office_pid)
-        return commands + office, commands + counters.tree_cpu_s(os.getpid())
+        central = counters.tree_cpu_s(self._system.central_pid)
+        return commands + central, commands + counters.tree_cpu_s(os.getpid())
 
     def _measure(self, action: Callable[[], None]) -> dict[str, float]:
         before, load, began = self._cpu_s(), cpu_load.Watch(), time.monotonic()
@@ -159,12 +159,12 @@ class Day:
         action()
         elapsed_s = time.monotonic() - began
         time.sleep(SETTLE_S)
-        office_s, total_s = (now - earlier for now, earlier in zip(self._cpu_s(), before, strict=True))
+        central_s, total_s = (now - earlier for now, earlier in zip(self._cpu_s(), before, strict=True))
         return {
             "ms": elapsed_s * 1000,
             "cpu_us": total_s * 1e6,
-            "office_cpu_us": office_s * 1e6,
-            "branch_cpu_us": (total_s - office_s) * 1e6 / len(self._places),
+            "office_cpu_us": central_s * 1e6,
+            "branch_cpu_us": (total_s - central_s) * 1e6 / len(self._places),
             "foreign": load.beside_children(counters.tree_cpu_s(os.getpid()) - running_before),
         }
 

@@ -99,9 +99,9 @@ def chain(
         checks.memory(count * branches.BRANCH_BYTES, "--branches")
         if bandwidth is not None:
             uplink.enter_private_network()
-        endpoints = _endpoints((branches.OFFICE, *branches.places(count)))
+        endpoints = _endpoints((branches.HEAD_OFFICE, *branches.places(count)))
         preflight.check_free(
-            endpoints | {(branches.OFFICE.address, port) for port in salt_peer.PORTS}, "benchmark"
+            endpoints | {(branches.HEAD_OFFICE.address, port) for port in salt_peer.PORTS}, "benchmark"
         )
         figures = _measure_day(count, plan)
     return showing.drain(showing.Showing(form, None, tables=_show), figures)
@@ -131,7 +131,7 @@ def _bytes_per_s(bandwidth: str, count: int) -> float:
 
 def _measure_day(count: int, plan: branches.Plan) -> Iterator[showing.Item]:
     process_tree.adopt_orphans()  # a process that detaches itself still counts
-    places = {place.name: place for place in (branches.OFFICE, *branches.places(count))}
+    places = {place.name: place for place in (branches.HEAD_OFFICE, *branches.places(count))}
     with cluster.World(places, branches.COMMAND_S) as world:
         yield from branches.Day(tiercast_branches.Tiercast(world, count), count, world.root).run(plan)
     with contextlib.suppress(ChildProcessError):

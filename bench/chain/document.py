@@ -8,13 +8,13 @@ from typing import Any
 
 from bench.demo import addresses
 
-OFFICE = addresses.Place("office", "central", "127.0.36.1")
+HEAD_OFFICE = addresses.Place("office", "central", "127.0.36.1")
 CHANGED_RELAY = addresses.Place("north-s1", "north", "127.0.37.1")
 CHANGED_SERVER = addresses.Place("north-s2", "north", "127.0.37.2")
 OTHER_RELAY = addresses.Place("south-s1", "south", "127.0.38.1")
 OTHER_SERVER = addresses.Place("south-s2", "south", "127.0.38.2")
 CHANGED_SITE, OTHER_SITE = (CHANGED_RELAY, CHANGED_SERVER), (OTHER_RELAY, OTHER_SERVER)
-RUNNING = {place.name: place for place in (OFFICE, *CHANGED_SITE, *OTHER_SITE)}
+RUNNING = {place.name: place for place in (HEAD_OFFICE, *CHANGED_SITE, *OTHER_SITE)}
 RUNNING_SITES = 3
 SITE_SERVERS = 10
 PROGRAM = "sleep"
@@ -47,7 +47,7 @@ def text(sites: int, tax: int) -> str:
             "templates": {"program": {"type": "process", "params": params}},
             "site_templates": {"branch": _template(SITE_SERVERS), "small": _template(len(CHANGED_SITE))},
             "sites": {
-                OFFICE.site: {"type": "master_communication", "domains": ["acme"]},
+                HEAD_OFFICE.site: {"type": "master_communication", "domains": ["acme"]},
                 CHANGED_RELAY.site: {
                     "like": "small",
                     "servers": _addresses(CHANGED_SITE),
@@ -56,9 +56,9 @@ def text(sites: int, tax: int) -> str:
                 OTHER_RELAY.site: {"like": "small", "servers": _addresses(OTHER_SITE)},
                 **described,
             },
-            "servers": {OFFICE.name: {"interfaces": {"lan": OFFICE.address}}},
+            "servers": {HEAD_OFFICE.name: {"interfaces": {"lan": HEAD_OFFICE.address}}},
             "roles": {name: {"type": kind} for name, kind in core.items()},
-            "structure": {OFFICE.site: {OFFICE.name: list(core)}},
+            "structure": {HEAD_OFFICE.site: {HEAD_OFFICE.name: list(core)}},
         }
     )
 

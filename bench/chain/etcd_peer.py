@@ -53,7 +53,9 @@ async def measure(body: bytes, changes: int, directory: pathlib.Path) -> list[di
             await asyncio.gather(
                 *(cluster.put(_key(name), bytes(_CHANGE_BYTES) + one) for name, one in batch)
             )
-        clients: dict[str, etcd_clients.Watching] = {document.OFFICE.address: etcd_clients.Publisher(acks)}
+        clients: dict[str, etcd_clients.Watching] = {
+            document.HEAD_OFFICE.address: etcd_clients.Publisher(acks)
+        }
         clients |= {
             place.address: _Server(place.name) for place in (*document.CHANGED_SITE, *document.OTHER_SITE)
         }

@@ -56,18 +56,18 @@ class Salt:
 
     def __init__(self, world: cluster.World, count: int, commands: pathlib.Path) -> None:
         self._world, self._commands, self._places = world, commands, branches.places(count)
-        self._office, self._states = world.directory(branches.OFFICE.name), world.root / "states"
-        self.office_pid = 0
+        self._master_dir, self._states = world.directory(branches.HEAD_OFFICE.name), world.root / "states"
+        self.central_pid = 0
         self._starting: set[str] = set()
 
     def start(self, release: pathlib.Path) -> None:
         self._states.mkdir()
         (self._states / "shop.sls").write_text(_STATE, encoding="utf-8")
-        (self._office / "pki/minions").mkdir(parents=True)
-        settings = {"interface": branches.OFFICE.address, "file_roots": {"base": [str(self._states)]}}
-        self.office_pid = self._launch("master", branches.OFFICE, settings)
+        (self._master_dir / "pki/minions").mkdir(parents=True)
+        settings = {"interface": branches.HEAD_OFFICE.address, "file_roots": {"base": [str(self._states)]}}
+        self.central_pid = self._launch("master", branches.HEAD_OFFICE, settings)
         servers.until(
-            lambda: observe.answers((branches.OFFICE.address, PORTS[1])),
+            lambda: observe.answers((branches.HEAD_OFFICE.address, PORTS[1])),
             "Salt did not start",
             branches.COMMAND_S,
         )
@@ -106,11 +106,11 @@ class Salt:
         public = key.public_key().public_bytes(pem, serialization.PublicFormat.SubjectPublicKeyInfo)
         (root / "pki/minion.pem").write_bytes(private)
         (root / "pki/minion.pub").write_bytes(public)
-        (self._office / "pki/minions" / place.name).write_bytes(public)
+        (self._master_dir / "pki/minions" / place.name).write_bytes(public)
         self._world.launch(place.name, list(branches.PROGRAM))
         settings = {
             "id": place.name,
-            "master": branches.OFFICE.address,
+            "master": branches.HEAD_OFFICE.address,
             "grains": {"shop": str(root), "program": self._world.beside[-1].pid},
             "log_level": "info",
             "log_level_logfile": "warning",
@@ -148,7 +148,7 @@ class Salt:
         """Run a function on some minions, and return those on which it has succeeded."""
         options = (
             "--config-dir",
-            str(self._office),
+            str(self._master_dir),
             "--timeout",
             f"{timeout_s:.0f}",
             "--static",

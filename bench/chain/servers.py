@@ -15,7 +15,7 @@ from coordinator.runtime import server_state
 from nodeagent.supervision import fork_client
 
 TIERS = {
-    "office": document.OFFICE,
+    "office": document.HEAD_OFFICE,
     "relay": document.OTHER_RELAY,
     "server": document.OTHER_SERVER,
     "changed_server": document.CHANGED_SERVER,
@@ -39,9 +39,9 @@ class Chain:
 
     def start(self) -> None:
         """Create the head office and join the other servers. Raises `UnseenError` on a failure."""
-        start_office(self._world, document.OFFICE)
+        start_first_server(self._world, document.HEAD_OFFICE)
         for place in (*document.CHANGED_SITE, *document.OTHER_SITE):
-            join(self._world, document.OFFICE, place)
+            join(self._world, document.HEAD_OFFICE, place)
             self._world.start(place.name)
         self._apply(self._write(document.RUNNING_SITES), "all")
 
@@ -120,22 +120,22 @@ class Chain:
         return story.good(self._world.run(*words))
 
 
-def start_office(world: cluster.World, office: addresses.Place) -> None:
+def start_first_server(world: cluster.World, central: addresses.Place) -> None:
     """Create and start the first server. Raises `UnseenError` on a failure."""
-    words = ("--name", office.name, "--address", office.address, "--site", office.site)
+    words = ("--name", central.name, "--address", central.address, "--site", central.site)
     story.good(
         world.run(
-            "server", "init", *words, "--master-domain", "acme", "--dir", str(world.directory(office.name))
+            "server", "init", *words, "--master-domain", "acme", "--dir", str(world.directory(central.name))
         )
     )
-    world.start(office.name)
+    world.start(central.name)
     until(lambda: world.run("status").code == 0, "the head office did not start")
 
 
-def join(world: cluster.World, office: addresses.Place, place: addresses.Place) -> None:
+def join(world: cluster.World, central: addresses.Place, place: addresses.Place) -> None:
     """Join a server without starting it. Raises `UnseenError` on a failure."""
     line = story.good(world.run("token", "create", "--server", place.name, "-o", "name")).last
-    where = ("--at", f"{office.address}:{limits.PORT_MIC}", "--dir", str(world.directory(place.name)))
+    where = ("--at", f"{central.address}:{limits.PORT_MIC}", "--dir", str(world.directory(place.name)))
     story.good(world.run("server", "join", line, *where, "--local-address", place.address))
 
 

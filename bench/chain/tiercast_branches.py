@@ -46,11 +46,11 @@ class Tiercast:
         self._world, self._count = world, count
 
     @property
-    def office_pid(self) -> int:
-        return self._world.shells[branches.OFFICE.name].pid
+    def central_pid(self) -> int:
+        return self._world.shells[branches.HEAD_OFFICE.name].pid
 
     def start(self, release: pathlib.Path) -> None:
-        servers.start_office(self._world, branches.OFFICE)
+        servers.start_first_server(self._world, branches.HEAD_OFFICE)
         self.upload(0, release)
         self._apply(branches.Wanted(), "reachable")
         with concurrent.futures.ThreadPoolExecutor(os.cpu_count()) as pool:
@@ -59,7 +59,7 @@ class Tiercast:
         servers.until(self._is_ready, "the branches did not start", branches.COMMAND_S)
 
     def _join(self, place: addresses.Place) -> addresses.Place:
-        servers.join(self._world, branches.OFFICE, place)
+        servers.join(self._world, branches.HEAD_OFFICE, place)
         return place
 
     def _is_ready(self) -> bool:

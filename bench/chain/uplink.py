@@ -28,16 +28,16 @@ def enter_private_network() -> None:
 
 
 @contextlib.contextmanager
-def limited(office: str, bytes_per_s: float, payload_bytes: int) -> Iterator[None]:
-    """Send the packets from the address `office` to any other address through a line with a queue of 200 ms.
+def limited(source: str, bytes_per_s: float, payload_bytes: int) -> Iterator[None]:
+    """Send the packets from the address `source` to any other address through a line with a queue of 200 ms.
     Raises `UnseenError` if the line has not carried `payload_bytes` by the end of the block.
     """
     _run("tc", "qdisc add dev lo root handle 1: htb")  # packets without a class are not delayed
     try:
         _run("tc", "class add dev lo parent 1: classid 1:1 htb rate 100gbit quantum 1514")
         _run("tc", f"qdisc add dev lo parent 1:1 tbf rate {bytes_per_s:.0f}bps burst 32kb latency 200ms")
-        outgoing = f"u32 match ip src {office}"
-        _run("tc", f"filter add dev lo parent 1: prio 1 {outgoing} match ip dst {office} flowid 1:0")
+        outgoing = f"u32 match ip src {source}"
+        _run("tc", f"filter add dev lo parent 1: prio 1 {outgoing} match ip dst {source} flowid 1:0")
         _run("tc", f"filter add dev lo parent 1: prio 2 {outgoing} flowid 1:1")
         yield
         queues = json.loads(_run("tc", "-json -statistics qdisc show dev lo"))

@@ -18,20 +18,23 @@ from coordinator.host import clock, procfs, settings
 from nodeagent.servershell.outbox import log
 from tiercast import aio
 
-OFFICE = addresses.Place("hq", "central", "127.0.70.1")
+HEAD_OFFICE = addresses.Place("hq", "central", "127.0.70.1")
 TEMPLATE = "/kv/sales/{server}/"
 SINGLE_SHARE = 50  # one in this many entries is taken without batches
 
 
 def _document(branches: list[addresses.Place], *, is_slow: bool, has_outbox: bool) -> str:
     network = {"network": "private"} if is_slow else {}
-    server = {"address": OFFICE.address, "public": workload.BEHIND_LINE}
-    office: dict[str, object] = {OFFICE.site: {"servers": {OFFICE.name: server}}} if is_slow else {}
+    server = {"address": HEAD_OFFICE.address, "public": workload.BEHIND_LINE}
+    central_site: dict[str, object] = (
+        {HEAD_OFFICE.site: {"servers": {HEAD_OFFICE.name: server}}} if is_slow else {}
+    )
     return json.dumps(
         {
             "schema": "tiercast/2",
             "keys": {"outbox": [TEMPLATE if has_outbox else "unused/{server}/"]},
-            "sites": office | {one.site: {"servers": {one.name: one.address}, **network} for one in branches},
+            "sites": central_site
+            | {one.site: {"servers": {one.name: one.address}, **network} for one in branches},
         }
     )
 
@@ -43,9 +46,9 @@ def _apply(world: cluster.World, document: str, wait: str) -> None:
 
 def _prepare(world: cluster.World, branches: list[addresses.Place], load: workload.Load) -> list[list[str]]:
     """Start a system whose document lacks the outbox, so that the backlogs wait. Return each branch's keys."""
-    place = ("--name", OFFICE.name, "--address", OFFICE.address, "--site", OFFICE.site)
-    story.good(world.run("server", "init", *place, "--dir", str(world.directory(OFFICE.name))))
-    world.start(OFFICE.name)
+    place = ("--name", HEAD_OFFICE.name, "--address", HEAD_OFFICE.address, "--site", HEAD_OFFICE.site)
+    story.good(world.run("server", "init", *place, "--dir", str(world.directory(HEAD_OFFICE.name))))
+    world.start(HEAD_OFFICE.name)
     os.environ["TIERCAST_CONTEXT_FILE"] = str(world.context_file)
     tiercast.Client(retry=story.READY_S).status()
     document = _document(branches, is_slow=load.is_slow, has_outbox=False)
@@ -132,8 +135,8 @@ async def _line_end(address: str) -> AsyncIterator[None]:
 
     async def forward(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with contextlib.closing(writer), contextlib.suppress(OSError):
-            from_office, to_office = await asyncio.open_connection(OFFICE.address, limits.PORT_MIC)
-            await asyncio.gather(copy(reader, to_office), copy(from_office, writer))
+            from_central, to_central = await asyncio.open_connection(HEAD_OFFICE.address, limits.PORT_MIC)
+            await asyncio.gather(copy(reader, to_central), copy(from_central, writer))
 
     with contextlib.closing(await asyncio.start_server(forward, [address, "127.0.0.1"], limits.PORT_MIC)):
         yield
@@ -143,7 +146,7 @@ async def drain(load: workload.Load) -> workload.Drained:
     """Measure from the apply that lets the entries in or, on a slow line, from the arrival of the first entries."""
     branches = _branches(load)
     async with _line_end(branches[0].address):
-        with cluster.World({one.name: one for one in (OFFICE, *branches)}) as world:
+        with cluster.World({one.name: one for one in (HEAD_OFFICE, *branches)}) as world:
             return await asyncio.to_thread(_drain, world, branches, load)
 
 
@@ -158,7 +161,7 @@ async def flow(load: workload.Load) -> workload.Drained:
     async def handle(entry: tiercast.Entry) -> None:
         handler.handle(entry.data)
 
-    with cluster.World({one.name: one for one in (OFFICE, *branches)}) as world:
+    with cluster.World({one.name: one for one in (HEAD_OFFICE, *branches)}) as world:
         await asyncio.to_thread(_prepare, world, branches, msgspec.structs.replace(load, entries=0))
         await asyncio.to_thread(_apply, world, _document(branches, is_slow=False, has_outbox=True), "all")
         tills = [aio.Local(world.directory(one.name)) for one in branches]

@@ -42,7 +42,7 @@ class RequestContext(context.RequestContext):
 
     def __init__(self, ctx: context.RequestContext, participants: roster.Roster) -> None:
         self._expanded, self._everyone = participants.expanded(), dict(participants.must_ack())
-        super().__init__(ctx.deps, ctx.store, ctx.office, ctx.state, "", mark=ctx.mark)
+        super().__init__(ctx.deps, ctx.store, ctx.leadership, ctx.state, "", mark=ctx.mark)
 
     def served(self) -> master.Served:
         return master.Served(self.state.content, self._expanded, self.state.rollout, self._everyone)

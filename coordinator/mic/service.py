@@ -69,11 +69,11 @@ async def _retire_keys(ctx: context.RequestContext) -> float:
 
 async def _renew_lease(ctx: context.RequestContext) -> float | None:
     """Renew the leadership lease, and step down if the renewal does not succeed in time."""
-    if ctx.office is None or ctx.step_down_reason is not None:
+    if ctx.leadership is None or ctx.step_down_reason is not None:
         return None
     try:
-        with anyio.fail_after(ctx.office.left_s):
-            await _renew_with_retries(ctx.office)
+        with anyio.fail_after(ctx.leadership.left_s):
+            await _renew_with_retries(ctx.leadership)
     except TimeoutError:
         ctx.step_down(leadership.DeposedError("the leadership lease could not be renewed in time"))
     except errors.TiercastError as problem:
@@ -81,7 +81,7 @@ async def _renew_lease(ctx: context.RequestContext) -> float | None:
     return leadership.RENEW_S
 
 
-async def _renew_with_retries(leader: leadership.Office) -> None:
+async def _renew_with_retries(leader: leadership.Leadership) -> None:
     while True:
         try:
             return await leader.renew()

@@ -58,7 +58,9 @@ async def open_mic(means: context.Dependencies, store: port.Store, memory: Memor
     )
     if isinstance(verdict, high_water_mark.Recover):
         return _open_read_only(means, store, memory, stored_state, verdict.reason)
-    leader = await leadership.Office.take(store, leadership.Means(means.server_id, means.clock, means.random))
+    leader = await leadership.Leadership.take(
+        store, leadership.Means(means.server_id, means.clock, means.random)
+    )
     if isinstance(verdict, high_water_mark.TakeSeed):
         assert memory.seed is not None
         assert first is not None
@@ -94,7 +96,7 @@ async def _serve_previous(ctx: context.RequestContext) -> None:
 
 
 async def _record_high_water_mark(
-    mark: high_water_mark.HighWater, content: mirror.Content, leader: leadership.Office
+    mark: high_water_mark.HighWater, content: mirror.Content, leader: leadership.Leadership
 ) -> None:
     """Record the latest issued revision in the high-water mark file, or give up the leadership if that fails.
     Raises `NoSpaceError` or `OSError` if the file cannot be written.
@@ -112,7 +114,7 @@ async def _record_high_water_mark(
         ) from problem
 
 
-async def _renew_lease(leader: leadership.Office) -> None:
+async def _renew_lease(leader: leadership.Leadership) -> None:
     """Renew the leadership lease during startup, because reading the store on a slow machine can take most of the
     lease's time to live. Raises `DeposedError` if the lease has already expired.
     """
@@ -158,7 +160,7 @@ def _open_read_only(
 
 
 async def _write_seed(
-    leader: leadership.Office, first: bootstrap.Seed, content: mirror.Content, wall: float
+    leader: leadership.Leadership, first: bootstrap.Seed, content: mirror.Content, wall: float
 ) -> None:
     """Write the first revision in one transaction, unless the store already has one."""
     assert content.target is not None

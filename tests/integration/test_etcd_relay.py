@@ -143,7 +143,7 @@ async def test_a_client_is_not_kept_waiting_for_a_mic_that_is_not_there(known: s
         await made.close()
 
 
-async def test_the_active_mic_is_found_by_its_office_and_the_document() -> None:
+async def test_the_active_coordinator_is_found_from_its_lease_and_the_document() -> None:
     for document, found in ((None, None), (shops.with_port(2379), endpoints.Endpoint(HOST, 2379))):
         world = mic_world.World(document=document)
         async with world.running():

@@ -295,7 +295,7 @@ def test_a_standby_on_another_server_takes_over(system: System) -> None:
     clusters.until(lambda: len(system.active()) == 1, lambda: f"one is active: {system.mics()}")
 
 
-def test_the_office_moves_to_another_server_by_applying_a_document(system: System) -> None:
+def test_applying_a_document_moves_the_leadership_to_another_server(system: System) -> None:
     applied = system.apply("alone", "c2", wait="none")
     assert applied.code == 0, applied
     clusters.until(lambda: system.mics() == {"c2": "active"}, lambda: f"c2 alone: {system.mics()}")

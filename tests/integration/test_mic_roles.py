@@ -288,7 +288,7 @@ def test_a_mic_that_comes_back_goes_on_where_it_was_and_a_lost_store_is_served_r
                     await mic_world.until(lambda: at.state.rollouts[at.state.rollout].state == "converged")
                 async with c1.running("mic1", mic.MicRole(), core_params.MicParams()) as second:
                     at = second._running.mic.ctx
-                    assert at.office.term == 2
+                    assert at.leadership.term == 2
                     assert at.state.rollouts[at.state.rollout].state == "converged"
                     assert at.state.seen["central"].servers
                     await mic_world.until(lambda: at.master.convergence.summary.ready == 1)

@@ -72,7 +72,7 @@ async def test_coordinator_reports_an_unwritable_disk_and_resumes_once_it_is_wri
     ballast.unlink()
     memory = startup.Memory(high_water_mark.HighWater(root), world.seed, None)
     opened = await startup.open_mic(world.means, world.store, memory)
-    assert opened.ctx.office is not None
+    assert opened.ctx.leadership is not None
     issued = root.read(high_water_mark.NAME)
     assert issued is not None
     await opened.ctx.expect_revision()

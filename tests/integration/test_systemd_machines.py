@@ -14,11 +14,11 @@ from tests.support.systemd_machines import wait
 
 pytestmark = [pytest.mark.integration, pytest.mark.root, pytest.mark.story, pytest.mark.timeout(900)]
 
-OFFICE, BRANCH = "10.1.0.11", "10.2.0.21"
+HEAD_OFFICE, BRANCH = "10.1.0.11", "10.2.0.21"
 MACHINE_PYTHON = pathlib.Path("/usr/bin/python3").resolve()
 OLD = releases.V0_4.version
 SLEEPER = f"""schema: tiercast/2
-sites: {{central: {{servers: {{old: {{address: {OFFICE}, roles: [shop]}}}}}}}}
+sites: {{central: {{servers: {{old: {{address: {HEAD_OFFICE}, roles: [shop]}}}}}}}}
 roles: {{shop: {{type: process, params: {{command: [sleep, "987654"]}}}}}}
 """
 
@@ -32,30 +32,30 @@ def archive(tmp_path_factory):
 def machines(tmp_path_factory):
     directory = tmp_path_factory.mktemp("machines")
     with (
-        systemd_machines.Machine(directory, "office") as office,
+        systemd_machines.Machine(directory, "office") as head_office,
         systemd_machines.Machine(directory, "n1") as n1,
     ):
-        office.connect(OFFICE, n1, BRANCH)
-        yield office, n1
+        head_office.connect(HEAD_OFFICE, n1, BRANCH)
+        yield head_office, n1
 
 
-def wait_for_shop(office):
+def wait_for_shop(head_office):
     wait(
         "the shop responds",
-        lambda: office.succeeds(f"curl --fail --silent --max-time 5 http://{BRANCH}:8000"),
+        lambda: head_office.succeeds(f"curl --fail --silent --max-time 5 http://{BRANCH}:8000"),
     )
 
 
 def test_the_commands_of_the_readme_install_a_head_office_and_a_branch(machines, archive):
-    office, n1 = machines
+    head_office, n1 = machines
     readme = (release_builds.CHECKOUT / "README.md").read_text(encoding="utf-8")
     (commands,) = re.findall(r"```sh\n(python3 tiercast-.*?)```", readme, re.DOTALL)
-    office.receive(archive)
+    head_office.receive(archive)
     # Nobody is there to confirm, and the apply reports with code 7 that n1 has not joined yet.
     commands = commands.replace("apply system.yaml", "apply system.yaml --yes || [ $? = 7 ]")
-    line = office.run(commands).splitlines()[-1]
+    line = head_office.run(commands).splitlines()[-1]
     n1.run(f"sudo {line}", as_root=False)
-    wait_for_shop(office)
+    wait_for_shop(head_office)
     logged = n1.run("journalctl --identifier=sudo")
     assert "COMMAND=" in logged
     assert re.search(r"echo (\S+)", line)[1] not in logged
@@ -63,54 +63,54 @@ def test_the_commands_of_the_readme_install_a_head_office_and_a_branch(machines,
 
 
 def test_the_python_example_of_the_readme_and_the_local_client_work_after_the_installation(machines):
-    office, n1 = machines
+    head_office, n1 = machines
     readme = (release_builds.CHECKOUT / "README.md").read_text(encoding="utf-8")
     (commands,) = re.findall(r"```sh\n(tiercast python .*?)```", readme, re.DOTALL)
-    assert office.run(commands).startswith("hello at revision")
+    assert head_office.run(commands).startswith("hello at revision")
     view = "import tiercast; print(tiercast.Local().view())"
     assert "shop" in n1.run(f"PYTHONPATH=/opt/tiercast/lib python3 -c '{view}'")
 
 
 def test_the_server_uses_its_own_libraries_and_the_ca_certificates_of_the_machine(machines):
-    office, _ = machines
-    mapped = office.run("cat /proc/$(pgrep -P $(systemctl show -P MainPID tiercast))/maps")
+    head_office, _ = machines
+    mapped = head_office.run("cat /proc/$(pgrep -P $(systemctl show -P MainPID tiercast))/maps")
     assert not re.findall(r" /usr/\S*(?:python|libssl|libcrypto|libffi|libz)\S*", mapped)
     count = "import ssl; print(len(ssl.create_default_context().get_ca_certs()))"
     command = f"/opt/tiercast/versions/{program.VERSION}/bin/python -c '{count}'"
-    assert office.run(command) == "0\n"
-    office.run(
+    assert head_office.run(command) == "0\n"
+    head_office.run(
         "mkdir -p /etc/pki/tls/certs; cat > /etc/pki/tls/certs/ca-bundle.crt",
         trustme.CA().cert_pem.bytes().decode(),
     )
-    assert office.run(command) == "1\n"
+    assert head_office.run(command) == "1\n"
 
 
 def test_a_branch_starts_its_program_after_a_power_cut_and_after_a_reboot(machines):
-    office, n1 = machines
+    head_office, n1 = machines
     for switch_off in (n1.cut_power, n1.power_off):
         switch_off()
         n1.boot()
-        wait_for_shop(office)
+        wait_for_shop(head_office)
 
 
 def test_the_head_office_needs_no_python3_and_keeps_its_revision_in_a_power_cut(machines):
-    office, _ = machines
-    office.run(
+    head_office, _ = machines
+    head_office.run(
         "sed -i 's/user: nobody/user: nobody, limits: {memory: 512M}/' system.yaml; tiercast apply system.yaml --yes"
     )
     assert re.search(
-        r"memory: +at most 512M for .*(cgroup|RLIMIT_DATA)", office.run("tiercast describe shop")
+        r"memory: +at most 512M for .*(cgroup|RLIMIT_DATA)", head_office.run("tiercast describe shop")
     )
-    office.cut_power()
-    office.boot(MACHINE_PYTHON)
-    assert not office.succeeds("python3 -V")
+    head_office.cut_power()
+    head_office.boot(MACHINE_PYTHON)
+    assert not head_office.succeeds("python3 -V")
     show = "tiercast show active --document"
-    assert "512M" in wait("the coordinator responds", lambda: office.attempt(show).stdout)
+    assert "512M" in wait("the coordinator responds", lambda: head_office.attempt(show).stdout)
 
 
 def test_the_journal_has_readable_messages_with_their_priority(machines):
-    office, n1 = machines
-    office.power_off()
+    head_office, n1 = machines
+    head_office.power_off()
     n1.run("ip address flush dev eth0; systemctl restart tiercast")
     command = "journalctl --identifier=tiercast --priority=warning --output=cat"
     warnings = wait("the agent warns", lambda: n1.run(command).splitlines())
@@ -147,8 +147,8 @@ def test_a_server_of_the_last_release_upgrades_itself_and_returns(archive, tmp_p
     with systemd_machines.Machine(tmp_path, "old") as old:
         old.receive(earlier := release_builds.released(releases.V0_4, MACHINE_PYTHON))
         old.receive(archive)
-        old.run(f"ip address add {OFFICE} dev lo; python3 {earlier.name}")
-        old.run(f"tiercast server init --now --address {OFFICE}")
+        old.run(f"ip address add {HEAD_OFFICE} dev lo; python3 {earlier.name}")
+        old.run(f"tiercast server init --now --address {HEAD_OFFICE}")
         old.run("cat > system.yaml; tiercast apply system.yaml --yes", SLEEPER)
         shop = old.run("pgrep -fx 'sleep 987654'")
 

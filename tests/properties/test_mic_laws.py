@@ -131,8 +131,8 @@ def test_each_number_is_given_once_and_memory_is_what_the_store_gives_anew(acts:
         await play.start()
         for act in acts:
             await play.act(act)
-        in_office = max(play.masters, key=lambda one: one.ctx.office.term if one.ctx.office else 0)
-        assert in_office.fallen is None
-        assert await state.load(play.world.store, mic_world.CLUSTER) == in_office.ctx.state
+        leader = max(play.masters, key=lambda one: one.ctx.leadership.term if one.ctx.leadership else 0)
+        assert leader.fallen is None
+        assert await state.load(play.world.store, mic_world.CLUSTER) == leader.ctx.state
 
     anyio.run(main)

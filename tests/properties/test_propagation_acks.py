@@ -357,15 +357,15 @@ def test_a_server_silent_before_an_activation_is_absent_and_one_that_accepted_it
 
 @given(st.booleans(), st.floats(0.0, 1e6), st.floats(0.0, 1e6), st.floats(0.0, 1e6))
 def test_offline_time_counts_from_the_last_contact_with_any_coordinator(
-    linked: bool, written: float, office: float, gap: float
+    linked: bool, written: float, head_office: float, gap: float
 ) -> None:
     """The committed state may be old, but the coordinator that wrote it saw the server connected until it stopped."""
     picture, wall = convergence.Convergence(), 1e9
     before = wall - gap
-    last = before - office
+    last = before - head_office
     seen = convergence.Seen(ack=None, last=last - (0.0 if linked else written), linked=linked)
     picture.seen({SERVERS[0]: seen}, 5e6, wall, before)
-    expected = gap if linked else gap + office + written
+    expected = gap if linked else gap + head_office + written
     assert abs((5e6 - picture.facts[SERVERS[0]].since) - expected) < 0.01
 
 

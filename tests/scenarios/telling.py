@@ -103,12 +103,12 @@ class Story:
         return "no coordinator" if version is None else str(version)
 
     def do_confirm(self) -> None:
-        self.stage.change("confirm", self.stage.office.confirm)
+        self.stage.change("confirm", self.stage.model.confirm)
 
     def do_stage(self, *places: str) -> None:
         """Who runs what is prepared from now on."""
-        office = self.stage.office
-        target = office.content.target
+        model = self.stage.model
+        target = model.content.target
         assert target is not None
         assert target.content.prepared is not None
         everyone = [one.id for one in self.stage.servers.values()]
@@ -118,10 +118,10 @@ class Story:
         for part in (place for place in places if place.endswith("%")):
             count = len(everyone) * int(part[:-1]) // 100
             below = effective.share(1, target.content.prepared.revision, everyone, count)
-        self.stage.change("stage", lambda: office.stage(objects.Early(sites, servers_, below)))
+        self.stage.change("stage", lambda: model.stage(objects.Early(sites, servers_, below)))
 
     def do_withdraw(self) -> None:
-        self.stage.change("withdraw", self.stage.office.withdraw)
+        self.stage.change("withdraw", self.stage.model.withdraw)
 
     def do_runs(self, *servers: str) -> str:
         """What ServerShell says runs there, and whether all its nodes run that."""
@@ -168,7 +168,7 @@ class Story:
         facts = self.stage.mic.machine.convergence.facts[self._server(server).id]
         boot = 0 if facts.ack is None else facts.ack.epoch.boot
         role = next(role for role, where in self._design.workers.items() if where == server)
-        self._order = self.stage.mic.office.order(self._server(server).id, boot, names.RoleName(role))
+        self._order = self.stage.mic.model.order(self._server(server).id, boot, names.RoleName(role))
         return self.do_replay(server)
 
     def do_replay(self, server: str) -> str:
@@ -258,12 +258,12 @@ class Story:
 
     def do_maintain(self, server: str) -> None:
         """It is away, or not well, on purpose."""
-        self.stage.office.maintained.add(self._server(server).id)
+        self.stage.model.maintained.add(self._server(server).id)
         self._serve()
 
     def do_done(self, server: str) -> None:
         """Its maintenance is over."""
-        self.stage.office.maintained.remove(self._server(server).id)
+        self.stage.model.maintained.remove(self._server(server).id)
         self._serve()
 
     def _serve(self) -> None:

@@ -6,13 +6,13 @@ from coordinator.propagation import mirror
 from coordinator.propagation.protocol import effective
 from coordinator.propagation.transfer import encoding
 from coordinator.trust import signing
-from tests.simulation import office
+from tests.simulation import coordinator_model
 
 
 def load(trust: bytes, book: ledger.Ledger) -> tuple[mirror.Content, encoding.BodyCache, names.Version]:
     """The own copy of a tier, as every production tier loads it: what has lost its body counts as not there."""
     stored = book.load()
-    keyring = signing.Keyring.trusting(trust, office.CLUSTER)
+    keyring = signing.Keyring.trusting(trust, coordinator_model.CLUSTER)
     content = mirror.from_ledger({mirror.TRUST_KEY: trust, **stored.objects}, keyring)
     shelf = encoding.BodyCache()
     body = book.body(content.digest) if content.target is not None else None

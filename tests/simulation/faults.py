@@ -117,7 +117,7 @@ class Faults:
         engine.after(rng.uniform(5.0, 90.0), heal)
 
     def _activate(self, version: names.Version) -> None:
-        if self._world.office.prepared == version:
+        if self._world.model.prepared == version:
             self._world.activate()
 
     def ask(self) -> None:
@@ -227,7 +227,7 @@ class Faults:
                     hosted.flap()
 
     def rotate_keys(self) -> None:
-        self._world.office.rotate()
+        self._world.model.rotate()
         self._world.serve()
 
 

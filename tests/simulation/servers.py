@@ -14,7 +14,7 @@ from nodeagent.basedrole import events as roles
 from nodeagent.basedrole import follower
 from nodeagent.servershell import core, events
 from nodeagent.supervision import machine
-from tests.simulation import copies, disk, nodes, office, process
+from tests.simulation import coordinator_model, copies, disk, nodes, process
 from tests.simulation import roles as hosting
 
 BOOTS_PER_START = 1 << 20
@@ -168,7 +168,7 @@ class Server:
     def _boot(self, book: ledger.Ledger) -> None:
         content, shelf, floor = copies.load(self._trust, book)
         self._env.checks.accepted(f"shell {self.name}", content.version)
-        me = subscriber.Me(office.CLUSTER, messages.ChildKind.SHELL, "", self.id)
+        me = subscriber.Me(coordinator_model.CLUSTER, messages.ChildKind.SHELL, "", self.id)
         boot = book.next_boot()
         joined = tuple(hop.Parent(p.server, p.address, p.port) for p in self.joined)
         made = core.Shell(me, content, shelf, boot, joined, floor)
@@ -204,7 +204,7 @@ class Server:
         self._pids += 1
         self._spawned += 1
         identity = follower.NodeIdentity(
-            office.CLUSTER, self.name, name, self._spawned, trust or self._trust, self.socket
+            coordinator_model.CLUSTER, self.name, name, self._spawned, trust or self._trust, self.socket
         )
         spec = nodes.Spec(identity, self.shell.machine.running.content.version, given_up, self._pids)
         memory = self.memory.setdefault(name, {})

@@ -52,7 +52,7 @@ def test_outages_lose_nothing_and_stop_no_member(
 def no_room_for_votes(patch: pytest.MonkeyPatch) -> None:
     """Planted bug: after a power cut on a full disk, a member releases the space for its next vote, votes and stops."""
     patch.setattr(journal.Journal, "_forget_after", lambda self, end: self._appender.cut(end))
-    patch.setattr(room, "_writes_office", lambda _given, _term: False)
+    patch.setattr(room, "_writes_hard_state", lambda _given, _term: False)
 
 
 def nothing_sent_again(patch: pytest.MonkeyPatch) -> None:

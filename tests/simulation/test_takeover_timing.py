@@ -42,7 +42,7 @@ class Node(raft_world.Node):
 
     def perform(self, outputs):
         for output in outputs:
-            if isinstance(output, messages.Office):
+            if isinstance(output, messages.LeaderChanged):
                 self.liveness.leader_changed(output.leader, self.clock, leading=output.leading)
         super().perform(outputs)
 

@@ -13,7 +13,7 @@ from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import events, messages
 from coordinator.runtime.relay import state_machine
 from nodeagent.basedrole import events as roles
-from tests.simulation import copies, disk, nodes, office, process
+from tests.simulation import coordinator_model, copies, disk, nodes, process
 
 POLL_S = 1.0  # how often the coordinator's snapshot is checked and its observations are committed
 
@@ -42,7 +42,7 @@ class RelayProcess(process.Process):
         book = ledger.Ledger(state)
         content, shelf, _ = copies.load(node.spec.identity.trust, book)
         env.checks.accepted(self.tier, content.version)
-        me = subscriber.Me(office.CLUSTER, messages.ChildKind.IC, wanted.name, server)
+        me = subscriber.Me(coordinator_model.CLUSTER, messages.ChildKind.IC, wanted.name, server)
         made = state_machine.Relay(me, content, shelf, lambda _body: None)
         super().__init__(env, wanted.server, server, made, book)
         port = wanted.params.get("port", limits.PORT_IC)
@@ -125,9 +125,13 @@ class MasterProcess(process.Process):
     machine: master.Master
 
     def __init__(
-        self, env: process.ProcessEnv, node: nodes.NodeProcess, wanted: roles.WantedRole, seat: office.Office
+        self,
+        env: process.ProcessEnv,
+        node: nodes.NodeProcess,
+        wanted: roles.WantedRole,
+        seat: coordinator_model.CoordinatorModel,
     ) -> None:
-        self.office = seat
+        self.model = seat
         self._done: Callable[[], None] | None = None
         self._numbers = 0
         self.pending: dict[int, float] = {}
@@ -140,9 +144,9 @@ class MasterProcess(process.Process):
         self.reports: dict[str, str] = {}
         """What ICs answered about what is prepared."""
         server = names.ServerId(f"id-{wanted.server}")
-        seat.take_office()
+        seat.change_leader()
         served = seat.served()
-        made = master.Master(office.CLUSTER, server, served, seat.shelf)
+        made = master.Master(coordinator_model.CLUSTER, server, served, seat.shelf)
         super().__init__(env, wanted.server, server, made, None)
         env.network.listen(wanted.address, limits.PORT_MIC, self)
         self.call(lambda now: made.serve(served, now))
@@ -155,7 +159,7 @@ class MasterProcess(process.Process):
 
     def serve(self) -> None:
         """The leader has issued an object."""
-        self.call(lambda now: self.machine.serve(self.office.served(), now))
+        self.call(lambda now: self.machine.serve(self.model.served(), now))
 
     def ask(self, server: names.ServerId) -> None:
         self._numbers += 1
@@ -188,7 +192,7 @@ class MasterProcess(process.Process):
     def _breathe(self) -> None:
         """A sign of life, now and then."""
         if self.alive:
-            raw = self.office.fresh()
+            raw = self.model.fresh()
             self.machine.freshen(raw)
             self.env.engine.after(limits.FRESH_S, self._breathe)
 
@@ -197,17 +201,17 @@ class MasterProcess(process.Process):
         if not self.alive:
             return
         wall = self.env.wall
-        past = dict(self.office.seen)
+        past = dict(self.model.seen)
         for server, facts in self.machine.convergence.facts.items():
             last = wall if facts.links or server not in past else past[server].last
             past[server] = self.machine.convergence.remember(server, facts.ack, last)
-        self.office.seen = past
+        self.model.seen = past
         self.env.engine.after(POLL_S, self._poll)
 
     def perform(self, output: object) -> None:
         match output:
             case master.Released(server):
-                if self.office.released(server):
+                if self.model.released(server):
                     self.serve()
             case master.NewerAdmission():
                 pass  # the store of these worlds is never restored from an older copy

@@ -18,59 +18,59 @@ QUEUED = messages.Waiting(messages.Progress(is_queued=True))
 class Branch:
     """The relay of one site, and the coordinator's end of its connection."""
 
-    def __init__(self, office, line, rank):
-        self.office, self.line, self.rank = office, line, rank
-        self.machine = transfer.Download(messages.Want(transfers.DIGEST, "shop/2"), office.now)
+    def __init__(self, head_office, line, rank):
+        self.head_office, self.line, self.rank = head_office, line, rank
+        self.machine = transfer.Download(messages.Want(transfers.DIGEST, "shop/2"), head_office.now)
         self.requests = collections.deque()
         self.is_sending = False
         self.dies_at = self.finished_at = math.inf
 
     def take(self, event):
-        if self.office.now < self.dies_at:
-            for output in self.machine.handle(event, self.office.now):
+        if self.head_office.now < self.dies_at:
+            for output in self.machine.handle(event, self.head_office.now):
                 if isinstance(output, transfer.Open):
                     self.take(transfer.Opened(0))
                 elif isinstance(output, transfer.Install):
-                    self.finished_at = self.office.now
+                    self.finished_at = self.head_office.now
                 elif not isinstance(output, transfer.Append):
-                    self.office.at(self.office.now + self.line.latency_s, self.request, output)
+                    self.head_office.at(self.head_office.now + self.line.latency_s, self.request, output)
 
     def request(self, request):
         self.requests.append(request)
         if isinstance(request, messages.Want):
-            self.office.queue.join(self, self.rank)
-            if self not in self.office.queue.served:
+            self.head_office.queue.join(self, self.rank)
+            if self not in self.head_office.queue.served:
                 self.send(QUEUED, 0)
         self.serve()
 
     def serve(self):
-        if self.requests and not self.is_sending and self in self.office.queue.served:
-            office, request = self.office, self.requests.popleft()
+        if self.requests and not self.is_sending and self in self.head_office.queue.served:
+            head_office, request = self.head_office, self.requests.popleft()
             if isinstance(request, messages.Want):
-                self.send(messages.Offer(transfers.DIGEST, "", office.size), 0)
+                self.send(messages.Offer(transfers.DIGEST, "", head_office.size), 0)
             else:
                 self.is_sending = True
-                delay_s = office.pacer.reserve(request.length, office.limit, office.now)
-                office.at(office.now + delay_s, self.send_chunk, request)
+                delay_s = head_office.pacer.reserve(request.length, head_office.limit, head_office.now)
+                head_office.at(head_office.now + delay_s, self.send_chunk, request)
 
     def send_chunk(self, request):
         self.is_sending = False
-        self.office.chunks += 1
-        self.office.queue.count(self, request.length)
+        self.head_office.chunks += 1
+        self.head_office.queue.count(self, request.length)
         self.send(messages.Data(bytes(request.length)), request.length)
-        if request.offset + request.length == self.office.size:
-            self.office.queue.leave(self)
+        if request.offset + request.length == self.head_office.size:
+            self.head_office.queue.leave(self)
         self.serve()
 
     def send(self, response, size):
-        office = self.office
-        office.at(
-            office.uplink.arrival(size, office.now),
-            lambda: office.at(self.line.arrival(size, office.now), self.take, response),
+        head_office = self.head_office
+        head_office.at(
+            head_office.uplink.arrival(size, head_office.now),
+            lambda: head_office.at(self.line.arrival(size, head_office.now), self.take, response),
         )
 
 
-class Office:
+class HeadOffice:
     def __init__(self, size, kbit_per_s, limit_kbit_per_s=None):
         self.size, self.uplink = size, transfers.Line(kbit_per_s * 125, 0.0)
         self.limit = limit_kbit_per_s and limit_kbit_per_s * 125

@@ -16,12 +16,12 @@ from coordinator.propagation.protocol import messages, objects, split_acks
 from nodeagent.basedrole import events as role_events
 from tests.simulation import (
     checkers,
+    coordinator_model,
     disk,
     documents,
     engine,
     network,
     nodes,
-    office,
     process,
     roles,
     servers,
@@ -63,7 +63,7 @@ class World:
         mic = objects.ParentAddress(
             names.ServerName(documents.MASTER), documents.MIC_ADDRESS, limits.PORT_MIC
         )
-        self.office = office.Office(self.checks, mic)
+        self.model = coordinator_model.CoordinatorModel(self.checks, mic)
         self.servers: dict[str, servers.Server] = {}
         self.master: tiers.MasterProcess | None = None
         self.requested_at = float("-inf")
@@ -74,8 +74,8 @@ class World:
         """`server init` on the first server; the others are enrolled."""
         self.enroll(documents.MASTER)
         first = documents.Design({documents.MASTER_SITE: [documents.MASTER]}, {}, {}).document()
-        self.office.issue(first)
-        seed = self.office.content
+        self.model.issue(first)
+        seed = self.model.content
         own = {self.servers[documents.MASTER].id: seed.admissions[self.servers[documents.MASTER].id]}
         self.servers[documents.MASTER].start(
             msgspec.structs.replace(seed, admissions=own), model.canonical(first)
@@ -84,9 +84,9 @@ class World:
 
     def enroll(self, name: str, former: objects.ParentAddress | None = None) -> None:
         """A server with an identity; it is parked until a document names it. `former`: where MIC was at that time."""
-        admission = self.office.enroll(names.ServerName(name), former)
+        admission = self.model.enroll(names.ServerName(name), former)
         made = servers.Server(
-            self.env, admission, documents.address(name), self.office.content.trust.raw, self._service
+            self.env, admission, documents.address(name), self.model.content.trust.raw, self._service
         )
         self.servers[name] = made
         self.serve()
@@ -95,7 +95,7 @@ class World:
         self, server: servers.Server, node: nodes.NodeProcess, wanted: role_events.WantedRole
     ) -> roles.Service | None:
         if wanted.type == core_params.MIC:
-            self.master = tiers.MasterProcess(self.env, node, wanted, self.office)
+            self.master = tiers.MasterProcess(self.env, node, wanted, self.model)
             return self.master
         if wanted.type == core_params.IC:
             state = server.states.setdefault(wanted.name, disk.MemoryDisk())
@@ -121,7 +121,7 @@ class World:
         """The design as it stands becomes a revision; None without MIC. With `trial_s`, it waits to be confirmed."""
         if self.mic is None:
             return None
-        version = self.office.issue(self.design.document(), trial_s)
+        version = self.model.issue(self.design.document(), trial_s)
         self.engine.tell(f"apply {version}" + (f", unconfirmed for {trial_s:g} s" if trial_s else ""))
         self.applies += 1
         self.serve()
@@ -131,7 +131,7 @@ class World:
         """The design as it stands is shipped and not to run yet; None without MIC."""
         if self.mic is None:
             return None
-        version = self.office.prepare(self.design.document())
+        version = self.model.prepare(self.design.document())
         self.engine.tell(f"prepare {version}")
         self.applies += 1
         self.serve()
@@ -141,7 +141,7 @@ class World:
         """What was prepared becomes active; None without MIC."""
         if self.mic is None:
             return None
-        version = self.office.activate()
+        version = self.model.activate()
         self.engine.tell(f"activate {version}")
         self.serve()
         return version
@@ -182,7 +182,7 @@ class World:
         self.engine.run(self.engine.now + duration_s)
         busy = {kind: count for kind, count in self._frames.items() if kind not in QUIET}
         self.checks.expect(not busy, "quiet", f"in {duration_s:.0f} s of rest there were {busy}")
-        theirs = {server: one.raw for server, one in self.office.content.admissions.items()}
+        theirs = {server: one.raw for server, one in self.model.content.admissions.items()}
         for relay in self.relays.values():
             if relay.alive:
                 mine = {server: one.raw for server, one in relay.machine.content.admissions.items()}
@@ -197,7 +197,7 @@ class World:
     def converged(self) -> bool:
         """MIC says so, and it is so."""
         picture = self.picture
-        if picture is None or picture.version != self.office.content.version:
+        if picture is None or picture.version != self.model.content.version:
             return False
         summary = picture.summary
         ahead = picture.expected.ahead
@@ -221,7 +221,7 @@ class World:
             for server, targeted in picture.targets.items()
             if picture.facts[server].sync is not convergence.Sync.CONVERGED
         ]
-        return f"{self.office.content.version}, {picture.summary}: {', '.join(parts)}"
+        return f"{self.model.content.version}, {picture.summary}: {', '.join(parts)}"
 
     def figures(self) -> Figures:
         return Figures(

@@ -30,7 +30,7 @@ from tests.soak import rounds
 from tests.support import conditions
 from tiercast import transport
 
-OFFICE = addresses.Place("hq", "hq", "127.0.92.1")
+HEAD_OFFICE = addresses.Place("hq", "hq", "127.0.92.1")
 BRANCH, OFFLINE = (addresses.Place(f"b{n}-a", f"b{n}", f"127.0.93.{n}") for n in (1, 2))
 SITES = 100
 PRICES_BYTES, REPORT_BYTES = 48 * 1024, 224 * 1024
@@ -53,10 +53,10 @@ class System:
 
     def __init__(self, world, seed):
         self.world, self.revisions, self._noise = world, 0, random.Random(seed)
-        servers.start_office(world, OFFICE)
+        servers.start_first_server(world, HEAD_OFFICE)
         self._api = transport.connect(selection.system({contexts.VARIABLE: str(world.context_file)}))
         for place in (BRANCH, OFFLINE):
-            servers.join(world, OFFICE, place)
+            servers.join(world, HEAD_OFFICE, place)
             world.start(place.name)
         self._ship(0)
         self.change()
@@ -136,7 +136,7 @@ class System:
 
     def compactions(self):
         """Return a value that changes with each compaction."""
-        found = self.world.directory(OFFICE.name).glob(f"store*/**/{snapshot.PREFIX}*")
+        found = self.world.directory(HEAD_OFFICE.name).glob(f"store*/**/{snapshot.PREFIX}*")
         return max((path.name for path in found if path.suffix != snapshot.UNFINISHED), default="")
 
     def sample(self):
@@ -144,7 +144,7 @@ class System:
         is a relay's cache, which keeps the releases of the last ten minutes, however many those are.
         """
         figures = {}
-        for title, place in (("head office", OFFICE), ("branch", BRANCH)):
+        for title, place in (("head office", HEAD_OFFICE), ("branch", BRANCH)):
             root = self.world.directory(place.name)
             pids = {
                 self.world.shells[place.name].pid,
@@ -165,11 +165,11 @@ class System:
 
     def start_up_cpu_s(self, copy):
         """Start the head office from a copy of its directory, and return its CPU time until the API responds."""
-        folder = self.world.directory(OFFICE.name)
+        folder = self.world.directory(HEAD_OFFICE.name)
         self.world.cut_power(list(self.world.shells))
         folder.rename(copy.with_suffix(".replaced"))
         copy.rename(folder)
-        self.world.start(OFFICE.name)
+        self.world.start(HEAD_OFFICE.name)
 
         def responds():
             with contextlib.suppress(errors.TiercastError):
@@ -195,7 +195,9 @@ def _age(system, until):
                 and system.revisions - began > 0.8 * length
             ):
                 copies[number] = system.world.root / f"period-{number}"
-                subprocess.run(["cp", "-a", system.world.directory(OFFICE.name), copies[number]], check=False)
+                subprocess.run(
+                    ["cp", "-a", system.world.directory(HEAD_OFFICE.name), copies[number]], check=False
+                )
         length = system.revisions - began
         if system.compactions() != compactions:
             periods.append(peaks)
@@ -215,7 +217,7 @@ def growth(earlier, later):
 
 def play(seed: int, _directory: pathlib.Path) -> rounds.Round:
     until = time.monotonic() + LIMIT_S
-    with cluster.World({place.name: place for place in (OFFICE, BRANCH, OFFLINE)}) as world:
+    with cluster.World({place.name: place for place in (HEAD_OFFICE, BRANCH, OFFLINE)}) as world:
         system = System(world, seed)
         system.fill_audit_log()
         periods, copies = _age(system, until)

@@ -23,8 +23,14 @@ from tests.support import conditions, release_builds
 
 _NAMESPACES = ["unshare", "--mount", "--net", "--pid", "--fork", "--kill-child", "--mount-proc"]
 _MACHINE = ["unshare", "--mount", "sh", "-c", 'mount -t tmpfs none /run && exec sh -c "$0"']  # hides systemd
-OFFICE = network.HEAD_OFFICE
-SERVERS = {"hq1": (OFFICE, 1), "n1": ("north", 1), "n2": ("north", 2), "s1": ("south", 1), "e1": ("east", 1)}
+HEAD_OFFICE = network.HEAD_OFFICE
+SERVERS = {
+    "hq1": (HEAD_OFFICE, 1),
+    "n1": ("north", 1),
+    "n2": ("north", 2),
+    "s1": ("south", 1),
+    "e1": ("east", 1),
+}
 SHOPS = ("n1", "n2", "s1", "e1")
 PATIENCE_S = 600
 CRASHES = ("nodeagent/main/run_server.py", "\nROOM_S =", "\nraise RuntimeError\nROOM_S =")
@@ -72,7 +78,7 @@ class Fleet:
             "COLUMNS": "200",
         }
         network.add_backbone()
-        for number, site in enumerate((OFFICE, "north", "south", "east"), 1):
+        for number, site in enumerate((HEAD_OFFICE, "north", "south", "east"), 1):
             network.add_site(site, number)
         for server, place in SERVERS.items():
             network.add_machine(server, *place)
@@ -171,7 +177,7 @@ def install(fleet, archive):
     server n2 starts from the checkout, as after an installation with pip.
     """
     fleet.shell("hq1", f"python3 {archive} {fleet.places('hq1')}")
-    fleet.local("hq1", f"init --name hq1 --address {network.address(OFFICE, 1)}")
+    fleet.local("hq1", f"init --name hq1 --address {network.address(HEAD_OFFICE, 1)}")
     fleet.power_on("hq1")
     fleet.wait("the head office responds", lambda: not fleet.tiercast("history", codes=range(12)).returncode)
     (fleet.root / "fleet.json").write_text(_document(), encoding="utf-8")

@@ -173,7 +173,7 @@ class Node:
                     self.read(self.reads.pop(ticket), index)
                 case messages.CatchUp():
                     self.remember(self.life)
-                case messages.Office(term, _leader, True):
+                case messages.LeaderChanged(term, _leader, True):
                     self.world.elected(self, term)
                 case _:
                     pass

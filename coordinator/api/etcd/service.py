@@ -276,5 +276,5 @@ async def fill_header(ctx: request_context.RequestContext, header: Any, revision
     header.cluster_id = number(ctx.deps.cluster)
     header.member_id = number(ctx.deps.server_id)
     header.revision = revision or progress.revision
-    header.raft_term = progress.term or (0 if ctx.office is None else ctx.office.term)
+    header.raft_term = progress.term or (0 if ctx.leadership is None else ctx.leadership.term)
     return header

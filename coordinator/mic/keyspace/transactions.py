@@ -70,7 +70,7 @@ class Keyspace:
     def __init__(
         self,
         store: port.Store,
-        held: leadership.Office,
+        held: leadership.Leadership,
         clock: effects.Clock,
         turn: anyio.Lock,
         document: Callable[[], model.Document] | None = None,
@@ -86,7 +86,7 @@ class Keyspace:
         self.publisher: Publisher | None = None
         self.rates = rate_limit.Buckets()
         self.pace = rate_limit.Pace(limits.KV_REQUESTS_BURST, 1 / limits.KV_REQUESTS_PER_S)
-        self._office = held
+        self._leadership = held
         self._clock = clock
         self._turn = turn
         self.quiet = quiet_ranges.QuietRanges()
@@ -195,20 +195,20 @@ class Keyspace:
         """Create a lease and return its id. Raises `DeposedError` if this coordinator is no longer the leader, or
         any error of the store.
         """
-        return await self._await_as_leader(self.store.grant(ttl_s, (self._office.guard,)))
+        return await self._await_as_leader(self.store.grant(ttl_s, (self._leadership.guard,)))
 
     async def keep_alive(self, lease: int) -> None:
         """Renew a lease. Raises `NotFoundError` if the lease does not exist, `DeposedError` if this coordinator is
         no longer the leader, or any error of the store.
         """
-        await self._await_as_leader(self.store.keep_alive(lease, (self._office.guard,)))
+        await self._await_as_leader(self.store.keep_alive(lease, (self._leadership.guard,)))
 
     async def revoke(self, lease: int) -> None:
         """Revoke a lease. Raises `NotFoundError` if the lease does not exist, `DeposedError` if this coordinator is
         no longer the leader, or any error of the store.
         """
         async with self._lock:
-            await self._await_as_leader(self.store.revoke(lease, (self._office.guard,)))
+            await self._await_as_leader(self.store.revoke(lease, (self._leadership.guard,)))
 
     async def _await_as_leader(self, act: Awaitable[T]) -> T:
         try:
@@ -290,10 +290,10 @@ class Keyspace:
     ) -> port.TxnResult:
         """Commit a transaction, retrying with the same request id until the outcome is known."""
         if not self._can_lose_results:
-            if not self._office.left_s:
+            if not self._leadership.left_s:
                 raise self._failure_error(doubtful=False)
             return await self.store.commit(
-                commands.Txn((self._office.guard, *compare), tuple(success), tuple(failure))
+                commands.Txn((self._leadership.guard, *compare), tuple(success), tuple(failure))
             )
         if not self._session:
             self._session = await self.store.open_session()
@@ -302,10 +302,12 @@ class Keyspace:
         self._in_flight.add(number)
         try:
             for attempt in range(leadership.TRIES):
-                if not self._office.left_s:
+                if not self._leadership.left_s:
                     raise self._failure_error(doubtful=attempt > 0)
                 request = commands.RequestId(session, number, min(self._in_flight))
-                txn = commands.Txn((self._office.guard, *compare), tuple(success), tuple(failure), request)
+                txn = commands.Txn(
+                    (self._leadership.guard, *compare), tuple(success), tuple(failure), request
+                )
                 try:
                     return await self.store.commit(txn)
                 except errors.UnknownOutcomeError:
@@ -332,7 +334,7 @@ class Keyspace:
 
     def _check_term(self, response: port.Response) -> None:
         item = _item(response)
-        if item is None or item.value != self._office.guard.operand:
+        if item is None or item.value != self._leadership.guard.operand:
             raise leadership.replaced()
 
     # --- requests that may be repeated ------------------------------------------------------------------------------

@@ -37,7 +37,7 @@ class Publisher:
         self._restart = anyio.CancelScope()
         self._grants = relay_grants.Grants(ctx)
         self._has_grants = False
-        term = 0 if ctx.office is None else ctx.office.term
+        term = 0 if ctx.leadership is None else ctx.leadership.term
         self._signer = origin.Signer(0, term, lambda kind, payload: ctx.signer.sign(kind, payload))  # noqa: PLW0108 the key is rotated
         if ctx.kv is not None:
             ctx.kv.publisher = self
@@ -107,7 +107,13 @@ class Publisher:
 
     def _current(self, site: names.SiteName) -> snapshot.Snapshot | None:
         ctx = self._ctx
-        if self.origin is None or ctx.office is None or not ctx.office.left_s or ctx.recovery or ctx.moving:
+        if (
+            self.origin is None
+            or ctx.leadership is None
+            or not ctx.leadership.left_s
+            or ctx.recovery
+            or ctx.moving
+        ):
             return None
         if not self._has_grants:  # without them, a relay would accept revoked tokens again
             return None

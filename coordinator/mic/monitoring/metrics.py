@@ -124,7 +124,7 @@ def _of_mic(ctx: context.RequestContext) -> Iterator[measurements.Family]:
     yield _value(
         "mic_term",
         "The leadership term, which increases when another coordinator becomes active",
-        0 if ctx.office is None else ctx.office.term,
+        0 if ctx.leadership is None else ctx.leadership.term,
     )
     yield _value(
         "mic_needs_recovery",

@@ -138,8 +138,8 @@ class _Session:
         async with self._responding:
             async with table.turn:
                 await table.load(ctx)
-                member, office = self.member(), ctx.may_change()
-                if not office.left_s:
+                member, leadership = self.member(), ctx.may_change()
+                if not leadership.left_s:
                     raise errors.NoCoordinatorError("this coordinator is no longer the leader")
                 table.connected.setdefault(self._server, self._last_receipt.challenge)
                 self._last_receipt = msgspec.structs.replace(
@@ -148,7 +148,7 @@ class _Session:
                     if batch is None
                     else await table.commit(ctx, member, batch),
                     index=self._last_receipt.index if batch is None else batch.index,
-                    leader=(ctx.state.version.generation, office.term),
+                    leader=(ctx.state.version.generation, leadership.term),
                     outboxes=table.outboxes(ctx, member),
                     reports=table.reports(ctx, member),
                 )

@@ -290,7 +290,7 @@ class ActiveRoles:
 
     # --- the store --------------------------------------------------------------------------------------------------
 
-    async def _load_votes(self, leader: leadership.Office) -> None:
+    async def _load_votes(self, leader: leadership.Leadership) -> None:
         ctx, holders = self._ctx, {}
         try:
             for item in (await ctx.store.scan(keys.VOTES)).items:

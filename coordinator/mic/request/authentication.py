@@ -60,8 +60,8 @@ class Reception:
             person = await accounts.of_certificate(ctx.store, certified, wall)
         else:
             person = await accounts.authenticate(ctx.store, token, wall, ctx.fallback)
-        if ctx.office is not None:
-            ctx.office.check_term()
+        if ctx.leadership is not None:
+            ctx.leadership.check_term()
         master = ctx.master_domain
         if person.domain != master and person.domain not in ctx.state.document.domains:
             raise errors.UnauthenticatedError(

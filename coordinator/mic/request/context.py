@@ -135,7 +135,7 @@ class RequestContext:
         self,
         deps: Dependencies,
         store: port.Store,
-        held: leadership.Office | None,
+        held: leadership.Leadership | None,
         past: state.State,
         recovery: str,
         *,
@@ -149,7 +149,7 @@ class RequestContext:
         """
         self.deps = deps
         self.store = store
-        self.office = held
+        self.leadership = held
         self.state = past
         self.recovery = recovery
         self.write_lock = anyio.Lock()
@@ -215,7 +215,7 @@ class RequestContext:
     @property
     def is_writable(self) -> bool:
         """Return whether this coordinator may commit changes now, in which case `may_change` succeeds."""
-        return not (self.recovery or self.office is None or self.step_down_reason or self.moving)
+        return not (self.recovery or self.leadership is None or self.step_down_reason or self.moving)
 
     @functools.cached_property
     def clock(self) -> effects.Clock:
@@ -238,9 +238,9 @@ class RequestContext:
         return self.deps.authority.signer()
 
     def _authority(self) -> tuple[signing.Signer, int, int] | None:
-        if self.office is None or not self.office.left_s:
+        if self.leadership is None or not self.leadership.left_s:
             return None
-        return self.signer, self.state.version.generation, self.office.term
+        return self.signer, self.state.version.generation, self.leadership.term
 
     def rekey(self, held: authority.Authority) -> None:
         """Start signing with a new certificate authority, `held`. Its keys are saved to disk before they sign
@@ -320,12 +320,12 @@ class RequestContext:
         published = target and target.published_mode
         return compatibility.oldest(published or "", self.deps.server_mode(), caller.mode if caller else "")
 
-    def may_change(self) -> leadership.Office:
+    def may_change(self) -> leadership.Leadership:
         """Check that this coordinator may commit a change, and return its leadership term. Raises
         `NeedsRecoveryError` if the store needs recovery, and `NoCoordinatorError` if this coordinator is stepping
         down or moving to another server.
         """
-        if self.recovery or self.office is None:
+        if self.recovery or self.leadership is None:
             raise high_water_mark.refuse(self.recovery)
         if self.step_down_reason is not None:
             raise errors.NoCoordinatorError(
@@ -335,7 +335,7 @@ class RequestContext:
             raise errors.NoCoordinatorError(
                 "the coordinator is moving to another server", hint="try again in a few seconds"
             )
-        return self.office
+        return self.leadership
 
     async def commit(self, change: Change) -> None:
         """Commit a change to the store, then update the state in memory. The caller must hold `write_lock`.
@@ -493,8 +493,8 @@ class RequestContext:
         """Stop making changes. The `mic` role then shuts down this coordinator."""
         if self.step_down_reason is None:
             self.step_down_reason = problem
-        if self.office is not None:
-            self.office.end()
+        if self.leadership is not None:
+            self.leadership.end()
         self.notifier.notify()
 
 

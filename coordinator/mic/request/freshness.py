@@ -23,12 +23,12 @@ async def sign(ctx: context.RequestContext) -> float:
     store_revision = None if lineage is None else lineage.revision
     is_old = not latest.count or now - latest.at >= limits.FRESH_S - limits.HEARTBEAT_S / 2
     is_due = is_old or store_revision != latest.store_revision
-    if is_due and ctx.office is not None and ctx.office.left_s and not ctx.recovery:
+    if is_due and ctx.leadership is not None and ctx.leadership.left_s and not ctx.recovery:
         latest.count, latest.at, latest.store_revision = latest.count + 1, now, store_revision
         content, point = ctx.state.content, None if lineage is None else lineage.point()
         heartbeat = objects.Fresh(
             content.version.generation,
-            ctx.office.term,
+            ctx.leadership.term,
             latest.count,
             content.numbers.target,
             content.numbers.trust,

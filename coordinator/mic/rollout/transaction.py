@@ -107,8 +107,10 @@ class Transaction:
         self.operations += puts
 
     def _signed_target(self, record: mirror.SignedRecord | None, **changes: Any) -> mirror.SignedTarget:  # noqa: ANN401 fields of a target
-        office = self.ctx.office  # a plan builds a transaction even while this coordinator cannot commit
-        term = self.target.term if office is None else office.term
+        leadership = (
+            self.ctx.leadership
+        )  # a plan builds a transaction even while this coordinator cannot commit
+        term = self.target.term if leadership is None else leadership.term
         target = msgspec.structs.replace(self.target, seq=self.target.seq + 1, term=term, **changes)
         marked = dict.fromkeys(target.second_schema, True) | self._second_schema
         revisions = {pointer.revision for pointer in (target.active, *effective.others(target))}

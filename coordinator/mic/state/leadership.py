@@ -84,7 +84,7 @@ class Means(msgspec.Struct, frozen=True):
     random: effects.Random
 
 
-class Office:
+class Leadership:
     """One leadership term of one coordinator, created by `take`."""
 
     def __init__(self, store: port.Store, clock: effects.Clock, entry: records.Term, session: int) -> None:
@@ -106,7 +106,7 @@ class Office:
         """The cancel scope of the current wait for the store."""
 
     @classmethod
-    async def take(cls, store: port.Store, means: Means) -> "Office":
+    async def take(cls, store: port.Store, means: Means) -> "Leadership":
         """Become the leader by incrementing the leadership term and acquiring the leadership lease.
 
         Raises `HeldError` if another coordinator is the leader, `ConflictError` if others keep incrementing the

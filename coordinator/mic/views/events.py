@@ -29,7 +29,7 @@ async def _refresh_journal(ctx: context.RequestContext) -> event_log.Journal:
     """
     book = ctx.component(event_log.Book)
     if book.journal is None:
-        book.journal = event_log.Journal(0 if ctx.office is None else ctx.office.term)
+        book.journal = event_log.Journal(0 if ctx.leadership is None else ctx.leadership.term)
     if long_poll.index(ctx) != book.seen:
         rest_s = book.looked + POLL_INTERVAL_S - ctx.clock.monotonic()
         if book.seen >= 0 and rest_s > 0:

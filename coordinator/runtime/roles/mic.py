@@ -36,7 +36,7 @@ from coordinator.mic.request import permissions
 from coordinator.mic.servers import rotate_keys
 from coordinator.mic.state import bootstrap, high_water_mark, leadership, takeover
 from coordinator.propagation.protocol import join_messages
-from coordinator.runtime import authority_keys, credentials, local_rollback, office_seen, server_state
+from coordinator.runtime import authority_keys, credentials, leader_seen, local_rollback, server_state
 from coordinator.runtime import former_addresses as runtime_former
 from coordinator.runtime.roles import artifact_services, etcd_listener, etcd_relay, mic_addresses, store_move
 from coordinator.runtime.store import control_socket, engine, shared_level, snapshots
@@ -86,7 +86,7 @@ class MicRole:
         """The server's state at start-up. The server's id does not change afterwards."""
         self._authority: authority.Authority
         self._running: _Running | None = None
-        self._office: office_seen.OfficeSeen
+        self._leader_seen: leader_seen.LeaderSeen
         self._store: engine.MicStore | None = None
         self._driver: driver.Driver | None = None
         self._former: former_addresses.FormerAddresses | None = None
@@ -118,8 +118,8 @@ class MicRole:
         self._context, self._params = context, params
         view = context.view()
         self._mics.configured(view.body)
-        seen_path = pathlib.Path(context.state_directory, office_seen.NAME)
-        self._office = office_seen.OfficeSeen(seen_path, context.clock)
+        seen_path = pathlib.Path(context.state_directory, leader_seen.NAME)
+        self._leader_seen = leader_seen.LeaderSeen(seen_path, context.clock)
         endpoint = f"{context.address}:{params.port}"
         try:
             home = server_state.find(context)
@@ -201,8 +201,8 @@ class MicRole:
             await self._passing.drain()
         with anyio.CancelScope(shield=True):
             await self._stop_listening("the coordinator is stopping")
-            if running is not None and running.mic.ctx.office is not None:
-                await _release_leadership(running.mic.ctx.office)
+            if running is not None and running.mic.ctx.leadership is not None:
+                await _release_leadership(running.mic.ctx.leadership)
             if self._store is not None:
                 await self._store.close()
 
@@ -337,7 +337,7 @@ class MicRole:
         """
         try:
             other = await leadership.holder(store, self._home.identity.server_id)
-            (self._office.free if other is None else self._office.held)()
+            (self._leader_seen.free if other is None else self._leader_seen.held)()
             if other is not None and other != self._other[0]:
                 self._other = other, await leadership.name_of(store, other)
             if other is not None and await takeover.evict_failed_leader(store) == other:
@@ -397,7 +397,7 @@ class MicRole:
             save_authority=functools.partial(authority.Authority.save, disk=home.root),
             lineage=store if isinstance(store, port.Lineage) else None,
             copies=self._move.copies,
-            previous_leader_until=self._office.until,
+            previous_leader_until=self._leader_seen.until,
             can_listen_on=machine_addresses.can_listen_on,
         )
         served = await startup.open_mic(deps, store, _load_local_state(home, context))
@@ -550,8 +550,8 @@ class MicRole:
     async def _record_leadership(self) -> None:
         while True:
             if self._running is not None:
-                self._office.serving()
-            await anyio.sleep(office_seen.NOTED_S)
+                self._leader_seen.serving()
+            await anyio.sleep(leader_seen.NOTED_S)
 
     async def _serve_control_socket(self, store: engine.MicStore) -> None:
         """Serve the local control socket. If the socket cannot be opened, the error is logged and the coordinator
@@ -591,7 +591,7 @@ async def _run_until_stopped(running: _Running) -> None:
         raise several.exceptions[0] from None
 
 
-async def _release_leadership(leader_lease: leadership.Office) -> None:
+async def _release_leadership(leader_lease: leadership.Leadership) -> None:
     """Try for up to one second to release leadership. A lease that is not released expires automatically."""
     with anyio.move_on_after(1.0):
         try:

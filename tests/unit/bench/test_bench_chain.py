@@ -24,11 +24,11 @@ def test_the_changed_variable_changes_only_the_programs_of_one_running_server():
 def test_the_traffic_of_a_site_counts_both_directions_of_the_connections_that_leave_it():
     site = {"127.0.41.1", "127.0.41.2"}
     with (
-        socket.create_server(("127.0.41.3", 0)) as office,
+        socket.create_server(("127.0.41.3", 0)) as listener,
         socket.create_server(("127.0.41.2", 0)) as relay,
-        socket.create_connection(office.getsockname(), source_address=("127.0.41.1", 0)) as line,
+        socket.create_connection(listener.getsockname(), source_address=("127.0.41.1", 0)) as line,
         socket.create_connection(relay.getsockname(), source_address=("127.0.41.1", 0)) as local,
-        office.accept()[0] as accepted,
+        listener.accept()[0] as accepted,
     ):
         before = counters.line_bytes(site)
         local.sendall(bytes(1000))

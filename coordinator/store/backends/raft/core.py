@@ -140,9 +140,9 @@ class Core:
     def _start_pre_vote(self, now: float) -> list[messages.Output]:
         if not self.votes:
             self._wait_for_election(now)
-            return self._office(None)
+            return self._set_leader(None)
         self._granted = {self.member: True}
-        outputs = self._office(None)
+        outputs = self._set_leader(None)
         if not self._others:
             return outputs + self._campaign(now)
         self.standing = Standing.ASKING
@@ -169,7 +169,7 @@ class Core:
             return []
         if not self.votes:
             return outputs
-        return [*outputs, *self._office(None), *self._campaign(now, bidden=True)]
+        return [*outputs, *self._set_leader(None), *self._campaign(now, bidden=True)]
 
     def _win(self, now: float) -> list[messages.Output]:
         self.standing, self.leader = Standing.LEADER, self.member
@@ -183,7 +183,7 @@ class Core:
         beats = self.lead.heartbeat(self.commit)
         self.log.append((opening,))
         persist = messages.Persist(self.term, self._vote, entries=(opening,))
-        return [messages.Office(self.term, self.leader, leading=True), persist, *beats]
+        return [messages.LeaderChanged(self.term, self.leader, leading=True), persist, *beats]
 
     def _on_vote_request(self, sender: str, ask: messages.Vote, now: float) -> list[messages.Output]:
         if ask.term > self.term and self._has_live_leader(now) and not ask.bidden:
@@ -234,12 +234,12 @@ class Core:
         self.lead = None
         self.standing = Standing.FOLLOWER
         self._wait_for_election(now)
-        return outputs + self._office(leader)
+        return outputs + self._set_leader(leader)
 
-    def _office(self, leader: str | None) -> list[messages.Output]:
+    def _set_leader(self, leader: str | None) -> list[messages.Output]:
         changed = leader != self.leader
         self.leader = leader
-        return [messages.Office(self.term, leader, leading=False)] if changed else []
+        return [messages.LeaderChanged(self.term, leader, leading=False)] if changed else []
 
     # Follower.
 

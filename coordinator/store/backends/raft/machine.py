@@ -60,7 +60,7 @@ class Machine:
         self.applied = end.index
         self.pending.skipped(end.index)
 
-    def took_office(self, output: messages.Office) -> None:
+    def on_leader_changed(self, output: messages.LeaderChanged) -> None:
         """Handle a change of the Raft leader. Callers that are waiting for a command are told that its outcome is
         unknown. If this member is the new leader, it restarts the timer of every lease.
         """

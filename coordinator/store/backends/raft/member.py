@@ -420,8 +420,8 @@ class Member:
         for output in outputs:
             _PERFORM[type(output)](self, output)
 
-    def _on_leader_change(self, output: messages.Office) -> None:
-        self.machine.took_office(output)
+    def _on_leader_change(self, output: messages.LeaderChanged) -> None:
+        self.machine.on_leader_changed(output)
         self._liveness.leader_changed(output.leader, self._clock.monotonic(), leading=output.leading)
         self._doubt()
         self.levels.changed()
@@ -559,6 +559,6 @@ _PERFORM: Final[dict[type[messages.Output], Callable[[Member, Any], None]]] = {
     messages.Accepted: lambda member, output: member.machine.pending.accepted(output),
     messages.Declined: lambda member, output: member.machine.pending.declined(output),
     messages.Readable: lambda member, output: member.machine.pending.readable(output),
-    messages.Office: Member._on_leader_change,  # noqa: SLF001
+    messages.LeaderChanged: Member._on_leader_change,  # noqa: SLF001
     messages.CatchUp: lambda member, _output: member._catch_up(),  # noqa: SLF001
 }

@@ -343,7 +343,7 @@ class Readable(msgspec.Struct, frozen=True):
     index: int
 
 
-class Office(msgspec.Struct, frozen=True):
+class LeaderChanged(msgspec.Struct, frozen=True):
     """An output of the Raft state machine: the leader has changed. The output gives the term and the leader, as far
     as this member knows them. It also says whether this member is itself the leader.
     """
@@ -359,4 +359,6 @@ class CatchUp(msgspec.Struct, frozen=True):
     """
 
 
-Output = Persist | Send | SendPiece | KeepPiece | Commit | Accepted | Declined | Readable | Office | CatchUp
+Output = (
+    Persist | Send | SendPiece | KeepPiece | Commit | Accepted | Declined | Readable | LeaderChanged | CatchUp
+)

@@ -84,7 +84,7 @@ class Room:
         `size_bytes` is the space that the entries of all inputs need, and `term` is this member's term.
         """
         if self.full and not self._writer.spare(VITAL_BYTES):
-            given = [one for one in given if not _writes_office(one, term)]
+            given = [one for one in given if not _writes_hard_state(one, term)]
         return list(given) if self._writer.room(size_bytes) or not size_bytes else self._shorten(given)
 
     def _shorten(self, inputs: Iterable[messages.Input]) -> list[messages.Input]:
@@ -157,7 +157,7 @@ def _keeps(data: bytes) -> bool:
     return isinstance(commands.decode(data), commands.LeaseKeepalive | commands.LeaseExpire)
 
 
-def _writes_office(event: messages.Input, term: int) -> bool:
+def _writes_hard_state(event: messages.Input, term: int) -> bool:
     """Return whether handling the Raft input `event` may require writing a new term or vote to disk. `term` is this
     member's current term.
     """

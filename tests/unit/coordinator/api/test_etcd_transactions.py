@@ -87,10 +87,10 @@ async def test_reads_alone_write_nothing_into_the_log() -> None:
 async def test_nobody_writes_under_a_lease_of_the_system() -> None:
     world = mic_world.World()
     async with world.running() as (served, _tree):
-        office = await world.store.get(keys.LEASE)
-        assert office is not None
+        leader_key = await world.store.get(keys.LEASE)
+        assert leader_key is not None
         for inner in (False, True):
-            operation = put(b"a", lease=office.lease)
+            operation = put(b"a", lease=leader_key.lease)
             if inner:
                 operation = rpc.RequestOp(request_txn=rpc.TxnRequest(success=[operation]))
             with pytest.raises(errors.NotFoundError) as refused:

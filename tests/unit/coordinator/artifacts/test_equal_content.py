@@ -19,7 +19,7 @@ RELEASES = {
 }
 
 
-class Office:
+class HeadOffice:
     def __init__(self, root):
         self.root, self.store = root, store.Store(root / "office")
         self.digests = {name: self.upload(name) for name in RELEASES}
@@ -53,88 +53,90 @@ class Office:
 
 
 @pytest.fixture
-def office(tmp_path):
-    return Office(tmp_path)
+def head_office(tmp_path):
+    return HeadOffice(tmp_path)
 
 
-def test_equal_files_become_one_file_whatever_their_names_and_applications(office):
-    before = office.trees()
-    sharing.share(office.store)
-    assert office.file("shop/1", "b").samefile(office.file("till/1", "lib/other-name"))
-    assert office.file("shop/1", "a").samefile(office.file("shop/3", "twin"))
-    assert (office.trees(), office.store.unshared()) == (before, frozenset())
-    office.store.remove(office.digests["shop/1"])
-    assert content.verify(office.store, office.digests["shop/3"]).files == 3
+def test_equal_files_become_one_file_whatever_their_names_and_applications(head_office):
+    before = head_office.trees()
+    sharing.share(head_office.store)
+    assert head_office.file("shop/1", "b").samefile(head_office.file("till/1", "lib/other-name"))
+    assert head_office.file("shop/1", "a").samefile(head_office.file("shop/3", "twin"))
+    assert (head_office.trees(), head_office.store.unshared()) == (before, frozenset())
+    head_office.store.remove(head_office.digests["shop/1"])
+    assert content.verify(head_office.store, head_office.digests["shop/3"]).files == 3
 
 
-def test_a_damaged_file_is_replaced_instead_of_shared(office):
-    before = office.trees()
+def test_a_damaged_file_is_replaced_instead_of_shared(head_office):
+    before = head_office.trees()
     for name in ("shop/3", "till/1"):
-        artifact_trees.overwrite(office.file(name, "b" if name == "shop/3" else "lib/other-name"), C)
-    sharing.share(office.store)
-    assert office.trees() == before
+        artifact_trees.overwrite(head_office.file(name, "b" if name == "shop/3" else "lib/other-name"), C)
+    sharing.share(head_office.store)
+    assert head_office.trees() == before
 
 
-def test_repairing_one_artifact_repairs_all_that_share_the_damaged_file(office):
-    before = office.trees()
-    sharing.share(office.store)
-    artifact_trees.overwrite(office.file("shop/1", "b"), b"rot")
-    office.upload("till/1", "again")
-    sharing.share(office.store)
-    assert office.trees() == before
+def test_repairing_one_artifact_repairs_all_that_share_the_damaged_file(head_office):
+    before = head_office.trees()
+    sharing.share(head_office.store)
+    artifact_trees.overwrite(head_office.file("shop/1", "b"), b"rot")
+    head_office.upload("till/1", "again")
+    sharing.share(head_office.store)
+    assert head_office.trees() == before
 
 
 @pytest.mark.parametrize(("code", "is_repeated"), [(errno.EPERM, False), (errno.ENOSPC, True)])
-def test_a_link_that_fails_leaves_the_copy(office, monkeypatch, code, is_repeated):
+def test_a_link_that_fails_leaves_the_copy(head_office, monkeypatch, code, is_repeated):
     def fail(*_paths):
         raise OSError(code, os.strerror(code))
 
-    before = office.trees()
+    before = head_office.trees()
     monkeypatch.setattr(os, "link", fail)
     if is_repeated:
         with pytest.raises(OSError, match="No space"):
-            sharing.share(office.store)
+            sharing.share(head_office.store)
     else:
-        sharing.share(office.store)
-    assert (office.trees(), bool(office.store.unshared())) == (before, is_repeated)
+        sharing.share(head_office.store)
+    assert (head_office.trees(), bool(head_office.store.unshared())) == (before, is_repeated)
 
 
-def test_increments_contain_equal_content_once_and_restore_every_artifact(office):
-    size_bytes, restored = office.back_up_and_restore()
+def test_increments_contain_equal_content_once_and_restore_every_artifact(head_office):
+    size_bytes, restored = head_office.back_up_and_restore()
     assert size_bytes < len(A + B + C) + 4000
-    assert office.trees(restored) == office.trees()
-    assert not list(office.store.packs.iterdir())
+    assert head_office.trees(restored) == head_office.trees()
+    assert not list(head_office.store.packs.iterdir())
 
 
 @pytest.mark.parametrize("damage", ["rot", "file", "manifest", "folder"])
-def test_a_damaged_artifact_takes_no_other_artifact_out_of_a_backup(office, damage):
-    expected, digest = office.trees(), office.digests["shop/1"]
+def test_a_damaged_artifact_takes_no_other_artifact_out_of_a_backup(head_office, damage):
+    expected, digest = head_office.trees(), head_office.digests["shop/1"]
     del expected["shop/1"]
     match damage:
         case "rot":
-            artifact_trees.overwrite(office.file("shop/1", "b"), C)
+            artifact_trees.overwrite(head_office.file("shop/1", "b"), C)
         case "file":
-            office.file("shop/1", "b").unlink()
+            head_office.file("shop/1", "b").unlink()
         case "manifest":
-            office.store.condemn(digest)
+            head_office.store.condemn(digest)
         case "folder":
-            office.store.remove(digest)
-    assert office.trees(office.back_up_and_restore()[1]) == expected
-    assert not office.store.has(digest)
+            head_office.store.remove(digest)
+    assert head_office.trees(head_office.back_up_and_restore()[1]) == expected
+    assert not head_office.store.has(digest)
 
 
-def test_a_base_that_is_damaged_only_in_omitted_content_is_not_used_for_a_patch(office):
-    expected = office.trees()
-    office.digests = {name: office.digests[name] for name in ("shop/1", "till/1", "shop/3", "shop/2")}
-    artifact_trees.overwrite(office.file("shop/3", "b"), C)
-    assert office.trees(office.back_up_and_restore()[1]) == expected
-    assert not office.store.has(office.digests["shop/3"])
+def test_a_base_that_is_damaged_only_in_omitted_content_is_not_used_for_a_patch(head_office):
+    expected = head_office.trees()
+    head_office.digests = {
+        name: head_office.digests[name] for name in ("shop/1", "till/1", "shop/3", "shop/2")
+    }
+    artifact_trees.overwrite(head_office.file("shop/3", "b"), C)
+    assert head_office.trees(head_office.back_up_and_restore()[1]) == expected
+    assert not head_office.store.has(head_office.digests["shop/3"])
 
 
-def test_an_increment_is_rejected_without_its_predecessors(office):
-    office.back_up_and_restore()
-    digest = office.digests["shop/3"]
+def test_an_increment_is_rejected_without_its_predecessors(head_office):
+    head_office.back_up_and_restore()
+    digest = head_office.digests["shop/3"]
     with pytest.raises(errors.DamagedError):
-        increments.Importer(store.Store(office.root / "empty")).add(
-            office.root / "increments" / digest, digest, "x"
+        increments.Importer(store.Store(head_office.root / "empty")).add(
+            head_office.root / "increments" / digest, digest, "x"
         )

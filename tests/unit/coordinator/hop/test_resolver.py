@@ -42,8 +42,11 @@ HQ, PORTAL = "127.0.0.2", "127.0.0.3"
 @pytest.fixture
 def port():
     """The head office and a captive portal accept connections on this port."""
-    with socket.create_server((HQ, 0)) as office, socket.create_server((PORTAL, office.getsockname()[1])):
-        yield office.getsockname()[1]
+    with (
+        socket.create_server((HQ, 0)) as head_office,
+        socket.create_server((PORTAL, head_office.getsockname()[1])),
+    ):
+        yield head_office.getsockname()[1]
 
 
 async def attempt(one, port):

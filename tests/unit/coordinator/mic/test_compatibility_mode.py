@@ -12,7 +12,7 @@ from coordinator.propagation import signed_revision
 from coordinator.propagation.protocol import messages
 from coordinator.store import commands
 from coordinator.store.backends import memory
-from tests.support import branches, builders, mic_world, released_office
+from tests.support import branches, builders, mic_world, released_leader
 
 pytestmark = pytest.mark.anyio
 
@@ -49,7 +49,7 @@ async def after_0_1(world, served, *, only_0_1, server_mode=True):
         target, seq=target.seq + 1, compatible=False, compatible_0_2=False, second_schema=()
     )
     writes = [commands.put(keys.TARGET, signed_revision.sign_target(served.ctx.signer, target, None).raw)]
-    writes += [commands.delete_prefix(prefix) for prefix in released_office.UNKNOWN if only_0_1]
+    writes += [commands.delete_prefix(prefix) for prefix in released_leader.UNKNOWN if only_0_1]
     await served.ctx.may_change().release()
     # The world's store checks that a target names its record, which is not true of 0.1.0.
     await memory.MemoryStore.commit(world.store, commands.Txn((), tuple(writes), ()))

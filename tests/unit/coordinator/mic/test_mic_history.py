@@ -52,8 +52,8 @@ async def test_an_empty_store_takes_the_seed_and_a_second_start_finds_it_there(
     assert first.ctx.state.version == names.Version(1, 1)
     again, _ = await world.open()
     assert again.ctx.state.version == names.Version(1, 1)
-    assert again.ctx.office is not None
-    assert again.ctx.office.term == 2
+    assert again.ctx.leadership is not None
+    assert again.ctx.leadership.term == 2
     planted = [txn for txn in world.store.commits if any(op.key == keys.TRUST for op in txn.success)]
     assert len(planted) == 1
 

@@ -41,7 +41,7 @@ class System:
 
     async def change_leader(self):
         self.world.clock.now += 60
-        await self.mic.ctx.office.release()
+        await self.mic.ctx.leadership.release()
         self.mic, self.tree = await self.world.open()
 
     def connect(self, *results, first=0):

@@ -294,11 +294,11 @@ async def test_leased_keys_expire_with_the_lease_and_only_user_leases_can_be_rev
         await good(world, at, V.KV_REVOKE, K.LeaseAsked(lease=lease))
         assert (await good(world, at, V.KV_GET, K.Range(key="eph")))["items"] == []
         assert (await good(world, at, V.KV_LEASES, K.Nothing()))["leases"] == []
-        office = await world.store.get(keys.LEASE)
-        assert office is not None
+        head_office = await world.store.get(keys.LEASE)
+        assert head_office is not None
         for verb in (V.KV_KEEPALIVE, V.KV_REVOKE):
-            assert await refused(world, at, verb, K.LeaseAsked(lease=office.lease)) == "not_found"
-        assert await refused(world, at, V.KV_PUT, put("x", lease=office.lease)) == "not_found"
+            assert await refused(world, at, verb, K.LeaseAsked(lease=head_office.lease)) == "not_found"
+        assert await refused(world, at, V.KV_PUT, put("x", lease=head_office.lease)) == "not_found"
 
 
 async def test_a_full_quota_rejects_keys_but_not_configuration_changes(

@@ -19,7 +19,7 @@ from coordinator.mic.migration import actions, admin_endpoints
 from coordinator.mic.rollout import controller, observation
 from coordinator.mic.state import rollout_record
 from coordinator.store import commands
-from tests.support import builders, mic_world, released_office
+from tests.support import builders, mic_world, released_leader
 
 
 class Cluster:
@@ -149,7 +149,7 @@ async def test_the_next_mic_goes_on_after_every_step(cluster: Cluster) -> None:
 
 async def changed_by_released(cluster: Cluster, change: Callable[[Any], object]) -> None:
     """A MIC of 0.1.0 becomes the leader, applies this change of the active document, and leaves again."""
-    async with released_office.released(cluster.world):
+    async with released_leader.released(cluster.world):
         await cluster.open()
         code, answer = await cluster.world.apply(cluster.served, builders.modify(change, cluster.active))
         assert (code, answer.get("unchanged")) == ("", False), answer
@@ -437,7 +437,7 @@ async def test_nothing_can_be_prepared_beside_it(cluster: Cluster) -> None:
 
 
 @with_cluster
-async def test_a_fault_in_a_plan_leaves_mic_in_office_to_cancel_it(
+async def test_a_fault_in_a_plan_leaves_the_coordinator_active_to_cancel_it(
     cluster: Cluster,
 ) -> None:
     await cluster.world.apply(cluster.served, GOAL, steps=-1)

@@ -173,7 +173,7 @@ def test_where_the_store_has_no_room_what_was_seen_is_tried_again_now_and_then()
     anyio.run(main)
 
 
-def test_the_first_rollout_is_timed_from_the_first_office_and_not_from_init() -> None:
+def test_the_first_rollout_is_timed_from_the_first_leadership_and_not_from_init() -> None:
     async def main() -> None:
         world = mic_world.World()
         world.clock.now += 3600.0
@@ -238,10 +238,10 @@ def test_the_next_mic_counts_an_absence_from_the_end_of_the_one_before() -> None
             tree.ack(mic_world.FIRST)
             await mic_world.until(lambda: served.ctx.state.seen)
         world.clock.now += 86_400.0  # nothing happened, so nothing was written
-        office = world.clock.wall()
+        elected_at = world.clock.wall()
         world.clock.now += 7.0
         remembered = startup.Memory(high_water_mark.HighWater(world.disk), world.seed, world.ledger)
-        deps = msgspec.structs.replace(world.means, previous_leader_until=office)
+        deps = msgspec.structs.replace(world.means, previous_leader_until=elected_at)
         next_one = await startup.open_mic(deps, world.store, remembered)
         next_one.attach(mic_world.Tree(world, next_one).act)
         _, status = await world.ask(next_one, Verb.STATUS, base.Status(details=True))

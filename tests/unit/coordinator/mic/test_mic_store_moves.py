@@ -75,7 +75,7 @@ async def test_the_next_member_waits_for_the_end_of_the_copy(problem: Exception)
     assert not tries
 
 
-async def test_an_office_that_is_free_because_the_store_moves_is_not_taken() -> None:
+async def test_a_leadership_that_is_free_because_the_store_moves_is_not_acquired() -> None:
     """Between two polls, the active coordinator has decided the move and thereby given up its leadership."""
     role: Any = mic.MicRole()
     done = list[str]()

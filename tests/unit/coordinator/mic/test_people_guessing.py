@@ -45,7 +45,7 @@ def _counts(txn: commands.Txn, tries: int) -> bool:
     return any(left >= tries for left in spent)
 
 
-async def test_a_value_that_cannot_be_read_keeps_nobody_from_office() -> None:
+async def test_an_unreadable_value_does_not_prevent_leadership() -> None:
     world = people_world.World()
     async with world.running() as (at, _tree):
         await begun(world, at)

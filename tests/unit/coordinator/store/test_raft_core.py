@@ -204,7 +204,7 @@ def test_leader_without_a_quorum_steps_down_and_rejects_pending_reads() -> None:
     chief.handle(messages.Read(7), 9.1)
     outputs = chief.handle(messages.Tick(), 9.1 + core.QUORUM_S)
     assert messages.Declined(7) in outputs
-    assert messages.Office(chief.term, None, leading=False) in outputs
+    assert messages.LeaderChanged(chief.term, None, leading=False) in outputs
     assert chief.handle(messages.Propose(((8, b"x"),)), 11.0) == (messages.Declined(8),)
     assert chief.handle(messages.Read(9), 11.0) == (messages.Declined(9),)
 
@@ -245,7 +245,7 @@ def test_a_transferee_campaigns_immediately_and_gets_votes_despite_a_live_leader
 def test_single_member_elects_itself_and_commits_its_durable_entries() -> None:
     lone = core.Core(ONE, (ONE,), log.Log(log.NOTHING), (0, None), lambda: 0.0)
     outputs = lone.handle(messages.Tick(), 0.0)
-    assert [type(o) for o in outputs] == [messages.Persist, messages.Office, messages.Persist]
+    assert [type(o) for o in outputs] == [messages.Persist, messages.LeaderChanged, messages.Persist]
     assert lone.handle(messages.Read(1), 0.0) == ()
     outputs = lone.handle(messages.Persisted(log.Position(1, 1)), 0.0)
     assert [type(o) for o in outputs] == [messages.Commit, messages.Readable]

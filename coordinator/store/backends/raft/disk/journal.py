@@ -178,7 +178,7 @@ class Journal:
         """
         parts: list[bytes] = []
         if (term, vote) != (self._term, self._vote):
-            parts.append(self._encode(records.OFFICE, 0, term, _ENCODER.encode(vote)))
+            parts.append(self._encode(records.HARD_STATE, 0, term, _ENCODER.encode(vote)))
             self._term, self._vote = term, vote
         if cut is not None:
             parts.append(self._encode(records.CUT, cut.index, cut.term, b""))
@@ -410,7 +410,7 @@ class _Reader:
     def _take(self, name: str, offset: int, record: records.Record) -> None:
         last = self.held.last.index
         match record.kind:
-            case records.OFFICE:
+            case records.HARD_STATE:
                 self.term, self.vote = record.term, _VOTES.decode(record.payload)
             case records.CUT if record.payload and record.number == last:
                 self.committed = max(self.committed, _INDEXES.decode(record.payload))

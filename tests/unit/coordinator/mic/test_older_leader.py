@@ -6,7 +6,7 @@ from coordinator.apitypes import base
 from coordinator.apitypes import prepare as apitypes_prepare
 from coordinator.mic.state import rollout_store
 from coordinator.mic.state import state as mic_state
-from tests.support import mic_world, released_office, shops
+from tests.support import mic_world, released_leader, shops
 
 pytestmark = pytest.mark.anyio
 Verb = base.Verb
@@ -18,7 +18,7 @@ async def test_its_revision_is_not_taken_back_for_want_of_an_earlier_confirmatio
         shop = shops.Shops(world, at, tree)
         await shop.open()
         await shop.apply(81, confirm_s=60.0, stage_s=30.0)
-    async with released_office.released(world), world.running() as (at, tree):
+    async with released_leader.released(world), world.running() as (at, tree):
         code, answer = await world.apply(at, shops.document(82))
         assert (code, answer["version"]) == ("", [1, 4])
     async with world.running() as (at, tree):
@@ -35,7 +35,7 @@ async def test_a_revision_that_is_still_active_goes_on_waiting_for_its_confirmat
         shop = shops.Shops(world, at, tree)
         await shop.open()
         await shop.apply(81, confirm_s=60.0, stage_s=30.0)
-    async with released_office.released(world), world.running():
+    async with released_leader.released(world), world.running():
         pass
     async with world.running() as (at, tree):
         world.clock.now += 61.0
@@ -59,7 +59,7 @@ async def test_a_rollout_in_stages_ends(act: str, state: str, reason: str) -> No
         await shop.open()
         await shop.apply(81, "1", "rest")
         await shop.steer("pause")
-    async with released_office.released(world), world.running() as (at, tree):
+    async with released_leader.released(world), world.running() as (at, tree):
         match act:
             case "another":
                 code, _answer = await world.apply(at, shops.document(82))

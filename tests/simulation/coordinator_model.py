@@ -20,7 +20,7 @@ CLUSTER = names.ClusterId("simulated")
 ISSUED_AT = 1_700_000_000.0
 
 
-class Office:
+class CoordinatorModel:
     """See the module."""
 
     def __init__(self, checks: checkers.Checks, mic: objects.ParentAddress) -> None:
@@ -223,7 +223,7 @@ class Office:
             self.content, self._expanded, rollout, dict(self._targets), frozenset(self.maintained)
         )
 
-    def take_office(self) -> None:
+    def change_leader(self) -> None:
         """Another MIC, or the same one again."""
         self.term += 1
         self._count = 0

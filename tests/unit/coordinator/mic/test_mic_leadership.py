@@ -46,8 +46,8 @@ class World:
         self.three = Three(self.clock)
         self.alone = mic_world.Store(self.clock)
 
-    async def take(self, store: port.Store, server: names.ServerId = HERE) -> leadership.Office:
-        return await leadership.Office.take(store, leadership.Means(server, self.clock, self.random))
+    async def take(self, store: port.Store, server: names.ServerId = HERE) -> leadership.Leadership:
+        return await leadership.Leadership.take(store, leadership.Means(server, self.clock, self.random))
 
 
 def world_of(test: Callable[[World], Coroutine[Any, Any, None]]) -> Callable[[], None]:
@@ -59,12 +59,12 @@ def world_of(test: Callable[[World], Coroutine[Any, Any, None]]) -> Callable[[],
     return run
 
 
-async def put(held: leadership.Office) -> int:
+async def put(held: leadership.Leadership) -> int:
     return await held.commit((commands.put(KEY, b""),))
 
 
 @world_of
-async def test_while_one_holds_the_office_no_other_server_takes_it(world: World) -> None:
+async def test_no_other_server_acquires_the_leadership_while_it_is_held(world: World) -> None:
     first = await world.take(world.three)
     assert await leadership.holder(world.three, THERE) == HERE
     with pytest.raises(leadership.HeldError):
@@ -103,7 +103,7 @@ async def test_whoever_cannot_renew_stops_before_another_could_have_the_lease(wo
 
 
 @world_of
-async def test_the_same_server_takes_its_own_office_at_once(world: World) -> None:
+async def test_the_same_server_reacquires_its_leadership_immediately(world: World) -> None:
     await world.take(world.three)
     again = await world.take(world.three)
     assert again.term == 2
@@ -111,7 +111,7 @@ async def test_the_same_server_takes_its_own_office_at_once(world: World) -> Non
 
 
 @world_of
-async def test_an_office_that_is_released_is_free_at_once(world: World) -> None:
+async def test_a_released_leadership_is_available_immediately(world: World) -> None:
     first = await world.take(world.three)
     await first.release()
     assert await leadership.holder(world.three, THERE) is None
@@ -195,8 +195,8 @@ def test_a_mic_that_was_slow_to_read_its_store_begins_with_a_whole_lease(
 
         monkeypatch.setattr(login_attempts, "recall", slow)
         served, _tree = await world.open()
-        assert served.ctx.office is not None
-        assert served.ctx.office.left_s == pytest.approx(leadership.ACTS_S)
+        assert served.ctx.leadership is not None
+        assert served.ctx.leadership.left_s == pytest.approx(leadership.ACTS_S)
 
     load = login_attempts.recall
     anyio.run(main)
@@ -263,7 +263,7 @@ def test_a_mic_whose_store_has_no_room_goes_on(monkeypatch: pytest.MonkeyPatch) 
     anyio.run(main)
 
 
-def test_a_mic_that_waits_for_a_store_without_an_answer_ends_with_its_office(
+def test_a_wait_for_an_unresponsive_store_ends_with_the_leadership(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def act() -> None:
