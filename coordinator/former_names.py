@@ -26,6 +26,7 @@ BY_MODULE: dict[str, str] = {
     "coordinator.config.migration.offline": "way=plan_migration",
     "coordinator.config.migration.steps": "Way=MigrationPlan way=plan_migration",
     "coordinator.config.reading.syntax_errors": "Told=ParseError",
+    "coordinator.config.standby": "Contest=StandbyGroup contest_of=group_of contests=groups recorded_contests=recorded_groups",
     "coordinator.host.unix_socket": "LOOK_S=CHECK_INTERVAL_S",
     "coordinator.limits": (
         "ASKS_UNDER_WAY=REQUESTS_IN_FLIGHT KV_WRITES_UNDER_WAY=KV_WRITES_IN_FLIGHT "
@@ -42,6 +43,7 @@ BY_MODULE: dict[str, str] = {
     "coordinator.mic.monitoring.rollout_trace": "ASKED_WITHIN_S=REQUEST_TIMEOUT_S Way=CriticalPath",
     "coordinator.mic.passing_on": "LOOK_S=POLL_INTERVAL_S",
     "coordinator.mic.programs.followers": "LOOK_S=CHECK_INTERVAL_S",
+    "coordinator.mic.programs.live_groups": "LiveGroups.contests=standby_groups",
     "coordinator.mic.request.context": "RequestContext.office=leadership",
     "coordinator.mic.request.store_loss": "LOOK_S=CHECK_INTERVAL_S",
     "coordinator.mic.rollout.engine": "way_to=plan_migration",

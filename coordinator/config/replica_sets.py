@@ -195,17 +195,19 @@ def standby_servers(
 ) -> dict[names.ServerName, set[names.ServerName]]:
     """Return, for each server with an active instance, the servers that run the standbys of that instance."""
     by_active: dict[names.ServerName, set[names.ServerName]] = {}
-    for contest in standby.contests(expanded).values():
-        active = active_server(contest, promoted)
+    for standby_group in standby.groups(expanded).values():
+        active = active_server(standby_group, promoted)
         by_active.setdefault(active, set()).update(
-            one.server for one in contest.instances if one.server != active
+            one.server for one in standby_group.instances if one.server != active
         )
     return by_active
 
 
-def active_server(contest: standby.Contest, promoted: Collection[names.ServerName]) -> names.ServerName:
+def active_server(
+    standby_group: standby.StandbyGroup, promoted: Collection[names.ServerName]
+) -> names.ServerName:
     """Return the server that is assumed to run the active instance of a standby set; see `turns`."""
-    servers = [instance.server for instance in contest.instances]
+    servers = [instance.server for instance in standby_group.instances]
     return next((server for server in servers[1:] if server in promoted), servers[0])
 
 

@@ -90,8 +90,8 @@ def _follows_active(
     instances = active_references.instances(wanted, user)
     if not instances or not _change_only_secrets(instances, current):
         return False
-    contest = standby.contests(wanted).get(standby.name_of(user))
-    return contest is not None and user.server != replica_sets.active_server(contest, promoted)
+    standby_group = standby.groups(wanted).get(standby.name_of(user))
+    return standby_group is not None and user.server != replica_sets.active_server(standby_group, promoted)
 
 
 def _change_only_secrets(roles: Sequence[_Role], current: expansion.Expanded) -> bool:

@@ -44,7 +44,7 @@ class Marker(msgspec.Struct, frozen=True, array_like=True):
         return self.id == earlier.id and self.count >= earlier.count
 
 
-class Contest(msgspec.Struct, frozen=True):
+class StandbyGroup(msgspec.Struct, frozen=True):
     """A standby set: several instances of a program, of which one is active."""
 
     name: str
@@ -79,22 +79,22 @@ class Contest(msgspec.Struct, frozen=True):
         return self.name.startswith(GROUP)
 
 
-def contests(expanded: expansion.Expanded) -> Mapping[str, Contest]:
+def groups(expanded: expansion.Expanded) -> Mapping[str, StandbyGroup]:
     """Return all standby sets of two or more instances, by name."""
     members: dict[str, list[expansion.PlacedRole]] = {}
     for placed in (*expanded.by_type.get(references.PROCESS, ()), *expanded.seconds):
         if placed.lease:
             members.setdefault(name_of(placed), []).append(placed)
-    return {name: _contest(name, roles) for name, roles in sorted(members.items())}
+    return {name: _build_group(name, roles) for name, roles in sorted(members.items())}
 
 
-def recorded_contests(expanded: expansion.Expanded) -> Mapping[str, Contest]:
+def recorded_groups(expanded: expansion.Expanded) -> Mapping[str, StandbyGroup]:
     """Return the standby sets as their voters know them, which is by the identities of the sets and of their roles."""
     members: dict[str, list[expansion.PlacedRole]] = {}
     for placed in (*expanded.by_type.get(references.PROCESS, ()), *expanded.seconds):
         if placed.lease:
             members.setdefault(identity_of(placed), []).append(_as_recorded(placed))
-    return {name: _contest(name, roles) for name, roles in sorted(members.items())}
+    return {name: _build_group(name, roles) for name, roles in sorted(members.items())}
 
 
 def declares_data(params: expansion.Params) -> bool:
@@ -105,14 +105,14 @@ def declares_data(params: expansion.Params) -> bool:
     return bool(params.get("stateful") or params.get("data_directory")) or is_replica
 
 
-def contest_of(expanded: expansion.Expanded, placed: expansion.PlacedRole) -> Contest | None:
+def group_of(expanded: expansion.Expanded, placed: expansion.PlacedRole) -> StandbyGroup | None:
     """Return the standby set of a role, or None if the role has no other instance."""
-    return contests(expanded).get(name_of(placed)) if placed.lease else None
+    return groups(expanded).get(name_of(placed)) if placed.lease else None
 
 
 def remaining(
     expanded: expansion.Expanded, name: str, holder: names.RoleName, instances: Iterable[Instance] = ()
-) -> Contest | None:
+) -> StandbyGroup | None:
     """Return the standby set `name` after a change has reduced the set to one instance. Return None if no instance
     remains. The arguments and the result use identities.
 
@@ -129,10 +129,10 @@ def remaining(
         return None
     others = ((one, placed) for one, placed in former.items() if placed is not roles[0])
     independent = tuple(one for one, placed in others if placed and "standby" not in placed.params)
-    return msgspec.structs.replace(_contest(name, [_as_recorded(roles[0])]), independent=independent)
+    return msgspec.structs.replace(_build_group(name, [_as_recorded(roles[0])]), independent=independent)
 
 
-def following(contest: Contest, previous: expansion.Expanded) -> Contest:
+def following(contest: StandbyGroup, previous: expansion.Expanded) -> StandbyGroup:
     """Return a recorded set together with those of its instances that the revision `previous` already ran."""
     incumbents = tuple(one for one in contest.instances if role_of(previous, one) is not None)
     return msgspec.structs.replace(contest, incumbents=incumbents)
@@ -169,7 +169,7 @@ def title(name: str) -> str:
     return name.removeprefix(GROUP)
 
 
-def _contest(name: str, roles: list[expansion.PlacedRole]) -> Contest:
+def _build_group(name: str, roles: list[expansion.PlacedRole]) -> StandbyGroup:
     ordered = sorted(roles, key=_preference)
     addresses = {_instance(placed): placed.address for placed in ordered}
     lease_s = max(leases.seconds(placed.lease or leases.FOR_EVER, leases.LEASE_S) for placed in ordered)
@@ -177,7 +177,7 @@ def _contest(name: str, roles: list[expansion.PlacedRole]) -> Contest:
     sites = {placed.site for placed in ordered}
     site = sites.pop() if len(sites) == 1 else None
     only, excluded = _voter_patterns(ordered, "only"), _voter_patterns(ordered, "exclude")
-    return Contest(name, tuple(addresses), addresses, lease_s, homes, site, only, excluded)
+    return StandbyGroup(name, tuple(addresses), addresses, lease_s, homes, site, only, excluded)
 
 
 def _voter_patterns(roles: list[expansion.PlacedRole], key: str) -> tuple[str, ...]:

@@ -109,10 +109,10 @@ async def delays(
 
 def standby_obstacles(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[change_rules.Obstacle]:
     """Yield an obstacle for each standby group that combines instances with independent data (rule D14)."""
-    for contest in standby.contests(new).values():
-        roles = {str(one): role for one in contest.instances if (role := standby.role_of(old, one))}
+    for standby_group in standby.groups(new).values():
+        roles = {str(one): role for one in standby_group.instances if (role := standby.role_of(old, one))}
         if len({role.contest or role.name for role in roles.values()}) > 1:
-            title = standby.title(contest.name)
+            title = standby.title(standby_group.name)
             message = f"{wording.listing(roles)} would form the group {title}, but they have not been replicating each other's data"
             step = (
                 "set `enabled: false` for the roles whose data may be replaced, and apply that change first"

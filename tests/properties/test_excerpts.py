@@ -98,8 +98,8 @@ def content_of(index):
 def test_an_excerpt_gives_every_server_and_worker_process_what_the_whole_document_gives(seed):
     body = chain(seed)
     whole, index = expansion.expand(model.decode(body)), document_index.build(body)
-    contests = standby.contests(whole)
-    active = {name: contest.instances[-1] for name, contest in contests.items()}
+    groups = standby.groups(whole)
+    active = {name: group.instances[-1] for name, group in groups.items()}
     for server in (*whole.document.servers, "unknown"):
         site = excerpts.of_sites(index, excerpts.sites_of(index, server))
         for derive in (topology.nodes, topology.ics, topology.coordinators_of):
@@ -107,9 +107,9 @@ def test_an_excerpt_gives_every_server_and_worker_process_what_the_whole_documen
         assert topology.parents(site, server) == topology.parents(whole, server)
         assert site.by_server.get(server) == whole.by_server.get(server)
         for placed in whole.by_server.get(server, ()):
-            assert standby.contest_of(site, placed) == standby.contest_of(whole, placed)
+            assert standby.group_of(site, placed) == standby.group_of(whole, placed)
             for name in active_references.followed(whole, placed):
-                assert standby.contests(site)[name] == contests[name]
+                assert standby.groups(site)[name] == groups[name]
         for node in topology.nodes(site, server):
             own = expansion.expand(model.decode(model.canonical(excerpts.of_worker(site, node))))
             wanted = follower.wanted_roles(whole, server, node.name, active)

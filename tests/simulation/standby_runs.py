@@ -79,7 +79,7 @@ def crash(world, _rng):
 
 
 def switch_over(world, rng):
-    homes = {(server, role) for contest in world.contests.values() for role, server in contest.homes.items()}
+    homes = {(server, role) for group in world.groups.values() for role, server in group.homes.items()}
     synced = [one for one, state in world.states().items() if state == succession.SYNCED]
     synced = sorted(one for one in synced if (one.server, one.role) in homes)
     if world.mic_up and synced:

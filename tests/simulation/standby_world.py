@@ -241,15 +241,15 @@ class Server:
             self.program(name).must_stop |= old.params["stop"] != placed.params["stop"]
         self.roles, self.revision = roles, world.revision
         self.site = site.Site(
-            "north", {name: one.address for name, one in world.servers.items()}, world.contests
+            "north", {name: one.address for name, one in world.servers.items()}, world.groups
         )
 
     def invited(self, world, name):
-        contest, known = self.site.contests.get(name), self.participants.get(name)
-        if contest is None or self.is_older or self.drops_markers or (known and known.record.instances):
+        group, known = self.site.contests.get(name), self.participants.get(name)
+        if group is None or self.is_older or self.drops_markers or (known and known.record.instances):
             return
-        if not any(self.program(one.role).grant for one in contest.instances if one.server == self.name):
-            vote = records.Vote(site.provisional(contest, known and known.record))
+        if not any(self.program(one.role).grant for one in group.instances if one.server == self.name):
+            vote = records.Vote(site.provisional(group, known and known.record))
             self.participants[name] = voting.Participant(self.name, self.run, vote, world.now)
 
     def receive(self, name, sender, report, now):
@@ -284,8 +284,8 @@ class Server:
         self.program(order.role).grant = grant
 
     def advance(self, world):
-        for name, contest in self.site.contests.items():
-            if any(one.server == self.name for one in contest.instances):
+        for name, group in self.site.contests.items():
+            if any(one.server == self.name for one in group.instances):
                 self.invited(world, name)
         for participant in self.participants.values():
             participant.identities = {**participant.identities, self.name: self.id}
@@ -410,10 +410,10 @@ class World:
 
     def _activate(self, active):
         previous, self.expanded, self.revision = self.expanded, expansion.expand(active), self.revision + 1
-        self.contests = standby.contests(self.expanded)
+        self.groups = standby.groups(self.expanded)
         self.announced = {
             name: one if previous is None else standby.following(one, previous)
-            for name, one in self.contests.items()
+            for name, one in self.groups.items()
         }
 
     def is_linked(self, server):
@@ -433,14 +433,14 @@ class World:
             contacts, {"north": tuple(self.servers)}, self.mic.can_vote, self.maintenance
         )
         requests = {name: request for name, (request, until) in self.requests.items() if until > self.now}
-        contests = dict(self.announced)
+        groups = dict(self.announced)
         for name, one in self.mic.participants.items():
-            holder = None if name in contests else one.record.holder
+            holder = None if name in groups else one.record.holder
             if holder is not None and (
                 left := standby.remaining(self.expanded, name, holder.role, one.record.instances)
             ):
-                contests[name] = left
-        self.mic.tick(contests, fleet, requests, self.retries, self.now)
+                groups[name] = left
+        self.mic.tick(groups, fleet, requests, self.retries, self.now)
         self.retries = {name for name in self.retries if self.mic.participants[name].record.failure}
         for name, server in self.servers.items():
             if not self.is_linked(server):

@@ -18,14 +18,14 @@ class Steady:
         world.run(41)
         contacts = {name: records.Contact(name, one.id, one.address) for name, one in world.servers.items()}
         self.fleet = electorate.Fleet(contacts, {"north": tuple(contacts)}, world.mic.can_vote, set())
-        self.contests, self.requests = dict(world.announced), {}
+        self.groups, self.requests = dict(world.announced), {}
         self.participant = world.mic.participants[SET]
         assert self.participant.silent_s("n1", world.now) == 0
         assert self.takes_a_step(0.0)
 
     def takes_a_step(self, after_s):
         self.participant.identities = before = dict(self.participant.identities)
-        self.world.mic.tick(self.contests, self.fleet, self.requests, (), self.world.now + after_s)
+        self.world.mic.tick(self.groups, self.fleet, self.requests, (), self.world.now + after_s)
         return self.participant.identities is not before
 
     def report(self):
@@ -38,7 +38,7 @@ class Steady:
         self.requests = {name: request for name, (request, _until) in self.world.requests.items()}
 
     def edit(self):
-        self.contests[SET] = msgspec.structs.replace(self.contests[SET], only_voters=("n1", "n2"))
+        self.groups[SET] = msgspec.structs.replace(self.groups[SET], only_voters=("n1", "n2"))
 
     def maintain(self):
         self.fleet = msgspec.structs.replace(self.fleet, maintenance={"n3"})

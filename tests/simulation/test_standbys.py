@@ -227,7 +227,7 @@ def test_a_move_waits_until_the_link_to_its_standby_is_steady() -> None:
 def test_with_an_older_server_the_coordinator_decides_alone() -> None:
     world = site(3, released=("n2",))
     fleet = electorate.Fleet({}, {}, world.mic.can_vote)
-    assert electorate.limitation(world.contests["group:g"], world.record, fleet).endswith("runs on n2")
+    assert electorate.limitation(world.groups["group:g"], world.record, fleet).endswith("runs on n2")
     world.mic_up = False
     world.run(20)
     assert active(world) is None
@@ -324,7 +324,7 @@ def test_a_new_group_at_an_offline_site_raises_no_alarm() -> None:
     world.run(60)
     record, fleet = world.mic.participants["group:g"].record, electorate.Fleet({}, {}, world.mic.can_vote)
     assert (active(world), state(world)) == ("n2", "unknown")
-    assert electorate.limitation(world.contests["group:g"], record, fleet) == ""
+    assert electorate.limitation(world.groups["group:g"], record, fleet) == ""
 
 
 def test_an_offline_site_does_not_guess_which_of_two_used_disks_is_current() -> None:

@@ -119,8 +119,10 @@ def risk_on(server: names.ServerName, old: expansion.Expanded, new: expansion.Ex
 
 def warnings(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[str]:
     """Yield a warning for each standby set that is dissolved, or whose instances get another directory for their data."""
-    for contest in standby.recorded_contests(old).values() if expansion.has_parameter(old, "standby") else ():
-        pairs = [(standby.role_of(old, one), standby.role_of(new, one)) for one in contest.instances]
+    for standby_group in (
+        standby.recorded_groups(old).values() if expansion.has_parameter(old, "standby") else ()
+    ):
+        pairs = [(standby.role_of(old, one), standby.role_of(new, one)) for one in standby_group.instances]
         heirs = [after for _before, after in pairs if after]
         if heirs[1:] and _is_dissolved(old, [before for before, _after in pairs if before], heirs):
             yield f"{_listed(heirs)} will no longer form a group, so each will accept writes to its own copy of the data"

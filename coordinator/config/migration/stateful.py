@@ -75,8 +75,10 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
 
 def _others(turn: kinds.Turn, placed: expansion.PlacedRole) -> list[standby.Instance]:
     """Return the instances in the standby set of the role `placed`, except for that role's own instances."""
-    contest = standby.contest_of(turn.active, placed)
-    return [] if contest is None else [one for one in contest.instances if one.role != placed.name]
+    standby_group = standby.group_of(turn.active, placed)
+    return (
+        [] if standby_group is None else [one for one in standby_group.instances if one.role != placed.name]
+    )
 
 
 def _other_active(turn: kinds.Turn, placed: expansion.PlacedRole) -> standby.Instance | None:
@@ -142,17 +144,17 @@ def _gate(
     problem = f"its state is {state}" if state else "not yet"
     if state == SYNCED and _others(turn, placed):
         problem = "it is still a standby, and no other role of its group is active"
-    contest = standby.name_of(placed) if placed.lease else placed.name
-    if SYNCED not in states and (abandoned := turn.observed.facts.get(failure(contest), "")):
+    standby_group = standby.name_of(placed) if placed.lease else placed.name
+    if SYNCED not in states and (abandoned := turn.observed.facts.get(failure(standby_group), "")):
         return kinds.Gate(text, closed=abandoned, halts=True)
-    if explanation := turn.observed.facts.get(reason(contest), ""):
+    if explanation := turn.observed.facts.get(reason(standby_group), ""):
         problem += f"; {explanation}"
     others = {placed.server, placed.params.get("standby_on")} - {server}
     offline = tuple(sorted(one for one in turn.observed.absent if one in others))
     if offline:
         problem += (
             f". If {offline[0]} is permanently down, make sure that it is switched off, then run "
-            f"`tiercast switchover {standby.title(contest)} --to {server} --force`"
+            f"`tiercast switchover {standby.title(standby_group)} --to {server} --force`"
         )
     return kinds.Gate(text, offline, problem, protects_data=True)
 

@@ -23,15 +23,15 @@ def placed_with_instances(judged: rule_input.Scope, collector: findings.Findings
         for job in expanded.by_type.get(kind, ())
         if job.followed is not msgspec.UNSET
     ]
-    contests, covered = standby.contests(expanded), {(job.server, job.followed) for job in jobs}
+    standby_groups, covered = standby.groups(expanded), {(job.server, job.followed) for job in jobs}
     programs = [one for one in expanded.roles.values() if one.type == references.PROCESS]
     served = {(job.site, job.params["follows"]) for job in jobs if job.followed != ""}
     is_known: dict[str, bool] = {}
     for job in jobs:
         name, path = job.params["follows"], rule_input.written_at(judged, job, "params", ("follows",))
         if job.followed:
-            contest = contests.get(expanded.roles[names.RoleName(job.followed)].contest)
-            instances = () if contest is None else contest.instances
+            standby_group = standby_groups.get(expanded.roles[names.RoleName(job.followed)].contest)
+            instances = () if standby_group is None else standby_group.instances
             if lacking := [one.server for one in instances if (one.server, one.role) not in covered]:
                 message = f"{job.name} does not run while {name} is active on {wording.listing(lacking)}"
                 collector.warn("S08", path, message, "place a copy of the job on every server of the group")

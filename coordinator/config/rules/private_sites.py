@@ -30,14 +30,14 @@ def reachable(scope: rule_input.Scope, collector: findings.Findings) -> None:
             )
             if reference.startswith("address:") and not is_reachable:
                 _unreachable(scope, placed, target, collector)
-    for contest in standby.contests(scope.expanded).values():
-        sites = sorted({scope.places.get(instance.server, "") for instance in contest.instances})
+    for standby_group in standby.groups(scope.expanded).values():
+        sites = sorted({scope.places.get(instance.server, "") for instance in standby_group.instances})
         private_sites = [
-            private[instance.server] for instance in contest.instances if instance.server in private
+            private[instance.server] for instance in standby_group.instances if instance.server in private
         ]
         if len(sites) > 1 and private_sites:
-            placed = scope.expanded.roles[contest.instances[0].role]
-            field, below = ("group", ()) if contest.grouped else ("params", ("standby_on",))
+            placed = scope.expanded.roles[standby_group.instances[0].role]
+            field, below = ("group", ()) if standby_group.grouped else ("params", ("standby_on",))
             message = f"the instances of {placed.name} are on several sites, but the site {private_sites[0]} has a private network"
             collector.error(
                 "S08",

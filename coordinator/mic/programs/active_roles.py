@@ -101,9 +101,9 @@ class ActiveRoles:
         """Make the failover decisions, store them, and start the polls that are due. Raises the error of the store
         if the commit fails.
         """
-        contests = await self._current_contests()
+        standby_groups = await self._current_groups()
         machine, board, now = self._machine, self._ctx.component(failover.Board), self._ctx.clock.monotonic()
-        if not contests and not machine.participants:
+        if not standby_groups and not machine.participants:
             return
         fleet = self._current_fleet()
         board.requests = {name: one for name, one in board.requests.items() if one.until > now}
@@ -112,7 +112,7 @@ class ActiveRoles:
             identities.set(name): msgspec.structs.replace(one.request, to=identities.instance(one.request.to))
             for name, one in board.requests.items()
         }
-        machine.tick(contests, fleet, requests, set(map(identities.set, board.retries)), now)
+        machine.tick(standby_groups, fleet, requests, set(map(identities.set, board.retries)), now)
         changed = {name for name, vote in machine.votes.items() if vote != self._stored.get(name)}
         messages = {}
         for server, sets in machine.sets_of.items():
@@ -122,7 +122,7 @@ class ActiveRoles:
             if is_due and server not in self._polling and (boot := self._boot(server, fleet)) is not None:
                 messages[server] = (boot, machine.message(server, boot, now))
         await self._store()
-        self._publish(contests, fleet)
+        self._publish(standby_groups, fleet)
         shared = self._shared_requests(messages, fleet)
         for server, (boot, message) in messages.items():
             self._polling.add(server)
@@ -130,7 +130,7 @@ class ActiveRoles:
             tasks.start_soon(self._poll, fleet.contacts[server], boot, message, shared.get(server))
         await self._events.record(board.groups)
 
-    def _publish(self, contests: Mapping[str, standby.Contest], fleet: electorate.Fleet) -> None:
+    def _publish(self, standby_groups: Mapping[str, standby.StandbyGroup], fleet: electorate.Fleet) -> None:
         """Make the state of the standby groups available to migrations and to requests, under their current names."""
         ctx, board = self._ctx, self._ctx.component(failover.Board)
         current, known, self._described = self._names, self._described, {}
@@ -139,7 +139,7 @@ class ActiveRoles:
                 name, rest = current.set(identity), self._machine.resting.get(identity)
                 one = known.get(name)
                 if one is None or rest is None or one.rest is not rest:
-                    one = self._describe(identity, contests.get(identity), fleet)
+                    one = self._describe(identity, standby_groups.get(identity), fleet)
                 self._described[name] = one
         described = self._described.items()
         board.sets = {name: (one.record, one.view) for name, one in described}
@@ -163,21 +163,21 @@ class ActiveRoles:
             ctx.views_changed()
 
     def _describe(
-        self, identity: str, contest: standby.Contest | None, fleet: electorate.Fleet
+        self, identity: str, standby_group: standby.StandbyGroup | None, fleet: electorate.Fleet
     ) -> _Described:
         current, participant = self._names, self._machine.participants[identity]
         record = current.record(participant.record)
         view = current.view(participant.view(self._ctx.clock.monotonic()))
         pending = self._ctx.component(failover.Board).requests.get(current.set(identity))
         intent = succession.Intent(request=None if pending is None else pending.request)
-        site = None if contest is None else contest.site
+        site = None if standby_group is None else standby_group.site
         return _Described(
             self._machine.resting.get(identity),
             record,
             view,
             {(one.server, one.role): state for one, state in succession.states(record, view).items()},
             explanations.waits(record, view, intent),
-            (site, "" if contest is None else electorate.limitation(contest, record, fleet)),
+            (site, "" if standby_group is None else electorate.limitation(standby_group, record, fleet)),
             protection.describe(
                 record, protection.with_unchecked(view, self._ctx.state.expanded), site or ""
             ),
@@ -192,22 +192,25 @@ class ActiveRoles:
             self._named, self._described = (expanded, naming.Names.of(expanded, self._named[1])), {}
         return self._named[1]
 
-    async def _current_contests(self) -> Mapping[str, standby.Contest]:
+    async def _current_groups(self) -> Mapping[str, standby.StandbyGroup]:
         """Return the standby groups that servers are instructed to run. A group that was removed from the document is
         included as long as one of its instances still exists.
         """
         formed = {name for name, one in self._machine.participants.items() if one.record.instances}
-        contests, expanded = dict(await self._revisions.contests(formed)), self._ctx.state.expanded
+        standby_groups, expanded = (
+            dict(await self._revisions.standby_groups(formed)),
+            self._ctx.state.expanded,
+        )
         for name, participant in self._machine.participants.items():
             record = participant.record
             holder = record.holder or next(iter(record.synced), None)
             if (
-                name not in contests
+                name not in standby_groups
                 and holder is not None
                 and (left := standby.remaining(expanded, name, holder.role, record.instances))
             ):
-                contests[name] = left
-        return contests
+                standby_groups[name] = left
+        return standby_groups
 
     def _current_fleet(self) -> electorate.Fleet:
         content, expanded = self._ctx.state.content, self._ctx.state.expanded

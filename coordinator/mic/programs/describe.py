@@ -106,7 +106,7 @@ def _build_description(
 
 def _instances(ctx: context.RequestContext, placed: expansion.PlacedRole) -> Iterator[programs.Instance]:
     """Yield the instances of the role's standby group, in order."""
-    contest = standby.contest_of(ctx.state.expanded, placed)
-    for instance in () if contest is None else contest.instances:
+    standby_group = standby.group_of(ctx.state.expanded, placed)
+    for instance in () if standby_group is None else standby_group.instances:
         state = ctx.component(failover.Board).instances.get((instance.server, instance.role), "unknown")
         yield programs.Instance(instance.role, instance.server, state)

@@ -17,31 +17,33 @@ class LiveGroups:
     def __init__(self, ctx: context.RequestContext) -> None:
         self._ctx = ctx
         self._sources: tuple[expansion.Expanded, bytes | None] | None = None
-        self._contests: dict[str, standby.Contest] = {}
+        self._groups: dict[str, standby.StandbyGroup] = {}
 
     @property
     def have_changed(self) -> bool:
         known = self._sources
         return known is None or known[0] is not self._ctx.state.expanded or known[1] is not self._staged()
 
-    async def contests(self, formed: Container[str]) -> Mapping[str, standby.Contest]:
+    async def standby_groups(self, formed: Container[str]) -> Mapping[str, standby.StandbyGroup]:
         """Return the standby groups by identity. A group that is not in `formed` also lists the instances that ran
         before the group was defined.
         """
         while self.have_changed:
             active, staged = self._ctx.state.expanded, self._staged()
-            contests = dict(standby.recorded_contests(active))
-            new = [name for name in contests if name not in formed]
+            groups = dict(standby.recorded_groups(active))
+            new = [name for name in groups if name not in formed]
             if new and (previous := await self._expanded(await self._previous_body())) is not None:
-                contests |= {name: standby.following(contests[name], previous) for name in new}
+                groups |= {name: standby.following(groups[name], previous) for name in new}
             if staged is not None and b'"standby"' in staged and (early := await self._expanded(staged)):
-                for name, contest in standby.recorded_contests(early).items():
-                    known = contests.get(name)
-                    contests[name] = (
-                        standby.following(contest, active) if known is None else _joined(known, contest)
+                for name, standby_group in standby.recorded_groups(early).items():
+                    known = groups.get(name)
+                    groups[name] = (
+                        standby.following(standby_group, active)
+                        if known is None
+                        else _joined(known, standby_group)
                     )
-            self._sources, self._contests = (active, staged), contests
-        return self._contests
+            self._sources, self._groups = (active, staged), groups
+        return self._groups
 
     def _staged(self) -> bytes | None:
         state = self._ctx.state
@@ -59,7 +61,7 @@ class LiveGroups:
         return None if body is None else expansion.expand(await self._ctx.decoded(body))
 
 
-def _joined(active: standby.Contest, staged: standby.Contest) -> standby.Contest:
+def _joined(active: standby.StandbyGroup, staged: standby.StandbyGroup) -> standby.StandbyGroup:
     """Return a group of the active revision together with the instances that the staged revision adds."""
     addresses = {**staged.addresses, **active.addresses}
     return msgspec.structs.replace(

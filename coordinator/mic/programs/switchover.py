@@ -26,22 +26,26 @@ async def switch(
     """Accept a switchover, without waiting for it to complete. Raises `NotFoundError` for an unknown group,
     `RefusedError` if no standby can take over, and `ConflictError` if the active instance is not known yet.
     """
-    contest = _contest(ctx, caller, asked.group)
+    standby_group = _find_group(ctx, caller, asked.group)
     with anyio.move_on_after(SYNCED_WITHIN_S):
-        while not _is_settled(ctx, contest, asked):
+        while not _is_settled(ctx, standby_group, asked):
             await ctx.notifier.wait()
-    if contest.name not in ctx.component(failover.Board).sets:
+    if standby_group.name not in ctx.component(failover.Board).sets:
         raise errors.ConflictError(
             f"the coordinator does not know yet which instance of {asked.group} is active", hint="try again"
         )
-    record, view = ctx.component(failover.Board).sets[contest.name]
+    record, view = ctx.component(failover.Board).sets[standby_group.name]
     states = {
         one: ctx.component(failover.Board).instances.get((one.server, one.role), activity.UNKNOWN)
-        for one in contest.instances
+        for one in standby_group.instances
     }
-    active = next((one for one in contest.instances if states[one] == activity.ACTIVE), None)
-    others = _targets(contest, active, asked)
-    to = _forced_target(ctx, others) if asked.force else _synced_target(ctx, contest, active, others, states)
+    active = next((one for one in standby_group.instances if states[one] == activity.ACTIVE), None)
+    others = _targets(standby_group, active, asked)
+    to = (
+        _forced_target(ctx, others)
+        if asked.force
+        else _synced_target(ctx, standby_group, active, others, states)
+    )
     old = active or record.holder
     result = programs.Switching(
         asked.group, "" if old is None else old.role, "" if old is None else old.server, to.role, to.server,
@@ -54,36 +58,40 @@ async def switch(
         detail = f"{'forced ' if asked.force else ''}switchover of {asked.group} from {old or 'no instance'} to {to}"
         await ctx.commit(context.Change((), ctx.state, caller=caller, detail=detail))
     request = succession.Request(to, record.fence, asked.force)
-    ctx.component(failover.Board).requests[contest.name] = failover.Pending(
+    ctx.component(failover.Board).requests[standby_group.name] = failover.Pending(
         request, ctx.clock.monotonic() + PENDING_S
     )
     ctx.notifier.notify()
     return result
 
 
-def _is_settled(ctx: context.RequestContext, contest: standby.Contest, request: programs.Switchover) -> bool:
+def _is_settled(
+    ctx: context.RequestContext, standby_group: standby.StandbyGroup, request: programs.Switchover
+) -> bool:
     """Return whether a switchover request can stop waiting for a standby. The wait ends if a suitable standby is
     ready, or if none will be ready soon.
     """
-    candidates = [one for one in contest.instances if request.to in {"", one.role, one.server}]
+    candidates = [one for one in standby_group.instances if request.to in {"", one.role, one.server}]
     states = {ctx.component(failover.Board).instances.get((one.server, one.role), "") for one in candidates}
     if request.force:
         return states != {""}
     return succession.SYNCED in states or not states & {activity.STANDBY, activity.STOPPED}
 
 
-def _contest(ctx: context.RequestContext, caller: context.Caller, group: str) -> standby.Contest:
+def _find_group(ctx: context.RequestContext, caller: context.Caller, group: str) -> standby.StandbyGroup:
     """Return the standby group with this name, if the caller may see all its instances."""
     sites, expanded = visibility.sites(ctx, caller.person), ctx.state.expanded
     roles = [one for one in expanded.roles.values() if sites is None or one.site in sites]
-    contests = standby.contests(expanded)
-    contest = contests.get(f"{standby.GROUP}{group}") or contests.get(group)
-    if contest is not None and not {one.role for one in contest.instances} <= {one.name for one in roles}:
-        contest = None
-    elif contest is None:
-        contest = _former_contest(ctx, group, sites)
-    if contest is not None:
-        return contest
+    standby_groups = standby.groups(expanded)
+    standby_group = standby_groups.get(f"{standby.GROUP}{group}") or standby_groups.get(group)
+    if standby_group is not None and not {one.role for one in standby_group.instances} <= {
+        one.name for one in roles
+    }:
+        standby_group = None
+    elif standby_group is None:
+        standby_group = _former_group(ctx, group, sites)
+    if standby_group is not None:
+        return standby_group
     if any(one.group == group for one in roles):
         raise errors.RefusedError(
             f"the group {group} has no second instance to switch to",
@@ -106,9 +114,9 @@ def _contest(ctx: context.RequestContext, caller: context.Caller, group: str) ->
     )
 
 
-def _former_contest(
+def _former_group(
     ctx: context.RequestContext, group: str, sites: Container[str] | None
-) -> standby.Contest | None:
+) -> standby.StandbyGroup | None:
     """Return a set that the active revision no longer defines, but that its servers still run, or whose only
     remaining instance cannot become active without a forced switchover.
     """
@@ -123,24 +131,29 @@ def _former_contest(
             homes = {
                 one.instance.role: (one.moves_to or one.instance).server for one in record.settings.members
             }
-            return standby.Contest(name, tuple(addresses), addresses, 0.0, homes)
+            return standby.StandbyGroup(name, tuple(addresses), addresses, 0.0, homes)
     return None
 
 
 def _targets(
-    contest: standby.Contest, active: standby.Instance | None, request: programs.Switchover
+    standby_group: standby.StandbyGroup, active: standby.Instance | None, request: programs.Switchover
 ) -> list[standby.Instance]:
     """Return the standbys that a switchover request could make active, in order of preference. The request's field
     `to` may name a role or a server.
     """
-    candidates = [instance for instance in contest.instances if request.to in {"", instance.role}]
-    candidates = candidates or [instance for instance in contest.instances if instance.server == request.to]
+    candidates = [instance for instance in standby_group.instances if request.to in {"", instance.role}]
+    candidates = candidates or [
+        instance for instance in standby_group.instances if instance.server == request.to
+    ]
     if not candidates:
-        known = [instance.role if contest.grouped else instance.server for instance in contest.instances]
+        known = [
+            instance.role if standby_group.grouped else instance.server
+            for instance in standby_group.instances
+        ]
         hint = findings.near(
             request.to[:_SHOWN],
             known,
-            f"run `tiercast describe {contest.instances[0].role}` to see the instances",
+            f"run `tiercast describe {standby_group.instances[0].role}` to see the instances",
         )
         raise errors.NotFoundError(f"{request.group} has no instance {request.to[:_SHOWN]}", hint=hint)
     others = [instance for instance in candidates if instance != active]
@@ -173,20 +186,20 @@ def _forced_target(ctx: context.RequestContext, others: list[standby.Instance]) 
 
 def _synced_target(
     ctx: context.RequestContext,
-    contest: standby.Contest,
+    standby_group: standby.StandbyGroup,
     active: standby.Instance | None,
     others: list[standby.Instance],
     states: dict[standby.Instance, str],
 ) -> standby.Instance:
-    name = standby.title(contest.name)
+    name = standby.title(standby_group.name)
     if active is None:
-        reason = ctx.component(failover.Board).waits.get(contest.name, "")
+        reason = ctx.component(failover.Board).waits.get(standby_group.name, "")
         to = next((instance for instance in others if states[instance] != activity.UNKNOWN), others[0])
         raise errors.RefusedError(
             f"no instance of {name} is known to be active" + (f": {reason}" if reason else ""),
-            hint=f"to accept a loss of data, run `tiercast switchover {name} --to {_instance_name(contest, to)} --force`",
+            hint=f"to accept a loss of data, run `tiercast switchover {name} --to {_instance_name(standby_group, to)} --force`",
         )
-    homes = [instance for instance in others if contest.homes.get(instance.role) == instance.server]
+    homes = [instance for instance in others if standby_group.homes.get(instance.role) == instance.server]
     if not homes:
         role, server = others[0].role, others[0].server
         raise errors.RefusedError(
@@ -206,5 +219,7 @@ def _synced_target(
     return synced
 
 
-def _instance_name(contest: standby.Contest, instance: standby.Instance) -> names.RoleName | names.ServerName:
-    return instance.role if contest.grouped else instance.server
+def _instance_name(
+    standby_group: standby.StandbyGroup, instance: standby.Instance
+) -> names.RoleName | names.ServerName:
+    return instance.role if standby_group.grouped else instance.server

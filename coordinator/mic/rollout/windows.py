@@ -46,8 +46,8 @@ def promoted(ctx: context.RequestContext) -> tuple[names.ServerName, ...]:
     states = ctx.component(failover.Board).instances
     servers = {
         instance.server
-        for contest in standby.contests(ctx.state.expanded).values()
-        for instance in contest.instances[1:]
+        for standby_group in standby.groups(ctx.state.expanded).values()
+        for instance in standby_group.instances[1:]
         if states.get((instance.server, instance.role)) == activity.ACTIVE
     }
     return tuple(sorted(servers)[: limits.EARLY_SERVERS])

@@ -21,7 +21,7 @@ STEADY_S = limits.HEARTBEAT_S + 0.5
 class Rest(msgspec.Struct, frozen=True):
     """The state of a steady set between two reports. The set's vote takes no step, because nothing can come of it."""
 
-    contest: standby.Contest | None
+    contest: standby.StandbyGroup | None
     until: float
     """When a report is overdue."""
     servers: set[names.ServerName]
@@ -66,7 +66,7 @@ class Coordinator:
 
     def tick(
         self,
-        contests: Mapping[str, standby.Contest],
+        contests: Mapping[str, standby.StandbyGroup],
         fleet: electorate.Fleet,
         requests: Mapping[str, succession.Request],
         retries: Container[str],
@@ -85,12 +85,14 @@ class Coordinator:
         self._fleet = msgspec.structs.replace(fleet, can_vote=dict(fleet.can_vote))
         self.sets_of, self.resting = {}, {}
         for name, participant in self.participants.items():
-            contest, rest = contests.get(name), resting.get(name)
+            standby_group, rest = contests.get(name), resting.get(name)
             is_requested = name in requests or name in retries
-            if rest is None or is_requested or now >= rest.until or contest != rest.contest:
+            if rest is None or is_requested or now >= rest.until or standby_group != rest.contest:
                 intent = succession.Intent(request=requests.get(name), retry=name in retries)
-                _step(participant, contest, intent, fleet, owners, now)
-                rest = _rest(participant, contest, self._servers(participant.record, contest, fleet), now)
+                _step(participant, standby_group, intent, fleet, owners, now)
+                rest = _rest(
+                    participant, standby_group, self._servers(participant.record, standby_group, fleet), now
+                )
             if now < rest.until and not is_requested:
                 self.resting[name] = rest
             for server in rest.servers:
@@ -136,20 +138,20 @@ class Coordinator:
         }
 
     def _servers(
-        self, record: records.Record, contest: standby.Contest | None, fleet: electorate.Fleet
+        self, record: records.Record, standby_group: standby.StandbyGroup | None, fleet: electorate.Fleet
     ) -> set[names.ServerName]:
         contacts = {contact.server for contact in record.settings.contacts}
         if not record.instances:  # the servers of a dissolved set are notified once
             return {
                 server for server in contacts if (server, record.name, record.version) not in self._informed
             }
-        candidates = () if contest is None else electorate.candidates(contest, record, fleet)
+        candidates = () if standby_group is None else electorate.candidates(standby_group, record, fleet)
         return {*contacts, *candidates, *(instance.server for instance in record.instances)}
 
 
 def _step(
     participant: voting.Participant,
-    contest: standby.Contest | None,
+    standby_group: standby.StandbyGroup | None,
     requested: succession.Intent,
     fleet: electorate.Fleet,
     owners: Mapping[standby.Instance, str],
@@ -157,24 +159,24 @@ def _step(
 ) -> None:
     """Advance the vote of one set. `requested` holds what users have requested."""
     record = participant.record
-    if contest is None and not record.instances:
+    if standby_group is None and not record.instances:
         return
     servers = (*record.settings.voters, *(instance.server for instance in record.instances))
     participant.identities = {
         server: fleet.contacts[server].server_id for server in servers if server in fleet.contacts
     }
-    settings = _unshared(electorate.settings(contest, participant, fleet, now), record, owners)
+    settings = _unshared(electorate.settings(standby_group, participant, fleet, now), record, owners)
     dead = frozenset(
         instance.server for instance in record.instances if instance.server not in fleet.contacts
     )
-    incumbents = () if contest is None else contest.incumbents
+    incumbents = () if standby_group is None else standby_group.incumbents
     intent = succession.Intent(settings, requested.request, dead, requested.retry, incumbents)
     electorate.tick(participant, intent, fleet, now)
 
 
 def _rest(
     participant: voting.Participant,
-    contest: standby.Contest | None,
+    standby_group: standby.StandbyGroup | None,
     servers: set[names.ServerName],
     now: float,
 ) -> Rest:
@@ -183,7 +185,7 @@ def _rest(
     if participant.is_steady(now, STEADY_S):
         contacts = participant.record.settings.contacts
         silent_s = max((participant.silent_s(one.server, now) for one in contacts), default=STEADY_S)
-    return Rest(contest, now + (STEADY_S - silent_s), servers)
+    return Rest(standby_group, now + (STEADY_S - silent_s), servers)
 
 
 def _unshared(

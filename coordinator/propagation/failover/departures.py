@@ -31,14 +31,14 @@ def pending(
     """Return what must happen in a set before the server may go from the revision `current` to `wanted`, or None if
     the server may do so now.
     """
-    holder, contest = record.holder, standby.recorded_contests(wanted).get(record.name)
+    holder, standby_group = record.holder, standby.recorded_groups(wanted).get(record.name)
     staying = (one for one in record.instances if standby.role_of(wanted, one) is not None)
-    heirs = tuple(staying) if contest is None else contest.instances
+    heirs = tuple(staying) if standby_group is None else standby_group.instances
     if holder is None or not heirs:
         return None
     for instance in (one for one in record.instances if one.server == server):
         before, after = standby.role_of(current, instance), standby.role_of(wanted, instance)
-        is_member = contest is not None and instance in contest.instances
+        is_member = standby_group is not None and instance in standby_group.instances
         if is_member and instance in {holder, record.successor} and leaves_data(before, after):
             return Departure(tuple(one for one in heirs if one != holder))
         if is_member or _part(before) == _part(after):

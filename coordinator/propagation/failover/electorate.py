@@ -45,7 +45,7 @@ class Fleet(msgspec.Struct, frozen=True):
 
 
 def candidates(
-    contest: standby.Contest, record: records.Record, fleet: Fleet
+    contest: standby.StandbyGroup, record: records.Record, fleet: Fleet
 ) -> tuple[names.ServerName, ...]:
     """Return the possible voters of a failover set: first the servers that run its instances, and then other
     servers of the same site.
@@ -63,7 +63,7 @@ def candidates(
 
 
 def settings(
-    contest: standby.Contest | None, coordinator: voting.Participant, fleet: Fleet, now: float
+    contest: standby.StandbyGroup | None, coordinator: voting.Participant, fleet: Fleet, now: float
 ) -> records.Settings:
     """Return the settings that a failover set should have, given its definition in the document (`contest`). If the
     set is being dissolved, `contest` is None or has only one instance.
@@ -89,12 +89,12 @@ def settings(
         sites = (site for site, servers in fleet.by_site.items() if wanted[0].instance.server in servers)
         site = next(sites, None) if record.is_site_run else None
         voters = tuple(voter for voter in old.voters if voter != records.COORDINATOR)
-        contest = standby.Contest(record.name, (), {}, old.lease_s, site=site, only_voters=voters)
+        contest = standby.StandbyGroup(record.name, (), {}, old.lease_s, site=site, only_voters=voters)
     return settings_of(contest, wanted, coordinator, fleet, now)
 
 
 def settings_of(
-    contest: standby.Contest,
+    contest: standby.StandbyGroup,
     wanted: tuple[records.Member, ...],
     participant: voting.Participant,
     fleet: Fleet,
@@ -122,7 +122,7 @@ def tick(coordinator: voting.Participant, intent: succession.Intent, fleet: Flee
     coordinator.tick(now, intent)
 
 
-def limitation(contest: standby.Contest, record: records.Record, fleet: Fleet) -> str:
+def limitation(contest: standby.StandbyGroup, record: records.Record, fleet: Fleet) -> str:
     """Return why a failover set depends on the coordinator, or an empty string if it does not.
 
     In a dependent set, the active instance stops if the coordinator becomes unreachable. A set is independent if
@@ -142,7 +142,7 @@ def limitation(contest: standby.Contest, record: records.Record, fleet: Fleet) -
     return "its servers have not yet reached each other"
 
 
-def members(contest: standby.Contest) -> tuple[records.Member, ...]:
+def members(contest: standby.StandbyGroup) -> tuple[records.Member, ...]:
     """Return the members of a failover set according to one revision."""
     result = []
     for instance in contest.instances:
@@ -175,13 +175,15 @@ def _lingering(
 
 
 def _lease_s(
-    contest: standby.Contest, record: records.Record, seen: Mapping[standby.Instance, succession.Seen]
+    standby_group: standby.StandbyGroup,
+    record: records.Record,
+    seen: Mapping[standby.Instance, succession.Seen],
 ) -> float:
     """Return the longest finite lease that the running revision of any instance specifies, or 0 for an indefinite
     lease. Each instance then has enough time to stop before its lease expires.
     """
     default_s, current_s = (
-        0.0 if one == records.INDEFINITE else one for one in (contest.lease_s, record.settings.lease_s)
+        0.0 if one == records.INDEFINITE else one for one in (standby_group.lease_s, record.settings.lease_s)
     )
     if record.holder is None:
         return default_s
@@ -215,7 +217,7 @@ def _contacts(
 
 
 def _voters(
-    contest: standby.Contest,
+    standby_group: standby.StandbyGroup,
     servers: tuple[names.ServerName, ...],
     coordinator: voting.Participant,
     fleet: Fleet,
@@ -227,7 +229,7 @@ def _voters(
     voters therefore never makes the active instance lose its lease. A server is removed if it is stopping or has been
     absent for `ABSENT_S`, or if it is in maintenance and runs no instance.
     """
-    record, instance_servers = coordinator.record, {instance.server for instance in contest.instances}
+    record, instance_servers = coordinator.record, {instance.server for instance in standby_group.instances}
     old = record.settings.voters
     if record.holder is None:
         return old
@@ -238,8 +240,8 @@ def _voters(
     if holder_report is None or record.holder.server in holder_report.departed:
         return old
     if (
-        contest.site is None
-        or not contest.lease_s
+        standby_group.site is None
+        or not standby_group.lease_s
         or not all(fleet.can_vote.get(server, True) for server in instance_servers)
     ):
         return (records.COORDINATOR,)
@@ -260,7 +262,7 @@ def _voters(
 
 
 def _is_over(
-    contest: standby.Contest | None, coordinator: voting.Participant, fleet: Fleet, now: float
+    standby_group: standby.StandbyGroup | None, coordinator: voting.Participant, fleet: Fleet, now: float
 ) -> bool:
     """Return whether the coordinator can now remove a failover set that is no longer in the document.
 
@@ -272,12 +274,14 @@ def _is_over(
         return True
     seen = view.seen.get(record.holder)
     if seen is None:
-        return contest is None and (view.lapsed or record.holder.server not in fleet.contacts)
-    if contest is None and not seen.has_data:  # such a holder gets no lease
+        return standby_group is None and (view.lapsed or record.holder.server not in fleet.contacts)
+    if standby_group is None and not seen.has_data:  # such a holder gets no lease
         return seen.told.placement == activity.ABSENT and seen.told.mode == activity.STOPPED
     if not seen.current or seen.lease_left_s != records.INDEFINITE:
         return False
-    return contest is None or (record.holder in contest.instances and seen.told.mode == activity.ACTIVE)
+    return standby_group is None or (
+        record.holder in standby_group.instances and seen.told.mode == activity.ACTIVE
+    )
 
 
 def _is_majority_gone(coordinator: voting.Participant, fleet: Fleet, now: float) -> bool:

@@ -25,12 +25,12 @@ class Site(msgspec.Struct, frozen=True):
     name: names.SiteName = names.SiteName("")
     addresses: Mapping[names.ServerName, str] = {}
     """The address of each server of the site."""
-    contests: Mapping[str, standby.Contest] = {}
+    contests: Mapping[str, standby.StandbyGroup] = {}
     """The failover sets whose instances are all on this site."""
     revoked: Container[str] = ()
 
 
-def provisional(contest: standby.Contest, former: records.Record | None) -> records.Record:
+def provisional(contest: standby.StandbyGroup, former: records.Record | None) -> records.Record:
     """Return the record with which a server takes part in a set that the coordinator has not announced. The record
     names no holder, and any record that the voters have agreed on replaces it.
     """
@@ -59,15 +59,15 @@ def tick(participant: voting.Participant, site: Site, intent: succession.Intent,
 def strangers(participant: voting.Participant, site: Site, now: float) -> Iterator[records.Contact]:
     """Yield the servers that this server must poll at their addresses, because the record lacks their ids."""
     record = participant.record
-    contest = site.contests.get(record.name)
+    standby_group = site.contests.get(record.name)
     is_led = record.holder is not None and participant.silent_s(records.COORDINATOR, now) < SILENT_S
-    if contest is None or is_led:
+    if standby_group is None or is_led:
         return
-    servers: Sequence[names.ServerName] = [instance.server for instance in contest.instances]
+    servers: Sequence[names.ServerName] = [instance.server for instance in standby_group.instances]
     if record.holder is not None and record.holder.server == participant.me:
         everyone = {name: records.Contact(name, names.ServerId(""), "") for name in site.addresses}
         fleet = electorate.Fleet(everyone, {site.name: sorted(everyone)}, {})
-        servers = electorate.candidates(contest, record, fleet)
+        servers = electorate.candidates(standby_group, record, fleet)
     known = _listed(record, site)
     for server in dict.fromkeys(servers):
         if server not in known and server != participant.me and server in site.addresses:
@@ -114,8 +114,8 @@ def _may_take_over(participant: voting.Participant, site: Site, now: float) -> b
     The holder's lease never expires, so the coordinator can replace the holder only by telling another instance. The
     servers of all instances must therefore have the same record, and must have lost the coordinator too.
     """
-    record, contest = participant.record, site.contests.get(participant.record.name)
-    if record.is_site_run or record.settings.lease_s != records.INDEFINITE or contest is None:
+    record, standby_group = participant.record, site.contests.get(participant.record.name)
+    if record.is_site_run or record.settings.lease_s != records.INDEFINITE or standby_group is None:
         return False
     holder, instances = record.holder, set(record.instances)
     if holder is None or holder.server != participant.me or record.successor is not None:
@@ -124,8 +124,8 @@ def _may_take_over(participant: voting.Participant, site: Site, now: float) -> b
         participant.recent_report(one.server, now) for one in instances if one.server != participant.me
     ]
     return (
-        bool(contest.lease_s and reports and record.started)
-        and instances <= set(contest.instances)
+        bool(standby_group.lease_s and reports and record.started)
+        and instances <= set(standby_group.instances)
         and participant.view(now).mode(holder) == activity.ACTIVE
         and all(
             one is not None
@@ -138,15 +138,15 @@ def _may_take_over(participant: voting.Participant, site: Site, now: float) -> b
 
 def _settings(participant: voting.Participant, site: Site, now: float) -> records.Settings:
     record = participant.record
-    old, contest = record.settings, site.contests.get(record.name)
+    old, standby_group = record.settings, site.contests.get(record.name)
     contacts = {one.server: one for one in old.contacts if one.address and one.server_id not in site.revoked}
     for server, server_id in participant.identities.items():
         if server in site.addresses and server_id not in site.revoked:
             contacts.setdefault(server, records.Contact(server, server_id, site.addresses[server]))
     fleet = electorate.Fleet(contacts, {site.name: sorted(contacts)}, dict.fromkeys(contacts, True))
-    added = [] if contest is None else electorate.members(contest)
+    added = [] if standby_group is None else electorate.members(standby_group)
     members = (*old.members, *(one for one in added if record.member(one.instance) is None))
-    current = standby.Contest(record.name, (), {}, old.lease_s, site=site.name)
-    wanted = electorate.settings_of(contest or current, members, participant, fleet, now)
+    current = standby.StandbyGroup(record.name, (), {}, old.lease_s, site=site.name)
+    wanted = electorate.settings_of(standby_group or current, members, participant, fleet, now)
     # The coordinator cannot take over the vote while it is unreachable.
     return replace(wanted, voters=old.voters) if wanted.voters == (records.COORDINATOR,) else wanted

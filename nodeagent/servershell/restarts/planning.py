@@ -73,8 +73,10 @@ class Switch(msgspec.Struct, frozen=True):
 
     def counting(self, keep_per: str) -> expansion.Expanded:
         """Return enough of the wanted document to count the replicas in the scope `keep_per`."""
-        sets = standby.contests(self.wanted).values()
-        is_local = keep_per == replica_sets.SITE and all(contest.site is not None for contest in sets)
+        sets = standby.groups(self.wanted).values()
+        is_local = keep_per == replica_sets.SITE and all(
+            standby_group.site is not None for standby_group in sets
+        )
         return self.wanted if is_local or self.read_whole is None else self.read_whole()
 
 

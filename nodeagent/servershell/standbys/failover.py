@@ -299,9 +299,9 @@ class Failover:
         subjects = {name for placed in roles for name in active_references.subjects(expanded, placed)}
         on_site = expanded.document.structure.get(roles[0].site, {}) if roles and roles[0].site else {}
         servers = {
-            name: [one.server for one in contest.instances]
-            for name, contest in standby.recorded_contests(expanded).items()
-            if name in subjects and contest.lease_s and contest.site == roles[0].site
+            name: [one.server for one in standby_group.instances]
+            for name, standby_group in standby.recorded_groups(expanded).items()
+            if name in subjects and standby_group.lease_s and standby_group.site == roles[0].site
         }
         # The servers of a set may run another revision, and a program may have fallen back to other references.
         for name, holder in active_state.read_followed(self._layout.root).items():
@@ -391,8 +391,8 @@ def _site(expanded: expansion.Expanded, server: names.ServerName) -> site.Site:
     for name, servers in document.structure.items():
         if server in servers and any(one.lease for other in servers for one in expanded.by_server[other]):
             addresses = {other: expansion.control_address(document.servers[other]) for other in servers}
-            contests = {
-                title: one for title, one in standby.recorded_contests(expanded).items() if one.site == name
+            standby_groups = {
+                title: one for title, one in standby.recorded_groups(expanded).items() if one.site == name
             }
-            return site.Site(name, addresses, contests)
+            return site.Site(name, addresses, standby_groups)
     return site.Site()

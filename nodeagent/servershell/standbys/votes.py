@@ -157,16 +157,16 @@ class Votes:
         """
         revision, is_new = self.revision, False
         for name in sets if revision is not None else ():
-            contest, known = self.own_site.contests.get(name), self.participants.get(name)
-            if revision is None or contest is None or (known is not None and known.record.instances):
+            standby_group, known = self.own_site.contests.get(name), self.participants.get(name)
+            if revision is None or standby_group is None or (known is not None and known.record.instances):
                 continue
-            roles = [one.role for one in contest.instances if one.server == revision.server]
+            roles = [one.role for one in standby_group.instances if one.server == revision.server]
             if any(active_roles.has_grant(self._layout, self._homes(), role) for role in roles):
                 continue  # another set, or a coordinator of release 0.2.0, still controls the instance
             if revision.server != self._server:
                 self._server, self.participants, known = revision.server, {}, None
             self._take_part(
-                site.provisional(contest, None if known is None else known.record), active_state.now_s()
+                site.provisional(standby_group, None if known is None else known.record), active_state.now_s()
             )
             is_new = True
         return is_new
@@ -288,9 +288,9 @@ class Votes:
         """
         if self.revision is None:
             return
-        me, contests = self.revision.server, self.own_site.contests
+        me, standby_groups = self.revision.server, self.own_site.contests
         self.invited(
-            name for name, one in contests.items() if any(me == each.server for each in one.instances)
+            name for name, one in standby_groups.items() if any(me == each.server for each in one.instances)
         )
         for name, participant in list(self.participants.items()):
             record, last_report = (
@@ -298,7 +298,7 @@ class Votes:
                 participant.recent_report(records.COORDINATOR, active_state.now_s()),
             )
             is_unformed = record.holder is None and record.instances and not record.settings.contacts
-            if is_unformed and name not in contests and last_report is None:
+            if is_unformed and name not in standby_groups and last_report is None:
                 del self.participants[name]
 
     def _state(

@@ -141,7 +141,7 @@ def stopped_servers_stay_voters():
     alter(
         electorate,
         "_voters",
-        lambda new, _contest, _servers, participant, *_rest: tuple(
+        lambda new, _group, _servers, participant, *_rest: tuple(
             dict.fromkeys((*participant.record.settings.voters, *new))
         ),
     )

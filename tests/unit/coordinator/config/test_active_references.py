@@ -111,7 +111,7 @@ def test_the_last_instance_of_a_set_gets_a_lease_without_an_end(group: str | Non
     del plain["roles"]["redis2"]
     plain["roles"]["redis1"]["group"] = group
     expanded = expansion.expand(builders.document(**plain))
-    assert not standby.contests(expanded)
+    assert not standby.groups(expanded)
     left = standby.remaining(expanded, "group:cache", names.RoleName("redis1"))
     assert left is not None
     assert ([one.role for one in left.instances], left.lease_s) == (["redis1"], 0.0)

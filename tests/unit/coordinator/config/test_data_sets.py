@@ -67,8 +67,8 @@ def test_a_renamed_site_keeps_its_servers_its_data_and_its_votes_through_further
         previous, document = document, after(document, GROUP, site("b001", name))
         assert set(document.structure[name]) == {"b001-a", "b001-b"}
         assert identity(document, f"{name}-pg") == "b001-pg"
-        assert standby.recorded_contests(expansion.expand(document))["group:b001-db"].instances == (
-            standby.recorded_contests(expansion.expand(first))["group:b001-db"].instances
+        assert standby.recorded_groups(expansion.expand(document))["group:b001-db"].instances == (
+            standby.recorded_groups(expansion.expand(first))["group:b001-db"].instances
         )
         assert set(rules(previous, document)) <= {"D5"}
         assert after(document, GROUP, site("b001", name)) == document

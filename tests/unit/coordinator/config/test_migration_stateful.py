@@ -147,8 +147,8 @@ def test_a_group_stays_one_set_while_its_roles_move(goal: dict[str, str]) -> Non
     migration_plan = steps.plan_migration(old, group(**goal), seen(old))
     assert not migration_plan.refusals, migration_plan.refusals
     for step in migration_plan.steps:
-        (contest,) = standby.contests(expansion.expand(step.document)).values()
-        assert (contest.name, contest.lease_s) == ("group:cache", 30.0)
+        (standby_group,) = standby.groups(expansion.expand(step.document)).values()
+        assert (standby_group.name, standby_group.lease_s) == ("group:cache", 30.0)
 
 
 def test_a_standby_leaves_its_old_server_once_it_is_synced_and_the_plan_names_the_active_instance() -> None:
@@ -227,10 +227,10 @@ def test_without_a_standby_the_refusal_names_the_parameters_that_it_lacks() -> N
 @pytest.mark.parametrize(("on", "first"), [("n1", "n1"), ("n2", "n2")])
 def test_the_instance_of_the_structure_is_preferred(on: str, first: str) -> None:
     other = "n2" if on == "n1" else "n1"
-    (contest,) = standby.contests(expansion.expand(document(on, standby_on=other))).values()
-    assert [one.server for one in contest.instances] == [first, other]
-    assert contest.lease_s == 0
-    assert sorted(contest.addresses.values()) == ["10.2.0.11", "10.2.0.12"]
+    (group,) = standby.groups(expansion.expand(document(on, standby_on=other))).values()
+    assert [one.server for one in group.instances] == [first, other]
+    assert group.lease_s == 0
+    assert sorted(group.addresses.values()) == ["10.2.0.11", "10.2.0.12"]
 
 
 @pytest.mark.parametrize(

@@ -24,7 +24,7 @@ NAME = "group:b001-db"
 
 
 def record(holder, lease_s=30.0, **fields):
-    members = electorate.members(standby.recorded_contests(WITH_STANDBY)[NAME])
+    members = electorate.members(standby.recorded_groups(WITH_STANDBY)[NAME])
     settled = records.Record(NAME, settings=records.Settings(members, lease_s=lease_s), holder=holder)
     return replace(settled, **{"started": True, "alone": True, **fields})
 
@@ -79,7 +79,7 @@ def test_a_move_hands_over_only_once_the_server_of_the_holder_runs_its_revision(
         )
 
     before, after = moved("b", "a"), moved("a", "b")
-    members = electorate.members(standby.recorded_contests(after)["b001-pg"])
+    members = electorate.members(standby.recorded_groups(after)["b001-pg"])
     state = records.Record("b001-pg", settings=records.Settings(members), holder=FIRST)
     for running, successor in ((before, None), (after, standby.Instance("b001-a", "b001-pg"))):
         report = placements.described(
@@ -99,8 +99,8 @@ def test_a_dissolved_group_releases_the_instance_whose_server_cannot_see_the_hol
     coordinator = voting.Participant(records.COORDINATOR, 1, records.Vote(record(FIRST)), 0.0)
 
     def members(revision):
-        contest = standby.remaining(revision, NAME, FIRST.role, (FIRST, SECOND))
-        return [one.instance for one in electorate.settings(contest, coordinator, fleet, 1.0).members]
+        group = standby.remaining(revision, NAME, FIRST.role, (FIRST, SECOND))
+        return [one.instance for one in electorate.settings(group, coordinator, fleet, 1.0).members]
 
     assert members(dissolved) == [FIRST]
     assert members(ALONE) == [FIRST, SECOND]

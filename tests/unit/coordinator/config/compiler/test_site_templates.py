@@ -74,8 +74,8 @@ def test_each_site_has_its_own_standby_group():
 templates: {pg: {group: db, params: {standby: [follow, "{active}"], synced: [synced]}}}
 site_templates: {branch: {roles: {pg2: {like: pg}}, structure: {a: [ic, shop1, pg2]}}}
 """)
-    contests = standby.contests(expansion.expand(document))
-    assert {name: len(contest.instances) for name, contest in contests.items()} == {
+    groups = standby.groups(expansion.expand(document))
+    assert {name: len(group.instances) for name, group in groups.items()} == {
         "group:b001-db": 2,
         "group:b002-db": 2,
     }
