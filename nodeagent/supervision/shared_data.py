@@ -69,17 +69,17 @@ def hand_over(state: pathlib.Path, owner: str, running: Collection[str]) -> None
     """
     for name, links in borrowed(state, owner).items():
         source = state / owner / name
-        heir, *others = sorted(links, key=lambda link: link.parent.name not in running)
+        new_owner, *others = sorted(links, key=lambda link: link.parent.name not in running)
         former = _absolute(source)
         others += [path for path in state.parent.glob("nodes/*/*") if link_target(path) == former]
         if source.is_dir() and not source.is_symlink():  # a folder cannot replace a link in one step
-            incoming = source.rename(heir.with_name(f"{name}.from-{owner}"))
-            heir.unlink()
-            incoming.rename(heir)
+            incoming = source.rename(new_owner.with_name(f"{name}.from-{owner}"))
+            new_owner.unlink()
+            incoming.rename(new_owner)
         else:
-            source.replace(heir)
+            source.replace(new_owner)
         for link in (source, *others):
-            point(link, heir)
+            point(link, new_owner)
 
 
 def rescue(state: pathlib.Path, running: Collection[str]) -> None:

@@ -67,7 +67,7 @@ def said_before_synced(patch: pytest.MonkeyPatch) -> None:
 
 def leads_without_room(patch: pytest.MonkeyPatch) -> None:
     """Planted bug: a leader with a full disk rejects changes, but remains the leader."""
-    patch.setattr(core.Core, "heir", lambda _self, _now: None)
+    patch.setattr(core.Core, "pick_transferee", lambda _self, _now: None)
 
 
 def leases_by_the_clock(patch: pytest.MonkeyPatch) -> None:

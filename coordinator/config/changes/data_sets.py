@@ -64,14 +64,14 @@ def obstacles(
     for members in old.sets.values():
         if changed.isdisjoint(one.name for one in members) or not _has_data(pair, members[0]):
             continue
-        heirs = [new.roles[_key(one)] for one in members if _key(one) in new.roles]
-        if not heirs:
+        successors = [new.roles[_key(one)] for one in members if _key(one) in new.roles]
+        if not successors:
             yield from _replaced(pair, members, fresh)
-        elif len(set(map(_set_of, heirs))) > 1:
-            if not _is_dissolved(pair.old, members, heirs):
-                yield _split(members, heirs)
+        elif len(set(map(_set_of, successors))) > 1:
+            if not _is_dissolved(pair.old, members, successors):
+                yield _split(members, successors)
         elif states is not None:
-            yield from _handed_over(members, heirs, states, older)
+            yield from _handed_over(members, successors, states, older)
         for before in members:
             if (after := new.roles.get(_key(before))) is not None:
                 yield from _renamed(pair, before, after, older)
@@ -123,9 +123,9 @@ def warnings(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[str]:
         standby.recorded_groups(old).values() if expansion.has_parameter(old, "standby") else ()
     ):
         pairs = [(standby.role_of(old, one), standby.role_of(new, one)) for one in standby_group.instances]
-        heirs = [after for _before, after in pairs if after]
-        if heirs[1:] and _is_dissolved(old, [before for before, _after in pairs if before], heirs):
-            yield f"{_listed(heirs)} will no longer form a group, so each will accept writes to its own copy of the data"
+        successors = [after for _before, after in pairs if after]
+        if successors[1:] and _is_dissolved(old, [before for before, _after in pairs if before], successors):
+            yield f"{_listed(successors)} will no longer form a group, so each will accept writes to its own copy of the data"
         for key in _DIRECTORIES:
             if moved := [
                 after for before, after in pairs if before and after and _moved_key(before, after) == key
@@ -236,26 +236,26 @@ def _combined(old: _Copies, new: _Copies) -> Iterator[_Obstacle]:
             )
 
 
-def _is_dissolved(old: expansion.Expanded, members: list[_Role], heirs: list[_Role]) -> bool:
+def _is_dissolved(old: expansion.Expanded, members: list[_Role], successors: list[_Role]) -> bool:
     """Return whether a group that no program follows becomes independent roles. That takes the removal of both `group`
     and `standby` from every role, so it is not an oversight, and it sends no program to a stale copy.
     """
-    if not all(one.group for one in members) or any(one.group or one.lease for one in heirs):
+    if not all(one.group for one in members) or any(one.group or one.lease for one in successors):
         return False
     users = (*expansion.programs(old), *old.seconds)
     return not any(_set_of(members[0]) in active_references.followed(old, one) for one in users)
 
 
-def _split(members: list[_Role], heirs: list[_Role]) -> _Obstacle:
+def _split(members: list[_Role], successors: list[_Role]) -> _Obstacle:
     return _Obstacle(
         "D14",
         _title(members),
-        f"{_listed(heirs)} would no longer form the group {_title(members)}, so each would accept writes to its own copy of the data",
+        f"{_listed(successors)} would no longer form the group {_title(members)}, so each would accept writes to its own copy of the data",
         (
             "remove all but one of these roles, or set `enabled: false` for them, and apply",
             "then apply this document if you want independent copies",
         ),
-        concerns=_servers(heirs),
+        concerns=_servers(successors),
     )
 
 
@@ -373,10 +373,10 @@ def _how_to_state(pair: document_pair.Pair, lost: _Role, successors: list[_Role]
 
 
 def _handed_over(
-    members: list[_Role], heirs: list[_Role], states: States, older: Collection[names.ServerName]
+    members: list[_Role], successors: list[_Role], states: States, older: Collection[names.ServerName]
 ) -> Iterator[_Obstacle]:
-    """Check a standby set of whose instances only `heirs` remain."""
-    remaining = set(map(_key, heirs))
+    """Check a standby set of whose instances only `successors` remain."""
+    remaining = set(map(_key, successors))
     state = {_key(one): states.get((_key(one).server, one.name), "") for one in members}
     active = next((one for one in members if state[_key(one)] == "active"), None)
     leaving = [one for one in members if _key(one) not in remaining and active in (None, one)]
@@ -385,16 +385,16 @@ def _handed_over(
     title, is_synced = _title(members), any(state[one] == "synced" for one in remaining)
     subject = f"{_listed(leaving)} {'may have' if active is None else 'has'} the only current copy of {title}"
     steps = (
-        f"run `tiercast switchover {title} --to {heirs[0].name}`",
+        f"run `tiercast switchover {title} --to {successors[0].name}`",
         "then repeat this change",
     )
     outdated = sorted(server for server in _servers(members) if server in older)
-    if outdated and "standby" not in heirs[0].params:
+    if outdated and "standby" not in successors[0].params:
         message = f"{subject}, and {wording.listing(outdated)} must run {features.release(features.HANDOVER.since)} to hand it over first"
         yield _Obstacle("D15", title, message, steps)
     elif not all(one.second for one in leaving):  # the last step of a move has waited for its handover
         condition = "" if is_synced else " once that instance is synced"
-        message = f"{_listed(leaving)} stops{' and, if it is active,' if active is None else ' and'} hands over to {_listed(heirs)}{condition}"
+        message = f"{_listed(leaving)} stops{' and, if it is active,' if active is None else ' and'} hands over to {_listed(successors)}{condition}"
         yield _Obstacle("D15", title, message, (), forbids=False)
 
 

@@ -31,7 +31,9 @@ class Past(msgspec.Struct, frozen=True):
 def last_instances(instances: Instances, revisions: Iterable[Revision]) -> Instances:
     """Follow the data of some instances from the first of `revisions`, in which one of them ran, to its last copies."""
     for revision in revisions:
-        if not (continued := frozenset(one for heir in instances for one in revision.get(heir, ()))):
+        if not (
+            continued := frozenset(one for successor in instances for one in revision.get(successor, ()))
+        ):
             break
         instances = continued
     return instances

@@ -33,14 +33,14 @@ def pending(
     """
     holder, standby_group = record.holder, standby.recorded_groups(wanted).get(record.name)
     staying = (one for one in record.instances if standby.role_of(wanted, one) is not None)
-    heirs = tuple(staying) if standby_group is None else standby_group.instances
-    if holder is None or not heirs:
+    successors = tuple(staying) if standby_group is None else standby_group.instances
+    if holder is None or not successors:
         return None
     for instance in (one for one in record.instances if one.server == server):
         before, after = standby.role_of(current, instance), standby.role_of(wanted, instance)
         is_member = standby_group is not None and instance in standby_group.instances
         if is_member and instance in {holder, record.successor} and leaves_data(before, after):
-            return Departure(tuple(one for one in heirs if one != holder))
+            return Departure(tuple(one for one in successors if one != holder))
         if is_member or _part(before) == _part(after):
             continue
         if after is None and instance not in {holder, record.successor}:
@@ -48,11 +48,11 @@ def pending(
                 record.started or instance not in record.synced
             ):  # otherwise, it is the new holder's only fallback
                 continue
-            return Departure(heirs)
-        if holder not in heirs or record.successor is not None:
-            return Departure(heirs)
+            return Departure(successors)
+        if holder not in successors or record.successor is not None:
+            return Departure(successors)
         if instance == holder and _part(after) == "plain" and not _is_irreplaceable(record):
-            return Departure(heirs, is_last=True)
+            return Departure(successors, is_last=True)
     return None
 
 

@@ -28,9 +28,9 @@ def desired_successor(
     if member is not None and member.moves_to is not None and not is_home:
         return member.moves_to
     for one in seen.values():
-        heirs = [heir for heir in one.told.heirs if record.member(heir) is not None]
-        if view is not None and heirs and record.holder not in heirs:
-            return min(heirs, key=lambda heir: bool(obstacle(record, heir, view)))
+        successors = [successor for successor in one.told.heirs if record.member(successor) is not None]
+        if view is not None and successors and record.holder not in successors:
+            return min(successors, key=lambda successor: bool(obstacle(record, successor, view)))
     return None
 
 

@@ -93,12 +93,12 @@ class Guard:
 
 def _describe(record: records.Record, departure: departures.Departure, current: naming.Names) -> str:
     record = current.record(record)
-    title, heirs = standby.title(record.name), [current.instance(one) for one in departure.heirs]
+    title, successors = standby.title(record.name), [current.instance(one) for one in departure.heirs]
     if departure.is_last:
         return f"the voters of {title} must first agree that {record.holder} keeps the data"
-    if record.holder in heirs:
+    if record.holder in successors:
         return f"the handover to {record.successor or record.holder} must finish first"
-    text = f"{record.holder} has the current data of {title}, and must hand over to {wording.listing(map(str, heirs))} first"
-    if record.failure or set(heirs).isdisjoint(record.synced):
+    text = f"{record.holder} has the current data of {title}, and must hand over to {wording.listing(map(str, successors))} first"
+    if record.failure or set(successors).isdisjoint(record.synced):
         text += f"; {record.failure or 'no such standby is synced'}; see `tiercast switchover {title}`"
     return text

@@ -152,8 +152,8 @@ class Documents:
         for identity in sorted({identity for placed in roles.values() for identity in placed}):
             old, new = self.owners.get(identity), self._declared.get(identity)
             if old and new and old != new and old in running:
-                heir = running.get(new, running[applications.DEFAULT])
-                is_alike = roles[running[old]].get(identity) == roles[heir].get(identity)
+                successor = running.get(new, running[applications.DEFAULT])
+                is_alike = roles[running[old]].get(identity) == roles[successor].get(identity)
                 new = new if is_alike else old
             if owner := new or old:
                 owners[identity] = owner

@@ -122,10 +122,10 @@ class Core:
 
     def _transfer_if_full(self, now: float) -> list[messages.Output]:
         """Hand leadership to a member with free space if this leader's disk is full."""
-        heir = self.heir(now)
-        return [] if heir is None else [messages.Send(heir, messages.Succeed(self.term))]
+        transferee = self.pick_transferee(now)
+        return [] if transferee is None else [messages.Send(transferee, messages.Succeed(self.term))]
 
-    def heir(self, now: float) -> str | None:
+    def pick_transferee(self, now: float) -> str | None:
         """Return the member that should take over leadership because this leader's disk is full, or None."""
         return self.lead.roomier(now - QUORUM_S) if self.lead is not None and self.full else None
 
@@ -451,8 +451,8 @@ class Core:
         return self.lead.installed(sender, answer, now)
 
     def _resign(self, event: messages.Resign, _now: float) -> list[messages.Output]:
-        heir = None if self.lead is None else self.lead.heir(event.to)
-        return [] if heir is None else [messages.Send(heir, messages.Succeed(self.term))]
+        transferee = None if self.lead is None else self.lead.pick_transferee(event.to)
+        return [] if transferee is None else [messages.Send(transferee, messages.Succeed(self.term))]
 
     def _advance(self, lead: leadership.Leading) -> list[messages.Output]:
         outputs = self._committed(lead.commit())

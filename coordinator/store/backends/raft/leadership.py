@@ -116,7 +116,7 @@ class Leading:
         """Return whether a majority, including this member, has responded since the time `since`."""
         return 1 + sum(p.heard >= since for p in self.others.values()) >= self._majority
 
-    def heir(self, wanted: str | None) -> str | None:
+    def pick_transferee(self, wanted: str | None) -> str | None:
         """Choose the follower to hand leadership to, or return None if no follower is suitable.
 
         If `wanted` names a follower, that follower is chosen only if its log is complete and its disk is not full.
@@ -147,7 +147,7 @@ class Leading:
         with_space = {m: p for m, p in self.others.items() if p.heard >= since and not p.full}
         if len(with_space) < self._majority:
             return None
-        return max((m for m in with_space if self.heir(m)), default=None)
+        return max((m for m in with_space if self.pick_transferee(m)), default=None)
 
     def without_room(self, since: float, *, own: bool) -> bool:
         """Return whether so many members have a full disk that no majority can store new entries. `own` says

@@ -143,7 +143,7 @@ class Room:
             )
         if held.lead is None or self._writer.room(size_bytes):
             return None
-        if held.heir(now) is not None:
+        if held.pick_transferee(now) is not None:
             return errors.NoQuorumError(
                 "the store leader's disk is full; leadership is moving to another member"
             )

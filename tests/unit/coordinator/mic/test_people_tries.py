@@ -81,24 +81,26 @@ def test_a_network_of_one_person_is_one_place() -> None:
 def test_a_successor_counts_what_was_counted_and_what_time_has_given_back(
     made: list[tuple[str, int, bool]], later: float
 ) -> None:
-    held, heir = login_limits.Tries(), login_limits.Tries()
+    held, successor = login_limits.Tries(), login_limits.Tries()
     for account, where, right in made:
         if held.take(account, f"10.0.0.{where}", 0.0) == 0.0 and right:
             held.entered(account, f"10.0.0.{where}", 0.0)
-    heir.restore(held.kept(0.0), 5000.0, later)
+    successor.restore(held.kept(0.0), 5000.0, later)
     for account in "abcd":
         for where in range(6):
             source = f"10.0.0.{where}"
             wanted = held.take(account, source, later)
-            assert heir.take(account, source, 5000.0) == pytest.approx(wanted, abs=1e-6)
+            assert successor.take(account, source, 5000.0) == pytest.approx(wanted, abs=1e-6)
 
 
 def test_a_clock_that_was_set_back_gives_nothing_back_and_nonsense_is_passed_over() -> None:
-    held, heir = login_limits.Tries(), login_limits.Tries()
+    held, successor = login_limits.Tries(), login_limits.Tries()
     assert [held.take("alice", ATTACKER, 0.0) for _ in range(5)] == [0.0] * 5
     kept = held.kept(0.0)
-    heir.restore(login_limits.Kept((*kept.spent, ((), 3.0), (("else", "x"), 3.0)), kept.entered), 0.0, -1e9)
-    assert heir.take("alice", ATTACKER, 0.0) == pytest.approx(30.0)
+    successor.restore(
+        login_limits.Kept((*kept.spent, ((), 3.0), (("else", "x"), 3.0)), kept.entered), 0.0, -1e9
+    )
+    assert successor.take("alice", ATTACKER, 0.0) == pytest.approx(30.0)
 
 
 def test_only_what_a_successor_must_know_is_marked() -> None:
@@ -127,12 +129,12 @@ def test_what_is_kept_is_bounded_and_what_waits_longest_is_kept() -> None:
 
 def test_a_successor_forgets_last_the_entries_that_it_received_first() -> None:
     """Else whoever comes from many places has the account that he tried forgotten before all else."""
-    held, heir = login_limits.Tries(), login_limits.Tries(kept=12)
+    held, successor = login_limits.Tries(), login_limits.Tries(kept=12)
     for _ in range(5):
         held.take("alice", ATTACKER, 0.0)
     for n in range(3):
         held.take(f"a{n}", f"10.1.0.{n}", 0.0)
-    heir.restore(held.kept(0.0), 0.0, 0.0)
+    successor.restore(held.kept(0.0), 0.0, 0.0)
     for n in range(3):
-        heir.take(f"b{n}", f"10.2.0.{n}", 0.0)
-    assert heir.take("alice", ATTACKER, 0.0) > 0
+        successor.take(f"b{n}", f"10.2.0.{n}", 0.0)
+    assert successor.take("alice", ATTACKER, 0.0) > 0

@@ -230,16 +230,16 @@ def test_resigning_leader_transfers_leadership_to_the_most_up_to_date_member() -
 
 
 def test_a_transferee_campaigns_immediately_and_gets_votes_despite_a_live_leader() -> None:
-    heir = member(1)
-    got(heir, TWO, append(1, (1, 1)), 5.0)
-    outputs = got(heir, TWO, messages.Succeed(1), 5.1)
+    successor = member(1)
+    got(successor, TWO, append(1, (1, 1)), 5.0)
+    outputs = got(successor, TWO, messages.Succeed(1), 5.1)
     ask = messages.Vote(2, log.Position(1, 1), bidden=True)
     assert sent(outputs) == [(TWO, ask), (THREE, ask)]
     voter = member(1)
     got(voter, TWO, append(1, (1, 1)), 5.0)
     assert sent(got(voter, ONE, ask, 5.1)) == []  # a member ignores its own messages
     assert sent(got(voter, THREE, ask, 5.1)) == [(THREE, messages.Voted(2, granted=True))]
-    assert got(heir, TWO, messages.Succeed(1), 5.2) == (), "the word of a term that is over"
+    assert got(successor, TWO, messages.Succeed(1), 5.2) == (), "the word of a term that is over"
 
 
 def test_single_member_elects_itself_and_commits_its_durable_entries() -> None:
