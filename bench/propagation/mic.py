@@ -30,7 +30,7 @@ from coordinator.store.backends.raft import store as raft
 CONVERGED_S = 60.0
 RESTED_S = 10.0
 POLL_S = 0.005
-_SEATS_AT_ONCE = 1000  # well below the limit of a transaction
+_ADMISSIONS_PER_TXN = 1000  # well below the limit of a transaction
 _CALLER = context.Caller("bench", "127.0.0.1", "cfg.apply", "")
 _CHANGES = change_summary.Summary("roles changed")  # an apply has this from its plan
 
@@ -120,9 +120,9 @@ async def opened(participants: roster.Roster, directory: pathlib.Path) -> Reques
     )
     ctx = RequestContext((await startup.open_mic(deps, store, memory)).ctx, participants)
     admissions = participants.admissions()
-    for start in range(0, len(admissions), _SEATS_AT_ONCE):
+    for start in range(0, len(admissions), _ADMISSIONS_PER_TXN):
         async with ctx.write_lock:
-            await ctx.commit(servers_admissions.change(ctx, admissions[start : start + _SEATS_AT_ONCE]))
+            await ctx.commit(servers_admissions.change(ctx, admissions[start : start + _ADMISSIONS_PER_TXN]))
     return ctx
 
 

@@ -63,15 +63,15 @@ async def pin(here: server_state.Home, store: port.Store) -> None:
     """
     while True:
         with contextlib.suppress(errors.TiercastError):  # no quorum, or no admission yet: tried again
-            seats = [membership.seat(member.member) for member in (await store.status()).members]
+            member_ids = [membership.parse_member(member.member) for member in (await store.status()).members]
             trust = await store.get(keys.TRUST)
-            for seat in seats:
-                item = None if seat is None else await store.get(keys.admission(seat.server))
-                if seat is not None and item is not None and trust is not None:
+            for member_id in member_ids:
+                item = None if member_id is None else await store.get(keys.admission(member_id.server))
+                if member_id is not None and item is not None and trust is not None:
                     ring = signing.Keyring.trusting(trust.value, here.identity.cluster)
                     admission = mirror.verify(item.value, ring)
                     assert isinstance(admission, mirror.SignedAdmission)
-                    here.own.pins[seat.server] = admission.content.names_key
+                    here.own.pins[member_id.server] = admission.content.names_key
         await anyio.sleep(PIN_S)
 
 
@@ -84,8 +84,8 @@ async def rotated(
     caller = context.Caller("root", f"{ctx.deps.server}, local", f"server.{what}", "")
     if what == "rotation":
         return rotate_keys.progress(ctx)
-    seats = [membership.seat(member.member) for member in (await store.status()).members]
-    members = [seat.server for seat in seats if seat is not None]
+    member_ids = [membership.parse_member(member.member) for member in (await store.status()).members]
+    members = [member_id.server for member_id in member_ids if member_id is not None]
     admissions = state_membership.by_name(ctx.state.content)
     coordinator_names = (parent.server for parent in topology.services(ctx.state.expanded, core_params.MIC))
     members += [admissions[name].server_id for name in coordinator_names if name in admissions]

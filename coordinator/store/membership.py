@@ -3,7 +3,7 @@
 The journal contains these ids, so the journal alone determines the members and their addresses. The members change
 only when the store is handed over to a new Raft group.
 
-Invariant: `seat(s.member) == s` for every `Seat` `s`.
+Invariant: `parse_member(s.member) == s` for every `MemberId` `s`.
 """
 
 import ipaddress
@@ -16,7 +16,7 @@ from coordinator import errors, names
 TOKEN_BYTES = 8
 
 
-class Seat(msgspec.Struct, frozen=True):
+class MemberId(msgspec.Struct, frozen=True):
     """The parts of a store member's id: a random token, the member's server and its address. The members of a
     store that has been handed over or moved have such ids.
     """
@@ -31,25 +31,25 @@ class Seat(msgspec.Struct, frozen=True):
         return f"{self.token}/{self.server}/{self.address}"
 
 
-def seat(member: str) -> Seat | None:
+def parse_member(member: str) -> MemberId | None:
     """Split a store member's id into its token, server and address. Return None if the id is only a token.
 
     A newly created, restored or recovered store has a single member, whose id is only a token. Members get full ids
     when the store is handed over or moved.
     """
     parts = member.split("/")
-    return Seat(parts[0], names.ServerId(parts[1]), parts[2]) if len(parts) == 3 else None
+    return MemberId(parts[0], names.ServerId(parts[1]), parts[2]) if len(parts) == 3 else None
 
 
-def seats(members: Iterable[str]) -> tuple[Seat, ...]:
+def parse_members(members: Iterable[str]) -> tuple[MemberId, ...]:
     """Parse the ids of a group's members. Raises `DamagedError` if an id has no server and address."""
-    result = {member: seat(member) for member in members}
-    invalid = [member for member, seat in result.items() if seat is None]
+    result = {member: parse_member(member) for member in members}
+    invalid = [member for member, member_id in result.items() if member_id is None]
     if invalid:
         raise errors.DamagedError(
             f"the id of the store member {invalid[0]} does not include a server id and an address"
         )
-    return tuple(seat for seat in result.values() if seat is not None)
+    return tuple(member_id for member_id in result.values() if member_id is not None)
 
 
 def wanted(text: str) -> dict[names.ServerName, str]:

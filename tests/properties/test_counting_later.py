@@ -105,10 +105,10 @@ class History:
             mirror.SignedRecord(b"record %d" % revision, record),
         ))  # fmt: skip
         if step["expelled"] != self._expelled(content):
-            seats = {name: "expelled" if name in step["expelled"] else "placed" for name in SHELLS}
+            members = {name: "expelled" if name in step["expelled"] else "placed" for name in SHELLS}
             content = content.take_all(tuple(
                 made().admission(name, 100 * self.seq + at, cluster.STATE(state), SITES[name])
-                for at, (name, state) in enumerate(seats.items())
+                for at, (name, state) in enumerate(members.items())
             ))  # fmt: skip
         request = {
             cluster.sid(name): convergence.TargetServer(

@@ -107,7 +107,7 @@ def test_an_ic_knows_and_reports_the_same(steps):
 
 
 NAMED = st.dictionaries(
-    st.sampled_from(["n1", "n2"] * 6 + [*cluster.SEATS, "unknown"]), st.integers(1, 6), max_size=3
+    st.sampled_from(["n1", "n2"] * 6 + [*cluster.MEMBERS, "unknown"]), st.integers(1, 6), max_size=3
 )
 
 

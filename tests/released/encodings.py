@@ -119,7 +119,7 @@ def _store_keys() -> dict[str, Any]:
     return {
         "key": [one.decode() for one in whole],
         "key of an item": [one.decode() for one in made],
-        "store member id": membership.Seat("token", SERVER, "127.0.0.1").member,
+        "store member id": membership.MemberId("token", SERVER, "127.0.0.1").member,
     }
 
 

@@ -35,7 +35,7 @@ ROLES = {
     ("ws", "n1"): "ws2",
     ("dc", "n1"): "dc2",
 }
-SEATS = {
+MEMBERS = {
     "c1": (STATE.PLACED, "central"),
     "c2": (STATE.PLACED, "central"),
     "n1": (STATE.PLACED, "north"),
@@ -93,8 +93,8 @@ class Cluster:
         trust = signing.TrustBody(1, 2, (self.signer.unendorsed(),), (self.authority.ca_pem,), (sid("r1"),))
         self.trust = mirror.SignedTrust(self.signer.sign("trust", objects.encode(trust)), trust)
         self.admissions = {
-            sid(name): self.admission(name, number, *seat)
-            for number, (name, seat) in enumerate(SEATS.items(), 1)
+            sid(name): self.admission(name, number, *member)
+            for number, (name, member) in enumerate(MEMBERS.items(), 1)
         }
         self.content = self.issued(1)
 
@@ -144,7 +144,7 @@ class Cluster:
         expanded = expansion.expand(document())
         request = {
             sid(name): convergence.TargetServer(names.ServerName(name), names.SiteName(site))
-            for name, (state, site) in SEATS.items()
+            for name, (state, site) in MEMBERS.items()
             if state is STATE.PLACED and name != "r1"
         }
         return master.Served(self.content, expanded, names.RolloutId("r1"), request)
@@ -232,7 +232,7 @@ __all__ = [
     "KINDS",
     "NODE",
     "ROLES",
-    "SEATS",
+    "MEMBERS",
     "STATE",
     "Cluster",
     "come",

@@ -112,7 +112,7 @@ def test_a_relay_reports_only_existing_servers_of_its_own_site(made: cluster.Clu
     cluster.hear(served, 1, messages.Rollup(1, True, rows))
     picture = served.convergence
     assert [server for server, facts in picture.facts.items() if facts.links] == [cluster.sid("n2")]
-    assert len(picture.facts) <= len(cluster.SEATS)
+    assert len(picture.facts) <= len(cluster.MEMBERS)
     assert picture.summary.ready == 1
 
 

@@ -42,8 +42,8 @@ def made() -> cluster.Cluster:
     """Add the servers h0, h1, ... to the site `north` for the attackers."""
     plain = cluster.Cluster()
     for number in range(40):
-        seat = plain.admission(f"h{number}", 100 + number, cluster.STATE.PLACED, "north")
-        plain.admissions[seat.content.server_id] = seat
+        member = plain.admission(f"h{number}", 100 + number, cluster.STATE.PLACED, "north")
+        plain.admissions[member.content.server_id] = member
     plain.content = plain.issued(1)
     return plain
 

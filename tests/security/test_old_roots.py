@@ -181,10 +181,11 @@ class Member:
     """One member of a store at its port, and the other one as it comes to it."""
 
     def __init__(self, directory: pathlib.Path, rotation: Rotation) -> None:
-        seats = [
-            membership.Seat(f"t{number}", server, ADDRESS) for number, server in enumerate((PARENT, CHILD), 1)
+        members = [
+            membership.MemberId(f"t{number}", server, ADDRESS)
+            for number, server in enumerate((PARENT, CHILD), 1)
         ]
-        self.members = tuple(one.member for one in seats)
+        self.members = tuple(one.member for one in members)
         self.rotation = rotation
         self.own = rotation.own(rotation.new, PARENT)
         first = rotation.old.first_trust()

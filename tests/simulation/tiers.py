@@ -129,9 +129,9 @@ class MasterProcess(process.Process):
         env: process.ProcessEnv,
         node: nodes.NodeProcess,
         wanted: roles.WantedRole,
-        seat: coordinator_model.CoordinatorModel,
+        model: coordinator_model.CoordinatorModel,
     ) -> None:
-        self.model = seat
+        self.model = model
         self._done: Callable[[], None] | None = None
         self._numbers = 0
         self.pending: dict[int, float] = {}
@@ -144,13 +144,13 @@ class MasterProcess(process.Process):
         self.reports: dict[str, str] = {}
         """What ICs answered about what is prepared."""
         server = names.ServerId(f"id-{wanted.server}")
-        seat.change_leader()
-        served = seat.served()
-        made = master.Master(coordinator_model.CLUSTER, server, served, seat.shelf)
+        model.change_leader()
+        served = model.served()
+        made = master.Master(coordinator_model.CLUSTER, server, served, model.shelf)
         super().__init__(env, wanted.server, server, made, None)
         env.network.listen(wanted.address, limits.PORT_MIC, self)
         self.call(lambda now: made.serve(served, now))
-        made.convergence.seen(seat.seen, self.now, self.env.wall)
+        made.convergence.seen(model.seen, self.now, self.env.wall)
         self._breathe()
         self._poll()
 

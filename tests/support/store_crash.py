@@ -122,8 +122,8 @@ class Place:
         assert found.members == handover.decode(self.file.read_bytes()).members, (
             "the file names another group"
         )
-        seats = {(one.server, one.address) for one in membership.seats(found.members)}
-        assert {address for _server, address in seats} == set(ADDRESSES.values())
+        members = {(one.server, one.address) for one in membership.parse_members(found.members)}
+        assert {address for _server, address in members} == set(ADDRESSES.values())
         marks = {item.key: item.value for item in image.items if item.key.startswith(b"/mark/")}
         assert marks == {b"/mark/%d" % number: b"%d" % number for number in range(MARKS)}, "keys are gone"
         assert not image.state.sealed

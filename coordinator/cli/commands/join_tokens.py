@@ -307,8 +307,8 @@ def _send_change(
     if structured is not None:
         console.say(structured)
         return None
-    seat = answer.as_(servers.Seat)
+    membership = answer.as_(servers.Seat)
     if form == "name":
-        console.say(seat.server)
+        console.say(membership.server)
         return None
-    return seat
+    return membership

@@ -220,19 +220,22 @@ async def members(ctx: context.RequestContext) -> frozenset[names.ServerName]:
     """
     move = await prepare.ready(ctx)
     if move is not None:
-        return frozenset(ctx.state.content.admissions[seat.server].content.name for seat in move.seats)
+        return frozenset(
+            ctx.state.content.admissions[store_member.server].content.name
+            for store_member in move.new_members
+        )
     status = await ctx.store.status()
     admissions = ctx.state.content.admissions
     if status.shared:
         return await _external_store_servers(ctx)
-    seats = [membership.seat(member.member) for member in status.members]
+    store_members = [membership.parse_member(member.member) for member in status.members]
     result = set()
-    for seat in seats:
-        admitted = None if seat is None else admissions.get(seat.server)
-        if seat is None:
+    for store_member in store_members:
+        admitted = None if store_member is None else admissions.get(store_member.server)
+        if store_member is None:
             result.add(ctx.deps.server)
         else:
-            result.add(names.ServerName(seat.server) if admitted is None else admitted.content.name)
+            result.add(names.ServerName(store_member.server) if admitted is None else admitted.content.name)
     return frozenset(result)
 
 

@@ -28,7 +28,7 @@ from coordinator.mic.state import keys, membership, moves
 from coordinator.propagation import operations
 from coordinator.propagation.protocol import messages, objects, orders
 from coordinator.store import commands, port
-from coordinator.store import membership as seats
+from coordinator.store import membership as store_membership
 from coordinator.trust import sealing
 
 SILENT_S = 2.0  # the change waits for an existing member that the leader has not heard from for longer
@@ -130,7 +130,11 @@ async def decision(
     if move is None or not _leads_to(move, by_id):
         _check_quorum(present, by_id)
         return ()
-    new = [seat.server for seat in move.seats if seat.server not in present.addresses]
+    new = [
+        store_member.server
+        for store_member in move.new_members
+        if store_member.server not in present.addresses
+    ]
     key_writes = await _encrypt_keys_for(ctx, new)
     decided = msgspec.structs.replace(move, decided=True)
     operations: list[commands.Operation] = [
@@ -138,7 +142,9 @@ async def decision(
         commands.put(keys.MOVE, msgspec.msgpack.encode(decided)),
     ]
     if move.external:
-        operations += [commands.put(keys.member(seat.server), b"") for seat in move.seats]
+        operations += [
+            commands.put(keys.member(store_member.server), b"") for store_member in move.new_members
+        ]
     else:
         operations.append(commands.delete(keys.LEASE))  # the next MIC need not wait for its end
     _LOG.info("the store moves", members=len(move.members))
@@ -184,8 +190,10 @@ async def _current_members(ctx: context.RequestContext) -> _CurrentMembers:
         return _CurrentMembers(servers or {ctx.deps.server_id: ""}, status)
     addresses: dict[names.ServerId, str] = {}
     for member in status.members:
-        seat = seats.seat(member.member)
-        addresses[ctx.deps.server_id if seat is None else seat.server] = "" if seat is None else seat.address
+        store_member = store_membership.parse_member(member.member)
+        addresses[ctx.deps.server_id if store_member is None else store_member.server] = (
+            "" if store_member is None else store_member.address
+        )
     return _CurrentMembers(addresses, status)
 
 
@@ -202,12 +210,14 @@ def _non_members(move: moves.Move | None, present: _CurrentMembers) -> tuple[nam
     """Return the servers that may still have a copy of the store from an uncommitted move. The store's current
     members are excluded.
     """
-    servers = () if move is None else (*(seat.server for seat in move.seats), *move.former)
+    servers = (
+        () if move is None else (*(store_member.server for store_member in move.new_members), *move.former)
+    )
     return tuple(server for server in dict.fromkeys(servers) if server not in present.addresses)
 
 
 def _leads_to(move: moves.Move, wanted: Mapping[names.ServerId, str]) -> bool:
-    return {seat.server: seat.address for seat in move.seats} == dict(wanted)
+    return {store_member.server: store_member.address for store_member in move.new_members} == dict(wanted)
 
 
 async def _encrypt_keys_for(
@@ -233,12 +243,14 @@ async def _begin_move(
     The servers in `abandoned` still have data from an earlier move. They are recorded as former members, so that
     they delete that data.
     """
-    new_seats = [
-        seats.Seat(ctx.deps.random.token(seats.TOKEN_BYTES), server, address)
+    new_members = [
+        store_membership.MemberId(ctx.deps.random.token(store_membership.TOKEN_BYTES), server, address)
         for server, address in sorted(wanted.items())
     ]
     former = tuple(server for server in (*present.addresses, *abandoned) if server not in wanted)
-    move = moves.Move(tuple(seat.member for seat in new_seats), former, external=present.status.shared)
+    move = moves.Move(
+        tuple(store_member.member for store_member in new_members), former, external=present.status.shared
+    )
     puts: tuple[commands.Put, ...] = (commands.put(keys.MOVE, msgspec.msgpack.encode(move)),)
     if move.external:  # there the store itself is not copied, and the keys go first
         puts += await _encrypt_keys_for(ctx, [server for server in wanted if server not in present.addresses])
@@ -260,16 +272,20 @@ async def _pending_reasons(
     """
     result = []
     status_by_server = {_server(one): one for one in present.status.members}
-    for seat in move.seats:
-        name = ctx.state.content.admissions[seat.server].content.name
-        current_address = present.addresses.get(seat.server)
-        if current_address is None or (current_address not in {"", seat.address} and len(move.members) > 1):
-            problem = await _advance_copy(ctx, seat)
-        elif seat.server == ctx.deps.server_id:
-            problem = await _check_own_member(ctx, move, seat)
+    for store_member in move.new_members:
+        name = ctx.state.content.admissions[store_member.server].content.name
+        current_address = present.addresses.get(store_member.server)
+        if current_address is None or (
+            current_address not in {"", store_member.address} and len(move.members) > 1
+        ):
+            problem = await _advance_copy(ctx, store_member)
+        elif store_member.server == ctx.deps.server_id:
+            problem = await _check_own_member(ctx, move, store_member)
         else:
             problem = (
-                "" if move.external else _member_problem(present.status, status_by_server.get(seat.server))
+                ""
+                if move.external
+                else _member_problem(present.status, status_by_server.get(store_member.server))
             )
         if problem:
             result.append(f"{name} {problem}")
@@ -285,10 +301,14 @@ async def followers(ctx: context.RequestContext, move: moves.Move, *, late: bool
     if move.external:
         return ()
     known, result = ctx.state.content.admissions, []
-    for seat in move.seats:
-        if seat.server != ctx.deps.server_id and not _runs_mic(ctx, seat.server):
-            name = known[seat.server].content.name if seat.server in known else seat.server
-            problem = await order(ctx, seat.server, seat.address) if late else ""
+    for store_member in move.new_members:
+        if store_member.server != ctx.deps.server_id and not _runs_mic(ctx, store_member.server):
+            name = (
+                known[store_member.server].content.name
+                if store_member.server in known
+                else store_member.server
+            )
+            problem = await order(ctx, store_member.server, store_member.address) if late else ""
             result.append(
                 f"{name} does not run its store member yet" + (f": it {problem}" if problem else "")
             )
@@ -310,19 +330,21 @@ def _runs_mic(ctx: context.RequestContext, server: names.ServerId) -> bool:
     )
 
 
-async def _check_own_member(ctx: context.RequestContext, move: moves.Move, seat: seats.Seat) -> str:
+async def _check_own_member(
+    ctx: context.RequestContext, move: moves.Move, store_member: store_membership.MemberId
+) -> str:
     if len(move.members) == 1 or ctx.deps.copies is None or move.external:
         return ""
     try:
-        await ctx.deps.copies.answer_knocks(seat.address)
+        await ctx.deps.copies.answer_knocks(store_member.address)
     except errors.UnreachableError as problem:
         return problem.message
     return ""
 
 
 def _server(member: port.MemberStatus) -> names.ServerId | None:
-    seat = seats.seat(member.member)
-    return None if seat is None else seat.server
+    store_member = store_membership.parse_member(member.member)
+    return None if store_member is None else store_member.server
 
 
 def _member_problem(status: port.StoreStatus, member: port.MemberStatus | None) -> str:
@@ -337,10 +359,10 @@ def _member_problem(status: port.StoreStatus, member: port.MemberStatus | None) 
     return "" if status.committed - member.matched < LAG else "has a store member that is lagging behind"
 
 
-async def _advance_copy(ctx: context.RequestContext, seat: seats.Seat) -> str:
-    progress = None if ctx.deps.copies is None else ctx.deps.copies.taking(seat.server)
+async def _advance_copy(ctx: context.RequestContext, store_member: store_membership.MemberId) -> str:
+    progress = None if ctx.deps.copies is None else ctx.deps.copies.taking(store_member.server)
     if progress is None:
-        return await order(ctx, seat.server, seat.address) or "is starting to copy the store"
+        return await order(ctx, store_member.server, store_member.address) or "is starting to copy the store"
     if progress.trouble:
         return f"cannot copy the store yet: {progress.trouble}"
     if progress.whole or progress.behind == 0:
@@ -403,7 +425,11 @@ async def fact(ctx: context.RequestContext, _goal: model.Document) -> Mapping[st
     report the future members instead. The result has the single key `migration.mic.FACT`.
     """
     move, present = await ready(ctx), await _current_members(ctx)
-    addresses = present.addresses if move is None else {seat.server: seat.address for seat in move.seats}
+    addresses = (
+        present.addresses
+        if move is None
+        else {store_member.server: store_member.address for store_member in move.new_members}
+    )
     if present.status.shared:
         addresses = dict.fromkeys(addresses, "")
     known = ctx.state.content.admissions

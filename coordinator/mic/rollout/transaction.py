@@ -274,8 +274,10 @@ class Transaction:
             unconfirmed=unconfirmed,
             window=window,
         )
-        seated = admissions.signed(ctx, membership.seated(before.content, expanded))
-        content = before.content.take_all((signed, target, *seated))
+        assigned_admissions = admissions.signed(
+            ctx, membership.updates_on_activation(before.content, expanded)
+        )
+        content = before.content.take_all((signed, target, *assigned_admissions))
         self._supersede_active(concerned)
         self._update(content=content, body=document.body, expanded=expanded, prepared=None)
         self._rename_holds(identities.renamed_sites(before.expanded, expanded))
@@ -297,7 +299,7 @@ class Transaction:
             frozenset((*await plan.held(ctx), *pending.still_running(ctx), *self._needed_revisions())),
         )
         member_changes = await store_members.decision(ctx, expanded)
-        self.operations += (*admissions.puts(tuple(seated)), *pruned, *member_changes)
+        self.operations += (*admissions.puts(tuple(assigned_admissions)), *pruned, *member_changes)
         self._moves_store = store_members.leaves(member_changes)
         self._removes_entry = self.caller is not None and _removes_entry(expanded, self.caller)
         self.detail = f"revision {record.revision}{self._trace}: {record.message}".removesuffix(": ")

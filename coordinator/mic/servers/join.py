@@ -271,7 +271,7 @@ async def accept(
         ctx.may_change()
         admission = _by_id(ctx, request.server)
         if admission.name == name:
-            return _seat(admission)
+            return _membership_view(admission)
         if not membership.is_unnamed(admission.name):
             raise errors.ConflictError(
                 f"cannot give server {admission.server_id} the name {name}, because it is already named {admission.name}"
@@ -287,7 +287,7 @@ async def accept(
         )
         new = membership.numbered(ctx.state.content, (renamed,))
         await ctx.commit(admissions.change(ctx, new, caller, f"server {admission.server_id} is named {name}"))
-        return _seat(new[0])
+        return _membership_view(new[0])
 
 
 def _by_id(ctx: context.RequestContext, wanted: str) -> objects.Admission:
@@ -310,5 +310,5 @@ def _by_id(ctx: context.RequestContext, wanted: str) -> objects.Admission:
     return matches[0]
 
 
-def _seat(admission: objects.Admission) -> servers.Seat:
+def _membership_view(admission: objects.Admission) -> servers.Seat:
     return servers.Seat(admission.server_id, admission.name, admission.state.value, admission.site)

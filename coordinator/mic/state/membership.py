@@ -91,7 +91,9 @@ class TargetsCache:
         return self._targets
 
 
-def seated(content: mirror.Content, expanded: expansion.Expanded) -> tuple[objects.Admission, ...]:
+def updates_on_activation(
+    content: mirror.Content, expanded: expansion.Expanded
+) -> tuple[objects.Admission, ...]:
     """Return the membership records that must be updated when a document becomes active, each with a new serial
     number.
 

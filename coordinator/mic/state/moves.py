@@ -29,8 +29,8 @@ class Move(msgspec.Struct, frozen=True, array_like=True):
     """Whether the store is in etcd, in which case only the leadership moves."""
 
     @property
-    def seats(self) -> tuple[membership.Seat, ...]:
-        return membership.seats(self.members)
+    def new_members(self) -> tuple[membership.MemberId, ...]:
+        return membership.parse_members(self.members)
 
     def begun(self, members: tuple[str, ...]) -> bool:
         """Return whether the store is already running with the new members of this move. `members` lists the ids of

@@ -162,7 +162,9 @@ class StoreMove:
 
     def stays(self) -> bool:
         """Return whether this server is a member of the new Raft group to which the store is moving."""
-        return self._ended is not None and next_group.seat_of(self._ended.members, self._me) is not None
+        return (
+            self._ended is not None and next_group.member_on_server(self._ended.members, self._me) is not None
+        )
 
     def make(self, random: effects.Random) -> None:
         """Create this server's member of the new Raft group, next to the old member's directory. The call blocks.
@@ -192,7 +194,7 @@ class StoreMove:
         """Return the new members that have not yet reported a complete copy of the store. Return an empty tuple if
         the new Raft group can start.
         """
-        servers = [seat.server for seat in self._seats()]
+        servers = [member_id.server for member_id in self._next_members()]
         missing = tuple(
             server for server in servers if server != self._me and not self._has_complete_copy(server)
         )
@@ -202,8 +204,8 @@ class StoreMove:
         self._since = self._since or self._clock.monotonic()
         return missing if self._clock.monotonic() < self._since + ALL_S else ()
 
-    def _seats(self) -> tuple[membership.Seat, ...]:
-        return () if self._ended is None else membership.seats(self._ended.members)
+    def _next_members(self) -> tuple[membership.MemberId, ...]:
+        return () if self._ended is None else membership.parse_members(self._ended.members)
 
     def _has_complete_copy(self, server: names.ServerId) -> bool:
         progress = self.copies.taking(server)
@@ -225,7 +227,7 @@ class StoreMove:
         """
         if now is not None and not self._over:
             return now
-        alone = self._ended is None or {seat.server for seat in self._seats()} == {self._me}
+        alone = self._ended is None or {member_id.server for member_id in self._next_members()} == {self._me}
         self.waits = not self._over and not alone and bool(self.waits_for())
         if self._over or alone or self.waits:
             return None

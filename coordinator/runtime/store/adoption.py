@@ -208,7 +208,9 @@ def _corrected_admissions(
     or this server's key. The key may be older than the record if the server renewed it after the backup.
     """
     own_key = certificates.key_digest(certificates.private_key(identity.key_pem).public_key())
-    changed = {admission.server_id: admission for admission in servers.seated(content, expanded)}
+    changed = {
+        admission.server_id: admission for admission in servers.updates_on_activation(content, expanded)
+    }
     for server, signed in content.admissions.items():
         admission = changed.get(server, signed.content)
         if server in revoked and admission.state is not objects.AdmissionState.EXPELLED:

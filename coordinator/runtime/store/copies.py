@@ -276,8 +276,8 @@ async def refusal(reads: Reads, cluster: names.ClusterId, peer: peers.PeerIdenti
     admission_item = await reads(keys.admission(peer.server_id))
     if item is None or trust is None or admission_item is None:
         return "no move of the store is in progress"
-    seats = moves.MOVE.decode(item.value).seats
-    if peer.server_id not in {seat.server for seat in seats}:
+    member_ids = moves.MOVE.decode(item.value).new_members
+    if peer.server_id not in {member_id.server for member_id in member_ids}:
         return "the store is not moving to this server"
     ring = signing.Keyring.trusting(trust.value, cluster)
     signed = mirror.verify(admission_item.value, ring)

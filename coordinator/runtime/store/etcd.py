@@ -175,12 +175,12 @@ def share(
         return servers
 
     servers = done(used, home.identity.cluster, act)
-    seats = [
-        membership.Seat(ground.random.token(membership.TOKEN_BYTES), servers[name], address)
+    member_ids = [
+        membership.MemberId(ground.random.token(membership.TOKEN_BYTES), servers[name], address)
         for name, address in wanted.items()
     ]
     if output is not None:
-        handover.write(home, output, tuple(seat.member for seat in seats), b"", used)
+        handover.write(home, output, tuple(member_id.member for member_id in member_ids), b"", used)
         yield f"written   {output}: contains private keys; copy it to the other servers over a secure channel"
     for name in wanted:
         yield f"member    {name}"

@@ -128,7 +128,14 @@ def hand_over(
     if output is not None:
         write(home, output, members, data)
         yield f"written   {output}: contains private keys; copy it to the other members over a secure channel"
-    own = next((seat for seat in membership.seats(members) if seat.server == home.identity.server_id), None)
+    own = next(
+        (
+            member_id
+            for member_id in membership.parse_members(members)
+            if member_id.server == home.identity.server_id
+        ),
+        None,
+    )
     if own is not None:
         begin(ground, home.identity.cluster, own.member, members, data)
     aside = ground.layout.root / f"store.before-{_short(image.identity.member)}"
@@ -164,13 +171,13 @@ async def _seal_and_snapshot(
         # Do not check the files instead: their last entry may be a seal that no majority accepted and that was
         # discarded.
         if not store.sealed:
-            seats = [
-                membership.Seat(env.random.token(membership.TOKEN_BYTES), servers[name], address)
+            member_ids = [
+                membership.MemberId(env.random.token(membership.TOKEN_BYTES), servers[name], address)
                 for name, address in wanted.items()
             ]
-            await store.seal(tuple(seat.member for seat in seats))
+            await store.seal(tuple(member_id.member for member_id in member_ids))
         members = store.sealed
-        items = {(seat.server, seat.address) for seat in membership.seats(members)}
+        items = {(member_id.server, member_id.address) for member_id in membership.parse_members(members)}
         if items != {(servers[name], address) for name, address in wanted.items()}:
             raise errors.RefusedError(
                 f"a handover of the store to other members has already started ({', '.join(members)})",
@@ -184,8 +191,12 @@ async def _seal_and_snapshot(
 def _named_members(image: files.Image) -> set[tuple[names.ServerName, str]]:
     """Return the server name and address of each current member that has a membership record."""
     by_id = {admission.content.server_id: admission.content.name for admission in _admissions(image)}
-    seats = [membership.seat(member) for member in image.identity.members]
-    return {(by_id[seat.server], seat.address) for seat in seats if seat is not None and seat.server in by_id}
+    member_ids = [membership.parse_member(member) for member in image.identity.members]
+    return {
+        (by_id[member_id.server], member_id.address)
+        for member_id in member_ids
+        if member_id is not None and member_id.server in by_id
+    }
 
 
 def _admissions(image: files.Image) -> list[mirror.SignedAdmission]:
@@ -292,19 +303,19 @@ def join(ground: StoreEnv, content: HandOver) -> Iterator[str]:
     """
     home = server_state.load(ground.layout, ground.clock)
     cluster = home.identity.cluster
-    seats = membership.seats(content.members)
-    own = next((seat for seat in seats if seat.server == home.identity.server_id), None)
+    member_ids = membership.parse_members(content.members)
+    own = next((member_id for member_id in member_ids if member_id.server == home.identity.server_id), None)
     if content.cluster != cluster or own is None:
         raise errors.IdentityError("the handover file does not list this server as a member of the store")
     _take_authority(home, content)
     if content.etcd is not None:
         engine.save(home.root, content.etcd)
-        yield f"etcd      {content.etcd.address}, for {len(seats)} servers"
+        yield f"etcd      {content.etcd.address}, for {len(member_ids)} servers"
         return
     if _clear_store_directory(ground, cluster, own.member):
         begin(ground, cluster, own.member, content.members, content.snapshot)
         member_setup.rename(ground.next, ground.layout.store)
-    yield f"member    {own.member} of {len(seats)}"
+    yield f"member    {own.member} of {len(member_ids)}"
 
 
 def _clear_store_directory(env: StoreEnv, cluster: names.ClusterId, member: str) -> bool:

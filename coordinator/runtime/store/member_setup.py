@@ -117,18 +117,18 @@ def group_of(identity: journal.Identity, here: server_state.Home, clock: effects
     """Return the addresses and TLS settings for this store member's connections to the other members. Raises
     `DamagedError` if a member id is invalid, and `IdentityError` if the member belongs to another server.
     """
-    seats = membership.seats(identity.members)
-    own = membership.seat(identity.member)
+    member_ids = membership.parse_members(identity.members)
+    own = membership.parse_member(identity.member)
     if own is None or own.server != here.identity.server_id:
         raise errors.IdentityError(
             f"the store member {identity.member} belongs to another server (this server is "
             f"{here.identity.server_id})"
         )
     return transport.Group(
-        {seat.member: (seat.address, limits.PORT_RAFT) for seat in seats},
+        {member_id.member: (member_id.address, limits.PORT_RAFT) for member_id in member_ids},
         lambda: here.own.server,
         lambda: here.own.client,
-        _identify(here, {seat.server: seat.member for seat in seats}, clock),
+        _identify(here, {member_id.server: member_id.member for member_id in member_ids}, clock),
     )
 
 

@@ -70,9 +70,11 @@ class Ended:
         return watch.scan(self._source.state, watch.Wanted(prefix, limit, after, between))
 
 
-def seat_of(members: Iterable[str], server: names.ServerId) -> membership.Seat | None:
+def member_on_server(members: Iterable[str], server: names.ServerId) -> membership.MemberId | None:
     """Return the store member among `members` that runs on `server`, or None if there is none."""
-    return next((seat for seat in membership.seats(members) if seat.server == server), None)
+    return next(
+        (member_id for member_id in membership.parse_members(members) if member_id.server == server), None
+    )
 
 
 @contextlib.contextmanager
@@ -111,7 +113,7 @@ def create(
     """
     with alone(layout, wait=False):
         member_setup.finish(layout.store)
-        own = seat_of(ended.sealed, server)
+        own = member_on_server(ended.sealed, server)
         if own is not None and _stored_member(layout) == own.member:
             return
         make(layout, cluster, server, ended, random)
@@ -131,7 +133,7 @@ def make(
     next to the local store. Raises `IdentityError` if the new group has no member on this server, and `OSError` if
     the files cannot be written.
     """
-    own = seat_of(ended.sealed, server)
+    own = member_on_server(ended.sealed, server)
     if own is None:
         raise errors.IdentityError("the store's new Raft group has no member on this server")
     next_directory = member_setup.next_to(layout.store)
@@ -146,7 +148,7 @@ def place(layout: settings.Layout, server: names.ServerId, ended: mvcc.State) ->
     """Move the old store member's directory aside, and put the new member that `make` created in its place. The old
     member must be closed. Raises `OSError` on failure.
     """
-    own = seat_of(ended.sealed, server)
+    own = member_on_server(ended.sealed, server)
     assert own is not None, "`make` has checked that this server is a member"
     if layout.store.exists():
         aside = _aside(layout, own.member)

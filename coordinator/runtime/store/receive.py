@@ -173,13 +173,13 @@ class Receiving:
             item = None if state is None else state.keys.get(keys.MOVE)
             if state is not None and item is not None:
                 trouble = _space_problem(self._layout.root, NEEDED * state.size_bytes + SPARE_BYTES)
-                seats = moves.MOVE.decode(item.value).seats
-                if len(seats) > 1 and not trouble:
+                member_ids = moves.MOVE.decode(item.value).new_members
+                if len(member_ids) > 1 and not trouble:
                     try:
                         listening = listening or await knock.listen(
                             self._order.address, limits.PORT_RAFT, self._here.own
                         )
-                        await self._check_connectivity(seats)
+                        await self._check_connectivity(member_ids)
                     except errors.TiercastError as problem:
                         trouble = problem.message
                 self._trouble = trouble
@@ -191,13 +191,15 @@ class Receiving:
         if listening is not None:
             listening.close()
 
-    async def _check_connectivity(self, seats: tuple[membership.Seat, ...]) -> None:
+    async def _check_connectivity(self, member_ids: tuple[membership.MemberId, ...]) -> None:
         """Check the connection to each other new member. Raises `UnreachableError` if a member does not respond,
         and `IdentityError` if another server responds in its place.
         """
-        for seat in seats:
-            if seat.server != self._here.identity.server_id:
-                await knock.knock((seat.address, limits.PORT_RAFT), self._here.own, seat.server, self._local)
+        for member_id in member_ids:
+            if member_id.server != self._here.identity.server_id:
+                await knock.knock(
+                    (member_id.address, limits.PORT_RAFT), self._here.own, member_id.server, self._local
+                )
 
     def _save_copy(self) -> None:
         """Save the authority keys, and create this server's member of the new Raft group from the completed copy.
@@ -227,12 +229,12 @@ class Receiving:
         member cannot be created.
         """
         own = self._here.identity
-        seat = next_group.seat_of(message.members, own.server_id)
-        if seat is None:
+        member_id = next_group.member_on_server(message.members, own.server_id)
+        if member_id is None:
             raise errors.IdentityError("the store's new Raft group has no member on this server")
         if message.authority:
             self._take_authority(message.authority)
-        identity = journal.Identity(own.cluster, seat.member, message.members)
+        identity = journal.Identity(own.cluster, member_id.member, message.members)
         next_group.begin_late(self._layout, identity, clock.SystemRandom())
         self._whole, self._trouble = True, ""
 

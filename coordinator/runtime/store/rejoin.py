@@ -68,8 +68,8 @@ def _identity(at: handover.StoreEnv) -> journal.Identity:
 def _identity_from_file(home: server_state.Home, file: pathlib.Path) -> journal.Identity:
     """Read the member's identity from a file that `tiercast store members` wrote."""
     content = handover.decode(file.read_bytes())
-    seats = () if content.etcd is not None else membership.seats(content.members)
-    own = next((one for one in seats if one.server == home.identity.server_id), None)
+    member_ids = () if content.etcd is not None else membership.parse_members(content.members)
+    own = next((one for one in member_ids if one.server == home.identity.server_id), None)
     if content.cluster != home.identity.cluster or own is None:
         raise errors.IdentityError("the handover file does not list this server as a member of the store")
     return journal.Identity(names.ClusterId(content.cluster), own.member, content.members)

@@ -68,8 +68,8 @@ class RaftStore:
         return self._replica.state.keys.get(key)
 
     def has_failed(self, server: names.ServerId) -> bool:
-        seats = (membership.seat(name) for name in self.group)
-        members = [seat.member for seat in seats if seat is not None and seat.server == server]
+        parsed_ids = (membership.parse_member(name) for name in self.group)
+        members = [parsed.member for parsed in parsed_ids if parsed is not None and parsed.server == server]
         return any(self._member.has_failed(name) for name in members)
 
     def restart_lease_timers(self) -> None:

@@ -286,8 +286,8 @@ def test_a_server_without_a_name_waits_until_it_is_given_one() -> None:
         request = servers.Accept(grant.server_id[:6] + "x", "n1")
         assert (await world.ask(served, Verb.ACCEPT, request))[0] == "not_found"
         request = servers.Accept(grant.server_id, "n1")
-        code, seat = await world.ask(served, Verb.ACCEPT, request)
-        assert (code, seat["server"], seat["state"], seat["site"]) == ("", "n1", "placed", "north")
+        code, member = await world.ask(served, Verb.ACCEPT, request)
+        assert (code, member["server"], member["state"], member["site"]) == ("", "n1", "placed", "north")
         assert (await world.ask(served, Verb.ACCEPT, request))[0] == ""
         assert mic_world.state_of(served, "n1") is State.PLACED
         again = servers.Accept(grant.server_id, "n9")
@@ -373,8 +373,8 @@ def test_an_expelled_server_is_out_and_its_name_is_free() -> None:
         served, tree = await world.open()
         machine, grant = await joined(world, served, "n1")
         tree.connect(grant.server_id)
-        code, seat = await world.ask(served, Verb.EXPEL, servers.Expel(server="n1", reason="stolen"))
-        assert (code, seat["state"], seat["server_id"]) == ("", "expelled", grant.server_id)
+        code, member = await world.ask(served, Verb.EXPEL, servers.Expel(server="n1", reason="stolen"))
+        assert (code, member["state"], member["server_id"]) == ("", "expelled", grant.server_id)
         content = served.ctx.state.content
         assert grant.server_id in content.trust.content.revoked
         assert content.admissions[grant.server_id].content.state is State.EXPELLED

@@ -74,7 +74,7 @@ class Site:
         self._seq = 0
 
 
-def seat(served: service.Mic, server: names.ServerId) -> base.ServerView:
+def server_view(served: service.Mic, server: names.ServerId) -> base.ServerView:
     (found,) = [one for one in unplaced.views(served.ctx) if one.id == server]
     return found
 
@@ -87,12 +87,12 @@ async def test_an_unassigned_server_behind_a_relay_is_shown_connected_responds_a
         site, at = Site(served, tree), served.ctx
         await site.begin(world)
         server = await world.enroll(served, "n9")
-        assert (seat(served, server).linked, seat(served, server).reason) == (
+        assert (server_view(served, server).linked, server_view(served, server).reason) == (
             False,
             "not listed in the document",
         )
         site.tell(messages.Row(server, True, None, "certificate expired"))
-        shown = seat(served, server)
+        shown = server_view(served, server)
         assert shown.linked
         assert (
             shown.reason
@@ -107,7 +107,7 @@ async def test_an_unassigned_server_behind_a_relay_is_shown_connected_responds_a
         assert not await rotate_keys.retire(at)
         site.tell(messages.Row(server, True, holding(served, server, 1)))
         site.go()  # its last report remains valid
-        assert not seat(served, server).linked
+        assert not server_view(served, server).linked
         assert await rotate_keys.retire(at)
 
 
@@ -140,12 +140,12 @@ async def test_a_full_table_without_it_and_one_that_is_out_show_no_link() -> Non
         await site.begin(world)
         server = await world.enroll(served, "n9")
         site.tell(messages.Row(server, True, None))
-        assert seat(served, server).linked
+        assert server_view(served, server).linked
         site.tell(full=True)
-        assert not seat(served, server).linked
+        assert not server_view(served, server).linked
         site.tell(messages.Row(server, True, None))
         site.tell(messages.Row(server, False, None))
-        assert not seat(served, server).linked
+        assert not server_view(served, server).linked
         site.tell(messages.Row(server, True, None))
         request = servers.Expel(server="n9")
         code, answer = await world.ask(served, base.Verb.EXPEL, request)
@@ -163,7 +163,7 @@ async def test_linked_to_mic_itself_it_says_so() -> None:
     async with world.running() as (served, tree):
         server = await world.enroll(served, "n9")
         tree.connect(server)
-        assert seat(served, server).reason == f"not listed in the document; {unplaced.DIRECTLY}"
+        assert server_view(served, server).reason == f"not listed in the document; {unplaced.DIRECTLY}"
 
 
 def test_an_ic_tells_of_a_parked_server_and_carries_its_request_for_a_certificate() -> None:

@@ -18,7 +18,7 @@ from tests.support import mic_world
 
 pytestmark = pytest.mark.anyio
 
-NEXT = (membership.Seat("t1", names.ServerId("s1"), "10.1.0.12").member,)
+NEXT = (membership.MemberId("t1", names.ServerId("s1"), "10.1.0.12").member,)
 DECIDED = port.KeyValue(keys.MOVE, msgspec.msgpack.encode(moves.Move(NEXT, (), decided=True)), 1, 1, 1)
 
 

@@ -82,7 +82,7 @@ async def test_a_member_of_the_store_must_hold_the_key_that_its_admission_names(
         root.write(authority.TRUST_FILE, world.authority.first_trust())
         here = server_state.load(layout, world.clock)
         members = tuple(
-            membership.Seat(f"t{number}", server, f"127.0.0.{number}").member
+            membership.MemberId(f"t{number}", server, f"127.0.0.{number}").member
             for number, server in enumerate((mic_world.FIRST, second), 1)
         )
         group = member_setup.group_of(

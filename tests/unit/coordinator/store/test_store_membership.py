@@ -11,11 +11,11 @@ from tests.support import mic_world
 
 def test_member_id_contains_the_server_and_address() -> None:
     for address in ("10.1.0.11", "fd00::1"):
-        made = membership.Seat("12ab", names.ServerId("id-c1"), address)
-        assert membership.seat(made.member) == made
-    assert membership.seat("12ab") is None
+        made = membership.MemberId("12ab", names.ServerId("id-c1"), address)
+        assert membership.parse_member(made.member) == made
+    assert membership.parse_member("12ab") is None
     with pytest.raises(errors.DamagedError):
-        membership.seats(("a/b/10.0.0.1", "12ab"))
+        membership.parse_members(("a/b/10.0.0.1", "12ab"))
 
 
 @pytest.mark.parametrize(

@@ -68,13 +68,13 @@ class Mic:
         if self.keys and key not in self.keys:
             raise errors.NotAllowedError("this join line was used by another key")
         server = self.keys.setdefault(key, names.ServerId("id-n1"))
-        seat = objects.Admission(
+        admission = objects.Admission(
             1, 5, server, key, objects.AdmissionState.PARKED, names.ServerName("n1"), names.SiteName(""), ()
         )
         pem = authority.issue(self.held, server, certificates.public_pem(key_pem), WALL)
-        raw = self.held.signer().sign(objects.Kind.ADMISSION, objects.encode(seat))
+        raw = self.held.signer().sign(objects.Kind.ADMISSION, objects.encode(admission))
         grant = join_messages.Grant(
-            server, seat.name, "parked", pem, self.held.ca_pem, self.held.first_trust(), raw,
+            server, admission.name, "parked", pem, self.held.ca_pem, self.held.first_trust(), raw,
             ((PLACE.address, PLACE.port),),
         )  # fmt: skip
         return PLACE, CLUSTER, grant

@@ -64,7 +64,7 @@ class Stand:
         self.requests: list[certificate_renewal.Wanted] = []
         self.answer: Callable[[certificate_renewal.Wanted], tuple[str, bytes]] = self.granted
         self.made.identity("n1", cluster.WALL).save(self.disk)
-        self.seat = self.made.admissions[ME].content
+        self.admission = self.made.admissions[ME].content
 
     def granted(self, wanted: certificate_renewal.Wanted) -> tuple[str, bytes]:
         return "", msgspec.json.encode(self.issued(wanted, self.keys))
@@ -73,14 +73,14 @@ class Stand:
         self, wanted: certificate_renewal.Wanted, keys: authority.Authority
     ) -> certificate_renewal.Renewed:
         certificate = authority.issue(keys, wanted.server_id, wanted.public_pem, self.clock.wall())
-        if wanted.digest != self.seat.key_digest:
-            former = self.seat.key_digest
-            self.seat = msgspec.structs.replace(
-                self.seat, seq=self.seat.seq + 50, key_digest=wanted.digest, former=former
+        if wanted.digest != self.admission.key_digest:
+            former = self.admission.key_digest
+            self.admission = msgspec.structs.replace(
+                self.admission, seq=self.admission.seq + 50, key_digest=wanted.digest, former=former
             )
-        elif wanted.uses and self.seat.former:
-            self.seat = msgspec.structs.replace(self.seat, seq=self.seat.seq + 50, former="")
-        raw = self.made.sign(objects.Kind.ADMISSION, self.seat)
+        elif wanted.uses and self.admission.former:
+            self.admission = msgspec.structs.replace(self.admission, seq=self.admission.seq + 50, former="")
+        raw = self.made.sign(objects.Kind.ADMISSION, self.admission)
         return certificate_renewal.Renewed(certificate, keys.ca_pem, self.made.trust.raw, raw)
 
     async def ask(self, verb: str, data: bytes) -> tuple[str, bytes]:
@@ -135,7 +135,7 @@ async def test_a_new_key_is_used_and_then_confirmed(stand: Stand) -> None:
     before = authority.Identity.load(stand.disk)
     async with stand.running(new_key=True) as own:
         await mic_world.until(lambda: len(stand.requests) == 2)
-        await mic_world.until(lambda: not stand.seat.former)
+        await mic_world.until(lambda: not stand.admission.former)
         assert own.identity.key_pem != before.key_pem
     first, second = stand.requests
     assert (first.uses, second.uses) == (False, True)
@@ -155,7 +155,7 @@ async def test_a_lost_answer_costs_nothing(stand: Stand) -> None:
     stand.answer = losing
     async with stand.running(new_key=True) as own:
         await mic_world.until(
-            lambda: own.identity.key_digest == stand.seat.key_digest and len(stand.requests) >= 4
+            lambda: own.identity.key_digest == stand.admission.key_digest and len(stand.requests) >= 4
         )
     assert len({one.digest for one in stand.requests[:4]}) == 1, "one key, however often it is asked for"
 
@@ -185,12 +185,12 @@ async def test_a_crash_at_any_write_leaves_the_old_identity_or_the_new_one(
             with anyio.fail_after(mic_world.DEADLINE_S):
                 await gone.wait()
     found = authority.Identity.load(stand.disk)
-    assert stand.seat.names_key(found.key_digest)
+    assert stand.admission.names_key(found.key_digest)
     waiting = stand.disk.read(authority.NEXT_KEY_FILE)
     writes = -1
     async with stand.running(new_key=cut == 0 or None) as own:
         await mic_world.until(
-            lambda: own.identity.key_digest == stand.seat.key_digest and not stand.seat.former
+            lambda: own.identity.key_digest == stand.admission.key_digest and not stand.admission.former
         )
     assert waiting in {None, own.identity.key_pem}
 
