@@ -132,5 +132,5 @@ def is_taken(bundle: Bundle, receiver: intake.Intake) -> bool:
     bundle, already has a newer configuration, or has rejected the bundle's configuration.
     """
     serial = receiver.content.numbers.target
-    is_complete = serial == bundle.serial and all(body.digest in receiver.shelf for body in bundle.bodies)
+    is_complete = serial == bundle.serial and all(body.digest in receiver.bodies for body in bundle.bodies)
     return is_complete or serial > bundle.serial or receiver.refusing(bundle.serial)

@@ -135,7 +135,7 @@ class Master:
         self, cluster: names.ClusterId, server_id: names.ServerId, served: Served, shelf: encoding.BodyCache
     ) -> None:
         self.served = served
-        self.shelf = shelf
+        self.bodies = shelf
         self._convergence = application_convergence.Convergence()
         self._served_at: float | None = None
         """The time of the last `serve` call, if `convergence` has not been recomputed since that call."""

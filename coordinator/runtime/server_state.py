@@ -170,7 +170,7 @@ def check(body: bytes) -> intake.Refusal | None:
     return site_reader.unreadable(body)
 
 
-def shelf_of(digest: names.Digest, body: bytes | None) -> encoding.BodyCache:
+def body_cache_with(digest: names.Digest, body: bytes | None) -> encoding.BodyCache:
     """Return a document cache that contains the document `body`, or an empty cache if `body` is None."""
     body_cache = encoding.BodyCache()
     if body is not None:

@@ -264,7 +264,7 @@ class Shell:
     def prepared(self) -> bytes | None:
         """The document of the prepared revision, if it is stored here."""
         holding = self.intake.holding
-        return self.intake.shelf.get(holding.digest) if holding.stage is prepared_body.Stage.HELD else None
+        return self.intake.bodies.get(holding.digest) if holding.stage is prepared_body.Stage.HELD else None
 
     def drained(self, link: names.LinkId, now: float) -> tuple[Output, ...]:
         """Note that all data written to this connection has been sent."""

@@ -326,7 +326,7 @@ class ServerShell:
     def _outlook(self) -> tuple[local_view.Outlook, bytes]:
         """Return the configuration as local programs see it: this server's view, and the whole document."""
         content = self.machine.running.content
-        body = self.machine.intake.shelf.get(content.digest) if content.target is not None else None
+        body = self.machine.intake.bodies.get(content.digest) if content.target is not None else None
         return local_view.of(self.machine.admission, content, self.machine.expanded), body or b""
 
     def _prepares_second_schema(self) -> bool:

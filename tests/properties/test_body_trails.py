@@ -28,7 +28,7 @@ def test_the_digest_is_that_of_all_of_it_however_much_is_like_the_base(
 
 
 @given(st.lists(st.tuples(st.integers(0, 3), st.binary(min_size=1, max_size=20)), min_size=1, max_size=6))
-def test_a_shelf_takes_one_change_after_the_other(changes: list[tuple[int, bytes]]) -> None:
+def test_the_body_cache_applies_consecutive_changes(changes: list[tuple[int, bytes]]) -> None:
     parent, child = encoding.BodyCache(), encoding.BodyCache()
     body, base = b"begin".ljust(4 * prefix_digest.STEP_BYTES, b"."), ""
     for place, change in (0, b"b"), *changes:
@@ -48,9 +48,9 @@ def test_a_body_that_is_not_what_its_record_says_leaves_no_trail() -> None:
     body = b"." * (2 * prefix_digest.STEP_BYTES)
     other = b"!" + body[1:]
     assembly = encoding.Assembly(encoding.digest_of(body), len(body))
-    shelf = encoding.BodyCache()
-    shelf.add(encoding.digest_of(other), other)
-    piece = shelf.chunk(encoding.digest_of(other), "", 0)
+    bodies = encoding.BodyCache()
+    bodies.add(encoding.digest_of(other), other)
+    piece = bodies.chunk(encoding.digest_of(other), "", 0)
     assert piece is not None
     false = messages.Chunk(assembly.digest, "", 0, piece.total, piece.size, piece.data)
     with pytest.raises(errors.ProtocolError):

@@ -181,7 +181,7 @@ def test_the_picture_is_that_of_counting_before_anything_is_offered(
     history, now = History(), 1.0
     first = Eager, master.Master
     eager, later = (
-        kind(cluster.CLUSTER, cluster.sid("c1"), made().served(), made().shelf()) for kind in first
+        kind(cluster.CLUSTER, cluster.sid("c1"), made().served(), made().body_cache()) for kind in first
     )
     begin = [(0.0, {"act": "ic", "who": who}) for who in ICS]
     begin += [(0.0, {"act": "come", "who": who, "acked": 1}) for who in SHELLS]

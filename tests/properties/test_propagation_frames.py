@@ -102,16 +102,16 @@ BODY = st.one_of(
 
 def pieces(body: bytes, base: bytes | None) -> list[messages.Chunk]:
     """Return the chunks that a parent sends to a child that requests them in order."""
-    shelf = encoding.BodyCache()
+    bodies = encoding.BodyCache()
     digest = encoding.digest_of(body)
-    shelf.add(digest, body)
+    bodies.add(digest, body)
     known = ""
     if base is not None:
         known = encoding.digest_of(base)
-        shelf.add(encoding.digest_of(base), base)
+        bodies.add(encoding.digest_of(base), base)
     made: list[messages.Chunk] = []
     while not made or made[-1].offset + len(made[-1].data) < made[-1].total:
-        chunk = shelf.chunk(digest, known, sum(len(one.data) for one in made))
+        chunk = bodies.chunk(digest, known, sum(len(one.data) for one in made))
         assert chunk is not None
         made.append(chunk)
     return made

@@ -35,11 +35,11 @@ class Issue:
         target = objects.Target(1, revision, pointer, None, names.RolloutId("ro"), 1)
         self.record = mirror.SignedRecord(SIGNER.sign(objects.Kind.RECORD, objects.encode(record)), record)
         self.target = mirror.SignedTarget(SIGNER.sign(objects.Kind.TARGET, objects.encode(target)), target)
-        self.shelf = encoding.BodyCache()
-        self.shelf.add(self.digest, self.body)
+        self.bodies = encoding.BodyCache()
+        self.bodies.add(self.digest, self.body)
 
     def offer(self, *, inline: bool) -> messages.Offer:
-        body = self.shelf.inline(self.digest, "") if inline else None
+        body = self.bodies.inline(self.digest, "") if inline else None
         return messages.Offer((self.record.raw, self.target.raw), body)
 
     @property
@@ -72,7 +72,7 @@ def test_the_accepted_version_never_decreases_and_always_has_its_body(
             case "offer" | "inline":
                 outputs = taking.offered(link, issue.offer(inline=word == "inline"))
             case "chunk":
-                chunk = issue.shelf.chunk(issue.digest, "", 0)
+                chunk = issue.bodies.chunk(issue.digest, "", 0)
                 assert chunk is not None
                 outputs = taking.piece(link, chunk)
             case "junk":
@@ -89,7 +89,7 @@ def test_the_accepted_version_never_decreases_and_always_has_its_body(
                 assert output.version == taking.content.version
                 accepted.append(output.version)
         if taking.content.target is not None:
-            assert taking.content.digest in taking.shelf
+            assert taking.content.digest in taking.bodies
     assert accepted == sorted(set(accepted))
 
 
@@ -125,12 +125,12 @@ def hello(number: int, known: int) -> messages.Hello:
 def test_a_child_is_offered_each_newer_target_once_and_nothing_older(
     steps: list[tuple[int, int, Issue]],
 ) -> None:
-    shelf = encoding.BodyCache()
+    bodies = encoding.BodyCache()
     for issue in ISSUES:
-        shelf.add(issue.digest, issue.body)
+        bodies.add(issue.digest, issue.body)
     admit = publisher.Admit(publisher.Scope.SERVER, names.ServerName("n1"))
     parent = publisher.Publisher(
-        CLUSTER, names.ServerId("p"), NOTHING, shelf, lambda _peer, _hello, _proof: admit
+        CLUSTER, names.ServerId("p"), NOTHING, bodies, lambda _peer, _hello, _proof: admit
     )
     knows: dict[names.LinkId, names.Serial] = {}
     now, newest = 0.0, 0

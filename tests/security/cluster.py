@@ -89,7 +89,7 @@ class Cluster:
         self.signer = self.authority.signer()
         self.body = model.canonical(document())
         self.digest = model.digest(self.body)
-        self.shelf_bodies = {self.digest: self.body}
+        self.cached_bodies = {self.digest: self.body}
         trust = signing.TrustBody(1, 2, (self.signer.unendorsed(),), (self.authority.ca_pem,), (sid("r1"),))
         self.trust = mirror.SignedTrust(self.signer.sign("trust", objects.encode(trust)), trust)
         self.admissions = {
@@ -128,9 +128,9 @@ class Cluster:
         record, target = self.pair(revision, self.digest, len(self.body))
         return mirror.Content(self.trust, target, record, dict(self.admissions))
 
-    def shelf(self) -> encoding.BodyCache:
+    def body_cache(self) -> encoding.BodyCache:
         made = encoding.BodyCache()
-        for digest, body in self.shelf_bodies.items():
+        for digest, body in self.cached_bodies.items():
             made.add(digest, body)
         return made
 
@@ -150,21 +150,21 @@ class Cluster:
         return master.Served(self.content, expanded, names.RolloutId("r1"), request)
 
     def mic(self) -> master.Master:
-        made = master.Master(CLUSTER, sid("c1"), self.served(), self.shelf())
+        made = master.Master(CLUSTER, sid("c1"), self.served(), self.body_cache())
         made.serve(self.served(), 0.0)
         made.handle(events.Tick(), 0.0)
         return made
 
     def ic(self, content: mirror.Content | None = None) -> state_machine.Relay:
         me = subscriber.Me(CLUSTER, KINDS.IC, "icn1", sid("n1"))
-        made = state_machine.Relay(me, content or self.content, self.shelf(), lambda _body: None)
+        made = state_machine.Relay(me, content or self.content, self.body_cache(), lambda _body: None)
         made.handle(events.Tick(), 0.0)
         return made
 
     def shell(self) -> core.Shell:
         """Of n1, its nodes wanted and running as far as it knows."""
         me = subscriber.Me(CLUSTER, KINDS.SHELL, "", sid("n1"))
-        made = core.Shell(me, self.own("n1"), self.shelf(), 1, ())
+        made = core.Shell(me, self.own("n1"), self.body_cache(), 1, ())
         made.handle(shell_events.Begin(), 0.0)
         return made
 

@@ -360,9 +360,9 @@ def test_a_child_that_withholds_a_body_does_not_block_the_pull_from_the_parent(m
     outputs = cluster.hear(served, up, offer, 10.0)
     assert cluster.sent_frames(outputs, messages.Pull) == [pull]
     assert any(isinstance(one, events.Send) and one.links == (up,) for one in outputs)
-    shelf = encoding.BodyCache()
-    shelf.add(encoding.digest_of(body), body)
-    chunk = shelf.chunk(encoding.digest_of(body), "", 0)
+    bodies = encoding.BodyCache()
+    bodies.add(encoding.digest_of(body), body)
+    chunk = bodies.chunk(encoding.digest_of(body), "", 0)
     assert chunk is not None
     (store,) = [one for one in cluster.hear(served, up, chunk, 10.0) if isinstance(one, events.Store)]
     assert store.body == (encoding.digest_of(body), body)

@@ -194,7 +194,11 @@ SAYS = {
 def admitted(made: cluster.Cluster, scope: permissions.Scope) -> publisher.Publisher:
     verdict = publisher.Admit(scope, names.ServerName("n1"))
     return publisher.Publisher(
-        cluster.CLUSTER, cluster.sid("c1"), made.content, made.shelf(), lambda _peer, _hello, _proof: verdict
+        cluster.CLUSTER,
+        cluster.sid("c1"),
+        made.content,
+        made.body_cache(),
+        lambda _peer, _hello, _proof: verdict,
     )
 
 

@@ -89,10 +89,10 @@ def targets(record: bytes) -> Mapping[str, bytes]:
 
 def taken(*raws: bytes) -> tuple[list[object], mirror.Content, str]:
     """What a child says and holds in the end, and what it complains of."""
-    shelf = encoding.BodyCache()
-    shelf.add(DIGEST, BODY)
+    bodies = encoding.BodyCache()
+    bodies.add(DIGEST, BODY)
     trust = mirror.SignedTrust(sign(MIC, TRUST, "trust"), TRUST)
-    child = intake.Intake(mirror.Content(trust), shelf, CLUSTER, lambda _body: None)
+    child = intake.Intake(mirror.Content(trust), bodies, CLUSTER, lambda _body: None)
     outputs: list[object] = list(child.offered(LINK, messages.Offer(raws, None)))
     for store in [one for one in outputs if isinstance(one, events.Store)]:
         outputs += child.stored(store.ticket)

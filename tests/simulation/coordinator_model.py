@@ -24,7 +24,7 @@ class CoordinatorModel:
     """See the module."""
 
     def __init__(self, checks: checkers.Checks, mic: objects.ParentAddress) -> None:
-        self.shelf = encoding.BodyCache()
+        self.bodies = encoding.BodyCache()
         self.term = 0
         self.seen: Mapping[names.ServerId, convergence.Seen] = {}
         self.maintained: set[names.ServerId] = set()
@@ -104,7 +104,7 @@ class CoordinatorModel:
         self._revision += 1
         version = names.Version(1, self._revision)
         self._checks.issue(version, body)
-        self.shelf.add(digest, body)
+        self.bodies.add(digest, body)
         record = objects.Record(
             1, self._revision, self.content.digest, digest, len(body), "admin", "", ISSUED_AT
         )
@@ -124,7 +124,7 @@ class CoordinatorModel:
         digest = model.digest(body)
         self._revision += 1
         self._checks.issue(names.Version(1, self._revision), body)
-        self.shelf.add(digest, body)
+        self.bodies.add(digest, body)
         self._prepared = (document, objects.Pointer(self._revision, digest, len(body)))
         self._target(target.content.active, active.content, target.content.rollout)
         return names.Version(1, self._revision)

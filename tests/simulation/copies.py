@@ -14,14 +14,14 @@ def load(trust: bytes, book: ledger.Ledger) -> tuple[mirror.Content, encoding.Bo
     stored = book.load()
     keyring = signing.Keyring.trusting(trust, coordinator_model.CLUSTER)
     content = mirror.from_ledger({mirror.TRUST_KEY: trust, **stored.objects}, keyring)
-    shelf = encoding.BodyCache()
+    bodies = encoding.BodyCache()
     body = book.body(content.digest) if content.target is not None else None
     if body is None:
-        return mirror.Content(content.trust, None, None, content.admissions), shelf, stored.accepted
-    shelf.add(content.digest, body)
+        return mirror.Content(content.trust, None, None, content.admissions), bodies, stored.accepted
+    bodies.add(content.digest, body)
     assert content.target is not None
     for pointer in effective.others(content.target.content):
         held = book.body(pointer.digest)
         if held is not None:
-            shelf.add(pointer.digest, held)
-    return content, shelf, stored.accepted
+            bodies.add(pointer.digest, held)
+    return content, bodies, stored.accepted

@@ -166,12 +166,12 @@ class Server:
         self._boot(book)
 
     def _boot(self, book: ledger.Ledger) -> None:
-        content, shelf, floor = copies.load(self._trust, book)
+        content, bodies, floor = copies.load(self._trust, book)
         self._env.checks.accepted(f"shell {self.name}", content.version)
         me = subscriber.Me(coordinator_model.CLUSTER, messages.ChildKind.SHELL, "", self.id)
         boot = book.next_boot()
         joined = tuple(hop.Parent(p.server, p.address, p.port) for p in self.joined)
-        made = core.Shell(me, content, shelf, boot, joined, floor)
+        made = core.Shell(me, content, bodies, boot, joined, floor)
         if (began := book.trial()) is not None:
             made.running.resume(began, self.machine)
         if (kept := book.kept()) is not None:

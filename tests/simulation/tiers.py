@@ -40,10 +40,10 @@ class RelayProcess(process.Process):
         self._beats: dict[names.LinkId, tuple[messages.Heartbeat, float]] = {}
         self._enough = 0
         book = ledger.Ledger(state)
-        content, shelf, _ = copies.load(node.spec.identity.trust, book)
+        content, bodies, _ = copies.load(node.spec.identity.trust, book)
         env.checks.accepted(self.tier, content.version)
         me = subscriber.Me(coordinator_model.CLUSTER, messages.ChildKind.IC, wanted.name, server)
-        made = state_machine.Relay(me, content, shelf, lambda _body: None)
+        made = state_machine.Relay(me, content, bodies, lambda _body: None)
         super().__init__(env, wanted.server, server, made, book)
         port = wanted.params.get("port", limits.PORT_IC)
         assert isinstance(port, int)
@@ -146,7 +146,7 @@ class MasterProcess(process.Process):
         server = names.ServerId(f"id-{wanted.server}")
         model.change_leader()
         served = model.served()
-        made = master.Master(coordinator_model.CLUSTER, server, served, model.shelf)
+        made = master.Master(coordinator_model.CLUSTER, server, served, model.bodies)
         super().__init__(env, wanted.server, server, made, None)
         env.network.listen(wanted.address, limits.PORT_MIC, self)
         self.call(lambda now: made.serve(served, now))

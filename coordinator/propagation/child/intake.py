@@ -102,7 +102,7 @@ class Intake:
         self._floor = floor
         self._own = own
         self.content = content
-        self.shelf = shelf
+        self.bodies = shelf
         self.keyring = signing.Keyring(cluster, content.trust.content)
         self._check = check
         self.holding = prepared_body.Holding()
@@ -152,8 +152,8 @@ class Intake:
         """Let an excerpt from the server agent stand for the document with this digest, so that the document is not
         pulled.
         """
-        if digest not in self.shelf:
-            self.shelf.add(digest, excerpt)
+        if digest not in self.bodies:
+            self.bodies.add(digest, excerpt)
             self.excerpted.add(digest)
 
     @property
@@ -365,7 +365,7 @@ class Intake:
         The fast path handles the usual offer, in which `chunk` is the complete, new and valid document of the next
         revision.
         """
-        target, current, cache = signed.content, self.content.target, self.shelf
+        target, current, cache = signed.content, self.content.target, self.bodies
         digest, size_bytes = record.content.digest, record.content.size_bytes
         if (
             self.led
@@ -396,11 +396,11 @@ class Intake:
     ) -> tuple[Output, ...]:
         """Accept the revision that the fast path (`_store_directly`) has stored."""
         before, digest = self.content, record.content.digest
-        body = self.shelf.get(digest)
+        body = self.bodies.get(digest)
         assert before.target is not None
         assert body is not None
         self.content = mirror.Content(before.trust, signed, record, before.admissions)
-        self.shelf.keep(frozenset((before.target.content.active.digest, digest, *self.in_use)))
+        self.bodies.keep(frozenset((before.target.content.active.digest, digest, *self.in_use)))
         return (_CHANGED, events.Accepted(signed.content.version, digest, body))
 
     # --- the target's body -----------------------------------------------------------------------------------------
@@ -428,14 +428,14 @@ class Intake:
                 ),
             )
         unconfirmed = target.unconfirmed
-        if unconfirmed is not None and self._holds and unconfirmed.previous.digest not in self.shelf:
+        if unconfirmed is not None and self._holds and unconfirmed.previous.digest not in self.bodies:
             wanted.previous = unconfirmed.previous
         wanted.awaits(record)
         return self._complete(wanted, record)
 
     def _complete(self, wanted: next_target.Wanted, record: mirror.SignedRecord) -> Sequence[Output]:
         """Accept the pending target if every document that it needs is already in the document cache."""
-        body = self.shelf.get(wanted.digest)
+        body = self.bodies.get(wanted.digest)
         return () if body is None or wanted.previous is not None else self._take(wanted, record, body)
 
     def piece(self, link: names.LinkId, chunk: messages.Chunk) -> tuple[Output, ...]:
@@ -453,7 +453,7 @@ class Intake:
         if chunk.digest != assembly.digest:
             return ()
         try:
-            body = self.shelf.put_together(assembly, chunk)
+            body = self.bodies.put_together(assembly, chunk)
         except errors.ProtocolError as problem:
             if not wanted.start_again():
                 self._wanted = None
@@ -463,7 +463,7 @@ class Intake:
         if wanted.previous is not None:
             return self._keep_previous(wanted, body)
         if self.relays and not wanted.full:
-            self.shelf.learn(assembly, self.content.digest)
+            self.bodies.learn(assembly, self.content.digest)
         self._frame = assembly.came
         assert wanted.record is not None
         return self._take(wanted, wanted.record, body)
@@ -489,7 +489,7 @@ class Intake:
             if refusal is not None:
                 return self._refuse(wanted, refusal)
         self._wanted = None
-        self._staged_body = None if digest in self.shelf else (digest, body)
+        self._staged_body = None if digest in self.bodies else (digest, body)
         self._staged[mirror.TARGET_KEY] = (wanted.target, record)
         return ()
 
@@ -517,11 +517,11 @@ class Intake:
     # --- the body of a prepared revision ---------------------------------------------------------------------------
 
     def _add_prepared_chunk(self, chunk: messages.Chunk) -> Sequence[Output]:
-        body = self.holding.piece(chunk, self.shelf.get(chunk.base) if chunk.base else None)
+        body = self.holding.piece(chunk, self.bodies.get(chunk.base) if chunk.base else None)
         if body is None:
             return ()
         if self.relays:
-            self.holding.teach(self.shelf, self.content.digest)
+            self.holding.teach(self.bodies, self.content.digest)
         self._validating = (self.holding.digest, body)
         if len(body) > AT_ONCE_BYTES:
             return (events.Validate(self.holding.digest, body, self._check),)
@@ -555,7 +555,7 @@ class Intake:
         if content.target is None:
             return
         pointer = content.target.content.prepared
-        self.holding.want(pointer, held=pointer is not None and pointer.digest in self.shelf)
+        self.holding.want(pointer, held=pointer is not None and pointer.digest in self.bodies)
         if self._staged_held is not None:
             needed = (self.holding.digest, *next_target.previous(self._newest_target()))
             if self._staged_held[0] not in needed:
@@ -580,9 +580,9 @@ class Intake:
             body = self._storing_held = self._staged_held
             self._staged_held, frame = None, (self.holding.frame[0], "", self.holding.frame[1])
         elif body is not None:
-            self.shelf.add(*body)
+            self.bodies.add(*body)
         self._storing_body = None if is_prefetch or body is None else body[0]
-        keep = self.shelf.digests  # bodies that exist are not stored again, so they stay on the disk
+        keep = self.bodies.digests  # bodies that exist are not stored again, so they stay on the disk
         if self.holding.pointer is not None:
             keep += (self.holding.pointer.digest,)
         raws: dict[str, bytes] = {}
@@ -620,7 +620,7 @@ class Intake:
             self._evict_unused(before.digest, digest)
         if not moved:
             return (_CHANGED, *outputs, *self._next_outputs())
-        body = self.shelf.get(digest)
+        body = self.bodies.get(digest)
         assert body is not None
         return (_CHANGED, events.Accepted(version, digest, body), *self._next_outputs())
 
@@ -631,7 +631,7 @@ class Intake:
         the disk may have free space.
         """
         # the body may also be the prepared one, which `_evict_unused` keeps in memory: it must be stored with the next batch
-        self.shelf.keep(frozenset(self.shelf.digests) - {self._storing_body})
+        self.bodies.keep(frozenset(self.bodies.digests) - {self._storing_body})
         self._evict_unused(self.content.digest, self.content.digest)
         self._beats_without_room = 0
         for signed in batch:
@@ -646,7 +646,7 @@ class Intake:
     ) -> Sequence[Output]:
         self._storing_held = None
         if refusal is None:
-            self.shelf.add(digest, body)
+            self.bodies.add(digest, body)
         wanted = self._wanted
         if wanted is not None and wanted.previous is not None and wanted.previous.digest == digest:
             if refusal is not None:
@@ -665,8 +665,8 @@ class Intake:
         deltas.
         """
         previous = next_target.previous(self.content.target, self._newest_target())
-        self.shelf.keep(frozenset((before, after, self.holding.digest, *self.in_use, *previous)))
-        self.excerpted.intersection_update(self.shelf.digests)
+        self.bodies.keep(frozenset((before, after, self.holding.digest, *self.in_use, *previous)))
+        self.excerpted.intersection_update(self.bodies.digests)
 
     def refusing(self, serial: names.Serial) -> bool:
         """Return whether this process has already rejected the target with this serial number. If so, requesting

@@ -506,7 +506,7 @@ class Subscriber:
         return (events.Send((link,), offer),)
 
     def _on_pull(self, link: names.LinkId, frame: messages.Pull) -> tuple[Output, ...]:
-        chunk = self.intake.shelf.chunk(frame.digest, frame.base, frame.offset)
+        chunk = self.intake.bodies.chunk(frame.digest, frame.base, frame.offset)
         return () if chunk is None else (events.Send((link,), chunk),)
 
     def _on_heartbeat(self, attempt: _Attempt, frame: messages.Heartbeat, now: float) -> tuple[Output, ...]:

@@ -33,7 +33,7 @@ class Pieces:
     """Queues the children's requests for document chunks, and tracks the chunks that are being sent."""
 
     def __init__(self, shelf: encoding.BodyCache) -> None:
-        self._shelf = shelf
+        self._bodies = shelf
         self._queue: deque[tuple[names.LinkId, _Pull]] = deque()
         self._sending: dict[names.LinkId, float] = {}
         self._encoded: OrderedDict[_Pull, tuple[messages.Chunk, bytes]] = OrderedDict()
@@ -91,7 +91,7 @@ class Pieces:
 
     def _encode(self, pull: _Pull) -> tuple[messages.Chunk, bytes] | None:
         """Return the requested chunk and its encoded frame, or None if there is no such document or chunk."""
-        chunk = self._shelf.chunk(pull.digest, pull.base, pull.offset, local=pull.local)
+        chunk = self._bodies.chunk(pull.digest, pull.base, pull.offset, local=pull.local)
         if chunk is None:
             return None
         encoded_chunk = self._encoded[pull] = (chunk, wire.encode(chunk))

@@ -309,7 +309,7 @@ class IcRole:
                 raise errors.NotAllowedError("a site relay does not have this operation")
 
     def _body(self, digest: names.Digest) -> bytes | None:
-        return self._machine.intake.shelf.get(digest)
+        return self._machine.intake.bodies.get(digest)
 
     def _follow(self, body: bytes) -> None:
         """Point the relay's upstream connection at the coordinator addresses in the document `body`. The document
@@ -416,7 +416,7 @@ def _load_mirror(home: server_state.Home, cache: ledger.Ledger) -> tuple[mirror.
     if raws:
         known = (content.digest, body) if has_new_target and body is not None else None
         cache.store(raws, known, (content.digest, *cache.load().bodies))
-    body_cache = server_state.shelf_of(content.digest, body)
+    body_cache = server_state.body_cache_with(content.digest, body)
     for pointer in () if content.target is None else effective.others(content.target.content):
         if (cached_body := cache.body(pointer.digest)) is not None:
             body_cache.add(pointer.digest, cached_body)

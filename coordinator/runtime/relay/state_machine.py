@@ -499,7 +499,7 @@ class Relay:
             wanted = operations.PERMIT.decode_request(request.data)
         except errors.UsageError:
             return errors.ProtocolError.code, b""
-        if (body := self.intake.shelf.get(wanted.digest)) is None:
+        if (body := self.intake.bodies.get(wanted.digest)) is None:
             return errors.NotFoundError.code, b""
         expanded = site_reader.read(body, child.admit.server)
 

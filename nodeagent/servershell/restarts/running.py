@@ -62,13 +62,13 @@ class Running:
         the server agent started.
         """
         self.application = application
-        self.documents = documents or site_documents.Documents(accepted.shelf.get)
+        self.documents = documents or site_documents.Documents(accepted.bodies.get)
         self._floor = floor
         self._server = server
         self._intake = accepted
         self.trial = trial.Trial(accepted.content.target)
         self.deferral = deferral.Deferral()
-        self.data_guard = data_guard.Guard(accepted.shelf.get, self.documents, application)
+        self.data_guard = data_guard.Guard(accepted.bodies.get, self.documents, application)
         self._conflict: _Conflict | None = None
         self._change: object = None
         """The worker processes and the release of Tiercast that this application last wanted."""
@@ -171,7 +171,7 @@ class Running:
         content = accepted.take_all(signed).running(kept.runs)
         body = stored_body(content.digest)
         if body is not None and kept.under >= accepted.target.content.serial:
-            self._intake.shelf.add(content.digest, body)
+            self._intake.bodies.add(content.digest, body)
             self.content, self._kept = content, kept
             self._intake.in_use |= {content.digest}
             self.roles_from, self.is_guess = kept.roles_from, kept.is_guess
@@ -189,7 +189,7 @@ class Running:
         self.is_guess = is_guess
         self.is_lost = self.is_looking_up = False
         if site is not None:
-            self._intake.shelf.add(site.content.digest, site.body)
+            self._intake.bodies.add(site.content.digest, site.body)
             self.content = site.content
             self._intake.in_use |= {site.content.digest}
 
@@ -336,7 +336,7 @@ class Running:
     def _must_look_up(self, own: objects.Admission | None, wanted: mirror.Content) -> bool:
         is_placed = own is not None and own.state is objects.AdmissionState.PLACED
         if self.is_lost and own is not None and is_placed and wanted.target is not None:
-            body = self._intake.shelf.get(wanted.target.content.active.digest)
+            body = self._intake.bodies.get(wanted.target.content.active.digest)
             self.is_lost = body is not None and joining.may_wait(self.view(wanted.target.content), body, own)
         self.is_looking_up = self.is_lost and is_placed and wanted.target is not None
         return self.is_looking_up
@@ -360,7 +360,7 @@ class Running:
             return content
         site = names.SiteName("") if own is None else own.site
         pointer = effective.running(target, self._server, site, expired=self.trial.expired)
-        is_stored = pointer is not target.active and pointer.digest in self._intake.shelf
+        is_stored = pointer is not target.active and pointer.digest in self._intake.bodies
         if pointer is target.prepared and not is_stored:
             self.refused = self._refusal(target, pointer)
         return content.running(pointer if is_stored else None)
@@ -431,7 +431,7 @@ class Running:
             return False
         prepared = target.content.prepared
         is_early = effective.is_early(self.view(target.content), self._server, own.site)
-        return is_early and prepared is not None and prepared.digest not in self._intake.shelf
+        return is_early and prepared is not None and prepared.digest not in self._intake.bodies
 
     def _schedule(self, own: objects.Admission | None, wanted: mirror.Content) -> planning.Schedule | None:
         """Return when the `wanted` revision may start, or None if the revision may start now."""
@@ -445,7 +445,7 @@ class Running:
             target = owed_changes.with_all_changes(target, wanted.target.content)
         if wanted.digest == self.content.digest or (target.window is None and not self.trial.expired):
             return None
-        active_body, new_body = map(self._intake.shelf.get, (target.active.digest, wanted.digest))
+        active_body, new_body = map(self._intake.bodies.get, (target.active.digest, wanted.digest))
         old, new = self.part(self.content.digest, own), self.part(wanted.digest, own)
         active = self.documents.site(target.active.digest, own)
         if not (old and new and active and active_body and new_body) or self._awaits_document(own):

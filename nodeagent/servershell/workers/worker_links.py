@@ -32,7 +32,7 @@ class WorkerLinks:
         self._published: dict[str, mirror.Content] = {}
         self._owners: Mapping[names.NodeName, str] = {}
         self.publisher = publisher.Publisher(
-            me.cluster, me.server_id, self._nothing, accepted.shelf, self._gate
+            me.cluster, me.server_id, self._nothing, accepted.bodies, self._gate
         )
         self.publisher.excerpt_for = self._excerpt_for
 

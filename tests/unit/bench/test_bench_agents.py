@@ -28,14 +28,14 @@ class Wire:
         self.frames.append(wire.decode(data[wire.HEADER_BYTES :]))
 
 
-def offer(revision: int, body: bytes, shelf: encoding.BodyCache, base: str = "") -> bytes:
+def offer(revision: int, body: bytes, bodies: encoding.BodyCache, base: str = "") -> bytes:
     digest = encoding.digest_of(body)
-    shelf.add(digest, body)
+    bodies.add(digest, body)
     target = objects.Target(
         1, revision, objects.Pointer(revision, digest), None, names.RolloutId(f"r{revision}"), 1
     )
     signed = SIGNER.sign(objects.Kind.TARGET, objects.encode(target))
-    return wire.encode(messages.Offer((signed,), shelf.inline(digest, base)))
+    return wire.encode(messages.Offer((signed,), bodies.inline(digest, base)))
 
 
 def test_agents_that_share_the_memory_of_bodies_ack_deltas_too() -> None:
@@ -45,10 +45,10 @@ def test_agents_that_share_the_memory_of_bodies_ack_deltas_too() -> None:
         ends = [Wire() for _ in agents]
         for agent, end in zip(agents, ends, strict=True):
             agent.connection_made(end)  # type: ignore[arg-type]
-        shelf, before = encoding.BodyCache(), ""
+        body_cache, before = encoding.BodyCache(), ""
         for revision in range(1, 8):
             body = b"".join(b"%d" % (number * number) for number in range(LARGE // 6)) + b"%d" % revision
-            data = offer(revision, body, shelf, before)
+            data = offer(revision, body, body_cache, before)
             assert revision == 1 or len(data) < LARGE // 4, "a delta"
             for agent in agents:
                 agent.data_received(data)

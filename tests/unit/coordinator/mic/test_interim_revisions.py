@@ -59,9 +59,9 @@ async def step(system):
 
 def receive(system, name, held, frames, revision=None):
     """Pass the frames to a server that holds the state `held`, and return its verifier and what it then runs."""
-    shelf, server = encoding.BodyCache(), system.agents[name].id
-    shelf.add(held.content.digest, held.body)
-    taking = intake.Intake(held.content, shelf, mic_world.CLUSTER, site_reader.unreadable)
+    bodies, server = encoding.BodyCache(), system.agents[name].id
+    bodies.add(held.content.digest, held.body)
+    taking = intake.Intake(held.content, bodies, mic_world.CLUSTER, site_reader.unreadable)
     chooser = running.Running(server, taking, names.NO_VERSION)
     if revision is not None:
         chooser.content = held.content.running(
@@ -81,7 +81,7 @@ async def test_the_server_runs_its_own_revision_with_the_new_release_and_then_ac
     held = await lock_out(system)
     frames, row = await step(system)
     taking, content = receive(system, "a1", held, frames)
-    document = model.decode(taking.shelf.get(content.digest))
+    document = model.decode(taking.bodies.get(content.digest))
     assert (row["state"], content.version, interim.is_interim(content.target)) == (
         "upgrading",
         held.version,

@@ -81,7 +81,7 @@ def test_the_shortcut_and_the_general_path_agree():
             fast, general = (getattr(machine, step[0])(*step[1:]) for machine in both)
             assert fast == general, (seed, revision)
             assert (
-                len({repr((one.content, one.shelf.digests, one.busy, one.holding.pointer)) for one in both})
+                len({repr((one.content, one.bodies.digests, one.busy, one.holding.pointer)) for one in both})
                 == 1
             )
             stores += [output for output in fast or () if isinstance(output, events.Store)]

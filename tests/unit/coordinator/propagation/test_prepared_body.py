@@ -25,15 +25,15 @@ class Tier:
     configuration cache that keeps only what it is instructed to keep."""
 
     def __init__(self) -> None:
-        shelf = encoding.BodyCache()
-        shelf.add(MADE.digest, MADE.body)
+        bodies = encoding.BodyCache()
+        bodies.add(MADE.digest, MADE.body)
         self.disk = {MADE.digest}
         self.room = True
         self.stores: list[events.Store] = []
         self.validations: list[events.Validate] | None = None
         """The pending validation requests, for a test that responds to them itself."""
         self.parent = encoding.BodyCache()
-        self.intake = intake.Intake(MADE.content, shelf, cluster.CLUSTER, lambda _body: None)
+        self.intake = intake.Intake(MADE.content, bodies, cluster.CLUSTER, lambda _body: None)
         self.intake.hold()
         assert MADE.content.target is not None
         self.target = MADE.content.target.content
@@ -104,11 +104,11 @@ def test_a_late_body_is_not_mistaken_for_that_of_a_newer_prepared_revision() -> 
         second.digest,
         prepared_body.Stage.HELD,
     )
-    assert second.digest in tier.intake.shelf
+    assert second.digest in tier.intake.bodies
     assert second.digest in tier.disk
 
 
-def test_a_body_that_is_on_the_shelf_is_on_the_disk() -> None:
+def test_a_cached_body_is_on_the_disk() -> None:
     tier = Tier()
     first = tier.pointer("first", 2)
     tier.takes(tier.moves(prepared=first))
@@ -149,7 +149,7 @@ def test_a_body_that_does_not_fit_on_disk_is_rejected_with_a_reason_and_accepted
     tier.room = False
     tier.takes(tier.moves(prepared=first))
     assert holding_status(tier) == ("refused", [prepared_body.NO_ROOM])
-    assert first.digest not in tier.intake.shelf, "what is on the shelf is on the disk"
+    assert first.digest not in tier.intake.bodies, "what is on the shelf is on the disk"
     assert [(bool(one.objects), one.spare) for one in tier.stores] == [(True, False), (False, True)]
     beats(tier, prepared_body.AGAIN_BEATS)
     assert holding_status(tier) == ("refused", [prepared_body.NO_ROOM])
@@ -158,7 +158,7 @@ def test_a_body_that_does_not_fit_on_disk_is_rejected_with_a_reason_and_accepted
     assert len(tier.stores) == 3, "not asked for with every heartbeat"
     beats(tier, 4)
     assert holding_status(tier) == ("held", [])
-    assert first.digest in tier.intake.shelf
+    assert first.digest in tier.intake.bodies
 
 
 def test_a_body_that_did_not_fit_on_disk_is_pulled_again_when_its_revision_becomes_active() -> None:
@@ -231,7 +231,7 @@ def test_a_full_disk_rejects_the_active_revision_with_a_reason_and_accepts_it_on
     (refused,) = [one for one in tier.intake.stored(store.ticket, "full") if isinstance(one, intake.Refused)]
     assert (refused.version.revision, refused.refusal.code) == (2, prepared_body.DISK_FULL)
     assert tier.intake.content.version.revision == 1
-    assert tier.target.active.digest not in tier.intake.shelf, "what is on the shelf is on the disk"
+    assert tier.target.active.digest not in tier.intake.bodies, "what is on the shelf is on the disk"
     assert tier.intake.refusing(tier.target.serial)
     beats(tier, intake.ROOM_BEATS)
     assert not tier.intake.refusing(tier.target.serial)

@@ -19,14 +19,14 @@ def touched(old: bytes) -> bytes:
 
 
 def shelved(*held: bytes) -> encoding.BodyCache:
-    shelf = encoding.BodyCache()
+    bodies = encoding.BodyCache()
     for one in held:
-        shelf.add(encoding.digest_of(one), one)
-    return shelf
+        bodies.add(encoding.digest_of(one), one)
+    return bodies
 
 
-def whole(shelf: encoding.BodyCache, wanted: bytes, base: bytes) -> messages.Chunk:
-    chunk = shelf.chunk(encoding.digest_of(wanted), encoding.digest_of(base), 0)
+def whole(bodies: encoding.BodyCache, wanted: bytes, base: bytes) -> messages.Chunk:
+    chunk = bodies.chunk(encoding.digest_of(wanted), encoding.digest_of(base), 0)
     assert chunk is not None
     return chunk
 
@@ -81,12 +81,12 @@ def test_a_delta_against_another_base_does_not_decide_the_encoding_for_the_relay
 
 def test_an_unknown_base_from_a_child_leaves_nothing_in_the_cache() -> None:
     new = body(1, 5_000)
-    shelf = shelved(new)
+    bodies = shelved(new)
     for number in range(100):
-        assert shelf.chunk(encoding.digest_of(new), f"{number:064d}", 0) is not None
-    assert not shelf._chosen
-    shelf.keep(frozenset[names.Digest]())
-    assert shelf.chunk(encoding.digest_of(new), "", 0) is None
+        assert bodies.chunk(encoding.digest_of(new), f"{number:064d}", 0) is not None
+    assert not bodies._chosen
+    bodies.keep(frozenset[names.Digest]())
+    assert bodies.chunk(encoding.digest_of(new), "", 0) is None
 
 
 def text(size: int) -> bytes:
@@ -114,9 +114,9 @@ def test_compression_that_saves_little_is_left_out_within_a_machine(
 
 def test_a_body_that_fits_an_offer_over_a_network_also_fits_within_a_machine() -> None:
     large, small = text(limits.INLINE_BYTES + 1), text(limits.INLINE_BYTES)
-    shelf = shelved(large, small)
+    bodies = shelved(large, small)
     for sent in (large, small):
-        chunk = shelf.inline(encoding.digest_of(sent), "", local=True)
+        chunk = bodies.inline(encoding.digest_of(sent), "", local=True)
         assert chunk is not None
         came(chunk, b"")
 

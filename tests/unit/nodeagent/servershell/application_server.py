@@ -62,12 +62,12 @@ class Server:
 
     def boot(self):
         """Start the agent from what it has stored, as after a reboot."""
-        shelf, target = encoding.BodyCache(), self._stored.target.content
+        bodies, target = encoding.BodyCache(), self._stored.target.content
         for pointer in filter(None, (target.active, target.prepared)):
             if pointer.digest in self.bodies:
-                shelf.add(pointer.digest, self.bodies[pointer.digest])
+                bodies.add(pointer.digest, self.bodies[pointer.digest])
         me = subscriber.Me(cluster.CLUSTER, cluster.KINDS.SHELL, "", cluster.sid("n1"))
-        self.shell, self.workers = core.Shell(me, self._stored, shelf, 1, ()), {}
+        self.shell, self.workers = core.Shell(me, self._stored, bodies, 1, ()), {}
         if self.kept is not None:
             self.shell.revisions.restore(self.kept, self.bodies.get)
         self.feed(events.Begin())
@@ -103,9 +103,9 @@ class Server:
         self._perform(self.shell.imported(outputs, self.now))
 
     def _chunk(self, body):
-        shelf = encoding.BodyCache()
-        shelf.add(model.digest(body), body)
-        return shelf.chunk(model.digest(body), "", 0)
+        bodies = encoding.BodyCache()
+        bodies.add(model.digest(body), body)
+        return bodies.chunk(model.digest(body), "", 0)
 
     def wait(self, seconds=3, wall=None):
         self.wall = wall or self.wall
