@@ -19,18 +19,18 @@ def create_driver(
     participants: roster.Roster,
     server: names.ServerId,
     perform: Callable[[object], None],
-    book: ledger.Ledger | None = None,
+    cache: ledger.Ledger | None = None,
 ) -> driver.Driver:
     """Return the driver that performs the network I/O for one process's state machine, with or without TLS as the
     run requires.
     """
     if not participants.tls:
-        plain_driver = plain.PlainDriver(machine, driver.DriverEnv(CLOCK, RANDOM, None), perform, book)
+        plain_driver = plain.PlainDriver(machine, driver.DriverEnv(CLOCK, RANDOM, None), perform, cache)
         plain_driver.server_id = server
         return plain_driver
     identity = authority.enrolled(participants.authority, server, CLOCK.wall())
     own = credentials.Credentials(identity, CLOCK)
-    return driver.Driver(machine, driver.DriverEnv(CLOCK, RANDOM, own), perform, book)
+    return driver.Driver(machine, driver.DriverEnv(CLOCK, RANDOM, own), perform, cache)
 
 
 def traffic(counted: link.Counters) -> dict[str, int]:

@@ -129,7 +129,7 @@ class Driver:
             self._awaited, self._take_acks, self._take_group, self._take_beats, self._refuse, self._now
         )
         self._perform = perform
-        self._book = book
+        self._cache = book
         self._links: dict[names.LinkId, link.Link] = {}
         self._dialled: set[names.LinkId] = set()
         self._older: dict[names.LinkId, int] = {}
@@ -432,8 +432,8 @@ class Driver:
         """
         stored = events.Stored(output.ticket)
         try:
-            if self._book is not None:
-                self._book.store(output.objects, output.body, output.keep, output.frame, output.base)
+            if self._cache is not None:
+                self._cache.store(output.objects, output.body, output.keep, output.frame, output.base)
         except OSError as error:
             lacks = errors.lacking(error)
             if not (output.spare and lacks):

@@ -70,7 +70,7 @@ def place(layout: settings.Layout, local_address: str | None) -> shell.Place:
     """
     root = disk.DirectoryDisk(layout.root)
     identity = authority.Identity.load(root)
-    trust = mend_identity.mend(layout, identity, shell.open_book(layout))
+    trust = mend_identity.mend(layout, identity, shell.open_cache(layout))
     joined = mend_identity.JOINED.decode(root.read(authority.JOINED_FILE) or b"[]")
     system = clock.SystemClock()
     env = driver.DriverEnv(
@@ -241,8 +241,8 @@ async def _serve(
     manager: service_manager.Manager,
     switches: Callable[[], None],
 ) -> None:
-    book = shell.open_book(layout)
-    agent = shell.ServerShell(place, book)
+    cache = shell.open_cache(layout)
+    agent = shell.ServerShell(place, cache)
 
     def ready() -> None:
         membership = agent.machine.admission

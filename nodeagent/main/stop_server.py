@@ -81,9 +81,9 @@ def _start_after(layout: settings.Layout, folders: Mapping[str, pathlib.Path]) -
     """
     needs: dict[str, set[str]] = {name: set() for name in folders}
     with contextlib.suppress(OSError, msgspec.DecodeError, errors.TiercastError):
-        book = shell.open_book(layout)
+        cache = shell.open_cache(layout)
         servers = {spec.read(str(folder / spec.FILE)).server for folder in folders.values()}
-        for body in filter(None, map(book.body, book.load().bodies)):
+        for body in filter(None, map(cache.body, cache.load().bodies)):
             nodes = [node for one in servers for node in topology.nodes(site_reader.read(body, one), one)]
             hosts: dict[str, str] = {role.name: node.name for node in nodes for role in node.roles}
             for role in (role for node in nodes if node.name in needs for role in node.roles):

@@ -99,7 +99,7 @@ class Place(msgspec.Struct, frozen=True):
     """The installed versions, or None if the server cannot upgrade itself."""
 
 
-def open_book(layout: settings.Layout) -> ledger.Ledger:
+def open_cache(layout: settings.Layout) -> ledger.Ledger:
     """Open the server's local configuration cache (the ledger). Raises `DamagedError` if the cache is corrupt,
     and `OSError` if it cannot be read.
     """
@@ -153,16 +153,16 @@ class ServerShell:
     def __init__(self, place: Place, book: ledger.Ledger) -> None:
         """Set up the agent inside the running event loop."""
         self._place = place
-        self._layout, self._book = place.layout, book
+        self._layout, self._cache = place.layout, book
         self._clock = server_time.KeptClock(place.layout.root, place.ground.clock)
-        content, bodies, floor = load(place, self._book)
+        content, bodies, floor = load(place, self._cache)
         self._probation = probation.Probation(place.layout.root, place.identity.server_id)
-        boot = self._book.next_boot()
+        boot = self._cache.next_boot()
         self.machine = core.Shell(self._me(), content, bodies, boot, place.joined, floor)
         self._restore_running_revision()
         self._mode = compatibility_mode.Mode(place.layout, content)
         self._timed = timed.Timed(self.machine)
-        self.driver = driver.Driver(self._timed, place.ground, self._perform, self._book)
+        self.driver = driver.Driver(self._timed, place.ground, self._perform, self._cache)
         needs = server_needs.Tracker(place.layout.nodes, self.machine)
         self._releases = releases.Releases(place.layout, self.machine, needs, place.ground, self.driver.feed)
         self._upgrader = (
@@ -228,10 +228,10 @@ class ServerShell:
 
     def _restore_running_revision(self) -> None:
         """Tell the state machine which revision ran before the agent started, and since when it is unconfirmed."""
-        if (began := self._book.trial()) is not None:
+        if (began := self._cache.trial()) is not None:
             self.machine.running.resume(began, procfs.boot_id())
-        if (running_record := self._book.kept()) is not None:
-            self.machine.revisions.restore(running_record, self._book.body)
+        if (running_record := self._cache.kept()) is not None:
+            self.machine.revisions.restore(running_record, self._cache.body)
         self.machine.revisions.note_start()
 
     async def run(self, ready: Callable[[], None]) -> None:
@@ -570,7 +570,7 @@ class ServerShell:
             return
         assert isinstance(output, events.Keep), f"unknown output {output!r}"
         try:
-            self._book.keep(output.kept)
+            self._cache.keep(output.kept)
         except OSError as problem:
             _LOG.error("could not store which revision is running", reason=redaction.reason(problem))
 
@@ -599,11 +599,11 @@ class ServerShell:
         If the start time cannot be written, the unconfirmed revision is reverted when the server agent restarts.
         """
         if isinstance(output, events.RaiseBoot):
-            self.driver.act(self.machine.booted(self._book.raise_boot(output.known + 1)))
+            self.driver.act(self.machine.booted(self._cache.raise_boot(output.known + 1)))
             return
         began = effective.Began(output.version, procfs.boot_id(), self._place.ground.clock.monotonic())
         try:
-            self._book.begin_trial(began)
+            self._cache.begin_trial(began)
         except OSError as problem:
             _LOG.error(
                 "could not store the start time of an unconfirmed revision", reason=redaction.reason(problem)

@@ -9,7 +9,7 @@ from tests.drill import faults
 from tests.drill.steps import step
 
 SALES, KILLS = 20, 3
-BOOK = 'sale=$(cat); sleep 0.3; grep -q "^$TIERCAST_ENTRY_ID " "$0" || echo "$TIERCAST_ENTRY_ID $sale" >> "$0"; sleep 0.3'
+CONSUMER = 'sale=$(cat); sleep 0.3; grep -q "^$TIERCAST_ENTRY_ID " "$0" || echo "$TIERCAST_ENTRY_ID $sale" >> "$0"; sleep 0.3'
 """A consumer as the manual describes it, which records each ID together with its result."""
 
 
@@ -25,17 +25,17 @@ def _stored(chain, prefix):
 @step(_calm_branches)
 def send_receipts(chain, name):
     server = chain.branches[name].servers[-1]
-    prefix, book = f"sales/{name}/{server}/", chain.root / "book"
+    prefix, journal = f"sales/{name}/{server}/", chain.root / "book"
     faults.line(chain, name, "cut")
     sent = [chain.must("kv", "send", "sales/", f"receipt {n}", on=server).strip() for n in range(3)]
     faults.power_cut(chain, server)
     faults.power_on(chain, server)
     faults.reconnect(chain, name)
     chains.until(lambda: any(item["key"].endswith(sent[-1]) for item in _stored(chain, prefix)), 90)
-    book.write_text("", encoding="utf-8")
+    journal.write_text("", encoding="utf-8")
     chain.run("kv", "take", prefix, "--", "sh", "-c", 'echo "$TIERCAST_ENTRY_ID $(cat)" >> book')
     booked = [
-        line for line in book.read_text(encoding="utf-8").splitlines() if line >= sent[0]
+        line for line in journal.read_text(encoding="utf-8").splitlines() if line >= sent[0]
     ]  # a restore repeats
     if booked != [f"{one} receipt {n}" for n, one in enumerate(sent)]:
         chain.record.violations.append(
@@ -65,8 +65,8 @@ def _sell(chain, server, sales):
 def book_sales_through_kills(chain, name):
     """A till sells and two consumers record the sales, while the server agent and the consumers are killed."""
     server, till = chain.branches[name].servers[-1], uuid.uuid4().hex[:8]
-    sales, book = [f"{till}-{number}" for number in range(SALES)], chain.root / f"book-{till}"
-    book.write_text("", encoding="utf-8")
+    sales, journal = [f"{till}-{number}" for number in range(SALES)], chain.root / f"book-{till}"
+    journal.write_text("", encoding="utf-8")
     words = (
         "kv",
         "take",
@@ -78,12 +78,12 @@ def book_sales_through_kills(chain, name):
         "--",
         "sh",
         "-c",
-        BOOK,
-        book,
+        CONSUMER,
+        journal,
     )
 
     def booked():
-        return [sale for sale in book.read_text(encoding="utf-8").split() if sale.startswith(till)]
+        return [sale for sale in journal.read_text(encoding="utf-8").split() if sale.startswith(till)]
 
     consumers = [chain.begin(*words) for _ in range(2)]
     try:

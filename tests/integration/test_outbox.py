@@ -26,7 +26,7 @@ PLACES = {
     "a1": addresses.Place("a1", "north", "127.0.69.21"),
     "a2": addresses.Place("a2", "north", "127.0.69.22"),
 }
-BOOK = """
+CONSUMER = """
 import os, sys, time
 lock = sys.argv[1] + "." + os.environ["TIERCAST_KEY"].split("/")[4]
 os.mkdir(lock)
@@ -186,14 +186,14 @@ def test_entries_from_an_outage_and_a_power_cut_are_each_taken_once_and_in_order
     world.start("hq")
     two_site_cluster.until(lambda: len(client.get_prefix("sales/")) == 9, "the delivery", 120)
     run(world, "kv", "take", "sales/", "--", "sh", "-c", "exit 3", code=3)
-    book = world.root / "book"
+    journal = world.root / "book"
     commands = [
-        ("kv", "take", prefix, "--", sys.executable, "-S", "-c", BOOK, str(book))
+        ("kv", "take", prefix, "--", sys.executable, "-S", "-c", CONSUMER, str(journal))
         for prefix in ("sales/", "sales/north/")
     ]
     consumers = [world.begin(*words) for words in commands]
     assert [world.ended(one, (), 0).code for one in consumers] == [0, 0]
-    lines = pathlib.Path(book).read_text().splitlines()
+    lines = pathlib.Path(journal).read_text().splitlines()
     for name, ids in sent.items():
         assert [line for line in lines if f" {name}-" in line] == [
             f"{one} {name}-{n}" for n, one in enumerate(ids)
@@ -264,9 +264,13 @@ def test_a_bad_entry_holds_only_its_server(world, client):
     for name, values in (("a1", ["bad", "held"]), ("a2", ["1", "2", "3"])):
         assert [local(world, name).send("sales/", value, wait=120) for value in values][-1].committed
     bad = client.get_prefix("sales/north/a1/")[0].key
-    book = ("--", "sh", "-c", 'entry=$(cat); [ "$entry" != bad ] || exit 7; echo "$entry"')
-    assert run(world, "kv", "take", "sales/", "--keep-going", *book, code=7).out.split() == ["1", "2", "3"]
-    run(world, "kv", "take", "sales/", "--follow", *book, code=7)
+    consumer = ("--", "sh", "-c", 'entry=$(cat); [ "$entry" != bad ] || exit 7; echo "$entry"')
+    assert run(world, "kv", "take", "sales/", "--keep-going", *consumer, code=7).out.split() == [
+        "1",
+        "2",
+        "3",
+    ]
+    run(world, "kv", "take", "sales/", "--follow", *consumer, code=7)
     assert bad.removeprefix("/kv/") in run(world, "describe", "a1").out
     for value in ("4", "5", "6"):
         assert local(world, "a2").send("sales/", value, wait=120).committed
@@ -275,7 +279,7 @@ def test_a_bad_entry_holds_only_its_server(world, client):
         client.take("sales/", lambda entry: booked.append(int(entry.data)), batch=2, keep_going=True)
     assert booked == [4, 5, 6]
     client.delete(bad)
-    assert run(world, "kv", "take", "sales/", *book).out.split() == ["held"]
+    assert run(world, "kv", "take", "sales/", *consumer).out.split() == ["held"]
 
 
 def test_an_offline_backlog_is_unknown_and_is_delivered_although_its_prefix_was_removed(world, client):

@@ -228,11 +228,11 @@ async def test_cancelling_take_interrupts_a_coroutine_and_keeps_its_entry(server
 async def test_cancelling_take_lets_a_plain_function_finish_its_entry_and_starts_no_other(server):
     started, may_finish = [], threading.Event()
 
-    def book(entry):
+    def handle_entry(entry):
         started.append(entry.id)
         assert may_finish.wait(WITHIN_S)
 
-    task = asyncio.create_task(server.client.take("sales/", book, follow=True))
+    task = asyncio.create_task(server.client.take("sales/", handle_entry, follow=True))
     await conditions.eventually(lambda: started)
     task.cancel()
     await anyio.wait_all_tasks_blocked()

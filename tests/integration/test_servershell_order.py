@@ -64,7 +64,7 @@ def act(root: pathlib.Path, outputs: Sequence[object], released: threading.Event
     async def perform() -> None:
         place = run_server.place(layout, None)
         at = shell.Place(layout, place.identity, place.trust, place.joined, place.ground, launcher)
-        one = shell.ServerShell(at, shell.open_book(layout))
+        one = shell.ServerShell(at, shell.open_cache(layout))
         async with anyio.create_task_group() as one._tasks:
             for output in outputs:
                 one._perform(output)

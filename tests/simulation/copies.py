@@ -9,19 +9,19 @@ from coordinator.trust import signing
 from tests.simulation import coordinator_model
 
 
-def load(trust: bytes, book: ledger.Ledger) -> tuple[mirror.Content, encoding.BodyCache, names.Version]:
+def load(trust: bytes, cache: ledger.Ledger) -> tuple[mirror.Content, encoding.BodyCache, names.Version]:
     """The own copy of a tier, as every production tier loads it: what has lost its body counts as not there."""
-    stored = book.load()
+    stored = cache.load()
     keyring = signing.Keyring.trusting(trust, coordinator_model.CLUSTER)
     content = mirror.from_ledger({mirror.TRUST_KEY: trust, **stored.objects}, keyring)
     bodies = encoding.BodyCache()
-    body = book.body(content.digest) if content.target is not None else None
+    body = cache.body(content.digest) if content.target is not None else None
     if body is None:
         return mirror.Content(content.trust, None, None, content.admissions), bodies, stored.accepted
     bodies.add(content.digest, body)
     assert content.target is not None
     for pointer in effective.others(content.target.content):
-        held = book.body(pointer.digest)
+        held = cache.body(pointer.digest)
         if held is not None:
             bodies.add(pointer.digest, held)
     return content, bodies, stored.accepted

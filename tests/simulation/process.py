@@ -59,14 +59,14 @@ class Process:
     """See the module. Tiers override `perform`."""
 
     def __init__(
-        self, env: ProcessEnv, host: str, peer: names.ServerId, machine: Machine, book: ledger.Ledger | None
+        self, env: ProcessEnv, host: str, peer: names.ServerId, machine: Machine, cache: ledger.Ledger | None
     ) -> None:
         self.env = env
         self.host = host
         self.peer = peer
         self.alive = True
         self.machine = machine
-        self._book = book
+        self._cache = cache
         self._inbox: deque[events.Input | Thunk] = deque()
         self._todo: deque[object] = deque()
         self._working = False
@@ -184,11 +184,11 @@ class Process:
     def _stored(self, store: events.Store) -> None:
         if not self.alive:
             return
-        assert self._book is not None
+        assert self._cache is not None
         self._storing = None
         problem = ""
         try:
-            self._book.store(store.objects, store.body, store.keep, store.frame, store.base)
+            self._cache.store(store.objects, store.body, store.keep, store.frame, store.base)
         except disk.PowerCutError:
             self.env.power_cut(self.host)
             return
@@ -222,7 +222,7 @@ class Process:
         if not self.alive:
             return
         self.alive = False
-        if self._storing is not None and self._book is not None and self.env.engine.rng.random() < 0.5:
+        if self._storing is not None and self._cache is not None and self.env.engine.rng.random() < 0.5:
             store = self._storing
-            self._book.store(store.objects, store.body, store.keep, store.frame, store.base)
+            self._cache.store(store.objects, store.body, store.keep, store.frame, store.base)
         self.env.network.gone(self, silently=silently)

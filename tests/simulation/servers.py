@@ -30,11 +30,11 @@ class ShellProcess(process.Process):
     machine: core.Shell
 
     def __init__(
-        self, env: process.ProcessEnv, server: "Server", made: core.Shell, book: ledger.Ledger
+        self, env: process.ProcessEnv, server: "Server", made: core.Shell, cache: ledger.Ledger
     ) -> None:
-        super().__init__(env, server.name, server.id, made, book)
+        super().__init__(env, server.name, server.id, made, cache)
         self._server = server
-        self._ledger = book
+        self._ledger = cache
         self._listens = ""
 
     def handle(self, event: hop.Input) -> tuple[object, ...]:
@@ -158,25 +158,25 @@ class Server:
         except disk.FullError:
             self._env.engine.after(RESTART_S, self.start)
 
-    def _start(self, book: ledger.Ledger, seed: mirror.Content | None, body: bytes) -> None:
-        if not book.load().objects:
-            book.store({mirror.ledger_key(self._admission): self._admission.raw})
-        if seed is not None and not book.load().bodies:
-            book.store(mirror.to_ledger(seed), (seed.digest, body))
-        self._boot(book)
+    def _start(self, cache: ledger.Ledger, seed: mirror.Content | None, body: bytes) -> None:
+        if not cache.load().objects:
+            cache.store({mirror.ledger_key(self._admission): self._admission.raw})
+        if seed is not None and not cache.load().bodies:
+            cache.store(mirror.to_ledger(seed), (seed.digest, body))
+        self._boot(cache)
 
-    def _boot(self, book: ledger.Ledger) -> None:
-        content, bodies, floor = copies.load(self._trust, book)
+    def _boot(self, cache: ledger.Ledger) -> None:
+        content, bodies, floor = copies.load(self._trust, cache)
         self._env.checks.accepted(f"shell {self.name}", content.version)
         me = subscriber.Me(coordinator_model.CLUSTER, messages.ChildKind.SHELL, "", self.id)
-        boot = book.next_boot()
+        boot = cache.next_boot()
         joined = tuple(hop.Parent(p.server, p.address, p.port) for p in self.joined)
         made = core.Shell(me, content, bodies, boot, joined, floor)
-        if (began := book.trial()) is not None:
+        if (began := cache.trial()) is not None:
             made.running.resume(began, self.machine)
-        if (kept := book.kept()) is not None:
-            made.revisions.restore(kept, book.body)
-        self.shell = ShellProcess(self._env, self, made, book)
+        if (kept := cache.kept()) is not None:
+            made.revisions.restore(kept, cache.body)
+        self.shell = ShellProcess(self._env, self, made, cache)
         self._spawned = boot * BOOTS_PER_START
         self._env.network.listen(self.socket, 0, self.shell)
         for pid, node in self.nodes.items():

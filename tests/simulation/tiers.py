@@ -39,12 +39,12 @@ class RelayProcess(process.Process):
         self._groups: dict[messages.AckState, ack_batch.Parts] = {}
         self._beats: dict[names.LinkId, tuple[messages.Heartbeat, float]] = {}
         self._enough = 0
-        book = ledger.Ledger(state)
-        content, bodies, _ = copies.load(node.spec.identity.trust, book)
+        cache = ledger.Ledger(state)
+        content, bodies, _ = copies.load(node.spec.identity.trust, cache)
         env.checks.accepted(self.tier, content.version)
         me = subscriber.Me(coordinator_model.CLUSTER, messages.ChildKind.IC, wanted.name, server)
         made = state_machine.Relay(me, content, bodies, lambda _body: None)
-        super().__init__(env, wanted.server, server, made, book)
+        super().__init__(env, wanted.server, server, made, cache)
         port = wanted.params.get("port", limits.PORT_IC)
         assert isinstance(port, int)
         env.network.listen(wanted.address, port, self)

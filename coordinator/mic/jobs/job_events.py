@@ -32,7 +32,7 @@ async def commit(
     if not events:
         return
     log.take((log.next, events))
-    journal = ctx.component(event_log.Book).journal
+    journal = ctx.component(event_log.JournalState).journal
     if journal is not None:
         for event in events:
             journal.add(

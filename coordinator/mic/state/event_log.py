@@ -90,7 +90,7 @@ class Journal:
         return tuple(self._kept)[seen - first :]
 
 
-class Book:
+class JournalState:
     """Holds a coordinator's in-memory event journal, and records when the system was last observed for new events."""
 
     def __init__(self) -> None:

@@ -27,16 +27,16 @@ async def _refresh_journal(ctx: context.RequestContext) -> event_log.Journal:
     """Add any new events to the in-memory journal, and return the journal. The system is checked for events at most
     once every `POLL_INTERVAL_S` seconds, so the call may wait.
     """
-    book = ctx.component(event_log.Book)
-    if book.journal is None:
-        book.journal = event_log.Journal(0 if ctx.leadership is None else ctx.leadership.term)
-    if long_poll.index(ctx) != book.seen:
-        rest_s = book.looked + POLL_INTERVAL_S - ctx.clock.monotonic()
-        if book.seen >= 0 and rest_s > 0:
+    journal_state = ctx.component(event_log.JournalState)
+    if journal_state.journal is None:
+        journal_state.journal = event_log.Journal(0 if ctx.leadership is None else ctx.leadership.term)
+    if long_poll.index(ctx) != journal_state.seen:
+        rest_s = journal_state.looked + POLL_INTERVAL_S - ctx.clock.monotonic()
+        if journal_state.seen >= 0 and rest_s > 0:
             await anyio.sleep(rest_s)
-        book.seen, book.looked = long_poll.index(ctx), ctx.clock.monotonic()
-        book.journal.record_snapshot(*observe(ctx))
-    return book.journal
+        journal_state.seen, journal_state.looked = long_poll.index(ctx), ctx.clock.monotonic()
+        journal_state.journal.record_snapshot(*observe(ctx))
+    return journal_state.journal
 
 
 def observe(
@@ -93,7 +93,7 @@ async def events(
         return views.EventsView(journal.last, bool(request.after), (), state, hidden)
     with anyio.move_on_after(min(max(request.wait_s, 0.0), long_poll.WAIT_S)):
         while not result and ctx.step_down_reason is None:
-            await long_poll.until_above(ctx, ctx.component(event_log.Book).seen, long_poll.WAIT_S)
+            await long_poll.until_above(ctx, ctx.component(event_log.JournalState).seen, long_poll.WAIT_S)
             result = (await _refresh_journal(ctx)).after(request.after) or ()
     return views.EventsView(journal.last, False, tuple(result), output_hidden=hidden)
 

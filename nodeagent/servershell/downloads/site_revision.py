@@ -37,11 +37,11 @@ class SiteRevision:
         self,
         env: driver.DriverEnv,
         machine: core.Shell,
-        book: ledger.Ledger,
+        cache: ledger.Ledger,
         ask: Ask,
         feed: Callable[[events.SiteLookedUp], None],
     ) -> None:
-        self._env, self._machine, self._book, self._ask, self._feed = env, machine, book, ask, feed
+        self._env, self._machine, self._cache, self._ask, self._feed = env, machine, cache, ask, feed
         self._wake = anyio.Event()
         self._found: dict[names.Version, revision_package.Unpacked] = {}
         """The revisions that the current lookup has fetched. Several applications usually run the same one."""
@@ -174,7 +174,7 @@ class SiteRevision:
             self._found[found.content.version] = found
             _LOG.info("starting the revision of the site", revision=str(found.content.version))
             try:
-                await anyio.to_thread.run_sync(self._book.add_body, found.content.digest, found.body)
+                await anyio.to_thread.run_sync(self._cache.add_body, found.content.digest, found.body)
             except OSError as problem:
                 _LOG.error("could not store the revision of the site", reason=redaction.reason(problem))
         return found

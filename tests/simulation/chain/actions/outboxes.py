@@ -71,7 +71,7 @@ def book_receipts(world, consumers, mishap):
     """Run `kv take` until nothing is left. A mishap befalls the first entry that a consumer gets."""
     stored, unlucky = {item["key"].rpartition("/")[2] for item in _read(world)}, []
     words = ("kv", "take", "sales/", "--keep-going", "--ttl", "5s", "--", "book")
-    with _as_command(functools.partial(_book, world, mishap, unlucky)):
+    with _as_command(functools.partial(_consume, world, mishap, unlucky)):
         running = [world.start(words, world.desk) for _ in range(consumers)]
         KERNEL.run(CONSUMER_S, lambda: not any(one.is_alive for one in running))
         for one in running:
@@ -93,7 +93,7 @@ def _as_command(process):
         kv_outbox._process, watchdog.guarding = real
 
 
-def _book(world, mishap, unlucky, _console, item, entry_id, *_others):
+def _consume(world, mishap, unlucky, _console, item, entry_id, *_others):
     entry = next((one for one in world.records.entries if one.id == entry_id), None)
     if entry is None:  # its `kv send` was interrupted
         return kv_lock.Ran(0, [])

@@ -92,12 +92,12 @@ class FullDisk(disk.MemoryDisk):
         raise OSError(self._number, "no space left")
 
 
-def cli(machine: Machine, book: ledger.Ledger | None = None) -> driver.Driver:
+def cli(machine: Machine, cache: ledger.Ledger | None = None) -> driver.Driver:
     return driver.Driver(
         machine,
         driver.DriverEnv(clock.SystemClock(), clock.SystemRandom(), Own()),
         lambda _output: None,
-        book,
+        cache,
     )
 
 

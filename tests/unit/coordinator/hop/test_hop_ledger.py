@@ -80,9 +80,9 @@ def filed(disk: CrashingDisk) -> ledger.Ledger:
     return ledger.Ledger(disk, small_bytes=0)
 
 
-def store(book: ledger.Ledger, revision: int, *others: int) -> None:
+def store(cache: ledger.Ledger, revision: int, *others: int) -> None:
     keep = [body(number)[0] for number in (revision, *others)]
-    book.store(state(revision), body(revision), keep)
+    cache.store(state(revision), body(revision), keep)
 
 
 def test_an_empty_disk_is_an_empty_cache() -> None:
@@ -92,10 +92,10 @@ def test_an_empty_disk_is_an_empty_cache() -> None:
 
 def test_stored_data_survives_a_restart() -> None:
     disk = CrashingDisk()
-    book = ledger.Ledger(disk)
-    book.store({"trust": b"t", "admission/a": b"1"})
-    store(book, 7)
-    book.store({"admission/a": b"2"})
+    cache = ledger.Ledger(disk)
+    cache.store({"trust": b"t", "admission/a": b"1"})
+    store(cache, 7)
+    cache.store({"admission/a": b"2"})
     again = ledger.Ledger(disk)
     assert again.load().objects == {"trust": b"t", "admission/a": b"2", **state(7)}
     assert again.load().accepted == names.Version(1, 7)
@@ -110,13 +110,13 @@ def test_after_any_crash_the_cache_holds_the_previous_or_the_new_revision(
     disk = CrashingDisk(crash_at, done=done)
     acknowledged, in_flight = 0, 0
     try:
-        book = ledger.Ledger(disk, small_bytes=small_bytes)
+        cache = ledger.Ledger(disk, small_bytes=small_bytes)
         for revision in range(1, steps + 1):
             in_flight = revision
-            store(book, revision)
+            store(cache, revision)
             acknowledged = revision
             if revision % 3 == 0:  # occasionally another object changes too, or is the only change
-                book.store({**state(revision), "trust": b"t%d" % revision})
+                cache.store({**state(revision), "trust": b"t%d" % revision})
     except CrashError:
         pass
     disk.crash_at = -1
@@ -148,23 +148,23 @@ def digest_of(data: bytes) -> names.Digest:
     return names.Digest(hashlib.sha256(data).hexdigest())
 
 
-def store_change(book: ledger.Ledger, number: int, *, also: dict[str, bytes] | None = None) -> None:
+def store_change(cache: ledger.Ledger, number: int, *, also: dict[str, bytes] | None = None) -> None:
     """Store the next large document as it arrives from a parent that has the previous one."""
     old, new = large(number - 1), large(number)
     pointer = objects.Pointer(number, digest_of(new))
     content = objects.Target(1, number, pointer, None, names.RolloutId("r"), 1)
     changed = {"target": SIGNER.sign("target", objects.encode(content)), "record": b"r%d" % number}
     frame, base = (encoding.encode(new, old), digest_of(old)) if number > 1 else (b"", "")
-    book.store({**changed, **(also or {})}, (digest_of(new), new), (digest_of(new),), frame, base)
+    cache.store({**changed, **(also or {})}, (digest_of(new), new), (digest_of(new),), frame, base)
 
 
 def test_a_small_change_of_a_large_body_writes_one_small_file() -> None:
     disk = CrashingDisk()
-    book = ledger.Ledger(disk, small_bytes=2000)
-    book.store({"trust": b"t"})
-    store_change(book, 1)
+    cache = ledger.Ledger(disk, small_bytes=2000)
+    cache.store({"trust": b"t"})
+    store_change(cache, 1)
     before = disk.changes
-    store_change(book, 2)
+    store_change(cache, 2)
     assert disk.changes == before + 1
     assert len(disk.files["newest"]) < 1000
     again = ledger.Ledger(disk, small_bytes=2000)
@@ -174,10 +174,10 @@ def test_a_small_change_of_a_large_body_writes_one_small_file() -> None:
 
 def test_a_long_chain_of_changes_depends_on_few_files_and_on_no_old_file() -> None:
     disk = CrashingDisk()
-    book = ledger.Ledger(disk, small_bytes=2000)
-    book.store({"trust": b"t"})
+    cache = ledger.Ledger(disk, small_bytes=2000)
+    cache.store({"trust": b"t"})
     for number in range(1, 30):
-        store_change(book, number)
+        store_change(cache, number)
         again = ledger.Ledger(disk, small_bytes=2000)
         assert again.body(digest_of(large(number))) == large(number)
         assert len([name for name in disk.files if name.startswith("bodies/")]) <= 2
@@ -186,10 +186,10 @@ def test_a_long_chain_of_changes_depends_on_few_files_and_on_no_old_file() -> No
 
 def test_a_delta_upon_a_damaged_body_is_lost_with_it_and_both_are_reported() -> None:
     disk = CrashingDisk()
-    book = ledger.Ledger(disk, small_bytes=2000)
-    book.store({"trust": b"t"})
-    store_change(book, 1)
-    store_change(book, 2)
+    cache = ledger.Ledger(disk, small_bytes=2000)
+    cache.store({"trust": b"t"})
+    store_change(cache, 1)
+    store_change(cache, 2)
     name = f"bodies/{digest_of(large(1))}.zst"
     disk.files[name] = disk.files[name][:-40] + bytes(40)
     again = ledger.Ledger(disk, small_bytes=2000)
@@ -205,8 +205,8 @@ def test_a_body_that_returns_as_a_delta_against_its_own_successor_is_intact(
     numbers: list[int], small_bytes: int
 ) -> None:
     disk = CrashingDisk()
-    book = ledger.Ledger(disk, small_bytes=small_bytes)
-    book.store({"trust": b"t"})
+    cache = ledger.Ledger(disk, small_bytes=small_bytes)
+    cache.store({"trust": b"t"})
     before = b""
     for revision, number in enumerate(numbers, start=1):
         new = large(number)
@@ -214,7 +214,7 @@ def test_a_body_that_returns_as_a_delta_against_its_own_successor_is_intact(
         content = objects.Target(1, revision, pointer, None, names.RolloutId("r"), 1)
         changed = {"target": SIGNER.sign("target", objects.encode(content)), "record": b"r"}
         came = (encoding.encode(new, before), digest_of(before)) if before and before != new else (b"", "")
-        book.store(changed, (digest_of(new), new), (digest_of(new), digest_of(before)), *came)
+        cache.store(changed, (digest_of(new), new), (digest_of(new), digest_of(before)), *came)
         again = ledger.Ledger(disk, small_bytes=small_bytes)
         for there in {new, before} - {b""}:
             assert again.body(digest_of(there)) == there
@@ -228,10 +228,10 @@ def test_after_a_crash_anywhere_a_body_that_came_as_a_delta_is_whole(
     disk = CrashingDisk(crash_at, done=done)
     acknowledged, in_flight = 0, 0
     try:
-        book = ledger.Ledger(disk, small_bytes=2000)
+        cache = ledger.Ledger(disk, small_bytes=2000)
         for number in range(1, steps + 1):
             in_flight = number
-            store_change(book, number, also={"trust": b"t"} if number % others == 0 else None)
+            store_change(cache, number, also={"trust": b"t"} if number % others == 0 else None)
             acknowledged = number
     except CrashError:
         pass
@@ -252,9 +252,9 @@ def test_no_boot_number_is_used_twice(raises: list[int], crash_at: int, done: bo
     used: list[int] = []
     for least in [*raises, 0]:
         try:
-            book = ledger.Ledger(disk)
-            used.append(book.next_boot())
-            assert book.raise_boot(least) >= least
+            cache = ledger.Ledger(disk)
+            used.append(cache.next_boot())
+            assert cache.raise_boot(least) >= least
         except CrashError:
             continue
     assert used == sorted(set(used))
@@ -262,9 +262,9 @@ def test_no_boot_number_is_used_twice(raises: list[int], crash_at: int, done: bo
 
 def test_the_boot_counter_survives_a_damaged_head_and_a_parent_raises_a_lost_one() -> None:
     disk = CrashingDisk()
-    book = ledger.Ledger(disk)
-    assert [book.next_boot(), book.next_boot(), book.raise_boot(9), book.raise_boot(3)] == [1, 2, 9, 9]
-    store(book, 1)
+    cache = ledger.Ledger(disk)
+    assert [cache.next_boot(), cache.next_boot(), cache.raise_boot(9), cache.raise_boot(3)] == [1, 2, 9, 9]
+    store(cache, 1)
     disk.files["head"] = b"rubbish"
     assert ledger.Ledger(disk).next_boot() == 10
     disk.files["boot"] = b""
@@ -281,21 +281,21 @@ def test_any_damage_to_the_head_is_detected_and_quarantined(data: st.DataObject)
     head = bytearray(disk.files["head"])
     head[data.draw(st.integers(0, len(head) - 1))] ^= data.draw(st.integers(1, 255))
     disk.files["head"] = bytes(head)
-    book = ledger.Ledger(disk)
-    found = book.load()
+    cache = ledger.Ledger(disk)
+    found = cache.load()
     assert (found.objects, found.accepted, found.damaged) == ({}, names.NO_VERSION, ("head",))
     assert found.bodies == (body(1)[0],)  # still usable as the base of a delta
     assert disk.files["head.damaged"] == bytes(head)
-    store(book, 2)
+    store(cache, 2)
     assert ledger.Ledger(disk).load().objects == state(2)
 
 
 @pytest.mark.parametrize("damage", ["cut", "flipped", "swapped"])
 def test_a_damaged_body_is_quarantined_and_reported_missing(damage: str) -> None:
     disk = CrashingDisk()
-    book = filed(disk)
-    store(book, 1)
-    store(book, 2, 1)
+    cache = filed(disk)
+    store(cache, 1)
+    store(cache, 2, 1)
     name = f"bodies/{body(1)[0]}.zst"
     good = disk.files[name]
     disk.files[name] = {
@@ -303,23 +303,23 @@ def test_a_damaged_body_is_quarantined_and_reported_missing(damage: str) -> None
         "flipped": good[:10] + bytes([good[10] ^ 1]) + good[11:],
         "swapped": disk.files[f"bodies/{body(2)[0]}.zst"],
     }[damage]
-    assert book.body(body(1)[0]) is None
-    assert book.load().bodies == (body(2)[0],)
-    assert book.load().damaged == (name,)
+    assert cache.body(body(1)[0]) is None
+    assert cache.load().bodies == (body(2)[0],)
+    assert cache.load().damaged == (name,)
     assert f"{name}.damaged" in disk.files
-    book.store({}, body(1))
+    cache.store({}, body(1))
     assert ledger.Ledger(disk).body(body(1)[0]) == body(1)[1]
 
 
 @pytest.mark.parametrize("small_bytes", [0, limits.INLINE_BYTES])
 def test_the_latest_bodies_and_any_body_in_use_are_kept(small_bytes: int) -> None:
     disk = CrashingDisk()
-    book = ledger.Ledger(disk, small_bytes=small_bytes)
+    cache = ledger.Ledger(disk, small_bytes=small_bytes)
     for revision in range(1, 10):
-        store(book, revision, 2)
+        store(cache, revision, 2)
     stays = [body(number)[0] for number in (2, 6, 7, 8, 9)]
-    assert list(book.load().bodies) == stays
-    store(book, 10)
+    assert list(cache.load().bodies) == stays
+    store(cache, 10)
     assert list(ledger.Ledger(disk).load().bodies) == [body(number)[0] for number in (7, 8, 9, 10)]
     assert len(disk.names("bodies/")) == (0 if small_bytes else limits.BODIES_KEPT_BY_MIRROR)
     assert [ledger.Ledger(disk).body(body(n)[0]) for n in (7, 10)] == [body(7)[1], body(10)[1]]
@@ -327,11 +327,11 @@ def test_the_latest_bodies_and_any_body_in_use_are_kept(small_bytes: int) -> Non
 
 def test_a_small_revision_costs_one_write() -> None:
     disk = CrashingDisk()
-    book = ledger.Ledger(disk)
-    book.store({"trust": b"t", **{f"admission/{number}": b"a" * 300 for number in range(1000)}})
+    cache = ledger.Ledger(disk)
+    cache.store({"trust": b"t", **{f"admission/{number}": b"a" * 300 for number in range(1000)}})
     for revision in range(1, 10):
         before = disk.changes
-        store(book, revision)
+        store(cache, revision)
         assert disk.changes == before + 1
     assert len(disk.files["newest"]) < 1000
 
@@ -339,9 +339,9 @@ def test_a_small_revision_costs_one_write() -> None:
 @given(st.data())
 def test_an_older_target_never_replaces_a_lost_newest_target(data: st.DataObject) -> None:
     disk = CrashingDisk()
-    book = ledger.Ledger(disk)
-    book.store({"trust": b"t", **state(1)}, body(1))
-    store(book, 2)
+    cache = ledger.Ledger(disk)
+    cache.store({"trust": b"t", **state(1)}, body(1))
+    store(cache, 2)
     newest = bytearray(disk.files["newest"])
     newest[data.draw(st.integers(0, len(newest) - 1))] ^= data.draw(st.integers(1, 255))
     disk.files["newest"] = bytes(newest)
@@ -353,12 +353,12 @@ def test_an_older_target_never_replaces_a_lost_newest_target(data: st.DataObject
 
 
 def test_the_accepted_version_never_decreases() -> None:
-    book = ledger.Ledger(CrashingDisk())
-    store(book, 5)
-    store(book, 5)
+    cache = ledger.Ledger(CrashingDisk())
+    store(cache, 5)
+    store(cache, 5)
     with pytest.raises(AssertionError, match="would decrease"):
-        store(book, 4)
-    assert book.load().accepted == names.Version(1, 5)
+        store(cache, 4)
+    assert cache.load().accepted == names.Version(1, 5)
 
 
 def test_a_head_of_another_version_is_not_forgotten() -> None:
@@ -408,16 +408,16 @@ def test_a_write_that_fills_the_disk_frees_its_space_and_changes_nothing() -> No
             super().write(name, data)
 
     disk = Full()
-    book = filed(disk)
-    store(book, 1)
+    cache = filed(disk)
+    store(cache, 1)
     before = dict(disk.files)
     disk.full = True
     with pytest.raises(OSError, match="no space left"):
-        book.store({}, body(2), [body(1)[0], body(2)[0]])
+        cache.store({}, body(2), [body(1)[0], body(2)[0]])
     assert disk.files == before
     disk.full = False
-    store(book, 2, 1)
-    assert book.load().bodies == (body(1)[0], body(2)[0])
+    store(cache, 2, 1)
+    assert cache.load().bodies == (body(1)[0], body(2)[0])
 
 
 class FailingDisk(CrashingDisk):
@@ -435,29 +435,29 @@ def test_data_stored_after_a_failed_write_survives_a_restart(
     fails_at: int, done: bool, small_bytes: int
 ) -> None:
     disk = FailingDisk(fails_at, done=done)
-    book = ledger.Ledger(disk, small_bytes=small_bytes)
+    cache = ledger.Ledger(disk, small_bytes=small_bytes)
     for revision in (1, 2, 3):
         with contextlib.suppress(OSError):
-            book.store({"admission/a": b"%d" % revision})
+            cache.store({"admission/a": b"%d" % revision})
         with contextlib.suppress(OSError):
-            store(book, revision)
+            store(cache, revision)
     disk.crash_at = -1
-    store(book, 4)
+    store(cache, 4)
     again = ledger.Ledger(disk, small_bytes=small_bytes)
     assert again.load().accepted == names.Version(1, 4)
-    assert again.load().objects == book.load().objects
+    assert again.load().objects == cache.load().objects
     assert again.body(body(4)[0]) == body(4)[1]
 
 
 def test_a_revision_copies_none_of_the_admissions():
-    book, admissions = ledger.Ledger(CrashingDisk()), {f"admission/{n}": b"a" for n in range(50_000)}
-    book.store(admissions)
-    store(book, 1)
+    cache, admissions = ledger.Ledger(CrashingDisk()), {f"admission/{n}": b"a" for n in range(50_000)}
+    cache.store(admissions)
+    store(cache, 1)
     tracemalloc.start()
     try:
-        store(book, 2)
+        store(cache, 2)
         _, peak_bytes = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
     assert peak_bytes < sys.getsizeof(admissions) / 2
-    assert book.load().objects.items() >= admissions.items()
+    assert cache.load().objects.items() >= admissions.items()

@@ -328,20 +328,20 @@ def snapshot(**changes: Any) -> event_log.Snapshot:
 
 
 def test_nothing_is_written_of_what_has_not_changed() -> None:
-    book = event_log.Journal(4)
-    book.record_snapshot(snapshot(), {})
-    book.record_snapshot(snapshot(wall=2.0), {})
-    assert book.last == "4.0"
-    assert book.after("4.0") == ()
+    journal = event_log.Journal(4)
+    journal.record_snapshot(snapshot(), {})
+    journal.record_snapshot(snapshot(wall=2.0), {})
+    assert journal.last == "4.0"
+    assert journal.after("4.0") == ()
 
 
 def test_very_many_servers_at_once_are_counted_by_site() -> None:
-    book = event_log.Journal(4)
+    journal = event_log.Journal(4)
     many = snapshot(count=event_log.SERVERS_AT_ONCE + 1)
-    book.record_snapshot(many, {})
+    journal.record_snapshot(many, {})
     gone = {server: msgspec.structs.replace(one, sync="lost") for server, one in many.servers.items()}
-    book.record_snapshot(msgspec.structs.replace(many, servers=gone), {})
-    reported = book.after("4.0")
+    journal.record_snapshot(msgspec.structs.replace(many, servers=gone), {})
+    reported = journal.after("4.0")
     assert reported is not None
     (event,) = reported
     assert (event.kind, event.site, event.counts) == (
@@ -352,11 +352,11 @@ def test_very_many_servers_at_once_are_counted_by_site() -> None:
 
 
 def test_only_the_last_events_are_kept_and_a_lagging_reader_gets_a_reset() -> None:
-    book = event_log.Journal(4)
+    journal = event_log.Journal(4)
     for number in range(event_log.KEPT + 2):
-        book.record_snapshot(snapshot(numbers=(number, 3, 3)), {})
-    assert book.after("4.0") is None
-    kept = book.after("4.1")
+        journal.record_snapshot(snapshot(numbers=(number, 3, 3)), {})
+    assert journal.after("4.0") is None
+    kept = journal.after("4.1")
     assert kept is not None
     assert len(kept) == event_log.KEPT
 

@@ -44,9 +44,9 @@ def home(tmp_path: pathlib.Path) -> settings.Layout:
 
 
 def mended(layout: settings.Layout) -> ledger.Ledger:
-    book = shell.open_book(layout)
-    mend_identity.mend(layout, authority.Identity.load(disk.DirectoryDisk(layout.root)), book)
-    return book
+    cache = shell.open_cache(layout)
+    mend_identity.mend(layout, authority.Identity.load(disk.DirectoryDisk(layout.root)), cache)
+    return cache
 
 
 @pytest.mark.parametrize("empty", [*((one,) for one in FILES), FILES], ids=[*FILES, "all"])
