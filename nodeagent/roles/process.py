@@ -57,7 +57,7 @@ class ProcessRole:
     _watch: watching.Watch
 
     def __init__(self) -> None:
-        self._keeper: supervisor.Keeper | None = None
+        self._supervisor: supervisor.ProcessSupervisor | None = None
         """The supervisor of the program's process. It is None until the checks have passed, and for a one-off
         program that had already succeeded when the role started.
         """
@@ -96,8 +96,8 @@ class ProcessRole:
         self._record = run_record.Record(context.log_path, context.clock)
         self._watch = watching.Watch(self._current, self._restart, self._probe_runner())
         self._program.notify_address = self._watch.notify_address
-        self._keeper = self._create_keeper(params, context)
-        context.background(self._keeper.run)
+        self._supervisor = self._create_supervisor(params, context)
+        context.background(self._supervisor.run)
         context.background(self._watch_drift)
         if params.standby is not None:
             instance = self._create_activity(duty.STOPPED)
@@ -106,7 +106,7 @@ class ProcessRole:
             if not instance.first():
                 return  # the program starts once the voters have chosen the active instance
         self._run_program()
-        if await self._keeper.until(*STARTED) is machine.State.BACKOFF:
+        if await self._supervisor.until(*STARTED) is machine.State.BACKOFF:
             raise role.RoleRefusedError("cannot_start", self._start_failure)
 
     async def apply(
@@ -166,11 +166,11 @@ class ProcessRole:
         context, began_s = self._program.context, anyio.current_time()
         if self._activity is not None:
             self._activity.end()
-        if self._keeper is not None:
-            had_process = self._keeper.process is not None
+        if self._supervisor is not None:
+            had_process = self._supervisor.process is not None
             self._request_stop(context.stopping() or exits.STOP)
-            await self._keeper.until(machine.State.STOPPED)
-            if self._keeper.over:  # the supervisor has failed and left the program as it was
+            await self._supervisor.until(machine.State.STOPPED)
+            if self._supervisor.over:  # the supervisor has failed and left the program as it was
                 await self._clean_up()
             elif not had_process and self._program.params.pre_start is not None:
                 await self._tree.clean_up()  # an interrupted `pre_start` may have left processes behind
@@ -203,7 +203,7 @@ class ProcessRole:
         return report if self._activity is None else self._activity.report(report)
 
     def _report_program(self) -> role.Report:
-        if self._keeper is None:
+        if self._supervisor is None:
             return readiness.DONE if self._already_done else role.Report(role.Health.STOPPED)
         report = self._watch.machine.report
         if self._drifted and report.health is role.Health.HEALTHY:
@@ -227,7 +227,7 @@ class ProcessRole:
         return captured.run if self._program.params.limits.memory else self._tree.probes.run
 
     def _is_running(self) -> bool:
-        return self._keeper is not None and self._watch.machine.process is not None
+        return self._supervisor is not None and self._watch.machine.process is not None
 
     # --- active or standby -----------------------------------------------------------------------------------------
 
@@ -253,29 +253,29 @@ class ProcessRole:
         )
 
     def _run_program(self) -> None:
-        assert self._keeper is not None
+        assert self._supervisor is not None
         self._wanted = machine.Wanted.RUNNING
-        self._keeper.want(self._wanted)
+        self._supervisor.want(self._wanted)
 
     async def _end_program(self, timeout_s: float) -> None:
-        assert self._keeper is not None
+        assert self._supervisor is not None
         self._set_stop_timeout(timeout_s)
         try:
             self._request_stop(exits.FAILOVER)
-            await self._keeper.until(machine.State.STOPPED)
+            await self._supervisor.until(machine.State.STOPPED)
         finally:
             self._set_stop_timeout(durations.seconds(self._program.params.stop.timeout))
 
     def _set_stop_timeout(self, timeout_s: float) -> None:
-        assert self._keeper is not None
-        self._keeper.set_stop_timeout(timeout_s)
+        assert self._supervisor is not None
+        self._supervisor.set_stop_timeout(timeout_s)
         self._tree.set_timeout(timeout_s)
 
     def _kill_program(self) -> None:
-        assert self._keeper is not None
+        assert self._supervisor is not None
         self._request_stop(exits.FAILOVER)
         self._tree.expire()
-        self._keeper.signal(machine.SIGKILL)
+        self._supervisor.signal(machine.SIGKILL)
 
     # --- files -----------------------------------------------------------------------------------------------------
 
@@ -313,8 +313,8 @@ class ProcessRole:
             )
 
     def _signal(self, name: str) -> None:
-        assert self._keeper is not None
-        self._keeper.signal(process_params.signal_number(name))
+        assert self._supervisor is not None
+        self._supervisor.signal(process_params.signal_number(name))
 
     async def _watch_drift(self) -> None:
         """Report or repair files that were modified on the server."""
@@ -342,15 +342,15 @@ class ProcessRole:
 
     # --- process ---------------------------------------------------------------------------------------------------
 
-    def _create_keeper(
+    def _create_supervisor(
         self, params: process_params.ProcessParams, context: role.Context
-    ) -> supervisor.Keeper:
+    ) -> supervisor.ProcessSupervisor:
         policy = machine.Policy(
             stop_signal=process_params.signal_number(params.stop.signal),
             stop_timeout_s=durations.seconds(params.stop.timeout),
             restart=machine.Restart(params.restart_policy),
         )
-        return supervisor.Keeper(
+        return supervisor.ProcessSupervisor(
             context.launcher,
             context.clock,
             self._command,
@@ -424,15 +424,15 @@ class ProcessRole:
                 _LOG.warning("post_stop failed", role=current.context.role, reason=redaction.reason(error))
 
     def _request_stop(self, reason: str) -> None:
-        assert self._keeper is not None
+        assert self._supervisor is not None
         self._wanted, self._stop_reason = machine.Wanted.STOPPED, reason
         if self._pre_start is not None:
             self._pre_start.cancel()
-        running = self._watch.machine.process or self._keeper.process
+        running = self._watch.machine.process or self._supervisor.process
         self._watch.handle(readiness.Stopping())
         if running is not None and self._program.context.launcher.alive(running):
             self._tree.begin_stop(running)
-        self._keeper.want(self._wanted)
+        self._supervisor.want(self._wanted)
 
     def _restart(self) -> None:
         """Restart the program because its probe has failed."""

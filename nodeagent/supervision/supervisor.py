@@ -19,24 +19,24 @@ Notice = machine.ReportUp | machine.ReportDown | machine.CrashLooping | machine.
 
 
 def _default_sweep() -> None:
-    """Do nothing. This function is the default for the `sweep` callback of `Keeper`, which cleans up after a
+    """Do nothing. This function is the default for the `sweep` callback of `ProcessSupervisor`, which cleans up after a
     process has exited.
     """
 
 
 def _default_ended(_ended: effects.Exit) -> None:
-    """Do nothing. This function is the default for the `ended` callback of `Keeper`, which is called when a process
+    """Do nothing. This function is the default for the `ended` callback of `ProcessSupervisor`, which is called when a process
     exits.
     """
 
 
 async def _default_prepare() -> None:
-    """Do nothing. This function is the default for the `prepare` callback of `Keeper`, which runs before a process
+    """Do nothing. This function is the default for the `prepare` callback of `ProcessSupervisor`, which runs before a process
     starts.
     """
 
 
-class Keeper:
+class ProcessSupervisor:
     """Supervises one process: starts, stops and restarts the process so that it stays in the wanted state.
     Supervision lasts as long as the `run` method does, but `want` and `adopt` may be called earlier.
     """

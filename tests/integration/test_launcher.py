@@ -191,7 +191,7 @@ async def test_a_killed_node_is_started_again_only_when_nothing_of_it_is_left(
     node = processes.command(tmp_path, sys.executable, "-c", NODE, msgspec.json.encode(work).decode())
     swept: list[int] = []
     notices: list[supervisor.Notice] = []
-    kept = supervisor.Keeper(
+    kept = supervisor.ProcessSupervisor(
         launcher.LinuxLauncher(),
         clock.SystemClock(),
         lambda: node,
@@ -261,7 +261,7 @@ class Kept:
     def __init__(self, work: effects.Command, policy: machine.Policy | None = None) -> None:
         self.notices: list[supervisor.Notice] = []
         self.launcher = launcher.LinuxLauncher()
-        self.keeper = supervisor.Keeper(
+        self.supervisor = supervisor.ProcessSupervisor(
             self.launcher, clock.SystemClock(), lambda: work, self.notices.append, policy=policy
         )
 
@@ -275,11 +275,11 @@ async def test_a_program_that_ignores_the_signal_is_killed_when_its_time_is_over
 ) -> None:
     kept = Kept(processes.command(tmp_path, *processes.python(STUBBORN)), machine.Policy(stop_timeout_s=0.2))
     async with anyio.create_task_group() as tasks:
-        tasks.start_soon(kept.keeper.run)
-        kept.keeper.want(machine.Wanted.RUNNING)
+        tasks.start_soon(kept.supervisor.run)
+        kept.supervisor.want(machine.Wanted.RUNNING)
         await conditions.eventually(lambda: "up" in read_output(tmp_path))
-        kept.keeper.want(machine.Wanted.STOPPED)
-        await kept.keeper.until(machine.State.STOPPED)
+        kept.supervisor.want(machine.Wanted.STOPPED)
+        await kept.supervisor.until(machine.State.STOPPED)
         tasks.cancel_scope.cancel()
     assert kept.notices[-1] == machine.ReportDown(wanted=True, detail="was killed by signal 9")
 
@@ -288,11 +288,11 @@ async def test_a_program_that_ignores_the_signal_is_killed_when_its_time_is_over
 async def test_a_crash_loop_is_announced_and_a_stop_ends_it(tmp_path: pathlib.Path) -> None:
     kept = Kept(processes.command(tmp_path, "sh", "-c", "exit 7"), machine.Policy(backoff_min_s=0.01))
     async with anyio.create_task_group() as tasks:
-        tasks.start_soon(kept.keeper.run)
-        kept.keeper.want(machine.Wanted.RUNNING)
+        tasks.start_soon(kept.supervisor.run)
+        kept.supervisor.want(machine.Wanted.RUNNING)
         await conditions.eventually(lambda: kept.notices_of(machine.CrashLooping))
-        kept.keeper.want(machine.Wanted.STOPPED)
-        await kept.keeper.until(machine.State.STOPPED)
+        kept.supervisor.want(machine.Wanted.STOPPED)
+        await kept.supervisor.until(machine.State.STOPPED)
         tasks.cancel_scope.cancel()
     assert kept.notices_of(machine.CrashLooping) == [machine.CrashLooping(3, "exited with status 7")]
 
@@ -302,14 +302,16 @@ async def test_a_keeper_that_broke_keeps_nobody_waiting(tmp_path: pathlib.Path) 
     def broken() -> effects.Command:
         raise RuntimeError("odd")
 
-    keeper = supervisor.Keeper(launcher.LinuxLauncher(), clock.SystemClock(), broken, print)
-    keeper.want(machine.Wanted.RUNNING)
+    process_supervisor = supervisor.ProcessSupervisor(
+        launcher.LinuxLauncher(), clock.SystemClock(), broken, print
+    )
+    process_supervisor.want(machine.Wanted.RUNNING)
     with pytest.raises(ExceptionGroup):
-        await keeper.run()
-    keeper.want(machine.Wanted.STOPPED)
+        await process_supervisor.run()
+    process_supervisor.want(machine.Wanted.STOPPED)
     with anyio.fail_after(processes.WAIT_S):
-        await keeper.until(machine.State.STOPPED)
-    assert keeper.over
+        await process_supervisor.until(machine.State.STOPPED)
+    assert process_supervisor.over
 
 
 @asynchronous
@@ -318,24 +320,24 @@ async def test_a_running_process_outlives_its_keeper_and_is_adopted_by_the_next(
 ) -> None:
     first, second = (Kept(processes.command(tmp_path, "sleep", "1000")) for _ in range(2))
     async with anyio.create_task_group() as tasks:
-        tasks.start_soon(first.keeper.run)
-        first.keeper.want(machine.Wanted.RUNNING)
-        await first.keeper.until(machine.State.RUNNING)
+        tasks.start_soon(first.supervisor.run)
+        first.supervisor.want(machine.Wanted.RUNNING)
+        await first.supervisor.until(machine.State.RUNNING)
         tasks.cancel_scope.cancel()
-    process = first.keeper.process
+    process = first.supervisor.process
     assert process is not None
     async with anyio.create_task_group() as tasks:
-        tasks.start_soon(second.keeper.run)
-        second.keeper.adopt(process)
-        await second.keeper.until(machine.State.RUNNING)
-        assert second.keeper.process == process
+        tasks.start_soon(second.supervisor.run)
+        second.supervisor.adopt(process)
+        await second.supervisor.until(machine.State.RUNNING)
+        assert second.supervisor.process == process
         first.launcher.kill(process, signal.SIGKILL, group=False)
-        await second.keeper.until(machine.State.BACKOFF)
+        await second.supervisor.until(machine.State.BACKOFF)
         os.waitpid(process.pid, 0)  # it stays a zombie of this test until then
-        await second.keeper.until(machine.State.RUNNING)
-        assert second.keeper.process not in (None, process)
-        second.keeper.want(machine.Wanted.STOPPED)
-        await second.keeper.until(machine.State.STOPPED)
+        await second.supervisor.until(machine.State.RUNNING)
+        assert second.supervisor.process not in (None, process)
+        second.supervisor.want(machine.Wanted.STOPPED)
+        await second.supervisor.until(machine.State.STOPPED)
         tasks.cancel_scope.cancel()
 
 

@@ -27,12 +27,12 @@ class Raising:
     def __init__(
         self,
         of: machine.Machine,
-        keeper: compaction.Keeper,
+        keeper: compaction.Compactor,
         header_at: Callable[[int], snapshot.Header],
         propose: Callable[[bytes], object],
     ) -> None:
         self._machine = of
-        self._keeper = keeper
+        self._compactor = keeper
         self._header_at = header_at
         self._propose = propose
         self._proposed = 0
@@ -80,7 +80,7 @@ class Raising:
                 f"the level that all members support is {common or 'unknown'}",
                 hint="make sure that all members are online and run the new version, then try again",
             )
-        await self._keeper.keep_before(common, self._header_at(self._machine.applied), state)
+        await self._compactor.keep_before(common, self._header_at(self._machine.applied), state)
         return commands.RaiseLevel(common)
 
     async def close(self) -> None:
@@ -104,4 +104,4 @@ class Raising:
         such a snapshot.
         """
         with contextlib.suppress(OSError):
-            await self._keeper.keep_before(level, self._header_at(index), state)
+            await self._compactor.keep_before(level, self._header_at(index), state)

@@ -91,8 +91,8 @@ class Member:
         self.failure: BaseException | None = None
         self._clock, self._halt = clock, halt
         self._disk = disk_thread.Worker("store-disk")
-        self.keeper = compaction.Keeper(opened, self._disk)
-        self.levels = level_raising.Raising(self.machine, self.keeper, self._header_at, self._queue)
+        self.compactor = compaction.Compactor(opened, self._disk)
+        self.levels = level_raising.Raising(self.machine, self.compactor, self._header_at, self._queue)
         self.alone = len(identity.members) == 1
         self._notes = commit_notes.Notes(opened.committed, alone=self.alone)
         self.room = room.Room(opened.writer, alone=self.alone)
@@ -210,7 +210,7 @@ class Member:
         """Take a snapshot of the applied state and remove the journal files that the snapshot covers."""
         header = self.header()
         self._snapshot_at, self._logged_bytes = header.end.index, 0
-        await self.keeper.take(header, self.state)
+        await self.compactor.take(header, self.state)
         end = header.end.index
         keep = self.core.log.before(end, 0 if self.alone else KEEP_ENTRIES, KEEP_BYTES)
         self.give(messages.Snapshotted(max(keep, self.core.log.prev.index)))
@@ -248,7 +248,7 @@ class Member:
         if self._snapshot is not None:
             await asyncio.wait([self._snapshot])
         await self.levels.close()
-        await self.keeper.close()
+        await self.compactor.close()
         await self._disk.close()
         self.opened.writer.close()
         self._end(errors.NoQuorumError("the store was closed"))
@@ -456,7 +456,7 @@ class Member:
         threshold_bytes = max(SNAPSHOT_BYTES, self.state.size_bytes)
         if self._logged_bytes < threshold_bytes and self.applied - self._snapshot_at < SNAPSHOT_ENTRIES:
             return
-        if not self.keeper.busy:
+        if not self.compactor.busy:
             self._snapshot = asyncio.get_running_loop().create_task(self._snapshot_quietly())
 
     async def _snapshot_quietly(self) -> None:
@@ -486,12 +486,12 @@ class Member:
         """Send the queued snapshot chunks to other members, and save the chunks that have arrived from the leader."""
         while self._to_send:
             wanted = self._to_send.popleft()
-            piece = await self.keeper.piece(wanted)
+            piece = await self.compactor.piece(wanted)
             if piece is not None:
                 self._send(wanted.to, piece)
         while self._to_keep:
             sender, arrived = self._to_keep.popleft()
-            result = await self.keeper.keep(self.core.term, arrived)
+            result = await self.compactor.keep(self.core.term, arrived)
             if isinstance(result, messages.Installed):
                 self._send(sender, result)
             elif result is not None and result.header.end.index > self.core.commit:
@@ -503,7 +503,7 @@ class Member:
             return
         after = log.Log(self.core.log.prev, self.core.log.entries)
         after.replace(end)
-        await self.keeper.install(end, after.last)
+        await self.compactor.install(end, after.last)
         self.machine.replace(end, loaded.state)
         self._snapshot_at = end.index
         self._perform(self.core.handle(messages.Replaced(sender, end, terms), self._clock.monotonic()))

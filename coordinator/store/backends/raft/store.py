@@ -235,7 +235,7 @@ class RaftStore:
 
     async def check(self) -> port.CheckReport:
         """Check the store for damage by reading every record and digest on disk."""
-        return await self._member.keeper.undisturbed(lambda: _check(self._directory))
+        return await self._member.compactor.undisturbed(lambda: _check(self._directory))
 
     async def close(self) -> None:
         if not self._closed:

@@ -20,7 +20,7 @@ from coordinator.support import disk_thread
 T = TypeVar("T")
 
 
-class Keeper:
+class Compactor:
     """Manages the snapshots and the journal in one member's directory."""
 
     def __init__(self, opened: recovery.Opened, disk: disk_thread.Worker) -> None:
