@@ -27,11 +27,13 @@ BY_MODULE: dict[str, str] = {
     "coordinator.config.migration.steps": "Way=MigrationPlan way=plan_migration",
     "coordinator.config.reading.syntax_errors": "Told=ParseError",
     "coordinator.config.standby": "Contest=StandbyGroup contest_of=group_of contests=groups recorded_contests=recorded_groups",
+    "coordinator.hop.artifacts.artifact_cache": "Depot=ArtifactCache",
     "coordinator.host.unix_socket": "LOOK_S=CHECK_INTERVAL_S",
     "coordinator.limits": (
         "ASKS_UNDER_WAY=REQUESTS_IN_FLIGHT KV_WRITES_UNDER_WAY=KV_WRITES_IN_FLIGHT "
         "SENDS_UNDER_WAY=SENDS_IN_FLIGHT SSO_CALLS_UNDER_WAY=SSO_CALLS_IN_FLIGHT"
     ),
+    "coordinator.mic.artifacts.catalogue": "Catalogue.depot=artifact_cache",
     "coordinator.mic.config.compiling": "judged=validate_files",
     "coordinator.mic.config.prepare_status": "LOOK_S=POLL_INTERVAL_S",
     "coordinator.mic.config.returning": "LOOK_S=POLL_INTERVAL_S",
@@ -78,6 +80,8 @@ BY_MODULE: dict[str, str] = {
     "coordinator.propagation.stopwatch": "Asked=TraceRequest",
     "coordinator.runtime.credentials": "LOOK_S=POLL_INTERVAL_S",
     "coordinator.runtime.leader_seen": "OfficeSeen=LeaderSeen",
+    "coordinator.runtime.relay.relay_artifacts": "AtRelay.depot=artifact_cache",
+    "coordinator.runtime.roles.artifact_services": "AtCoordinator.depot=artifact_cache",
     "coordinator.runtime.roles.mic": "LOOK_S=POLL_INTERVAL_S MOVES_LOOK_S=MOVES_READ_TIMEOUT_S",
     "coordinator.runtime.roles.own_certificate": "OwnCertificate.look=reload",
     "coordinator.runtime.roles.ws": "LOOK_S=RENEWAL_CHECK_S",

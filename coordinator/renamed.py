@@ -157,6 +157,7 @@ MODULES = {
     "coordinator.domains.tries": "coordinator.domains.login_limits",
     "coordinator.endpoints": "coordinator.support.endpoints",
     "coordinator.format_number": "coordinator.support.format_number",
+    "coordinator.hop.artifacts.depot": "coordinator.hop.artifacts.artifact_cache",
     "coordinator.hop.door": "coordinator.hop.enrollment",
     "coordinator.hop.outbox.log": "nodeagent.servershell.outbox.log",
     "coordinator.hop.outbox.spool": "nodeagent.servershell.outbox.spool",

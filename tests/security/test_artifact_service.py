@@ -10,7 +10,7 @@ import pytest
 from coordinator import errors
 from coordinator.artifacts import admission, messages, store, transfer
 from coordinator.hop import credentials, serve, streams
-from coordinator.hop.artifacts import depot, download, replication, service
+from coordinator.hop.artifacts import artifact_cache, download, replication, service
 from coordinator.host import clock
 from tests.security import cluster
 from tests.support import artifact_trees
@@ -25,14 +25,14 @@ class Tree:
         self.listeners, self.bytes_per_s, self.sites = [], None, {"north", "central"}
         self.uplink_bytes_per_s, self.ranks = None, {}
 
-    def depot(self, name, *sources, shows=None, is_relay=False):
+    def artifact_cache(self, name, *sources, shows=None, is_relay=False):
         own = credentials.Credentials(
             self.signed.identity(name, clock.SystemClock().wall()), clock.SystemClock()
         )
         admission = self.signed.admissions.get(cluster.sid(shows or name))
         route = download.Route(admission.raw if admission else b"", sources, is_relay=is_relay)
         uplink = download.Uplink(own, None, lambda: route, clock.SystemClock())
-        return depot.Depot(
+        return artifact_cache.ArtifactCache(
             store.Store(self.folder / name), uplink, self.tasks.start_soon, artifact_trees.in_this_process
         )
 
@@ -66,7 +66,7 @@ class Tree:
         return "127.0.0.1", listener.port
 
     async def open(self):
-        self.coordinator = self.depot("c1")
+        self.coordinator = self.artifact_cache("c1")
         release = artifact_trees.write_tree(self.folder / "release", {"data": DATA})
         self.digest = artifact_trees.stored(self.coordinator.store, release, "shop/1")
         self.address = await self.listen(self.coordinator)
@@ -102,7 +102,7 @@ async def tree(tmp_path):
 async def test_an_unassigned_expelled_revoked_or_unknown_server_is_not_served(tree, name):
     for shows in (name, "n2"):
         response = await tree.first_response(
-            tree.depot(name, shows=shows), messages.Want(tree.digest, "shop/1")
+            tree.artifact_cache(name, shows=shows), messages.Want(tree.digest, "shop/1")
         )
         assert isinstance(response, messages.Refused)
 
@@ -116,14 +116,14 @@ async def test_only_a_coordinator_gets_an_artifact_that_its_site_does_not_need(
 ):
     tree.sites.clear()
     await tree.coordinator.has_pack(tree.digest, 30)
-    client = tree.depot(name, is_relay=is_relay)
+    client = tree.artifact_cache(name, is_relay=is_relay)
     assert isinstance(await tree.first_response(client, messages.Want(tree.digest, "shop/1")), response)
 
 
 async def test_only_a_coordinator_may_ask_for_replication(tree):
     keep = messages.Keep(tree.digest, "shop/1")
-    assert isinstance(await tree.first_response(tree.depot("n2"), keep), messages.Refused)
-    standby = tree.depot("c2", tree.address)
+    assert isinstance(await tree.first_response(tree.artifact_cache("n2"), keep), messages.Refused)
+    standby = tree.artifact_cache("c2", tree.address)
     peers = {"c2": await tree.listen(standby)}
     assert await replication.push(tree.coordinator.uplink, peers, keep, 1) == (1, {})
     assert standby.store.has(tree.digest)
@@ -131,13 +131,13 @@ async def test_only_a_coordinator_may_ask_for_replication(tree):
 
 async def test_a_site_shares_one_bandwidth_limit(tree):
     tree.bytes_per_s, began = 300_000, time.monotonic()
-    await tree.fetch(tree.depot("n1", tree.address), tree.depot("n2", tree.address))
+    await tree.fetch(tree.artifact_cache("n1", tree.address), tree.artifact_cache("n2", tree.address))
     assert time.monotonic() - began > 0.7 * 2 * len(DATA) / tree.bytes_per_s
 
 
 async def test_all_transfers_share_the_limit_of_the_uplink(tree):
     tree.uplink_bytes_per_s, began = 300_000, time.monotonic()
-    await tree.fetch(tree.depot("n1", tree.address), tree.depot("c2", tree.address))
+    await tree.fetch(tree.artifact_cache("n1", tree.address), tree.artifact_cache("c2", tree.address))
     assert time.monotonic() - began > 0.7 * 2 * len(DATA) / tree.uplink_bytes_per_s
 
 
@@ -147,7 +147,9 @@ async def test_an_urgent_transfer_pauses_another_one_which_resumes_on_the_same_c
     monkeypatch.setattr(service, "QUEUED_S", 0.01)
     await tree.coordinator.has_pack(tree.digest, 30)
     tree.ranks = {"n1": admission.Rank(stage=1)}
-    later, canary = [await download.connect(tree.depot(name).uplink, tree.address) for name in ("n1", "n2")]
+    later, canary = [
+        await download.connect(tree.artifact_cache(name).uplink, tree.address) for name in ("n1", "n2")
+    ]
     for stream in (later, canary):
         await download.send(stream, messages.Want(tree.digest, "shop/1"))
         assert isinstance(await download.receive(stream), messages.Offer)
@@ -162,18 +164,18 @@ async def test_an_urgent_transfer_pauses_another_one_which_resumes_on_the_same_c
 
 
 async def test_a_relay_serves_its_cache_without_the_coordinator_and_replaces_a_damaged_pack(tree):
-    relay = tree.depot("n1", tree.address)
+    relay = tree.artifact_cache("n1", tree.address)
     address = await tree.listen(relay, is_relay=True)
-    await tree.fetch(tree.depot("n2", address))
+    await tree.fetch(tree.artifact_cache("n2", address))
     tree.coordinator.store.remove(tree.digest)
     cached = relay.store.pack(tree.digest)
     cached.write_bytes(cached.read_bytes().replace(DATA[:8], bytes(8)))
-    await tree.fetch(tree.depot("c2", address))
+    await tree.fetch(tree.artifact_cache("c2", address))
 
 
 async def test_a_cancelled_download_keeps_every_byte_that_has_arrived(tree, monkeypatch):
     monkeypatch.setattr(download, "UNWRITTEN_S", 3600.0)
-    tree.bytes_per_s, client = 20_000, tree.depot("n2", tree.address)
+    tree.bytes_per_s, client = 20_000, tree.artifact_cache("n2", tree.address)
     job = client.fetch(tree.digest, "shop/1")
     with anyio.fail_after(30):
         while job.progress.done <= transfer.WINDOW_MIN_BYTES:
@@ -197,7 +199,7 @@ async def test_a_stream_separates_messages_that_arrive_together_or_in_parts(tree
 
     listener = await serve.serve("127.0.0.1", 0, tree.coordinator.uplink.own, None, strangers=Echo())
     with contextlib.closing(
-        await streams.dial("127.0.0.1", listener.port, tree.depot("n2").uplink.own)
+        await streams.dial("127.0.0.1", listener.port, tree.artifact_cache("n2").uplink.own)
     ) as own:
         for message in sent:
             await own.send(message)

@@ -22,7 +22,7 @@ import msgspec
 from coordinator import errors, limits
 from coordinator.artifacts import messages
 from coordinator.hop import enrollment, site_lines, streams
-from coordinator.hop.artifacts import depot, install_blocks, service
+from coordinator.hop.artifacts import artifact_cache, install_blocks, service
 from coordinator.host import logs
 from coordinator.propagation.protocol import join_messages
 from coordinator.support import pacing, rate_limit, redaction
@@ -43,7 +43,7 @@ class Service:
 
     def __init__(
         self,
-        artifacts: depot.Depot,
+        artifacts: artifact_cache.ArtifactCache,
         ask: enrollment.Ask,
         *,
         is_relay: bool,
@@ -54,7 +54,7 @@ class Service:
         may carry a number of bytes, and `lines` returns the budgets of the sites.
         """
         self._pace, self._lines = pace, lines
-        self._depot, self._ask, self._is_relay = artifacts, ask, is_relay
+        self._cache, self._ask, self._is_relay = artifacts, ask, is_relay
         self._sources = rate_limit.Buckets(enrollment.SOURCES)
         self._quiet = connection_limit.Crowd(enrollment.ROOM)
         self._serving = 0
@@ -64,7 +64,7 @@ class Service:
         """Serve one connection until it ends. Errors are logged, not raised."""
         try:
             source = str(connected.getpeername()[0])
-            group, now = connection_limit.of_one(source), self._depot.uplink.clock.monotonic()
+            group, now = connection_limit.of_one(source), self._cache.uplink.clock.monotonic()
             if not self._sources.admits(group, enrollment.PACE, now):
                 return
             place = self._quiet.enter(group, lambda: connection_limit.hang_up(connected))
@@ -95,14 +95,14 @@ class Service:
             await _send(connected, permit.script)
             return
         _LOG.info("sending a release to a new machine", source=source, release=permit.name)
-        while not self._depot.store.has(permit.digest):
-            job = self._depot.fetch(permit.digest, permit.name, service.DEMAND_S)
+        while not self._cache.store.has(permit.digest):
+            job = self._cache.fetch(permit.digest, permit.name, service.DEMAND_S)
             await anyio.sleep(service.WAITING_S)
             if problem := job.error.message if job.error else job.progress.failure and job.progress.problem:
                 await _send(connected, _frame(UNAVAILABLE, problem.encode()))
                 return
             await _send(connected, _frame(WAITING, b""))
-        store = self._depot.store
+        store = self._cache.store
         if self._blocks is None or self._blocks.folder != store.files(permit.digest):
             level = 1 if self._is_relay else 6  # the clients of a relay are on its own network
             self._blocks = install_blocks.Blocks(store.files(permit.digest), store.scratch, level)

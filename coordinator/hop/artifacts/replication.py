@@ -6,7 +6,7 @@ import anyio
 
 from coordinator import errors
 from coordinator.artifacts import messages
-from coordinator.hop.artifacts import depot, download, service
+from coordinator.hop.artifacts import artifact_cache, download, service
 
 STALLED_S = 8.0  # a peer that has not made progress for this long is given up for now
 RETRY_S = 0.5
@@ -65,7 +65,7 @@ async def _request_copy(uplink: download.Uplink, address: download.Address, keep
 
 
 async def pull(
-    artifacts: depot.Depot,
+    artifacts: artifact_cache.ArtifactCache,
     wanted: Iterable[tuple[str, str]],
     report: Callable[[str, messages.Progress], None] = lambda _name, _progress: None,
 ) -> None:

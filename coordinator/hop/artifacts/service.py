@@ -21,7 +21,7 @@ import msgspec
 from coordinator import errors, names
 from coordinator.artifacts import admission, messages, pack, store
 from coordinator.hop import site_lines, streams
-from coordinator.hop.artifacts import depot, download, turns
+from coordinator.hop.artifacts import artifact_cache, download, turns
 from coordinator.host import logs
 from coordinator.propagation import mirror
 from coordinator.propagation.protocol import objects
@@ -80,8 +80,8 @@ class Policy(msgspec.Struct, frozen=True):
 class Service:
     """Serves artifact downloads to the servers that connect to one listening port."""
 
-    def __init__(self, artifacts: depot.Depot, policy: Policy) -> None:
-        self._depot = artifacts
+    def __init__(self, artifacts: artifact_cache.ArtifactCache, policy: Policy) -> None:
+        self._cache = artifacts
         self._policy = policy
         self._scopes: set[anyio.CancelScope] = set()
         self._lines = site_lines.Lines()
@@ -98,7 +98,7 @@ class Service:
         with anyio.CancelScope() as scope:
             self._scopes.add(scope)
             try:
-                stream = await streams.accept(connected, until, self._depot.uplink.own, streams.ARTIFACTS)
+                stream = await streams.accept(connected, until, self._cache.uplink.own, streams.ARTIFACTS)
                 try:
                     await self._serve(stream)
                 finally:
@@ -144,9 +144,9 @@ class Service:
                     await self._check_need(hello, client, request)
                     await self._send_pack(stream, client, request)
                 case messages.Keep(digest, name) if self._policy.terms(client).may_replicate:
-                    store.touch(self._depot.store.folder(digest))
-                    while not self._depot.store.has(digest):
-                        await self._wait_for_job(stream, self._depot.fetch(digest, name, DEMAND_S))
+                    store.touch(self._cache.store.folder(digest))
+                    while not self._cache.store.has(digest):
+                        await self._wait_for_job(stream, self._cache.fetch(digest, name, DEMAND_S))
                     await download.send(stream, messages.Kept())
                 case _:
                     await download.send(
@@ -159,7 +159,7 @@ class Service:
             await download.send(stream, messages.Refused(error.message))
         await stream.receive()  # the client closes first, so that it gets the whole response
 
-    async def _wait_for_job(self, stream: streams.Stream, job: depot.Job) -> bool:
+    async def _wait_for_job(self, stream: streams.Stream, job: artifact_cache.Job) -> bool:
         """Wait briefly for a background job, and return whether the job has ended. If the job is still running,
         send the client its progress. If the job has failed, send the client the error.
         """
@@ -181,7 +181,7 @@ class Service:
         self, stream: streams.Stream, client: objects.Admission, want: messages.Want
     ) -> None:
         base = await self._prepare(stream, want)
-        path = self._depot.store.pack(want.digest, base)
+        path = self._cache.store.pack(want.digest, base)
         store.touch(path)
         with path.open("rb") as file, self._turns.place() as turn:
             offer = messages.Offer(pack.identity(path), base, os.fstat(file.fileno()).st_size)
@@ -223,16 +223,16 @@ class Service:
         If the pack is a patch, return the digest of its base version. If the pack contains the whole artifact,
         return an empty string. Raises `NotFoundError` if the artifact is not available.
         """
-        artifacts, is_suspect = self._depot.store, want.suspect
+        artifacts, is_suspect = self._cache.store, want.suspect
         while True:
             base = next(filter(artifacts.has, want.bases), "")
             path = artifacts.pack(want.digest, base)
             if not artifacts.has(want.digest):
                 if not self._policy.fetches_on_demand:
                     raise errors.NotFoundError(f"the coordinator has no intact copy of artifact {want.name}")
-                await self._wait_for_job(stream, self._depot.fetch(want.digest, want.name, DEMAND_S))
+                await self._wait_for_job(stream, self._cache.fetch(want.digest, want.name, DEMAND_S))
             elif is_suspect or not path.exists() or path.stat().st_size <= pack.ID_BYTES:
-                job, is_suspect = self._depot.pack(want.digest, base), False
+                job, is_suspect = self._cache.pack(want.digest, base), False
                 while not await self._wait_for_job(stream, job):
                     pass
             else:

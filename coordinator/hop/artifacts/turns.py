@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 import anyio
 
 from coordinator.artifacts import admission
-from coordinator.hop.artifacts import depot
+from coordinator.hop.artifacts import artifact_cache
 
 
 class Turn:
@@ -36,7 +36,7 @@ class Turn:
 class Turns:
     """The queue of one coordinator. A background task measures the uplink while the queue is not empty."""
 
-    def __init__(self, spawn: depot.Spawn, limit: Callable[[], float | None]) -> None:
+    def __init__(self, spawn: artifact_cache.Spawn, limit: Callable[[], float | None]) -> None:
         """Create an empty queue. `limit` returns the configured limit of the uplink in bytes per second."""
         self._spawn, self._limit = spawn, limit
         self._queue: admission.Queue[Turn] | None = None

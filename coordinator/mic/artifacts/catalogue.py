@@ -11,7 +11,7 @@ from coordinator import errors
 from coordinator.apitypes import artifacts
 from coordinator.artifacts import release
 from coordinator.config import findings
-from coordinator.hop.artifacts import depot
+from coordinator.hop.artifacts import artifact_cache
 from coordinator.mic.request import context
 from coordinator.store import commands, port
 
@@ -39,10 +39,10 @@ class Catalogue:
 
     def __init__(self) -> None:
         self.records: dict[str, Record] = {}
-        self.attached: depot.Depot | None = None
+        self.attached: artifact_cache.ArtifactCache | None = None
 
     @property
-    def depot(self) -> depot.Depot:
+    def artifact_cache(self) -> artifact_cache.ArtifactCache:
         """Return the local storage for the content of artifacts. Raises `NoCoordinatorError` if it is not open
         yet.
         """
@@ -109,7 +109,7 @@ def _migrated(record: Record) -> Record:
     return msgspec.structs.replace(record, is_release=release.is_name(record.name))
 
 
-async def attach(ctx: context.RequestContext, content: depot.Depot) -> None:
+async def attach(ctx: context.RequestContext, content: artifact_cache.ArtifactCache) -> None:
     """Load the artifact records into a coordinator that is about to serve requests."""
     of(ctx).records, of(ctx).attached = await read(ctx.store), content
 

@@ -61,7 +61,7 @@ async def index(ctx: context.RequestContext, reference: Reference) -> tuple[byte
     """Return the index of a stored release. Raises `NotFoundError` if this coordinator lacks the release, and
     `UsageError` if the artifact is not a release.
     """
-    store = catalogue.of(ctx).depot.store
+    store = catalogue.of(ctx).artifact_cache.store
     if not store.has(reference.digest):
         raise errors.NotFoundError(
             f"the active coordinator has no intact copy of {reference.name}",

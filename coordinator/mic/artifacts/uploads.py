@@ -14,7 +14,7 @@ from coordinator import errors, limits
 from coordinator.apitypes import artifacts, base, routes
 from coordinator.artifacts import content, messages, release, retention, store, worker
 from coordinator.config import artifact_references, topology
-from coordinator.hop.artifacts import depot, replication
+from coordinator.hop.artifacts import artifact_cache, replication
 from coordinator.mic.artifacts import catalogue
 from coordinator.mic.request import context, permissions
 from coordinator.support import wording
@@ -28,7 +28,7 @@ PACK_BYTES = (
 class _Import:
     """The background task that verifies and replicates one uploaded artifact."""
 
-    job: depot.Job
+    job: artifact_cache.Job
 
     def __init__(self) -> None:
         self.state = artifacts.VERIFYING
@@ -59,7 +59,7 @@ async def upload(
         )
     store.checked_digest(request.pack)
     ctx.may_change()
-    artifact_store = catalogue.of(ctx).depot.store
+    artifact_store = catalogue.of(ctx).artifact_cache.store
     chunk = request.pack, request.offset, request.size, request.data
     async with ctx.component(Uploads).appending:
         try:
@@ -117,7 +117,7 @@ async def name_content(
     if current_import is None:
         current_import = imports[request.digest] = _Import()
         key = (current_import, request.digest)
-        current_import.job = known.depot.start(
+        current_import.job = known.artifact_cache.start(
             key, functools.partial(_verify_and_replicate, ctx, request, current_import)
         )
     if not await current_import.job.wait(ANSWER_S):
@@ -128,7 +128,7 @@ async def name_content(
     if current_import.state != artifacts.STORED:
         return artifacts.Stored(artifacts.MISSING)
     is_release = release.is_name(request.name) and await anyio.to_thread.run_sync(
-        _is_release, known.depot.store, request
+        _is_release, known.artifact_cache.store, request
     )
     async with ctx.write_lock:
         _check(ctx, request)
@@ -174,10 +174,10 @@ def _check(ctx: context.RequestContext, request: artifacts.Put) -> None:
 
 
 async def _verify_and_replicate(
-    ctx: context.RequestContext, request: artifacts.Put, current_import: _Import, _job: depot.Job
+    ctx: context.RequestContext, request: artifacts.Put, current_import: _Import, _job: artifact_cache.Job
 ) -> None:
     try:
-        summary = await _store(catalogue.of(ctx).depot, request)
+        summary = await _store(catalogue.of(ctx).artifact_cache, request)
         if summary is not None:
             current_import.summary, current_import.state = summary, artifacts.REPLICATING
             current_import.copies = await _replicate(ctx, request)
@@ -186,28 +186,30 @@ async def _verify_and_replicate(
         current_import.ended_at = ctx.clock.monotonic()
 
 
-async def _store(artifact_depot: depot.Depot, request: artifacts.Put) -> content.Summary | None:
+async def _store(
+    artifact_cache: artifact_cache.ArtifactCache, request: artifacts.Put
+) -> content.Summary | None:
     """Verify an artifact's content on this server, importing the uploaded pack first if the request has one. Return
     a summary of the content, or None if the client must upload the content first.
     """
-    folder = artifact_depot.store.folder(request.digest)
+    folder = artifact_cache.store.folder(request.digest)
     store.touch(folder)  # removed content that is being uploaded again must not be cleaned up now
     if not request.pack:
-        await artifact_depot.adopt_own_release(request.name)
+        await artifact_cache.adopt_own_release(request.name)
         try:
             return (
-                await artifact_depot.perform(worker.Task("verify", request.digest))
+                await artifact_cache.perform(worker.Task("verify", request.digest))
                 if folder.exists()
                 else None
             )
         except errors.DamagedError:
             return None
-    path = artifact_depot.store.partial(request.pack)
+    path = artifact_cache.store.partial(request.pack)
     if not path.exists():
         return None
     try:
         task = worker.Task("import", request.digest, pack_id=request.pack, name=request.name)
-        return await artifact_depot.perform(task)
+        return await artifact_cache.perform(task)
     except errors.DamagedError as error:
         raise errors.UsageError(
             f"the upload is invalid: {error.message}", hint="upload the artifact again"
@@ -225,7 +227,7 @@ async def _replicate(ctx: context.RequestContext, request: artifacts.Put) -> int
     }
     needed = (len(others) + 1) // 2
     keep = messages.Keep(request.digest, request.name)
-    copies, problems = await replication.push(catalogue.of(ctx).depot.uplink, others, keep, needed)
+    copies, problems = await replication.push(catalogue.of(ctx).artifact_cache.uplink, others, keep, needed)
     if copies < needed:
         reasons = wording.listing(
             (f"{server}: {reason}" for server, reason in sorted(problems.items())), separator="; "

@@ -107,18 +107,18 @@ async def download(
     `UsageError` if the offset or length is invalid.
     """
     record = catalogue.of(ctx).find(request.name)
-    depot = catalogue.of(ctx).depot
+    artifact_cache = catalogue.of(ctx).artifact_cache
     if request.offset < 0 or not 0 < request.length <= artifacts.CHUNK_BYTES:
         raise errors.UsageError(
             f"cannot download {request.length} bytes at offset {request.offset}: the offset must not be negative, and the length must be from 1 to {artifacts.CHUNK_BYTES}"
         )
-    path = depot.store.pack(record.digest)
-    is_packed = (request.offset > 0 and path.exists()) or await depot.has_pack(
+    path = artifact_cache.store.pack(record.digest)
+    is_packed = (request.offset > 0 and path.exists()) or await artifact_cache.has_pack(
         record.digest, uploads.ANSWER_S
     )
-    if not is_packed and depot.store.has(record.digest):
+    if not is_packed and artifact_cache.store.has(record.digest):
         return artifacts.Content(record.digest)
-    if not depot.store.has(record.digest):
+    if not artifact_cache.store.has(record.digest):
         raise errors.NotFoundError(
             f"the active coordinator has no intact copy of the artifact {record.name}",
             hint="wait until the artifact has been fetched from another coordinator, or upload the same content again",

@@ -22,7 +22,7 @@ import msgspec
 from coordinator import effects, errors
 from coordinator.apitypes import artifacts, backups
 from coordinator.artifacts import store, worker
-from coordinator.hop.artifacts import depot
+from coordinator.hop.artifacts import artifact_cache
 from coordinator.mic.artifacts import catalogue, uploads
 from coordinator.mic.request import context
 from coordinator.mic.state import keys
@@ -53,7 +53,7 @@ class _Backup(msgspec.Struct):
     artifacts: dict[str, str]
     """The name of each artifact by its digest, in the order of the archive."""
     used_at: float
-    packing: depot.Job | None = None
+    packing: artifact_cache.Job | None = None
     """The job that writes the increments, once the client has requested one."""
 
     @property
@@ -165,7 +165,7 @@ async def read(ctx: context.RequestContext, caller: context.Caller, request: bac
         if request.part == backups.SNAPSHOT:
             return await anyio.to_thread.run_sync(_read, backup.snapshot, request)
         if request.part == digest:
-            return await _read_whole(catalogue.of(ctx).depot, request)
+            return await _read_whole(catalogue.of(ctx).artifact_cache, request)
         return await _read_increment(ctx, backup, backup.increments / digest, request)
     except OSError as error:
         raise errors.NotFoundError(
@@ -174,7 +174,7 @@ async def read(ctx: context.RequestContext, caller: context.Caller, request: bac
         ) from error
 
 
-async def _read_whole(content: depot.Depot, request: backups.Read) -> backups.Chunk:
+async def _read_whole(content: artifact_cache.ArtifactCache, request: backups.Read) -> backups.Chunk:
     path = content.store.pack(request.part)
     store.touch(path)  # an earlier reader may have retired the pack
     if (request.offset == 0 or not path.exists()) and not await content.has_pack(
@@ -195,7 +195,7 @@ async def _read_increment(
 ) -> backups.Chunk:
     if backup.packing is None:
         backup.increments.mkdir(mode=0o700, exist_ok=True)
-        backup.packing = catalogue.of(ctx).depot.start(
+        backup.packing = catalogue.of(ctx).artifact_cache.start(
             backup.increments, functools.partial(_pack, ctx, backup)
         )
     with anyio.move_on_after(uploads.ANSWER_S) as waiting:
@@ -209,12 +209,12 @@ async def _read_increment(
     return chunk if chunk.size else backups.Chunk(backups.MISSING)
 
 
-async def _pack(ctx: context.RequestContext, backup: _Backup, _job: depot.Job) -> None:
+async def _pack(ctx: context.RequestContext, backup: _Backup, _job: artifact_cache.Job) -> None:
     task = worker.Task(
         "back up", "", series=tuple(backup.artifacts.items()), folder=os.fsencode(backup.increments)
     )
     async with ctx.component(Backups).packing:
-        await catalogue.of(ctx).depot.perform(task)
+        await catalogue.of(ctx).artifact_cache.perform(task)
 
 
 def _read(path: pathlib.Path, request: backups.Read) -> backups.Chunk:

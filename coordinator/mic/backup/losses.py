@@ -96,17 +96,17 @@ async def _restore(
 ) -> bool:
     """Store an artifact's content and its record, and return whether that has succeeded."""
     known = catalogue.of(ctx)
-    for relay in [None] if known.depot.store.has(reference.digest) else holders:
+    for relay in [None] if known.artifact_cache.store.has(reference.digest) else holders:
         try:
             pack_id = "" if relay is None else await _download(ctx, relay, reference.digest)
             action = worker.Task(
                 "import" if pack_id else "verify", reference.digest, "", pack_id, reference.name
             )
             try:
-                summary = await known.depot.perform(action)
+                summary = await known.artifact_cache.perform(action)
             finally:
                 if pack_id:
-                    known.depot.store.partial(pack_id).unlink(missing_ok=True)
+                    known.artifact_cache.store.partial(pack_id).unlink(missing_ok=True)
         except (errors.TiercastError, OSError) as error:
             _LOG.warning(
                 "cannot restore an artifact", artifact=reference.name, reason=redaction.reason(error)
@@ -128,7 +128,7 @@ async def _download(ctx: context.RequestContext, relay: master.Relay, digest: st
     """Download a packed artifact into the folder of partial packs, and return the pack's id. An earlier download of
     the same pack is resumed.
     """
-    artifacts, offset, length, pack_id = catalogue.of(ctx).depot.store, 0, CHUNK_MIN_BYTES, ""
+    artifacts, offset, length, pack_id = catalogue.of(ctx).artifact_cache.store, 0, CHUNK_MIN_BYTES, ""
     while True:
         if bytes_per_s := site_budget.bytes_per_s(ctx, relay.site):
             length = min(length, int(bytes_per_s * pacing.PIECE_S))

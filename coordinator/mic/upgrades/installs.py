@@ -53,7 +53,7 @@ async def _script(
     release, and the index pins every file. Raises `NotFoundError` if the release is no longer stored.
     """
     index, _ = await releases.index(ctx, reference)
-    path = catalogue.of(ctx).depot.store.files(reference.digest) / SCRIPT
+    path = catalogue.of(ctx).artifact_cache.store.files(reference.digest) / SCRIPT
     pinned = {"size": len(index), "digest": hashlib.sha256(index).hexdigest(), "joins": not converts}
     return await anyio.to_thread.run_sync(path.read_bytes) + f"\nmain(t, A, {pinned!r})\n".encode()
 

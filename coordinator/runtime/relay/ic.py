@@ -238,7 +238,7 @@ class IcRole:
         return streams.Router(
             {
                 streams.JOIN: enrollment.Door(shown, join, self._context.clock),
-                streams.INSTALL: installs.Service(self._artifacts.depot, install, is_relay=True),
+                streams.INSTALL: installs.Service(self._artifacts.artifact_cache, install, is_relay=True),
                 streams.ARTIFACTS: self._artifacts.service,
                 streams.KEYS: self._keys.service,
                 streams.OUTBOX: self._outboxes,

@@ -15,7 +15,7 @@ from coordinator.hop.artifacts import download, service
 from coordinator.propagation import holdings, mirror, needs, site_reader
 from coordinator.propagation.child import parent_search
 from coordinator.propagation.protocol import events, objects
-from coordinator.runtime import artifact_depot, server_state
+from coordinator.runtime import artifact_services, server_state
 
 TIDY_S = 60.0
 
@@ -36,11 +36,12 @@ class AtRelay:
         self._body = body
         self._pinned: dict[names.Digest, set[str]] = {}
         self._context, self._home, self._content, self._parent = context, home, content, parent
-        self.depot = artifact_depot.create(
+        self.artifact_cache = artifact_services.create(
             context, home, pathlib.Path(context.state_directory, store.RELAY_FOLDER), self._route
         )
         self.service = service.Service(
-            self.depot, service.Policy(self._newest, fetches_on_demand=True, serves_site=self._is_own_site)
+            self.artifact_cache,
+            service.Policy(self._newest, fetches_on_demand=True, serves_site=self._is_own_site),
         )
         context.background(self._tidy)
 
@@ -56,23 +57,23 @@ class AtRelay:
         coordinators = server_state.coordinators(self._home, self._context.view().body)
         order = parent_search.for_streams(coordinators, (), self._parent())
         return download.Route(
-            artifact_depot.own_admission(self._content(), self._home), *order, is_relay=True
+            artifact_services.own_admission(self._content(), self._home), *order, is_relay=True
         )
 
     async def digests(self) -> tuple[str, ...]:
         """Return the digests of the intact artifacts in the cache."""
-        cached = await anyio.to_thread.run_sync(self.depot.store.held)
-        return tuple(one.digest for one in cached if self.depot.store.has(one.digest))
+        cached = await anyio.to_thread.run_sync(self.artifact_cache.store.held)
+        return tuple(one.digest for one in cached if self.artifact_cache.store.has(one.digest))
 
     async def read(self, request: holdings.ReadArtifact) -> holdings.ArtifactChunk:
         """Return one chunk of a packed artifact to a coordinator that has lost it. Raises `NotFoundError` if the
         cache has no intact copy.
         """
-        if request.offset == 0 and not await self.depot.has_pack(request.digest, service.WAITING_S):
-            if not self.depot.store.has(request.digest):
+        if request.offset == 0 and not await self.artifact_cache.has_pack(request.digest, service.WAITING_S):
+            if not self.artifact_cache.store.has(request.digest):
                 raise errors.NotFoundError("the site relay has no intact copy of the artifact")
             return holdings.ArtifactChunk()
-        path = self.depot.store.pack(request.digest)
+        path = self.artifact_cache.store.pack(request.digest)
         return holdings.ArtifactChunk(
             *await anyio.to_thread.run_sync(pack.read_range, path, request.offset, request.length)
         )
@@ -80,9 +81,11 @@ class AtRelay:
     async def _tidy(self) -> None:
         while True:
             await anyio.sleep(TIDY_S)
-            if self.depot.store.root.is_dir():
+            if self.artifact_cache.store.root.is_dir():
                 pinned, now = await self._needed(), self._context.clock.wall()
-                await self.depot.tidy(functools.partial(retention.unused_at_relay, pinned=pinned, now=now))
+                await self.artifact_cache.tidy(
+                    functools.partial(retention.unused_at_relay, pinned=pinned, now=now)
+                )
 
     async def _needed(self) -> set[str]:
         """Return the digests of the artifacts in the revisions that the site's servers may have to run."""
@@ -99,7 +102,7 @@ class AtRelay:
 
 def _pinned_in(body: bytes, site: names.SiteName) -> set[str]:
     try:
-        return artifact_depot.pinned(site_reader.read(body, site_reader.NO_SERVER, site), site)
+        return artifact_services.pinned(site_reader.read(body, site_reader.NO_SERVER, site), site)
     except (
         msgspec.MsgspecError,
         ValueError,

@@ -22,7 +22,7 @@ from coordinator.mic.request import context as request_context
 from coordinator.propagation import mirror, site_reader
 from coordinator.propagation.parent import authorization
 from coordinator.propagation.protocol import objects
-from coordinator.runtime import artifact_depot, server_state
+from coordinator.runtime import artifact_services, server_state
 from coordinator.runtime.store import copies
 from coordinator.store import port
 from coordinator.support import pacing
@@ -59,7 +59,7 @@ class AtCoordinator:
         self._uplink: tuple[expansion.Expanded | None, float | None] = None, None
         self._client_terms: dict[tuple[names.ServerName, names.SiteName], service.Terms] = {}
         self._terms_document: expansion.Expanded | None = None
-        self.depot = artifact_depot.create(
+        self.artifact_cache = artifact_services.create(
             context, home, settings.Layout(context.server_directory).artifacts, self._route
         )
         policy = service.Policy(
@@ -73,7 +73,7 @@ class AtCoordinator:
             lines=lambda: None if (ctx := leader()) is None else ctx.component(site_lines.Lines),
             is_urgent=self._is_urgent,
         )
-        self.service = service.Service(self.depot, policy)
+        self.service = service.Service(self.artifact_cache, policy)
         moving.artifacts = self._intact
 
     def _intact(self) -> tuple[tuple[str, str], ...]:
@@ -82,7 +82,7 @@ class AtCoordinator:
         """
         ctx = self._leader()
         stored = () if ctx is None else catalogue.of(ctx).stored
-        return tuple((one.digest, one.name) for one in stored if self.depot.store.has(one.digest))
+        return tuple((one.digest, one.name) for one in stored if self.artifact_cache.store.has(one.digest))
 
     async def _newest(self) -> mirror.Content:
         if (ctx := self._leader()) is not None:
@@ -108,7 +108,7 @@ class AtCoordinator:
             (one.address, one.port) for one in self._coordinators() if one.server != self._context.server
         ]
         return download.Route(
-            artifact_depot.own_admission(self._known if ctx is None else ctx.state.content, self._home),
+            artifact_services.own_admission(self._known if ctx is None else ctx.state.content, self._home),
             others,
         )
 
@@ -153,7 +153,7 @@ class AtCoordinator:
         """Return whether a site may download an artifact. A standby knows only the revision that it runs."""
         if (ctx := self._leader()) is not None:
             return await site_access.allows(ctx, client.site, digest)
-        return digest in artifact_depot.pinned(self._document(client.site), client.site)
+        return digest in artifact_services.pinned(self._document(client.site), client.site)
 
     async def keep(self, names_store: port.Store) -> None:
         """Keep this server's artifacts in line with the artifact list in the store, until cancelled. Missing
@@ -173,16 +173,18 @@ class AtCoordinator:
                 _LOG.debug("cannot read the list of artifacts", reason=error.message)
                 continue
             in_backups = frozenset() if ctx is None else export.needed_artifacts(ctx)
-            await self.depot.tidy(functools.partial(self._unused, records, in_backups))
+            await self.artifact_cache.tidy(functools.partial(self._unused, records, in_backups))
             stored = sorted((one for one in records.values() if not one.removed), key=lambda one: one.created)
-            await replication.pull(self.depot, [(one.digest, one.name) for one in stored])
+            await replication.pull(self.artifact_cache, [(one.digest, one.name) for one in stored])
             await self._share()
 
     async def _share(self) -> None:
         """Replace the copies in new artifacts with links. No artifact is removed in that time, because `keep` waits."""
-        unshared = await anyio.to_thread.run_sync(self.depot.store.unshared)
+        unshared = await anyio.to_thread.run_sync(self.artifact_cache.store.unshared)
         if unshared and self._context.clock.monotonic() >= self._share_at:
-            job = self.depot.start("share", lambda _job: self.depot.perform(worker.Task("share", "")))
+            job = self.artifact_cache.start(
+                "share", lambda _job: self.artifact_cache.perform(worker.Task("share", ""))
+            )
             await job.wait()
             if job.error is not None:
                 self._share_at = self._context.clock.monotonic() + SHARE_RETRY_S
@@ -201,4 +203,4 @@ class AtCoordinator:
             if one.digest not in needed
             and now - one.used_at > (REMOVED_S if one.digest in listed else UNNAMED_S)
         ]
-        return sorted(set(unused) - artifact_depot.pinned(_document(self._context))) if unused else []
+        return sorted(set(unused) - artifact_services.pinned(_document(self._context))) if unused else []

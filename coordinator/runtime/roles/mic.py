@@ -402,7 +402,7 @@ class MicRole:
         )
         served = await startup.open_mic(deps, store, _load_local_state(home, context))
         assert self._artifacts is not None
-        await catalogue.attach(served.ctx, self._artifacts.depot)
+        await catalogue.attach(served.ctx, self._artifacts.artifact_cache)
         backups = pathlib.Path(context.server_directory, export.DIRECTORY)
         await export.attach(served.ctx, export.Source(home.root, backups, store.snapshot))
         await self._stop_listening("this coordinator is becoming the leader")
@@ -432,7 +432,7 @@ class MicRole:
         handlers: _Handlers = {
             streams.JOIN: join_endpoint,
             streams.INSTALL: installs.Service(
-                self._artifacts.depot,
+                self._artifacts.artifact_cache,
                 install,
                 is_relay=False,
                 pace=self._artifacts.service.pace_uplink,

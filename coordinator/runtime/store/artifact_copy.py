@@ -5,7 +5,7 @@ from collections.abc import Sequence
 import anyio
 
 from coordinator.artifacts import messages, store
-from coordinator.hop.artifacts import depot, download, replication
+from coordinator.hop.artifacts import artifact_cache, download, replication
 from coordinator.host import clock, settings
 from coordinator.runtime import server_state
 
@@ -45,7 +45,7 @@ class ArtifactCopy:
     async def run(self) -> None:
         """Keep fetching the missing artifacts until cancelled."""
         async with anyio.create_task_group() as tasks:
-            artifacts = depot.Depot(self._store, self._uplink, tasks.start_soon)
+            artifacts = artifact_cache.ArtifactCache(self._store, self._uplink, tasks.start_soon)
             while True:
                 await replication.pull(artifacts, self._missing, self._note)
                 self.expect(self._missing)

@@ -20,7 +20,7 @@ from coordinator.artifacts import messages, retention, store
 from coordinator.config import artifact_references
 from coordinator.config.artifact_references import ByRole, Reference
 from coordinator.hop import driver
-from coordinator.hop.artifacts import depot, download
+from coordinator.hop.artifacts import artifact_cache, download
 from coordinator.host import disk, logs, settings
 from coordinator.propagation import needs
 from coordinator.propagation.child import prepared_body
@@ -42,7 +42,7 @@ _LOG = logs.Log("artifacts")
 class Releases:
     """Downloads, verifies and removes the artifacts of one server."""
 
-    _depot: depot.Depot
+    _artifact_cache: artifact_cache.ArtifactCache
 
     def __init__(
         self,
@@ -55,7 +55,7 @@ class Releases:
         self._layout, self._shell, self._env, self._feed = layout, shell, ground, feed
         self._store = store.Store(layout.releases, read_only=True)
         self._wake = anyio.Event()
-        self._jobs: dict[str, depot.Job] = {}
+        self._jobs: dict[str, artifact_cache.Job] = {}
         self._errors: dict[str, errors.TiercastError] = {}
         self._verified_at: dict[str, float] = {}
         self._tracker = tracker
@@ -85,7 +85,7 @@ class Releases:
         assert self._env.own is not None
         uplink = download.Uplink(self._env.own, self._env.local_address, self._route, self._env.clock)
         async with anyio.create_task_group() as tasks:
-            self._depot = depot.Depot(self._store, uplink, tasks.start_soon)
+            self._artifact_cache = artifact_cache.ArtifactCache(self._store, uplink, tasks.start_soon)
             while True:
                 self._wake = anyio.Event()
                 try:
@@ -163,10 +163,10 @@ class Releases:
         for digest, reference in wanted.items():
             is_due = digest not in self._verified_at or now - self._verified_at[digest] > VERIFY_S
             if digest not in self._jobs and (is_due or not self._store.has(digest)):
-                job = self._jobs[digest] = self._depot.fetch(digest, reference.name)
-                self._depot.spawn(functools.partial(self._follow, digest, job))
+                job = self._jobs[digest] = self._artifact_cache.fetch(digest, reference.name)
+                self._artifact_cache.spawn(functools.partial(self._follow, digest, job))
 
-    async def _follow(self, digest: str, job: depot.Job) -> None:
+    async def _follow(self, digest: str, job: artifact_cache.Job) -> None:
         await job.wait()
         self._errors.pop(digest, None)
         if job.error is not None:
@@ -244,7 +244,7 @@ class Releases:
         }
         retained = await anyio.to_thread.run_sync(self._recent_digests, ready, set[str](self._planned()))
         retained |= needed.kept | needed.artifacts.keys() | needed.releases.keys()
-        await self._depot.tidy(
+        await self._artifact_cache.tidy(
             lambda stored: (
                 [] if self._wake.is_set() else [one.digest for one in stored if one.digest not in retained]
             )

@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519
 from coordinator.artifacts import worker
 from coordinator.client.portable import runtimes
 from coordinator.hop import link
-from coordinator.hop.artifacts import depot
+from coordinator.hop.artifacts import artifact_cache
 from coordinator.host import event_loop, lock, logs, machine_addresses, machine_record, process_tree, procfs
 from coordinator.mic.config import compiling
 from coordinator.support import disk_thread, syscalls
@@ -38,7 +38,7 @@ def install():
     runtimes.Blocking.wait = sockets.wait
     disk_thread.Worker = _DiskWorker
     worker.run = _run_artifact_task
-    depot.Depot.__init__.__defaults__ = (_run_artifact_task,)
+    artifact_cache.ArtifactCache.__init__.__defaults__ = (_run_artifact_task,)
     compiling.checked = _compile_without_process
     link.Link.__hash__ = lambda self: hash(self.id)
     logs.configure = lambda *_given, **_named: None

@@ -11,7 +11,7 @@ from coordinator import limits, names
 from coordinator.apitypes import artifacts, backups, base, views
 from coordinator.artifacts import admission, pack, sources, store
 from coordinator.cli.output import artifact_text
-from coordinator.hop.artifacts import depot, download, replication
+from coordinator.hop.artifacts import artifact_cache, download, replication
 from coordinator.host import disk
 from coordinator.mic.artifacts import catalogue, urgency
 from coordinator.mic.backup import export
@@ -35,10 +35,10 @@ class System(branches.Chain):
     async def attach(self, folder, tasks):
         self.folder = folder
         uplink = download.Uplink(None, None, lambda: download.Route(b"", ()), self.world.clock)
-        self.depot = depot.Depot(
+        self.artifact_cache = artifact_cache.ArtifactCache(
             store.Store(folder / "store"), uplink, tasks.start_soon, artifact_trees.in_this_process
         )
-        await catalogue.attach(self.ctx, self.depot)
+        await catalogue.attach(self.ctx, self.artifact_cache)
 
     def packed(self, text):
         folder = self.folder / text
@@ -83,7 +83,7 @@ async def test_a_name_never_means_other_content_even_after_its_removal_and_a_fai
     assert (await system.put("shop/1", "other"))[0] == "conflict"
     assert await system.remove("shop/1") == ""
     await system.fail_over()
-    await catalogue.attach(system.ctx, system.depot)
+    await catalogue.attach(system.ctx, system.artifact_cache)
     assert await system.names() == ["shop/2"]
     assert (await system.put("shop/1", "other"))[0] == "conflict"
     assert (await system.put("shop/1", "1"))[0] == ""
@@ -128,10 +128,10 @@ async def test_an_upload_that_no_majority_has_gets_no_name(system, monkeypatch):
 
 async def test_uploading_the_same_content_repairs_a_damaged_copy(system):
     digest = system.packed("1")[0]
-    artifact_trees.overwrite(system.depot.store.files(digest) / "v", b"rot")
+    artifact_trees.overwrite(system.artifact_cache.store.files(digest) / "v", b"rot")
     assert (await system.ask(Verb.ARTIFACT_DOWNLOAD, artifacts.Download(name="shop/1")))[0] == "not_found"
     assert (await system.put("shop/1", "1"))[1]["artifact"]["available"]
-    assert (system.depot.store.files(digest) / "v").read_bytes() == b"1"
+    assert (system.artifact_cache.store.files(digest) / "v").read_bytes() == b"1"
 
 
 async def test_a_document_is_pinned_and_rejected_if_its_artifact_is_unknown_different_or_removed(system):
@@ -248,7 +248,7 @@ async def test_a_backup_and_a_download_leave_no_pack_behind(system):
     await export.attach(system.ctx, export.Source(disk.DirectoryDisk(system.folder), folder, snapshot))
     begun = (await system.ask(Verb.BACKUP_BEGIN, backups.Begin()))[1]
     first, second = (one["digest"] for one in begun["artifacts"])
-    system.depot.store.condemn(first)
+    system.artifact_cache.store.condemn(first)
     for part, state in {
         backups.INCREMENT + first: backups.MISSING,
         backups.INCREMENT + second: backups.READY,
@@ -262,5 +262,5 @@ async def test_a_backup_and_a_download_leave_no_pack_behind(system):
     assert (await system.ask(Verb.BACKUP_FINISH, backups.Finish(begun["id"])))[0] == ""
     await system.put("shop/3", "3")
     assert (await system.ask(Verb.ARTIFACT_DOWNLOAD, artifacts.Download(name="shop/3")))[1]["data"]
-    await system.depot.tidy(lambda _held: [])
-    assert store.listing(folder) == store.listing(system.depot.store.packs) == []
+    await system.artifact_cache.tidy(lambda _held: [])
+    assert store.listing(folder) == store.listing(system.artifact_cache.store.packs) == []

@@ -19,7 +19,7 @@ from coordinator.artifacts import pack, release, store
 from coordinator.cli import install_line
 from coordinator.config import model, release_labels
 from coordinator.domains import accounts, scopes
-from coordinator.hop.artifacts import depot, download, installs
+from coordinator.hop.artifacts import artifact_cache, download, installs
 from coordinator.mic.artifacts import catalogue, site_access, uploads
 from coordinator.mic.request import context, permissions
 from coordinator.mic.rollout import cohorts
@@ -40,10 +40,10 @@ class System(branches.Chain):
     async def attach(self, folder, tasks):
         uplink = download.Uplink(None, None, lambda: download.Route(b"", ()), self.world.clock)
         self.folder = folder
-        self.depot = depot.Depot(
+        self.artifact_cache = artifact_cache.ArtifactCache(
             store.Store(folder / "store"), uplink, tasks.start_soon, artifact_trees.in_this_process
         )
-        await catalogue.attach(self.ctx, self.depot)
+        await catalogue.attach(self.ctx, self.artifact_cache)
 
     def _ack(self, agent):
         return msgspec.structs.replace(
@@ -151,7 +151,7 @@ async def test_only_a_recorded_release_or_one_that_0_4_0_stored_is_offered(syste
         }
         put = commands.put(catalogue.PREFIX + name.encode(), msgspec.json.encode(stored | more))
         await system.ctx.store.commit(commands.Txn((), (put,)))
-    await catalogue.attach(system.ctx, system.depot)
+    await catalogue.attach(system.ctx, system.artifact_cache)
     assert (await system.ask(Verb.UPGRADE_RELEASE, upgrades.Look()))[1]["version"] == "1.0"
     assert (await system.upgrade("3.0"))[0] == "not_found"
 
@@ -231,7 +231,7 @@ def test_coordinators_come_last_and_alone_and_no_stage_is_only_offline():
 
 async def serve(system, listener):
     service = installs.Service(
-        system.depot,
+        system.artifact_cache,
         functools.partial(system.mic.answered, join_messages.INSTALL, permissions.DOOR),
         is_relay=False,
     )

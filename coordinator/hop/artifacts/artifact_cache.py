@@ -57,7 +57,7 @@ class Job:
         return self._ended.is_set()
 
 
-class Depot:
+class ArtifactCache:
     """An artifact store together with its background jobs. `spawn` runs a coroutine function in the background."""
 
     def __init__(

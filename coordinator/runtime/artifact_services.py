@@ -6,7 +6,7 @@ from collections.abc import Callable
 from coordinator import names, role
 from coordinator.artifacts import store
 from coordinator.config import artifact_references, expansion, release_labels
-from coordinator.hop.artifacts import depot, download
+from coordinator.hop.artifacts import artifact_cache, download
 from coordinator.propagation import mirror
 from coordinator.runtime import server_state
 
@@ -26,6 +26,6 @@ def own_admission(content: mirror.Content, home: server_state.Home) -> bytes:
 
 def create(
     context: role.Context, home: server_state.Home, folder: pathlib.Path, route: Callable[[], download.Route]
-) -> depot.Depot:
+) -> artifact_cache.ArtifactCache:
     uplink = download.Uplink(home.own, home.driver_env(context).local_address, route, context.clock)
-    return depot.Depot(store.Store(folder), uplink, context.background)
+    return artifact_cache.ArtifactCache(store.Store(folder), uplink, context.background)
