@@ -28,6 +28,7 @@ BY_MODULE: dict[str, str] = {
     "coordinator.config.reading.syntax_errors": "Told=ParseError",
     "coordinator.config.standby": "Contest=StandbyGroup contest_of=group_of contests=groups recorded_contests=recorded_groups",
     "coordinator.hop.artifacts.artifact_cache": "Depot=ArtifactCache",
+    "coordinator.hop.bundle_forwarder": "Courier=BundleForwarder",
     "coordinator.host.unix_socket": "LOOK_S=CHECK_INTERVAL_S",
     "coordinator.limits": (
         "ASKS_UNDER_WAY=REQUESTS_IN_FLIGHT KV_WRITES_UNDER_WAY=KV_WRITES_IN_FLIGHT "
@@ -129,6 +130,7 @@ BY_MODULE: dict[str, str] = {
     "nodeagent.roles.programs.run_record": "SAID_LINES=OUTPUT_LINES",
     "nodeagent.servershell.certificate_renewal": "IDLE_LOOKS=IDLE_POLL_FACTOR LOOK_S=POLL_INTERVAL_S",
     "nodeagent.servershell.checks.prepare_check": "look=check_body",
+    "nodeagent.servershell.downloads.imported_bundle": "Imported.courier=bundle_forwarder",
     "nodeagent.servershell.events": "PeersAsked=PeersResponded",
     "nodeagent.servershell.idle_jobs": "LOOK_S=POLL_INTERVAL_S",
     "nodeagent.servershell.local.view_socket": "Asked=LocalRequest Look=ViewSource",

@@ -158,6 +158,7 @@ MODULES = {
     "coordinator.endpoints": "coordinator.support.endpoints",
     "coordinator.format_number": "coordinator.support.format_number",
     "coordinator.hop.artifacts.depot": "coordinator.hop.artifacts.artifact_cache",
+    "coordinator.hop.courier": "coordinator.hop.bundle_forwarder",
     "coordinator.hop.door": "coordinator.hop.enrollment",
     "coordinator.hop.outbox.log": "nodeagent.servershell.outbox.log",
     "coordinator.hop.outbox.spool": "nodeagent.servershell.outbox.spool",

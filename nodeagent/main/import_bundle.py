@@ -12,7 +12,7 @@ import msgspec
 
 from coordinator import errors, names
 from coordinator.artifacts import content, store
-from coordinator.hop import courier
+from coordinator.hop import bundle_forwarder
 from coordinator.host import disk, settings
 from coordinator.propagation import bundles, operations
 from coordinator.propagation.protocol import messages, restarts
@@ -74,17 +74,20 @@ def run(
     return 0 if set(states.values()) == {"ready"} else TIMED_OUT
 
 
-def _job_reports(layout: settings.Layout) -> courier.JobReports:
+def _job_reports(layout: settings.Layout) -> bundle_forwarder.JobReports:
     """Ask the server agent and the site relay for the current results of their servers' jobs."""
-    files, reports = disk.DirectoryDisk(layout.root), courier.JobReports()
-    expected = {courier.JOBS + name.removeprefix(courier.ACKS) for name in files.names(courier.ACKS)}
-    for name in files.names(courier.JOBS):
+    files, reports = disk.DirectoryDisk(layout.root), bundle_forwarder.JobReports()
+    expected = {
+        bundle_forwarder.JOBS + name.removeprefix(bundle_forwarder.ACKS)
+        for name in files.names(bundle_forwarder.ACKS)
+    }
+    for name in files.names(bundle_forwarder.JOBS):
         files.remove(name)
-    deadline = time.monotonic() + courier.JOBS_S + courier.IDLE_S
-    while not expected.issubset(files.names(courier.JOBS)) and time.monotonic() < deadline:
+    deadline = time.monotonic() + bundle_forwarder.JOBS_S + bundle_forwarder.IDLE_S
+    while not expected.issubset(files.names(bundle_forwarder.JOBS)) and time.monotonic() < deadline:
         time.sleep(POLL_S)
-    for name in files.names(courier.JOBS):
-        reports |= msgspec.msgpack.decode(files.read(name) or b"\x80", type=courier.JobReports)
+    for name in files.names(bundle_forwarder.JOBS):
+        reports |= msgspec.msgpack.decode(files.read(name) or b"\x80", type=bundle_forwarder.JobReports)
     return reports
 
 
@@ -115,11 +118,11 @@ def _hand_over(layout: settings.Layout, identity: authority.Identity, path: path
     files = disk.DirectoryDisk(layout.root)
     with path.open("rb") as file:
         parts = bundle_file.parts_of(file)
-        files.write(courier.INCOMING, b"".join(bundle_file.blocks(file, parts[0])))
+        files.write(bundle_forwarder.INCOMING, b"".join(bundle_file.blocks(file, parts[0])))
         try:
             code, response = control_client.ask(layout, identity.cluster, operations.IMPORT.name)
         finally:
-            files.remove(courier.INCOMING)
+            files.remove(bundle_forwarder.INCOMING)
         if code:
             reason = (
                 response.decode(errors="replace")
@@ -176,7 +179,7 @@ def _wait(
     """Wait until every server has finished or waits for its window. The server `opened` is about to leave its window."""
     deadline = time.monotonic() + timeout_s
     while True:
-        acks = courier.newest_acks(layout.root)
+        acks = bundle_forwarder.newest_acks(layout.root)
         states = {server: _state(bundle, acks.get(server)) for server in bundle.servers}
         is_settled = all(
             state in {"ready", "failed", "refused"} or (state == _WINDOW and server != opened)

@@ -261,7 +261,7 @@ class ServerShell:
                 tasks.start_soon(self._exec.run)
                 tasks.start_soon(self._secrets.run)
                 tasks.start_soon(self._site_revision.run)
-                tasks.start_soon(self._bundle.courier.run)
+                tasks.start_soon(self._bundle.bundle_forwarder.run)
                 tasks.start_soon(self._releases.run)
                 tasks.start_soon(self._store_orders.keep)
                 tasks.start_soon(self._watch_driver)
@@ -371,7 +371,7 @@ class ServerShell:
         self.driver.feed(events.ChangeAssessed(change.planned, restarts))
 
     async def _import(self, _request: None) -> bytes:
-        code, answer = await self._bundle.courier.adopt()
+        code, answer = await self._bundle.bundle_forwarder.adopt()
         if code:
             raise operations.RejectedError(code, answer.decode())
         return answer

@@ -27,7 +27,7 @@ from coordinator.config import active_references, model, receivers, standby
 from coordinator.config.changes import change_summary, removal_guard
 from coordinator.config.compiler import source
 from coordinator.domains import accounts, login_limits, sso
-from coordinator.hop import courier, ledger
+from coordinator.hop import bundle_forwarder, ledger
 from coordinator.host import backup_archive, contexts, machine_record, settings
 from coordinator.mic.artifacts import catalogue
 from coordinator.mic.config import reverts
@@ -278,7 +278,7 @@ _JSON: dict[str, Any] = {
     "job record": job_folder.Record,
     "job request": job_folder.Request,
     "request for a report of jobs": job_messages.ReportRequest,
-    "job reports for a receipt": courier.JobReports,
+    "job reports for a receipt": bundle_forwarder.JobReports,
     "facts about a machine": machine_facts.Facts,
     "report of jobs": job_messages.Report,
     "request for a run": job_messages.ResultRequest,

@@ -18,7 +18,7 @@ import msgspec
 from coordinator import errors, limits, names, role
 from coordinator.config import core_params
 from coordinator.hop import (
-    courier,
+    bundle_forwarder,
     driver,
     enrollment,
     former_addresses,
@@ -60,7 +60,7 @@ class IcRole:
         self._relay: state_machine.Relay | None = None
         self._artifacts: relay_artifacts.AtRelay
         self._timed: timed_relay.TimedRelay
-        self._courier: courier.Courier
+        self._bundle_forwarder: bundle_forwarder.BundleForwarder
         self._driver: driver.Driver | None = None
         self._keys: relay_keys.RelayKeys
         self._outboxes: forwarding.Forwarder
@@ -99,14 +99,16 @@ class IcRole:
         self._outboxes = forwarding.Forwarder(
             self._home.driver_env(context), self._home.identity.server_id, self._content, self._parent
         )
-        receiver = courier.Receiver(
+        receiver = bundle_forwarder.Receiver(
             context.role, self._home.identity.server_id, lambda: self._machine.intake, self._on_import,
             self._rows, self._keys.follower.adopt, self._job_report,
         )  # fmt: skip
-        self._courier = courier.Courier(settings.Layout(context.server_directory).root, receiver)
+        self._bundle_forwarder = bundle_forwarder.BundleForwarder(
+            settings.Layout(context.server_directory).root, receiver
+        )
         await self._begin()
         context.background(self._watch)
-        context.background(self._courier.run)
+        context.background(self._bundle_forwarder.run)
         if params.etcd_port is not None:
             from coordinator.runtime.relay import relay_etcd  # noqa: PLC0415 loads much of the coordinator
 
@@ -129,7 +131,7 @@ class IcRole:
             raise server_state.refused(problem, "") from problem
         me = self._home.me(messages.ChildKind.IC, context)
         self._relay = state_machine.Relay(me, content, body_cache, _any_document, floor=cache.load().accepted)
-        self._relay.from_bundle = self._courier.answer
+        self._relay.from_bundle = self._bundle_forwarder.answer
         self._timed = timed_relay.TimedRelay(self._relay)
         self._driver = driver.Driver(self._timed, self._home.driver_env(context), self._perform, cache)
         view = context.view()

@@ -1,12 +1,12 @@
 """Lets the server agent receive revisions from bundle files at a site that has no connection to the coordinator. A
-`courier.Courier` serves the imported bundle in place of the coordinator.
+`bundle_forwarder.BundleForwarder` serves the imported bundle in place of the coordinator.
 """
 
 import pathlib
 from collections.abc import Awaitable, Callable
 
 from coordinator import effects, names
-from coordinator.hop import courier, driver
+from coordinator.hop import bundle_forwarder, driver
 from coordinator.propagation.child import intake
 from coordinator.propagation.protocol import messages
 from coordinator.support import job_messages
@@ -30,7 +30,7 @@ class Imported:
     ) -> None:
         self._shell, self._links, self._clock, self._ask_parent = shell, links, clock, ask_parent
         self._jobs = job_requests.JobRequests(directory, shell, clock)
-        receiver = courier.Receiver(
+        receiver = bundle_forwarder.Receiver(
             NAME,
             shell.me.server_id,
             lambda: shell.intake,
@@ -40,14 +40,14 @@ class Imported:
             self._job_report,
             owns_file=True,
         )
-        self.courier = courier.Courier(directory, receiver)
+        self.bundle_forwarder = bundle_forwarder.BundleForwarder(directory, receiver)
 
     async def ask(self, verb: str, request: bytes) -> tuple[str, bytes]:
         """Send a request to the coordinator, and return the error code and the response. If the request fails and
         the imported bundle contains a response to it, return that response instead.
         """
         code, response = await self._ask_parent(verb, request)
-        bundled = self.courier.answer(verb, request) if code else None
+        bundled = self.bundle_forwarder.answer(verb, request) if code else None
         return (code, response) if bundled is None else ("", bundled)
 
     async def _job_report(self, _server: names.ServerId) -> job_messages.Report:

@@ -1,7 +1,7 @@
 """Delivers an imported bundle to a server agent or a site relay, at a site that gets its configuration from bundle
 files instead of from the coordinator.
 
-The server agent and the site relay each have one `Courier`. These forwarders use these files:
+The server agent and the site relay each have one `BundleForwarder`. These forwarders use these files:
 
 - `bundle/incoming` is a bundle that `tiercast server import` has asked the server agent to verify.
 - `bundle/current` is the last bundle that the server agent has accepted.
@@ -42,7 +42,7 @@ _LOG = logs.Log("bundle")
 
 
 class Receiver(msgspec.Struct, frozen=True):
-    """The interface of a server agent or site relay through which a `Courier` delivers an imported bundle."""
+    """The interface of a server agent or site relay through which a `BundleForwarder` delivers an imported bundle."""
 
     name: str
     server_id: names.ServerId
@@ -56,7 +56,7 @@ class Receiver(msgspec.Struct, frozen=True):
     """Whether the receiver deletes the bundle once it has a newer configuration."""
 
 
-class Courier:
+class BundleForwarder:
     """Passes the most recently imported bundle to a server agent or site relay (the receiver), and saves the
     receiver's acks to disk.
     """
