@@ -92,7 +92,7 @@ class Shell:
           version, even if it has lost the document of that version.
         """
         self.me = me
-        self.crew = node_set.Crew()
+        self.workers = node_set.WorkerSet()
         check = site_reader.unreadable
         self.intake = intake.Intake(content, shelf, me.cluster, check, floor=floor, own=me.server_id)
         self.intake.patient = True
@@ -100,13 +100,15 @@ class Shell:
         self.revisions = running_set.RunningSet(me.server_id, self.intake, floor)
         self.running = self.revisions.default
         """The revision of the application `default`, which governs everything that is not a role."""
-        self.crew.stock = self.running.stock
+        self.workers.stock = self.running.stock
         self.subscriber = subscriber.Subscriber(me, self.intake, boot)
         self.peers = publisher.Publisher(me.cluster, me.server_id, content, shelf, self._gate_peer)
         excerpts = worker_excerpts.Excerpts(shelf, self.revisions.documents)
-        self._workers = worker_links.WorkerLinks(me, self.intake, self.crew, excerpts, lambda: self.admission)
+        self._workers = worker_links.WorkerLinks(
+            me, self.intake, self.workers, excerpts, lambda: self.admission
+        )
         self.below = self._workers.publisher
-        self.router = routing.Router(self.subscriber, self.peers, self.below, self.crew)
+        self.router = routing.Router(self.subscriber, self.peers, self.below, self.workers)
         self.asks = self.router.asks
         self._scheduler = scheduler.Schedulers(
             self.revisions, self.subscriber, self.asks, self._workers.link_of
@@ -131,7 +133,7 @@ class Shell:
 
     @property
     def nodes(self) -> dict[names.NodeName, node.Node]:
-        return self.crew.nodes
+        return self.workers.nodes
 
     @property
     def role_acks(self) -> list[messages.RoleAck]:
@@ -168,7 +170,7 @@ class Shell:
     @property
     def deadline(self) -> float:
         """The time at which the caller must send the next `Tick` input."""
-        others = (self.asks.deadline, self._ack_due, *self.revisions.deadlines, *self.crew.deadlines)
+        others = (self.asks.deadline, self._ack_due, *self.revisions.deadlines, *self.workers.deadlines)
         deadlines = (due for due in others if due is not None)
         return min(self.subscriber.deadline, self.peers.deadline, self.below.deadline, *deadlines)
 
@@ -281,7 +283,7 @@ class Shell:
                 outputs = self._route_outputs(self.asks.tick(now), now)
                 for part in (self.subscriber, self.peers, self.below):
                     outputs += self._route_outputs(part.handle(event, now), now)
-                return [*outputs, *self.crew.check_responsive(now)]
+                return [*outputs, *self.workers.check_responsive(now)]
             case hop.Arrived(peer=peer):
                 side = self.below if peer.startswith(worker_links.UNIX_PEER) else self.peers
                 return self._route_outputs(side.handle(event, now), now)
@@ -362,7 +364,7 @@ class Shell:
         """
         if self._refused is not None and self._refused[0] <= self.content.version:
             self._refused = None
-        self.crew.trust = self.content.trust.raw
+        self.workers.trust = self.content.trust.raw
         own = self.admission
         timer_starts = self.revisions.choose(own, now)
         outputs: list[Output] = [*self._keep(), events.ContentChanged()]
@@ -381,12 +383,12 @@ class Shell:
 
     def _plan_workers(self, own: objects.Admission | None) -> None:
         revisions, nodes = self.revisions, self.revisions.nodes(own)
-        self.crew.chooses = any(one.content.runs is not None for one in revisions.by_name.values())
+        self.workers.chooses = any(one.content.runs is not None for one in revisions.by_name.values())
         owners = {planned.name: name for name, group in nodes.items() for planned in group}
-        self.crew.plan((planned for group in nodes.values() for planned in group), owners)
+        self.workers.plan((planned for group in nodes.values() for planned in group), owners)
         for name, one in revisions.by_name.items():
             timezone = placement.timezone(own, revisions.documents.site(one.content.digest, own))
-            self.crew.follow(one.content.version, one.content.digest, timezone, name)
+            self.workers.follow(one.content.version, one.content.digest, timezone, name)
 
     def _keep(self) -> list[Output]:
         record = self.revisions.to_keep()
@@ -397,7 +399,7 @@ class Shell:
     def _node_input(self, event: events.NodeInput, now: float) -> list[Output]:
         match event:
             case events.Begin():
-                self.crew.began = True
+                self.workers.began = True
                 return self._changed(now)
             case events.Retry():
                 return self._retry(now)
@@ -410,19 +412,19 @@ class Shell:
                 self.nodes[name].dormancy.end()
                 return list(self._report_ack())
             case events.StopNodes():
-                self.crew.stop()
+                self.workers.stop()
                 return []
             case events.Rest():
-                self.crew.rest(on=True)
+                self.workers.rest(on=True)
                 return []
             case events.Refresh(everything):
-                self.crew.refresh.begin(self.nodes, everything=everything)
+                self.workers.refresh.begin(self.nodes, everything=everything)
                 return []
             case events.RestartNodes(node_names):
-                self.crew.refresh.add(node_names)
+                self.workers.refresh.add(node_names)
                 return []
             case _:
-                return list(self.crew.handle_event(event, now))
+                return list(self.workers.handle_event(event, now))
 
     def _restart_input(self, event: events.RestartInput, now: float) -> list[Output]:
         match event:
@@ -449,7 +451,7 @@ class Shell:
         """
         self.intake.again()
         self.retries += 1
-        self.crew.rest(on=False)
+        self.workers.rest(on=False)
         self._refused = None
         outputs: list[Output] = []
         for item in self.nodes.values():
@@ -464,9 +466,9 @@ class Shell:
         """Start or stop worker processes to match the accepted document, one step at a time. When no unwanted
         process is running any more, send the configuration to the wanted ones.
         """
-        self.crew.waits = self.revisions.is_undecided
-        step, revisions = self.crew.steer(now), self.revisions.by_name
-        proceeding = (revisions.keys() if step.settled else step.proceeding) - self.crew.assessing
+        self.workers.waits = self.revisions.is_undecided
+        step, revisions = self.workers.steer(now), self.revisions.by_name
+        proceeding = (revisions.keys() if step.settled else step.proceeding) - self.workers.assessing
         offers = self._workers.publish(
             {name: one.content for name, one in revisions.items() if name in proceeding}
         )
@@ -578,7 +580,7 @@ class Shell:
         has_nothing = self.revisions.is_looking_up or (self.content.target is None and not is_unassigned)
         if self._ack_due is not None and (self._now >= self._ack_due or self._workers.have_responded):
             self._ack_due = None
-        if not self.crew.began or has_nothing or self._ack_due is not None:
+        if not self.workers.began or has_nothing or self._ack_due is not None:
             return ()
         verdict = self._verdict()
         if verdict == self._reported:

@@ -69,7 +69,9 @@ class IdleJobs:
         """A process stays while its revision is unconfirmed, because it stores its parameters at the confirmation."""
         target = self._shell.content_of(item.name).target
         is_confirmed = target is not None and target.content.unconfirmed is None
-        return is_confirmed and item.name not in self._attended and self._shell.crew.may_become_dormant(item)
+        return (
+            is_confirmed and item.name not in self._attended and self._shell.workers.may_become_dormant(item)
+        )
 
     def _folders(self, item: node.Node) -> list[job_folder.Folder]:
         roles = () if item.planned is None else item.planned.roles

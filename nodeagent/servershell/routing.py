@@ -34,10 +34,10 @@ class Router:
         parent: subscriber.Subscriber,
         peers: publisher.Publisher,
         local: publisher.Publisher,
-        crew: node_set.Crew,
+        crew: node_set.WorkerSet,
     ) -> None:
         self.asks = requests.Asks()
-        self._parent, self._peers, self._local, self._crew = parent, peers, local, crew
+        self._parent, self._peers, self._local, self._workers = parent, peers, local, crew
         self._orders = orders.Orders(parent.me.server_id)
 
     def is_established(self, link: names.LinkId) -> bool:
@@ -102,7 +102,7 @@ class Router:
             role = data.decode(errors="replace") if is_local else self.read(operations.RESTART, data).role
         except errors.TiercastError as refused:
             return self.respond(request, refused.code)
-        worker = next((worker for worker in self._crew.nodes.values() if role in worker.roles), None)
+        worker = next((worker for worker in self._workers.nodes.values() if role in worker.roles), None)
         if worker is not None and worker.link is None and worker.dormancy.stand_in is not None:
             return [events.Wake(worker.name), *self.respond(request)]
         if worker is None or worker.link is None or worker.is_being_replaced:

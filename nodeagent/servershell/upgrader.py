@@ -97,7 +97,7 @@ class Upgrader:
     async def _step(self) -> bool:
         """Take the next step, and return whether another one is likely to follow soon."""
         shell, now = self._shell, self._clock.monotonic()
-        if shell.crew.refresh.is_idle and upgrade.needs_refresh(self._state.trial, shell.nodes):
+        if shell.workers.refresh.is_idle and upgrade.needs_refresh(self._state.trial, shell.nodes):
             self._feed(events.Refresh(everything=False))
         needed = await self._tracker.current(with_fallbacks=False)
         by_version = (
@@ -182,7 +182,7 @@ class Upgrader:
         if self._due[0] != wanted:  # an agent that has just started does not know yet what it can reach
             settled_at = self._began + (0.0 if reach is upgrade.Reach.COORDINATOR else upgrade.TURN_S)
             self._due = wanted, max(now + upgrade.turn_s(expanded, own.name), settled_at)
-        if now < self._due[1] or not (shell.crew.is_running and shell.crew.refresh.is_idle):
+        if now < self._due[1] or not (shell.workers.is_running and shell.workers.refresh.is_idle):
             self._report(f"waiting for its turn to start Tiercast {wanted}")
         elif await self._passes_check(wanted):
             _LOG.info("switching to another version", version=wanted)

@@ -146,7 +146,7 @@ class Failover:
             self.votes.revision = votes.Revision(
                 own.name, number, expanded, own_site if machine.placed else site.Site(), numbers
             )
-        self.votes.is_leaving = self.votes.is_leaving or machine.crew.is_stopping
+        self.votes.is_leaving = self.votes.is_leaving or machine.workers.is_stopping
         self.votes.departures = machine.revisions.departures
         self._follow_mode()
         await self.votes.advance()

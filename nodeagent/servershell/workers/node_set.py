@@ -33,7 +33,7 @@ class Steered(msgspec.Struct, frozen=True):
     """The applications whose processes may receive their configuration although the server has not settled."""
 
 
-class Crew:
+class WorkerSet:
     """Tracks and controls all worker processes of a server."""
 
     def __init__(self) -> None:

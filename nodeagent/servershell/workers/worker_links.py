@@ -23,11 +23,11 @@ class WorkerLinks:
         self,
         me: subscriber.Me,
         accepted: intake.Intake,
-        crew: node_set.Crew,
+        workers: node_set.WorkerSet,
         excerpts: worker_excerpts.Excerpts,
         admission: Callable[[], objects.Admission | None],
     ) -> None:
-        self._intake, self._crew, self._excerpts, self._admission = accepted, crew, excerpts, admission
+        self._intake, self._workers, self._excerpts, self._admission = accepted, workers, excerpts, admission
         self._nothing = mirror.Content(accepted.content.trust)
         self._published: dict[str, mirror.Content] = {}
         self._owners: Mapping[names.NodeName, str] = {}
@@ -38,7 +38,7 @@ class WorkerLinks:
 
     def publish(self, contents: Mapping[str, mirror.Content]) -> tuple[publisher.Output, ...]:
         """Send the worker processes of these applications their revisions. The other processes keep theirs."""
-        owners = {name: one.application for name, one in self._crew.nodes.items()}
+        owners = {name: one.application for name, one in self._workers.nodes.items()}
         is_current = all(self._published.get(name) is content for name, content in contents.items())
         if not contents or (is_current and owners.items() <= self._owners.items()):
             return ()
@@ -60,13 +60,13 @@ class WorkerLinks:
         """Whether every connected worker process has reported on the revision that was last published to it."""
         return all(
             one.ack is not None and one.ack.version == self._content_of(one.application).version
-            for one in self._crew.nodes.values()
+            for one in self._workers.nodes.values()
             if one.link is not None and one.planned is not None
         )
 
     def link_of(self, role: names.RoleName) -> names.LinkId | None:
         """Return the connection to the worker process of a role."""
-        return next((worker.link for worker in self._crew.nodes.values() if role in worker.roles), None)
+        return next((worker.link for worker in self._workers.nodes.values() if role in worker.roles), None)
 
     def on_child_event(self, event: publisher.ChildUp | publisher.ChildAck | publisher.ChildDown) -> None:
         """Record what a child has reported. An ack is valid only while the process's newest connection is open."""
@@ -89,7 +89,7 @@ class WorkerLinks:
     def _node_of(self, child: publisher.Child | None) -> node.Node | None:
         if child is None or child.hello.kind is not messages.ChildKind.NODE:
             return None
-        return self._crew.nodes.get(names.NodeName(child.hello.name))
+        return self._workers.nodes.get(names.NodeName(child.hello.name))
 
     def _gate(
         self, peer: names.ServerId, hello: messages.Hello, _proof: events.Proof
@@ -100,9 +100,9 @@ class WorkerLinks:
         server = names.ServerName("") if own is None else own.name
         if hello.kind is messages.ChildKind.LOCAL:
             return publisher.Admit(publisher.Scope.NOTHING, server)
-        if hello.kind is messages.ChildKind.NODE and hello.name in self._crew.nodes:
+        if hello.kind is messages.ChildKind.NODE and hello.name in self._workers.nodes:
             item, digest = (
-                self._crew.nodes[names.NodeName(hello.name)],
+                self._workers.nodes[names.NodeName(hello.name)],
                 self.publisher.content_for(hello).digest,
             )
             item.greeted(hello.speaks, self._excerpts.unknown_keys(digest, hello.speaks))

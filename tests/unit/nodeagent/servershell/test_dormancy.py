@@ -21,8 +21,8 @@ def role(name="backup", kind="job", **params):
 
 class Server:
     def __init__(self):
-        self.crew, self.revision = node_set.Crew(), 0
-        self.crew.began = True
+        self.workers, self.revision = node_set.WorkerSet(), 0
+        self.workers.began = True
         self.apply()
         self.start()
         self.report(messages.Level.READY)
@@ -30,35 +30,35 @@ class Server:
     def apply(self, *others, zone="UTC", **params):
         self.revision += 1
         self.version = names.Version(1, self.revision)
-        self.crew.plan(
+        self.workers.plan(
             [topology.Node(NAME, (role(**params),)), *(topology.Node(one.name, (one,)) for one in others)]
         )
-        self.crew.follow(self.version, "digest", zone)
+        self.workers.follow(self.version, "digest", zone)
 
     def start(self):
         """Start the job's process if the agent wants that, and return whether it resumes."""
-        outputs = self.crew.steer(0.0).outputs
+        outputs = self.workers.steer(0.0).outputs
         spawn = next((one for one in outputs if isinstance(one, events.SpawnNode) and one.name == NAME), None)
         if spawn is not None:
-            self.crew.handle_event(events.NodeStarted(NAME, PROCESS), 0.0)
+            self.workers.handle_event(events.NodeStarted(NAME, PROCESS), 0.0)
         return spawn and spawn.resumes
 
     def report(self, level, outcome=messages.Outcome.OK):
         verdict = acks.Verdict(
             self.version, "digest", level, outcome, roles=(messages.RoleAck("backup", level, outcome),)
         )
-        self.crew.nodes[NAME].update_ack(verdict.state(names.Epoch(1, 1)))
+        self.workers.nodes[NAME].update_ack(verdict.state(names.Epoch(1, 1)))
 
     def ask_to_leave(self):
-        return self.crew.handle_event(events.Idle(NAME), 0.0)
+        return self.workers.handle_event(events.Idle(NAME), 0.0)
 
     def exit(self):
-        self.crew.nodes[NAME].unlinked()
-        self.crew.handle_event(events.NodeExited(NAME, effects.Exit(PROCESS, None)), 0.0)
+        self.workers.nodes[NAME].unlinked()
+        self.workers.handle_event(events.NodeExited(NAME, effects.Exit(PROCESS, None)), 0.0)
 
     @property
     def is_ready(self):
-        return self.crew.nodes[NAME].reached(self.version) is messages.Level.READY
+        return self.workers.nodes[NAME].reached(self.version) is messages.Level.READY
 
 
 @pytest.fixture
@@ -71,8 +71,8 @@ def dormant():
 
 def test_a_dormant_job_stays_ready_through_an_unrelated_revision_and_a_run(dormant):
     dormant.apply()
-    assert (dormant.start(), dormant.is_ready, dormant.crew.nodes[NAME].restarts) == (None, True, 0)
-    dormant.crew.handle_event(events.Due(NAME), 0.0)
+    assert (dormant.start(), dormant.is_ready, dormant.workers.nodes[NAME].restarts) == (None, True, 0)
+    dormant.workers.handle_event(events.Due(NAME), 0.0)
     assert dormant.start() is True
     dormant.report(messages.Level.ACCEPTED)
     assert dormant.is_ready
@@ -80,7 +80,7 @@ def test_a_dormant_job_stays_ready_through_an_unrelated_revision_and_a_run(dorma
 
 @pytest.mark.parametrize("failure", ["refusal", "crash"])
 def test_a_job_that_cannot_start_again_is_no_longer_ready(dormant, failure):
-    dormant.crew.handle_event(events.Due(NAME), 0.0)
+    dormant.workers.handle_event(events.Due(NAME), 0.0)
     dormant.start()
     if failure == "crash":
         dormant.exit()
@@ -108,8 +108,8 @@ def test_a_revision_that_concerns_the_job_starts_its_process_from_scratch(change
 
 def test_a_process_of_an_older_release_or_with_a_warning_stays():
     old, warned = Server(), Server()
-    old.crew.nodes[NAME].speaks = 4
-    ack = warned.crew.nodes[NAME].ack
+    old.workers.nodes[NAME].speaks = 4
+    ack = warned.workers.nodes[NAME].ack
     roles = (msgspec.structs.replace(ack.roles[0], code="time_zone_unknown"),)
-    warned.crew.nodes[NAME].update_ack(msgspec.structs.replace(ack, roles=roles))
+    warned.workers.nodes[NAME].update_ack(msgspec.structs.replace(ack, roles=roles))
     assert old.ask_to_leave() == warned.ask_to_leave() == []

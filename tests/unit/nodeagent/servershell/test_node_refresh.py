@@ -6,7 +6,7 @@ from coordinator import effects, names, program
 from coordinator.propagation.protocol import messages
 from nodeagent.servershell import events
 from nodeagent.servershell.workers import node_set
-from tests.unit.nodeagent.servershell import test_crew_rest
+from tests.unit.nodeagent.servershell import test_workers_rest
 
 NOW = effects.ProcessId(8, 2, "boot")
 OLD = messages.AckState(
@@ -15,15 +15,15 @@ OLD = messages.AckState(
 NEW = msgspec.structs.replace(OLD, program=program.VERSION)
 
 
-def upgraded() -> node_set.Crew:
+def upgraded() -> node_set.WorkerSet:
     """Of a ServerShell that has adopted nodes of an older program."""
-    made = test_crew_rest.running()
+    made = test_workers_rest.running()
     for number, one in enumerate(made.nodes.values()):
         one.linked(names.LinkId(number + 1), OLD)
     return made
 
 
-def played(made: node_set.Crew, ack: messages.AckState = NEW) -> list[str]:
+def played(made: node_set.WorkerSet, ack: messages.AckState = NEW) -> list[str]:
     """The nodes that were restarted, in order; each is ready before the next one stops."""
     order: list[str] = []
     for _ in range(100):
@@ -32,7 +32,7 @@ def played(made: node_set.Crew, ack: messages.AckState = NEW) -> list[str]:
         assert len(stopped) <= 1
         for name in stopped:
             order.append(name)
-            made.handle_event(events.NodeExited(name, effects.Exit(test_crew_rest.RUNS, 0)), 2.0)
+            made.handle_event(events.NodeExited(name, effects.Exit(test_workers_rest.RUNS, 0)), 2.0)
         for one in outputs:
             if isinstance(one, events.SpawnNode):
                 made.handle_event(events.NodeStarted(one.name, NOW), 2.0)
@@ -40,7 +40,7 @@ def played(made: node_set.Crew, ack: messages.AckState = NEW) -> list[str]:
     return order
 
 
-def types(made: node_set.Crew, name: str) -> set[str]:
+def types(made: node_set.WorkerSet, name: str) -> set[str]:
     return {role.type for role in made.nodes[names.NodeName(name)].planned.roles}
 
 

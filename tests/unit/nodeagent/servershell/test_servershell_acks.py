@@ -7,45 +7,45 @@ from coordinator.propagation.protocol import messages
 from nodeagent.servershell import acks, events
 from nodeagent.servershell.workers import node_set
 from nodeagent.supervision import machine
-from tests.unit.nodeagent.servershell import test_crew_rest
+from tests.unit.nodeagent.servershell import test_workers_rest
 
 VERSION, DIGEST = names.Version(1, 1), names.Digest("d")
 READY = (messages.Level.READY, messages.Outcome.OK, "", "", "healthy")
 
 
-def verdict_after_acks(crew: node_set.Crew, **troubles: tuple[object, ...]) -> acks.Verdict:
+def verdict_after_acks(workers: node_set.WorkerSet, **troubles: tuple[object, ...]) -> acks.Verdict:
     """Every node has reported its roles as ready, except for these."""
-    for one in crew.nodes.values():
+    for one in workers.nodes.values():
         reported = tuple(messages.RoleAck(name, *troubles.get(name, READY)) for name in one.roles)  # type: ignore[arg-type]
         level = min(ack.level for ack in reported)
         one.update_ack(
             messages.AckState(VERSION, DIGEST, level, messages.Outcome.OK, names.Epoch(1, 1), roles=reported)
         )
-    return acks.roll_up(VERSION, DIGEST, crew.nodes, placed=True)
+    return acks.roll_up(VERSION, DIGEST, workers.nodes, placed=True)
 
 
-def roles(crew: node_set.Crew) -> list[str]:
-    return sorted(name for one in crew.nodes.values() for name in one.roles)
+def roles(workers: node_set.WorkerSet) -> list[str]:
+    return sorted(name for one in workers.nodes.values() for name in one.roles)
 
 
 def test_a_role_that_is_not_well_is_named_with_those_that_are_not_ready_yet() -> None:
-    crew = test_crew_rest.running()
-    first, second, *_ = roles(crew)
-    assert verdict_after_acks(crew).roles == ()
+    workers = test_workers_rest.running()
+    first, second, *_ = roles(workers)
+    assert verdict_after_acks(workers).roles == ()
     starting = (messages.Level.APPLIED, messages.Outcome.OK, "starting", "", "progressing")
-    assert verdict_after_acks(crew, **{second: starting}).roles == (), "a rollout is no trouble"
+    assert verdict_after_acks(workers, **{second: starting}).roles == (), "a rollout is no trouble"
     ill = (messages.Level.APPLIED, messages.Outcome.OK, "probe_failed", "no answer", "degraded")
-    verdict = verdict_after_acks(crew, **{first: ill, second: starting})
+    verdict = verdict_after_acks(workers, **{first: ill, second: starting})
     assert (verdict.outcome, verdict.code) == (messages.Outcome.OK, "probe_failed")
     assert verdict.detail == f"{first}: no answer"
     assert [one.role for one in verdict.roles] == [first, second]
 
 
 def test_changed_files_are_remarked_of_a_server_that_is_ready() -> None:
-    crew = test_crew_rest.running()
-    first = roles(crew)[0]
+    workers = test_workers_rest.running()
+    first = roles(workers)[0]
     drifted = (messages.Level.READY, messages.Outcome.OK, role.DRIFT, "changed: a.conf", "healthy")
-    verdict = verdict_after_acks(crew, **{first: drifted})
+    verdict = verdict_after_acks(workers, **{first: drifted})
     assert (verdict.level, verdict.outcome, verdict.code) == (
         messages.Level.READY,
         messages.Outcome.OK,
@@ -56,18 +56,18 @@ def test_changed_files_are_remarked_of_a_server_that_is_ready() -> None:
 @pytest.mark.parametrize("adopted", [True, False])
 def test_an_adopted_node_that_cannot_read_its_parameters_is_replaced_once(adopted: bool) -> None:
     """It may run the release before; one of this release refuses them for what they are."""
-    crew = test_crew_rest.running()
-    name = next(iter(crew.nodes))
-    one = crew.nodes[name]
+    workers = test_workers_rest.running()
+    name = next(iter(workers.nodes))
+    one = workers.nodes[name]
     one.adopted = adopted
     refused = (messages.Level.ACCEPTED, messages.Outcome.REFUSED, "params", "unknown field", "")
-    verdict = verdict_after_acks(crew, **{one.roles[0]: refused})
+    verdict = verdict_after_acks(workers, **{one.roles[0]: refused})
     assert verdict.outcome is (messages.Outcome.OK if adopted else messages.Outcome.FAILED)
     assert verdict.level is messages.Level.ACCEPTED
-    signalled = [act for act in crew.steer(2.0).outputs if isinstance(act, events.SignalNode)]
+    signalled = [act for act in workers.steer(2.0).outputs if isinstance(act, events.SignalNode)]
     assert [act.name for act in signalled] == ([name] if adopted else [])
-    assert crew.steer(2.1).outputs == ()
+    assert workers.steer(2.1).outputs == ()
     if adopted:
-        spawned = crew.handle_event(events.NodeExited(name, effects.Exit(test_crew_rest.RUNS, 0)), 3.0)
+        spawned = workers.handle_event(events.NodeExited(name, effects.Exit(test_workers_rest.RUNS, 0)), 3.0)
         assert isinstance(spawned[-1], events.SpawnNode)
         assert one.process.state is machine.State.STARTING

@@ -21,42 +21,42 @@ def running_chain():
         plain["roles"][name] = {"type": "process", "params": {"command": ["run"], "start_after": after}}
         plain["structure"]["north"]["n1"].append(name)
     nodes = topology.nodes(expansion.expand(builders.document(**plain)), names.ServerName("n1"))
-    crew = node_set.Crew()
-    crew.began = True
-    crew.plan(node for node in nodes if node.roles[0].name in {"db", "shop", "proxy"})
-    for spawn in crew.steer(1.0).outputs:
-        crew.handle_event(events.NodeStarted(spawn.name, PROCESS), 1.0)
-    return crew
+    workers = node_set.WorkerSet()
+    workers.began = True
+    workers.plan(node for node in nodes if node.roles[0].name in {"db", "shop", "proxy"})
+    for spawn in workers.steer(1.0).outputs:
+        workers.handle_event(events.NodeStarted(spawn.name, PROCESS), 1.0)
+    return workers
 
 
-def signalled(crew, now):
-    return [output.name for output in crew.steer(now).outputs if isinstance(output, events.SignalNode)]
+def signalled(workers, now):
+    return [output.name for output in workers.steer(now).outputs if isinstance(output, events.SignalNode)]
 
 
-@pytest.mark.parametrize("stop", [node_set.Crew.stop, lambda crew: crew.plan(())])
+@pytest.mark.parametrize("stop", [node_set.WorkerSet.stop, lambda workers: workers.plan(())])
 def test_each_worker_process_stops_after_those_that_depend_on_it(stop):
-    crew = running_chain()
-    stop(crew)
+    workers = running_chain()
+    stop(workers)
     for role in ("proxy", "shop", "db"):
-        (name,) = signalled(crew, 2.0)
+        (name,) = signalled(workers, 2.0)
         assert name.startswith(role)
-        assert signalled(crew, 2.0) == []
-        crew.handle_event(events.NodeExited(name, effects.Exit(PROCESS, 0)), 2.0)
+        assert signalled(workers, 2.0) == []
+        workers.handle_event(events.NodeExited(name, effects.Exit(PROCESS, 0)), 2.0)
 
 
 def test_the_order_delays_a_stop_only_for_a_limited_time():
-    crew = running_chain()
-    crew.stop()
-    (first,) = signalled(crew, 2.0)
-    crew.handle_event(events.NodeExited(first, effects.Exit(PROCESS, 0)), 30.0)
-    signalled(crew, 30.0)
-    assert min(crew.deadlines) == 2.0 + limits.NODE_STOP_TIMEOUT_S
-    assert [name.split("@")[0] for name in signalled(crew, min(crew.deadlines))] == ["db"]
+    workers = running_chain()
+    workers.stop()
+    (first,) = signalled(workers, 2.0)
+    workers.handle_event(events.NodeExited(first, effects.Exit(PROCESS, 0)), 30.0)
+    signalled(workers, 30.0)
+    assert min(workers.deadlines) == 2.0 + limits.NODE_STOP_TIMEOUT_S
+    assert [name.split("@")[0] for name in signalled(workers, min(workers.deadlines))] == ["db"]
 
 
-def draining(crew, role):
+def draining(workers, role):
     """Let the worker process of a role report a long stop, and return that process."""
-    item = next(item for name, item in crew.nodes.items() if name.startswith(role))
+    item = next(item for name, item in workers.nodes.items() if name.startswith(role))
     roles = (messages.RoleAck(role, messages.Level.ACCEPTED, messages.Outcome.OK, long_stops.DRAINING),)
     state = (names.NO_VERSION, "", messages.Level.ACCEPTED, messages.Outcome.OK, names.Epoch(1, 1))
     item.linked(1, messages.AckState(*state, roles=roles, speaks=messages.PROTOCOL))
@@ -64,33 +64,35 @@ def draining(crew, role):
 
 
 def test_a_draining_process_is_not_killed_and_keeps_what_it_depends_on_until_it_hangs():
-    crew = running_chain()
-    crew.stop()
-    signalled(crew, 2.0)
-    proxy = draining(crew, "proxy")
-    for item in crew.nodes.values():
+    workers = running_chain()
+    workers.stop()
+    signalled(workers, 2.0)
+    proxy = draining(workers, "proxy")
+    for item in workers.nodes.values():
         item.link = 1
-    while (now := min(crew.deadlines)) < 1000:
-        assert (crew.check_responsive(now), signalled(crew, now)) == ([], [])
+    while (now := min(workers.deadlines)) < 1000:
+        assert (workers.check_responsive(now), signalled(workers, now)) == ([], [])
     proxy.unlinked()
-    assert crew.check_responsive(now) == []
-    assert [output.name for output in crew.check_responsive(now + limits.NODE_STOP_TIMEOUT_S)] == [proxy.name]
+    assert workers.check_responsive(now) == []
+    assert [output.name for output in workers.check_responsive(now + limits.NODE_STOP_TIMEOUT_S)] == [
+        proxy.name
+    ]
 
 
 def test_other_processes_start_and_get_changes_while_a_removed_role_drains():
-    crew = running_chain()
-    db, proxy, shop = (crew.nodes[name].planned for name in sorted(crew.nodes))
+    workers = running_chain()
+    db, proxy, shop = (workers.nodes[name].planned for name in sorted(workers.nodes))
     added = msgspec.structs.replace(db, name="new", roles=(msgspec.structs.replace(db.roles[0], name="new"),))
-    crew.plan((db, shop, added, msgspec.structs.replace(proxy, name="moved")))
-    assert not crew.steer(2.0).settled
-    leaving = draining(crew, "proxy")
-    step = crew.steer(2.0)
+    workers.plan((db, shop, added, msgspec.structs.replace(proxy, name="moved")))
+    assert not workers.steer(2.0).settled
+    leaving = draining(workers, "proxy")
+    step = workers.steer(2.0)
     assert (step.settled, [output.name for output in step.outputs]) == (True, ["new"])
-    verdict = acks.roll_up(names.NO_VERSION, "", crew.nodes, placed=True)
+    verdict = acks.roll_up(names.NO_VERSION, "", workers.nodes, placed=True)
     assert (verdict.level, verdict.code) == (messages.Level.ACCEPTED, long_stops.DRAINING)
     assert sorted(role.role for role in verdict.roles) == ["db", "new", "proxy", "shop"]
-    crew.handle_event(events.NodeExited(leaving.name, effects.Exit(PROCESS, 0)), 900.0)
-    assert [output.name for output in crew.steer(900.0).outputs] == ["moved", leaving.name]
+    workers.handle_event(events.NodeExited(leaving.name, effects.Exit(PROCESS, 0)), 900.0)
+    assert [output.name for output in workers.steer(900.0).outputs] == ["moved", leaving.name]
 
 
 def test_a_cycle_does_not_block_the_stop():

@@ -31,22 +31,22 @@ def ack(role=READY, version="0.0.1"):
 
 
 def adopted(planned, reported):
-    crew = node_set.Crew()
-    crew.began = True
-    crew.handle_event(events.NodeAdopted(NAME, PROCESS), 1.0)
-    crew.plan([planned])
-    crew.nodes[NAME].linked(names.LinkId(1), reported)
-    return crew
+    workers = node_set.WorkerSet()
+    workers.began = True
+    workers.handle_event(events.NodeAdopted(NAME, PROCESS), 1.0)
+    workers.plan([planned])
+    workers.nodes[NAME].linked(names.LinkId(1), reported)
+    return workers
 
 
-def change(crew, planned, *, restarts):
+def change(workers, planned, *, restarts):
     """Return the outputs that follow the assessment of a change."""
-    crew.plan([planned])
-    (request,) = crew.steer(2.0).outputs
-    assert (request.planned, crew.assessing) == (planned, {"default"})
-    crew.handle_event(events.ChangeAssessed(planned, restarts), 2.0)
-    assert not crew.assessing
-    return crew.steer(2.0).outputs
+    workers.plan([planned])
+    (request,) = workers.steer(2.0).outputs
+    assert (request.planned, workers.assessing) == (planned, {"default"})
+    workers.handle_event(events.ChangeAssessed(planned, restarts), 2.0)
+    assert not workers.assessing
+    return workers.steer(2.0).outputs
 
 
 def signals(outputs):
@@ -54,50 +54,51 @@ def signals(outputs):
 
 
 def test_a_change_that_restarts_the_program_replaces_its_process_once():
-    crew = adopted(worker(command=["1"]), ack())
-    assert signals(change(crew, worker(command=["2"]), restarts=True)) == [machine.SIGUSR1]
-    assert not crew.steer(2.0).settled, "the outdated process must not receive the change"
-    crew.handle_event(events.NodeExited(NAME, effects.Exit(PROCESS, 0)), 3.0)
-    assert [type(output) for output in crew.steer(3.0).outputs] == [events.SpawnNode]
-    assert crew.nodes[NAME].restarts == 0
+    workers = adopted(worker(command=["1"]), ack())
+    assert signals(change(workers, worker(command=["2"]), restarts=True)) == [machine.SIGUSR1]
+    assert not workers.steer(2.0).settled, "the outdated process must not receive the change"
+    workers.handle_event(events.NodeExited(NAME, effects.Exit(PROCESS, 0)), 3.0)
+    assert [type(output) for output in workers.steer(3.0).outputs] == [events.SpawnNode]
+    assert workers.nodes[NAME].restarts == 0
 
 
 def test_a_change_that_restarts_nothing_reaches_the_outdated_process():
-    crew = adopted(worker(command=["1"]), ack())
-    assert change(crew, worker(command=["1"], health={}), restarts=False) == ()
-    assert crew.steer(2.0).settled
+    workers = adopted(worker(command=["1"]), ack())
+    assert change(workers, worker(command=["1"], health={}), restarts=False) == ()
+    assert workers.steer(2.0).settled
 
 
 def test_the_program_keeps_running_until_its_artifact_has_arrived():
-    crew = adopted(worker(command=["1"]), ack())
+    workers = adopted(worker(command=["1"]), ack())
     assert (
-        change(crew, worker(command=["1"], artifacts={"app": f"shop/2@sha256:{DIGEST}"}), restarts=True) == ()
+        change(workers, worker(command=["1"], artifacts={"app": f"shop/2@sha256:{DIGEST}"}), restarts=True)
+        == ()
     )
-    crew.stock = {"artifacts": frozenset({DIGEST})}
-    assert signals(crew.steer(3.0).outputs) == [machine.SIGUSR1]
+    workers.stock = {"artifacts": frozenset({DIGEST})}
+    assert signals(workers.steer(3.0).outputs) == [machine.SIGUSR1]
 
 
 def test_a_process_with_a_long_stop_keeps_reporting_while_it_stops():
-    crew = adopted(worker(command=["1"], stop={"timeout": "10m"}), ack())
-    assert signals(change(crew, worker(command=["2"]), restarts=True)) == [machine.SIGTERM]
+    workers = adopted(worker(command=["1"], stop={"timeout": "10m"}), ack())
+    assert signals(change(workers, worker(command=["2"]), restarts=True)) == [machine.SIGTERM]
 
 
 def test_the_assessment_of_a_superseded_change_is_ignored():
     first, second = worker(command=["1"]), worker(command=["2"])
-    crew = adopted(first, ack())
-    crew.plan([second])
-    crew.steer(2.0)
-    crew.plan([first])
-    assert crew.steer(2.0).outputs == (events.AssessChange(first, first),)
-    crew.handle_event(events.ChangeAssessed(second, restarts=True), 2.0)
-    assert crew.steer(2.0).outputs == ()
+    workers = adopted(first, ack())
+    workers.plan([second])
+    workers.steer(2.0)
+    workers.plan([first])
+    assert workers.steer(2.0).outputs == (events.AssessChange(first, first),)
+    workers.handle_event(events.ChangeAssessed(second, restarts=True), 2.0)
+    assert workers.steer(2.0).outputs == ()
 
 
 @pytest.mark.parametrize(("version", "expected"), [("0.0.1", [machine.SIGUSR1]), (program.VERSION, [])])
 def test_a_refresh_restarts_only_an_outdated_process(version, expected):
-    crew = adopted(worker(), ack(version=version))
-    crew.plan([worker(refresh="1.0/5")])
-    assert signals(crew.steer(2.0).outputs) == expected
+    workers = adopted(worker(), ack(version=version))
+    workers.plan([worker(refresh="1.0/5")])
+    assert signals(workers.steer(2.0).outputs) == expected
 
 
 def test_the_refresh_of_an_earlier_upgrade_restarts_nothing():
@@ -105,12 +106,12 @@ def test_the_refresh_of_an_earlier_upgrade_restarts_nothing():
 
 
 def test_a_refresh_lets_a_job_finish_its_run():
-    crew = adopted(worker("job"), ack())
-    crew.plan([worker("job", refresh="1.0/5")])
-    assert signals(crew.steer(2.0).outputs) == [machine.SIGUSR1]
-    assert crew.nodes[NAME].process.state is machine.State.RUNNING, "no stop timeout applies"
-    crew.handle_event(events.NodeExited(NAME, effects.Exit(PROCESS, 0)), 900.0)
-    assert [type(output) for output in crew.steer(900.0).outputs] == [events.SpawnNode]
+    workers = adopted(worker("job"), ack())
+    workers.plan([worker("job", refresh="1.0/5")])
+    assert signals(workers.steer(2.0).outputs) == [machine.SIGUSR1]
+    assert workers.nodes[NAME].process.state is machine.State.RUNNING, "no stop timeout applies"
+    workers.handle_event(events.NodeExited(NAME, effects.Exit(PROCESS, 0)), 900.0)
+    assert [type(output) for output in workers.steer(900.0).outputs] == [events.SpawnNode]
 
 
 def test_a_crash_of_the_program_replaces_its_process():
@@ -122,6 +123,6 @@ def test_a_crash_of_the_program_replaces_its_process():
     ("kind", "version"), [("process", program.VERSION), ("job", "0.0.1"), ("mic", "0.0.1")]
 )
 def test_a_current_process_a_job_and_a_coordinator_receive_their_change_as_usual(kind, version):
-    crew = adopted(worker(kind, command=["1"]), ack(version=version))
-    crew.plan([worker(kind, command=["2"])])
-    assert crew.steer(2.0) == node_set.Steered((), settled=True)
+    workers = adopted(worker(kind, command=["1"]), ack(version=version))
+    workers.plan([worker(kind, command=["2"])])
+    assert workers.steer(2.0) == node_set.Steered((), settled=True)

@@ -12,9 +12,9 @@ NAME = names.ServerName("n1")
 RUNS = effects.ProcessId(7, 1, "boot")
 
 
-def running() -> node_set.Crew:
+def running() -> node_set.WorkerSet:
     """All nodes of n1 run."""
-    made = node_set.Crew()
+    made = node_set.WorkerSet()
     made.began = True
     made.plan(topology.nodes(expansion.expand(builders.document()), NAME))
     started = made.steer(1.0).outputs
@@ -25,7 +25,7 @@ def running() -> node_set.Crew:
     return made
 
 
-def end(made: node_set.Crew) -> None:
+def end(made: node_set.WorkerSet) -> None:
     for name in made.nodes:
         made.handle_event(events.NodeExited(name, effects.Exit(RUNS, 0)), 2.0)
 
