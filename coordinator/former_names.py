@@ -6,8 +6,10 @@ one string, which takes less memory than a mapping.
 """
 
 BY_MODULE: dict[str, str] = {
+    "coordinator.api.etcd.http2_server": "Server.guests=client_connections",
     "coordinator.api.etcd.json_messages": "TOLD_CHARACTERS=ERROR_CHARACTERS",
     "coordinator.api.etcd.snapshot": "Snapshot.look=read_tracked",
+    "coordinator.api.http.connections": "GUESTS=CLIENT_CONNECTIONS Guest=ClientConnection Guests=ClientConnections",
     "coordinator.api.http.forwarding": "SaidNoError=CoordinatorError",
     "coordinator.api.requests.bodies": "UNDER_WAY_BYTES=IN_FLIGHT_BYTES",
     "coordinator.cli.commands.configuration.plan": "judged=send_document",

@@ -179,9 +179,9 @@ async def test_a_server_that_stops_closes_a_connection_that_its_client_has_kept(
     runner = await running.start()
     caller = running.client_with_clock(clock, clock.sleep)
     await anyio.to_thread.run_sync(caller.call, api_client.Ask(path=f"{api_client.CFG}/status"))
-    (guest,) = runner.app[connections.GUESTS]._all.values()
+    (connection,) = runner.app[connections.CLIENT_CONNECTIONS]._all.values()
     await runner.cleanup()
-    assert guest.lost.is_set()
+    assert connection.lost.is_set()
 
 
 async def test_patience_with_nobody_ends_and_says_so(tmp_path: pathlib.Path) -> None:

@@ -42,10 +42,10 @@ class Slow(fake_mic.FakeUpstream):
 
 
 class Served:
-    def __init__(self, port: int, mic: fake_mic.FakeUpstream, guests: connections.Guests) -> None:
+    def __init__(self, port: int, mic: fake_mic.FakeUpstream, clients: connections.ClientConnections) -> None:
         self.port = port
         self.mic = mic
-        self.guests = guests
+        self.clients = clients
 
     async def answer(self, data: bytes) -> bytes:
         """The beginning of what comes back, however long that takes on a busy machine."""
@@ -86,7 +86,7 @@ async def serving(
     app = server.application(mic, clock.SystemClock(), clock.SystemRandom(), metrics.Metrics())
     runner = await server.serve(app, ADDRESS, 0, context)
     try:
-        yield Served(runner.addresses[0][1], mic, app[connections.GUESTS])
+        yield Served(runner.addresses[0][1], mic, app[connections.CLIENT_CONNECTIONS])
     finally:
         await runner.cleanup()
 
@@ -269,9 +269,9 @@ async def test_a_connection_that_rests_is_closed_and_a_busy_one_is_not(
             assert await closed(stream)
 
 
-def kept_guests() -> int:
+def count_live_connections() -> int:
     gc.collect()
-    return sum(isinstance(one, connections.Guest) for one in gc.get_objects())
+    return sum(isinstance(one, connections.ClientConnection) for one in gc.get_objects())
 
 
 async def test_whoever_comes_and_goes_is_not_kept(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -281,7 +281,7 @@ async def test_whoever_comes_and_goes_is_not_kept(monkeypatch: pytest.MonkeyPatc
         for _ in range(5):
             await served.answer(head("GET /livez HTTP/1.1", "Connection: close"))
         with anyio.fail_after(ENDS_S):
-            while kept_guests() > 1:  # noqa: ASYNC110 nobody tells; the last one stays until another one comes
+            while count_live_connections() > 1:  # noqa: ASYNC110 nobody tells; the last one stays until another one comes
                 await anyio.sleep(TICK_S)
 
 
@@ -344,7 +344,7 @@ async def test_who_reads_nothing_of_a_large_answer_is_closed(monkeypatch: pytest
             raw.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
             raw.sendall(head(f"GET {CFG}/status HTTP/1.1", f"Authorization: Bearer {TOKEN}"))
             with anyio.fail_after(ENDS_S):
-                while len(served.guests):  # noqa: ASYNC110 nobody tells
+                while len(served.clients):  # noqa: ASYNC110 nobody tells
                     await anyio.sleep(0.02)
 
 

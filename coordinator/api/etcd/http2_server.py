@@ -46,11 +46,11 @@ class Server:
     """The HTTP/2 server of one port, which keeps track of its open connections and running calls."""
 
     def __init__(
-        self, begin: Callable[["Connection", http2.Stream], "Exchange"], guests: connections.Guests
+        self, begin: Callable[["Connection", http2.Stream], "Exchange"], guests: connections.ClientConnections
     ) -> None:
         """Create the server. `begin` chooses the protocol of a new request, and returns the object that serves it."""
         self.begin = begin
-        self.guests = guests
+        self.client_connections = guests
         self.requests = budgets.Budget(limits.KV_ETCD_PORT_BYTES, limits.KV_ETCD_REQUEST_BYTES)
         self.responses = budgets.Budget(limits.KV_ETCD_PORT_BYTES, limits.KV_ETCD_RESPONSE_BYTES)
         self.scans = asyncio.Semaphore(SCANS)
@@ -59,7 +59,7 @@ class Server:
         self.is_closing = False
 
     async def serve(
-        self, connected: socket.socket, context: ssl.SSLContext, guest: connections.Guest
+        self, connected: socket.socket, context: ssl.SSLContext, guest: connections.ClientConnection
     ) -> None:
         """Serve a client until its connection closes. Raises `OSError` if the TLS handshake fails.
 
@@ -101,7 +101,7 @@ class Server:
 class Connection(asyncio.Protocol):
     """One client's connection after its TLS handshake. It implements `http2.Events`."""
 
-    def __init__(self, server: Server, guest: connections.Guest) -> None:
+    def __init__(self, server: Server, guest: connections.ClientConnection) -> None:
         self.http2 = http2.Connection(self, limits.KV_ETCD_CONNECTION_STREAMS)
         self.server = server
         self.requests, self.responses = budgets.Share(server.requests), budgets.Share(server.responses)
@@ -116,7 +116,7 @@ class Connection(asyncio.Protocol):
         self.login: tuple[object, str] = None, ""
         """The headers of the last request, and their token. Requests with equal headers share one object."""
         self.loop = asyncio.get_running_loop()
-        self._guest = guest
+        self._client_connection = guest
         self._calls: dict[int, Exchange] = {}
         self._transport: asyncio.Transport
         self._will_flush = self._was_used = self._is_full = self._is_deaf = False
@@ -142,7 +142,7 @@ class Connection(asyncio.Protocol):
             self.http2.go_away(violation.code)
             self.close()
             return
-        self._guest.begun = self.http2.is_established
+        self._client_connection.begun = self.http2.is_established
         if self._is_full and len(self.http2.output) > BACKLOG_BYTES and not self._is_deaf:
             self._is_deaf = True
             self._transport.pause_reading()
@@ -169,7 +169,7 @@ class Connection(asyncio.Protocol):
         """Record that a call has been authorized. From now on, the connection does not give way to new ones."""
         if not self.is_trusted and not self.lost.is_set():
             self.is_trusted = True
-            self._held.enter_context(self.server.guests.at_work(self._guest.inner))
+            self._held.enter_context(self.server.client_connections.at_work(self._client_connection.inner))
 
     def flush_soon(self) -> None:
         """Schedule the output to be sent after the other ready tasks have run, so that several responses share one

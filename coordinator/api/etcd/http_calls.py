@@ -111,7 +111,7 @@ class _Http1Call(responders.Responder):
         return self._request.content.iter_any()
 
     def _keep_connection(self) -> None:
-        self._held.enter_context(self._server.guests.at_work(self._request.protocol))
+        self._held.enter_context(self._server.client_connections.at_work(self._request.protocol))
 
     def scanning(self) -> contextlib.AbstractAsyncContextManager[object]:
         return self._server.scans
@@ -149,14 +149,14 @@ def application(serve: Serve, server: http2_server.Server) -> web.Application:
     budget = bodies.Budget()
 
     async def handle(request: web.Request) -> web.StreamResponse:
-        server.guests.begun(request.protocol)
+        server.client_connections.begun(request.protocol)
         with contextlib.ExitStack() as held:
             call = _Http1Call(request, server, budget, held)
             await serve(call)
         return call.response
 
     app = web.Application(client_max_size=_BODY.size_bytes)
-    app[connections.GUESTS] = server.guests
+    app[connections.CLIENT_CONNECTIONS] = server.client_connections
     app.router.add_route("*", "/{path:.*}", handle, expect_handler=_defer_continue)
     return app
 

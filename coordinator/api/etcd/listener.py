@@ -85,11 +85,13 @@ class _Switch:
         self._certificates = certificates
         self._last: dict[str, tuple[Tls, ssl.SSLContext]] = {}
 
-    async def serve_other(self, connected: socket.socket, guest: connections.Guest) -> bool:
+    async def serve_other(
+        self, connected: socket.socket, client_connection: connections.ClientConnection
+    ) -> bool:
         size = client_hello.record_bytes(await tcp.peeked(connected, client_hello.RECORD_HEAD_BYTES))
         if not size or b"h2" not in client_hello.protocols(await tcp.peeked(connected, size)):
             return False
-        await self._server.serve(connected, self.context("h2"), guest)
+        await self._server.serve(connected, self.context("h2"), client_connection)
         return True
 
     def context(self, protocol: str = "http/1.1") -> ssl.SSLContext:
@@ -121,7 +123,7 @@ class Port:
         self._serve_http = serve_http
         self._certificates = certificates
         self.http2 = http2_server.Server(
-            self._begin, connections.Guests(descriptors.available(limits.KV_ETCD_CONNECTIONS))
+            self._begin, connections.ClientConnections(descriptors.available(limits.KV_ETCD_CONNECTIONS))
         )
         self._http: web.AppRunner | None = None
 

@@ -41,7 +41,7 @@ PLAIN = (
 _LOG = logs.Log("http")
 
 
-class Guest(asyncio.Protocol):
+class ClientConnection(asyncio.Protocol):
     """One client connection, which is tracked from the moment it is accepted, before the TLS handshake. Received
     data is passed on to aiohttp's request handler.
     """
@@ -110,19 +110,19 @@ class Guest(asyncio.Protocol):
         self.lost.set()
 
 
-class Guests:
+class ClientConnections:
     """Tracks and limits the client connections of one HTTP server."""
 
     def __init__(self, limit: int | None = None) -> None:
         self._limit = limit or CONNECTIONS
-        self._all: dict[web.RequestHandler, Guest] = {}
+        self._all: dict[web.RequestHandler, ClientConnection] = {}
         self._idle = connection_limit.Crowd(self._limit)
         self._reported = False
 
     def __len__(self) -> int:
         return len(self._all)
 
-    def enter(self, guest: Guest) -> bool:
+    def enter(self, guest: ClientConnection) -> bool:
         """Add a connection. Return False if the limit is reached and all connections are busy."""
         if len(self._all) >= self._limit and not self._idle.push_out(guest.source):
             self._log_limit_reached(guest.source)
@@ -132,45 +132,45 @@ class Guests:
         guest.ticket = self._idle.enter(guest.source, functools.partial(self._evict, guest))
         return True
 
-    def leave(self, guest: Guest) -> None:
+    def leave(self, guest: ClientConnection) -> None:
         self._idle.leave(guest.ticket)
         self._all.pop(guest.inner, None)
 
     @contextlib.contextmanager
     def at_work(self, protocol: web.RequestHandler) -> Iterator[None]:
         """Mark a connection as busy while its request is being handled."""
-        guest = self._all.get(protocol)
-        if guest is None:  # of another listener
+        client = self._all.get(protocol)
+        if client is None:  # of another listener
             yield
             return
-        self._idle.leave(guest.ticket)
+        self._idle.leave(client.ticket)
         try:
             yield
         finally:
-            if guest.inner in self._all:
-                guest.ticket = self._idle.enter(guest.source, functools.partial(self._evict, guest))
+            if client.inner in self._all:
+                client.ticket = self._idle.enter(client.source, functools.partial(self._evict, client))
 
     async def finish_closing(self, _app: web.Application) -> None:
         """Wait until the connections of a stopped server are closed. A client does not read from a connection that it
         keeps for later requests.
         """
-        closing = [guest for guest in self._all.values() if guest.connected]
-        for guest in closing:
-            guest.stop_reading()
+        closing = [client for client in self._all.values() if client.connected]
+        for client in closing:
+            client.stop_reading()
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(SHUTDOWN_S):
-                for guest in closing:
-                    await guest.lost.wait()
+                for client in closing:
+                    await client.lost.wait()
 
     def begun(self, protocol: web.RequestHandler) -> None:
         """Record that the connection has sent a request."""
-        if (guest := self._all.get(protocol)) is not None:
-            guest.begun = True
+        if (client := self._all.get(protocol)) is not None:
+            client.begun = True
 
-    def _evict(self, guest: Guest) -> None:
-        self._log_limit_reached(guest.source)
-        self._all.pop(guest.inner, None)
-        guest.give_way()
+    def _evict(self, client: ClientConnection) -> None:
+        self._log_limit_reached(client.source)
+        self._all.pop(client.inner, None)
+        client.give_way()
 
     def _log_limit_reached(self, source: str) -> None:
         """Log a warning that the connection limit was reached. The warning is not repeated until the number of
@@ -181,7 +181,7 @@ class Guests:
         self._reported = True
 
 
-GUESTS: web.AppKey[Guests] = web.AppKey("guests", Guests)
+CLIENT_CONNECTIONS: web.AppKey[ClientConnections] = web.AppKey("guests", ClientConnections)
 
 
 class ProtocolSwitch(typing.Protocol):
@@ -193,7 +193,7 @@ class ProtocolSwitch(typing.Protocol):
         """Return the TLS context for the next HTTP/1.1 connection."""
         ...
 
-    async def serve_other(self, connected: socket.socket, guest: Guest) -> bool:
+    async def serve_other(self, connected: socket.socket, guest: ClientConnection) -> bool:
         """If the client uses the second protocol rather than HTTP/1.1, serve the connection until it closes and
         return True. If the client uses HTTP/1.1, return False without consuming any data.
         """
@@ -252,9 +252,9 @@ class _Listening:
         self._runner = runner
         self._context = context
         self._switch = switch
-        self._guests = runner.app[GUESTS]
+        self._clients = runner.app[CLIENT_CONNECTIONS]
         self._loop = asyncio.get_running_loop()
-        self._tasks: dict[asyncio.Task[None], Guest] = {}
+        self._tasks: dict[asyncio.Task[None], ClientConnection] = {}
         self._accepts = tcp.Accepting(listener, self._accept)
 
     @property
@@ -264,44 +264,44 @@ class _Listening:
     def close(self) -> None:
         """Stop accepting connections, and close the connections that have not finished their TLS handshake."""
         self._accepts.close()
-        for guest in self._tasks.values():
-            if not guest.connected:
-                guest.give_way()
+        for client in self._tasks.values():
+            if not client.connected:
+                client.give_way()
         self._listener.close()
 
     def _accept(self, connected: socket.socket, address: str) -> None:
         server = self._runner.server
         assert server is not None
-        guest = Guest(server(), connected, connection_limit.of_one(address))
-        if not self._guests.enter(guest):
+        client = ClientConnection(server(), connected, connection_limit.of_one(address))
+        if not self._clients.enter(client):
             connected.close()
             return
-        task = self._loop.create_task(self._serve_connection(connected, guest))
-        self._tasks[task] = guest
-        task.add_done_callback(functools.partial(self._ended, connected, guest))
+        task = self._loop.create_task(self._serve_connection(connected, client))
+        self._tasks[task] = client
+        task.add_done_callback(functools.partial(self._ended, connected, client))
 
-    def _ended(self, connected: socket.socket, guest: Guest, task: asyncio.Task[None]) -> None:
+    def _ended(self, connected: socket.socket, client: ClientConnection, task: asyncio.Task[None]) -> None:
         connected.close()
-        self._guests.leave(guest)
+        self._clients.leave(client)
         del self._tasks[task]
 
-    async def _serve_connection(self, connected: socket.socket, guest: Guest) -> None:
-        header_timer = self._loop.call_later(HEAD_S, _close_if_no_request, guest)
+    async def _serve_connection(self, connected: socket.socket, client: ClientConnection) -> None:
+        header_timer = self._loop.call_later(HEAD_S, _close_if_no_request, client)
         try:
-            if self._switch is not None and await self._switch.serve_other(connected, guest):
+            if self._switch is not None and await self._switch.serve_other(connected, client):
                 return
             context = self._context if self._switch is None else self._switch.context()
             if context is not None and (await tcp.peeked(connected, 1)).isalpha():
                 await _reject_plain_http(connected)
                 return
             await self._loop.connect_accepted_socket(
-                lambda: guest,
+                lambda: client,
                 connected,
                 ssl=context,
                 ssl_handshake_timeout=None if context is None else HEAD_S,
                 ssl_shutdown_timeout=None if context is None else SHUTDOWN_S,
             )
-            await guest.lost.wait()
+            await client.lost.wait()
         except OSError:  # of the handshake
             return
         finally:
@@ -317,6 +317,6 @@ async def _reject_plain_http(connected: socket.socket) -> None:
     await loop.sock_sendall(connected, PLAIN)
 
 
-def _close_if_no_request(guest: Guest) -> None:
-    if not guest.begun:
-        guest.give_way()
+def _close_if_no_request(client: ClientConnection) -> None:
+    if not client.begun:
+        client.give_way()

@@ -83,12 +83,12 @@ def application(  # noqa: PLR0913 what the process gives the HTTP side, each by 
     that this server has accepted. If `admin` is false, the application serves only the key-value API, the
     monitoring API and the paths that need no authentication.
     """
-    guests = connections.Guests()
+    clients = connections.ClientConnections()
     forwarder = forwarding.Upward(upstream, clock, answer_cache.Kept(own))
-    front = _Front(forwarder, random, request_log.Observed(meters), guests)
+    front = _Front(forwarder, random, request_log.Observed(meters), clients)
     app = web.Application(middlewares=[front.guard], client_max_size=limits.HTTP_BODY_BYTES)
-    app[connections.GUESTS] = guests
-    app.on_cleanup.append(guests.finish_closing)
+    app[connections.CLIENT_CONNECTIONS] = clients
+    app.on_cleanup.append(clients.finish_closing)
     app.on_response_prepare.append(_add_security_headers)
     for route in routes.ROUTES:
         if not admin and route.path.startswith(routes.ADMIN) and not route.path.startswith(routes.KV):
@@ -177,12 +177,12 @@ class _Front:
         upward: forwarding.Upward,
         random: effects.Random,
         observed: request_log.Observed,
-        guests: connections.Guests,
+        clients: connections.ClientConnections,
     ) -> None:
         self._upward = upward
         self._random = random
         self._observed = observed
-        self._guests = guests
+        self._clients = clients
         self._budget = bodies.Budget()
         self._hub = event_stream.Hub(upward.clock, observed.meters)
         upward.on_ending = self._hub.doubt
@@ -194,7 +194,7 @@ class _Front:
         """
         started = self._upward.clock.monotonic()
         request[_ID] = self._random.token(8)
-        self._guests.begun(request.protocol)
+        self._clients.begun(request.protocol)
         response = await self._call_handler(request, handler)
         if not response.prepared:
             response.headers[REQUEST_ID] = request[_ID]
@@ -224,14 +224,14 @@ class _Front:
             arguments = build.request(route, await _read_request(route, request))
             assert isinstance(arguments, views.Events)
             ask = functools.partial(self._upward.events, asking)
-            with self._guests.at_work(request.protocol):
+            with self._clients.at_work(request.protocol):
                 return await self._hub.serve(request, ask, arguments.after, {REQUEST_ID: request[_ID]})
         size_bytes = bodies.announced(request, route.body)
         if size_bytes > bodies.SMALL_BYTES:
             await self._upward.known(asking)
         with self._budget.held(size_bytes):
             arguments = build.request(route, await _read_request(route, request))
-            with self._guests.at_work(request.protocol):
+            with self._clients.at_work(request.protocol):
                 answer = await self._upward.ask(route, asking, arguments)
         if answer.code:
             problem = problems.answered(answer.code, answer.data)
