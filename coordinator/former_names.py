@@ -56,6 +56,7 @@ BY_MODULE: dict[str, str] = {
     "coordinator.mic.rollout.views": "look=poll_rollout look_at_migration=poll_migration look_at_prepared=describe_prepared",
     "coordinator.mic.service": "RETIRE_LOOK_S=RETIRE_CHECK_S SETTLE_LOOK_S=SETTLE_POLL_S",
     "coordinator.mic.state.event_log": "Book=JournalState Journal.look=record_snapshot Look=Snapshot",
+    "coordinator.mic.state.failover": "Board=FailoverState",
     "coordinator.mic.state.high_water_mark": "judge=evaluate_store",
     "coordinator.mic.state.holds": "told=format_hold",
     "coordinator.mic.state.kept_events": "Log.look=events_for_snapshot",

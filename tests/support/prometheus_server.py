@@ -84,19 +84,19 @@ class Prometheus:
 def expressions() -> list[str]:
     """All that alerts and dashboard ask for."""
     alerts = yaml.safe_load((EXAMPLES / "prometheus_alerts.yaml").read_text(encoding="utf-8"))
-    board = json.loads((EXAMPLES / "grafana_dashboard.json").read_bytes())
+    dashboard = json.loads((EXAMPLES / "grafana_dashboard.json").read_bytes())
     requests = [rule["expr"] for group in alerts["groups"] for rule in group["rules"]]
-    requests += [target["expr"] for panel in board["panels"] for target in panel.get("targets", ())]
-    requests += [one["expr"] for one in board["annotations"]["list"]]
+    requests += [target["expr"] for panel in dashboard["panels"] for target in panel.get("targets", ())]
+    requests += [one["expr"] for one in dashboard["annotations"]["list"]]
     return [one.replace("$__rate_interval", "1m") for one in requests]
 
 
 def panels() -> dict[str, list[str]]:
     """What each panel of the dashboard asks for, by its title."""
-    board = json.loads((EXAMPLES / "grafana_dashboard.json").read_bytes())
+    dashboard = json.loads((EXAMPLES / "grafana_dashboard.json").read_bytes())
     return {
         panel["title"]: [one["expr"].replace("$__rate_interval", "1m") for one in panel["targets"]]
-        for panel in board["panels"]
+        for panel in dashboard["panels"]
         if panel["type"] != "row"
     }
 

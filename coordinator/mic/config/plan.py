@@ -194,7 +194,7 @@ async def live(
                 live,
                 attached=domain_data.attached,
                 inhabited=domain_data.inhabited,
-                instances=ctx.component(failover.Board).instances,
+                instances=ctx.component(failover.FailoverState).instances,
                 pasts=await earlier_roles.pasts(ctx, target),
             )
         result.append(live)

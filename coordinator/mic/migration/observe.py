@@ -31,10 +31,14 @@ async def _instances(ctx: context.RequestContext, _goal: model.Document) -> Mapp
     For example, the observation `stateful.redis1@n2` has the value `synced` if the instance of redis1 on n2 is in
     sync. The observation `stateful.redis1` explains why another instance has not become active yet.
     """
-    board = ctx.component(failover.Board)
-    modes = {stateful.fact(role, server): mode for (server, role), mode in board.instances.items()}
-    failures = {stateful.failure(name): reason for name in board.sets if (reason := board.failure(name))}
-    return modes | failures | {stateful.reason(name): cause for name, cause in board.waits.items()}
+    failover_state = ctx.component(failover.FailoverState)
+    modes = {stateful.fact(role, server): mode for (server, role), mode in failover_state.instances.items()}
+    failures = {
+        stateful.failure(name): reason
+        for name in failover_state.sets
+        if (reason := failover_state.failure(name))
+    }
+    return modes | failures | {stateful.reason(name): cause for name, cause in failover_state.waits.items()}
 
 
 FACTS: tuple[Fact, ...] = (_instances, prepare.fact, admin_endpoints.fact, free_ports.fact)

@@ -218,7 +218,10 @@ def _of_low_disks(ctx: context.RequestContext) -> measurements.Family:
 
 
 def _of_groups(ctx: context.RequestContext) -> Iterator[measurements.Family]:
-    groups = [({"site": one.site, "group": one.group}, one) for one in ctx.component(failover.Board).states()]
+    groups = [
+        ({"site": one.site, "group": one.group}, one)
+        for one in ctx.component(failover.FailoverState).states()
+    ]
     if not groups:
         return
     yield _labelled(

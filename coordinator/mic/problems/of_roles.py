@@ -87,7 +87,7 @@ class Site:
         return problems.INFO, "is starting, and its site has no ready replica"
 
     def _is_standby(self, server: names.ServerName, placed: expansion.PlacedRole) -> bool:
-        groups = self._ctx.component(failover.Board).groups.values()
+        groups = self._ctx.component(failover.FailoverState).groups.values()
         return bool(placed.contest) and not any(
             (group.active, group.active_server) == (placed.name, server) for group in groups
         )

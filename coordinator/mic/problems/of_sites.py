@@ -273,14 +273,14 @@ class Survey:
         """Yield the groups that are not protected. Maintenance on one instance's server excuses only the missing
         protection.
         """
-        board = self._ctx.component(failover.Board)
-        for key, group in board.groups.items():
+        failover_state = self._ctx.component(failover.FailoverState)
+        for key, group in failover_state.groups.items():
             identifier = f"{problems.GROUP}/{group.group}"
             if group.state == group_states.UNKNOWN:
                 self._unknown_groups.add(identifier)
             elif group.state != group_states.PROTECTED and group.site not in self._offline_sites:
                 is_down = group.state == group_states.NO_ACTIVE
-                instances = board.sets[key][0].instances if key in board.sets else ()
+                instances = failover_state.sets[key][0].instances if key in failover_state.sets else ()
                 excused = [one.server in self._excused for one in instances]
                 severity = problems.CRITICAL if is_down else problems.WARNING
                 if not is_down and self._is_changing(one.server for one in instances):

@@ -47,7 +47,7 @@ _SharedRequest = server_requests.Shared[activity.Decisions]
 
 
 class _Described(msgspec.Struct, frozen=True):
-    """One standby group's part of the `failover.Board`, which stays valid as long as the group's `rest` lasts."""
+    """One standby group's part of the `failover.FailoverState`, which stays valid as long as the group's `rest` lasts."""
 
     rest: coordinating.Rest | None
     record: records.Record
@@ -102,17 +102,23 @@ class ActiveRoles:
         if the commit fails.
         """
         standby_groups = await self._current_groups()
-        machine, board, now = self._machine, self._ctx.component(failover.Board), self._ctx.clock.monotonic()
+        machine, failover_state, now = (
+            self._machine,
+            self._ctx.component(failover.FailoverState),
+            self._ctx.clock.monotonic(),
+        )
         if not standby_groups and not machine.participants:
             return
         fleet = self._current_fleet()
-        board.requests = {name: one for name, one in board.requests.items() if one.until > now}
+        failover_state.requests = {
+            name: one for name, one in failover_state.requests.items() if one.until > now
+        }
         identities = self._names.inverse()
         requests = {
             identities.set(name): msgspec.structs.replace(one.request, to=identities.instance(one.request.to))
-            for name, one in board.requests.items()
+            for name, one in failover_state.requests.items()
         }
-        machine.tick(standby_groups, fleet, requests, set(map(identities.set, board.retries)), now)
+        machine.tick(standby_groups, fleet, requests, set(map(identities.set, failover_state.retries)), now)
         changed = {name for name, vote in machine.votes.items() if vote != self._stored.get(name)}
         messages = {}
         for server, sets in machine.sets_of.items():
@@ -128,11 +134,11 @@ class ActiveRoles:
             self._polling.add(server)
             self._polled_at[server] = now
             tasks.start_soon(self._poll, fleet.contacts[server], boot, message, shared.get(server))
-        await self._events.record(board.groups)
+        await self._events.record(failover_state.groups)
 
     def _publish(self, standby_groups: Mapping[str, standby.StandbyGroup], fleet: electorate.Fleet) -> None:
         """Make the state of the standby groups available to migrations and to requests, under their current names."""
-        ctx, board = self._ctx, self._ctx.component(failover.Board)
+        ctx, failover_state = self._ctx, self._ctx.component(failover.FailoverState)
         current, known, self._described = self._names, self._described, {}
         for identity, participant in self._machine.participants.items():
             if participant.record.instances:
@@ -142,19 +148,24 @@ class ActiveRoles:
                     one = self._describe(identity, standby_groups.get(identity), fleet)
                 self._described[name] = one
         described = self._described.items()
-        board.sets = {name: (one.record, one.view) for name, one in described}
-        board.retries &= {name for name, one in described if one.record.failure}
+        failover_state.sets = {name: (one.record, one.view) for name, one in described}
+        failover_state.retries &= {name for name, one in described if one.record.failure}
         instances = {instance: state for _name, one in described for instance, state in one.states.items()}
         waits = {name: one.wait for name, one in described if one.wait}
         limitations = {name: one.limitation for name, one in described if one.limitation[1]}
         groups = {name: one.group for name, one in described}
         if (instances, waits, limitations, groups) != (
-            board.instances,
-            board.waits,
-            board.limitations,
-            board.groups,
+            failover_state.instances,
+            failover_state.waits,
+            failover_state.limitations,
+            failover_state.groups,
         ):
-            board.instances, board.waits, board.limitations, board.groups = (
+            (
+                failover_state.instances,
+                failover_state.waits,
+                failover_state.limitations,
+                failover_state.groups,
+            ) = (
                 instances,
                 waits,
                 limitations,
@@ -168,7 +179,7 @@ class ActiveRoles:
         current, participant = self._names, self._machine.participants[identity]
         record = current.record(participant.record)
         view = current.view(participant.view(self._ctx.clock.monotonic()))
-        pending = self._ctx.component(failover.Board).requests.get(current.set(identity))
+        pending = self._ctx.component(failover.FailoverState).requests.get(current.set(identity))
         intent = succession.Intent(request=None if pending is None else pending.request)
         site = None if standby_group is None else standby_group.site
         return _Described(

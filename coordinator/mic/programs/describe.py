@@ -79,7 +79,7 @@ def _build_description(
 ) -> programs.RoleDescribed:
     node, state, reason = report
     instances = tuple(_instances(ctx, placed))
-    known = ctx.component(failover.Board).sets.get(standby.name_of(placed)) if instances else None
+    known = ctx.component(failover.FailoverState).sets.get(standby.name_of(placed)) if instances else None
     record = records.Record("") if known is None else known[0]
     return programs.RoleDescribed(
         role=placed.name,
@@ -96,11 +96,13 @@ def _build_description(
         exits=history.exits[::-1],
         memory_limit=history.memory_limit or msgspec.UNSET,
         instances=instances,
-        failure=ctx.component(failover.Board).failure(record.name),
+        failure=ctx.component(failover.FailoverState).failure(record.name),
         fence=record.fence,
-        group=ctx.component(failover.Board).groups.get(record.name),
+        group=ctx.component(failover.FailoverState).groups.get(record.name),
         voters=tuple(voter for voter in record.settings.voters if voter != records.COORDINATOR),
-        waits=ctx.component(failover.Board).waits.get(standby.name_of(placed), "") if instances else "",
+        waits=ctx.component(failover.FailoverState).waits.get(standby.name_of(placed), "")
+        if instances
+        else "",
     )
 
 
@@ -108,5 +110,7 @@ def _instances(ctx: context.RequestContext, placed: expansion.PlacedRole) -> Ite
     """Yield the instances of the role's standby group, in order."""
     standby_group = standby.group_of(ctx.state.expanded, placed)
     for instance in () if standby_group is None else standby_group.instances:
-        state = ctx.component(failover.Board).instances.get((instance.server, instance.role), "unknown")
+        state = ctx.component(failover.FailoverState).instances.get(
+            (instance.server, instance.role), "unknown"
+        )
         yield programs.Instance(instance.role, instance.server, state)

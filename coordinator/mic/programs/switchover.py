@@ -30,13 +30,13 @@ async def switch(
     with anyio.move_on_after(SYNCED_WITHIN_S):
         while not _is_settled(ctx, standby_group, asked):
             await ctx.notifier.wait()
-    if standby_group.name not in ctx.component(failover.Board).sets:
+    if standby_group.name not in ctx.component(failover.FailoverState).sets:
         raise errors.ConflictError(
             f"the coordinator does not know yet which instance of {asked.group} is active", hint="try again"
         )
-    record, view = ctx.component(failover.Board).sets[standby_group.name]
+    record, view = ctx.component(failover.FailoverState).sets[standby_group.name]
     states = {
-        one: ctx.component(failover.Board).instances.get((one.server, one.role), activity.UNKNOWN)
+        one: ctx.component(failover.FailoverState).instances.get((one.server, one.role), activity.UNKNOWN)
         for one in standby_group.instances
     }
     active = next((one for one in standby_group.instances if states[one] == activity.ACTIVE), None)
@@ -58,7 +58,7 @@ async def switch(
         detail = f"{'forced ' if asked.force else ''}switchover of {asked.group} from {old or 'no instance'} to {to}"
         await ctx.commit(context.Change((), ctx.state, caller=caller, detail=detail))
     request = succession.Request(to, record.fence, asked.force)
-    ctx.component(failover.Board).requests[standby_group.name] = failover.Pending(
+    ctx.component(failover.FailoverState).requests[standby_group.name] = failover.Pending(
         request, ctx.clock.monotonic() + PENDING_S
     )
     ctx.notifier.notify()
@@ -72,7 +72,9 @@ def _is_settled(
     ready, or if none will be ready soon.
     """
     candidates = [one for one in standby_group.instances if request.to in {"", one.role, one.server}]
-    states = {ctx.component(failover.Board).instances.get((one.server, one.role), "") for one in candidates}
+    states = {
+        ctx.component(failover.FailoverState).instances.get((one.server, one.role), "") for one in candidates
+    }
     if request.force:
         return states != {""}
     return succession.SYNCED in states or not states & {activity.STANDBY, activity.STOPPED}
@@ -121,7 +123,7 @@ def _former_group(
     remaining instance cannot become active without a forced switchover.
     """
     site_of = topology.places(ctx.state.document)
-    for name, (record, view) in ctx.component(failover.Board).sets.items():
+    for name, (record, view) in ctx.component(failover.FailoverState).sets.items():
         addresses = {one.instance: one.address for one in record.settings.members}
         if standby.title(name) != group or record.holder is None or not addresses:
             continue
@@ -169,13 +171,14 @@ def _forced_target(ctx: context.RequestContext, others: list[standby.Instance]) 
     reachable = [
         instance
         for instance in others
-        if (instance.server, instance.role) in ctx.component(failover.Board).instances
+        if (instance.server, instance.role) in ctx.component(failover.FailoverState).instances
     ]
     if reachable:
         return min(
             reachable,
             key=lambda instance: (
-                ctx.component(failover.Board).instances[instance.server, instance.role] != succession.SYNCED
+                ctx.component(failover.FailoverState).instances[instance.server, instance.role]
+                != succession.SYNCED
             ),
         )
     raise errors.RefusedError(
@@ -193,7 +196,7 @@ def _synced_target(
 ) -> standby.Instance:
     name = standby.title(standby_group.name)
     if active is None:
-        reason = ctx.component(failover.Board).waits.get(standby_group.name, "")
+        reason = ctx.component(failover.FailoverState).waits.get(standby_group.name, "")
         to = next((instance for instance in others if states[instance] != activity.UNKNOWN), others[0])
         raise errors.RefusedError(
             f"no instance of {name} is known to be active" + (f": {reason}" if reason else ""),

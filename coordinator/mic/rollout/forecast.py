@@ -130,7 +130,7 @@ async def _restarts(
     )
     standbys = {
         key
-        for key, state in ctx.component(failover.Board).instances.items()
+        for key, state in ctx.component(failover.FailoverState).instances.items()
         if state not in {activity.ACTIVE, activity.UNKNOWN}
     }
 

@@ -282,7 +282,7 @@ async def _act(
         record = msgspec.structs.replace(record, state=result, reason=reason, retried=action == "retry")
         if record.migration is not None and result is State.RUNNING:
             record = rollout_record.with_migration(record, pause_after=0)
-            ctx.component(failover.Board).retry_failed_moves()
+            ctx.component(failover.FailoverState).retry_failed_moves()
         txn.announce(record, result, reason)
     txn.save(record)
     predicted = None

@@ -302,7 +302,7 @@ def affected(
 def _with_active_instance(ctx: context.RequestContext, difference: diff.Difference) -> set[names.ServerName]:
     """Return the servers that run the active instance of a standby group, if the change affects that instance."""
     changed = {change.role for change in difference.roles}
-    instances = ctx.component(failover.Board).instances
+    instances = ctx.component(failover.FailoverState).instances
     return {
         server for (server, role), state in instances.items() if state == activity.ACTIVE and role in changed
     }

@@ -201,7 +201,7 @@ class _Round:
             for server, restart in self._restarts.items()
             if server not in self._due and restart.site in self._degraded and self._must_wait(server)
         }
-        instances = self._ctx.component(failover.Board).instances
+        instances = self._ctx.component(failover.FailoverState).instances
         active = {server for (server, _), status in instances.items() if status == activity.ACTIVE}
         waiting, yielded = self._due.intersection(self._window.queued), self._ctx.component(_YieldedTurns)
 

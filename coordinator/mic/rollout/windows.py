@@ -43,7 +43,7 @@ def of_application(ctx: context.RequestContext, document: model.Document) -> str
 
 def promoted(ctx: context.RequestContext) -> tuple[names.ServerName, ...]:
     """Return the servers on which a standby has taken over as the active instance of its program."""
-    states = ctx.component(failover.Board).instances
+    states = ctx.component(failover.FailoverState).instances
     servers = {
         instance.server
         for standby_group in standby.groups(ctx.state.expanded).values()

@@ -20,7 +20,7 @@ class Pending(msgspec.Struct, frozen=True):
     """The monotonic time at which the request expires, in seconds."""
 
 
-class Board(msgspec.Struct):
+class FailoverState(msgspec.Struct):
     """The state that `programs.active_roles` and the request handlers share. All mappings except `instances` are
     keyed by the name of the standby group.
     """

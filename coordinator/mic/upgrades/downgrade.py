@@ -36,7 +36,7 @@ async def check(
         obstacles.append(
             Obstacle("document", message, "use one daily window instead, and apply the document")
         )
-    groups = ctx.component(failover.Board).states() if protocol < features.SITE_FAILOVER.since else []
+    groups = ctx.component(failover.FailoverState).states() if protocol < features.SITE_FAILOVER.since else []
     if unsettled := [
         one.group for one in groups if one.state in {group_states.NO_ACTIVE, group_states.UNKNOWN}
     ]:

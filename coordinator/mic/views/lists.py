@@ -241,7 +241,7 @@ async def condition_of(
 
 def _with_group(ctx: context.RequestContext, row: views.RoleRow) -> views.RoleRow:
     placed = ctx.state.expanded.roles.get(names.RoleName(row.role))
-    group = None if placed is None else ctx.component(failover.Board).groups.get(placed.contest)
+    group = None if placed is None else ctx.component(failover.FailoverState).groups.get(placed.contest)
     return row if group is None else msgspec.structs.replace(row, group=group)
 
 

@@ -305,8 +305,11 @@ async def status(
     remarked, following = _servers_with_warnings(ctx, frozenset(wanted)), _next_revision(ctx)
     failed_jobs = ctx.component(job_table.Table).failed(ctx.state.expanded, frozenset(wanted))
     old_workers, low_disks = _with_old_workers(ctx, wanted, sites), machines.low_disks(ctx, frozenset(wanted))
-    board, shown = ctx.component(failover.Board), set(wanted) if only is not None or request.site else None
-    groups, problems = board.states(shown), tracking.current(ctx.root, shown, request.application)
+    failover_state, shown = (
+        ctx.component(failover.FailoverState),
+        set(wanted) if only is not None or request.site else None,
+    )
+    groups, problems = failover_state.states(shown), tracking.current(ctx.root, shown, request.application)
     return base.StatusView(
         version=ctx.state.version,
         digest=ctx.state.content.digest,
@@ -331,7 +334,7 @@ async def status(
         programs=_programs(ctx, wanted, sites),
         trial=confirmation(ctx, record) if record is not None and record.awaits_confirmation else None,
         holds=verbs.views(ctx)[:NAMED],
-        dependent_groups=board.dependent_groups(shown),
+        dependent_groups=failover_state.dependent_groups(shown),
         groups=tuple(groups[:DETAILED]),
         group_counts=dict(collections.Counter(group.state for group in groups)),
         compatibility=next(iter(compatibility_mode.in_force(ctx)), ""),

@@ -64,7 +64,7 @@ async def test_an_offline_server_that_is_too_old_for_a_window_causes_only_a_warn
 
 async def test_a_group_without_a_known_active_instance_is_an_obstacle_before_site_failover():
     chain = await branches.Chain().open()
-    chain.ctx.component(failover.Board).groups["db"] = group_states.Group("db", group_states.UNKNOWN)
+    chain.ctx.component(failover.FailoverState).groups["db"] = group_states.Group("db", group_states.UNKNOWN)
     assert (await obstacles(chain, "0.2.0"), await obstacles(chain, "0.3.0")) == (["standby"], [])
 
 

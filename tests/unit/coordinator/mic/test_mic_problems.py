@@ -220,7 +220,7 @@ async def test_a_failed_job_and_a_group_without_protection_are_problems():
     chain = await quiet_chain(change=add_job)
     run = job_messages.Run("1", "schedule", 0.0, "failed", detail="exited with status 3")
     chain.ctx.component(job_table.Table).reports["a1"] = {"export": job_messages.Status((run,))}
-    groups = chain.ctx.component(failover.Board).groups
+    groups = chain.ctx.component(failover.FailoverState).groups
     groups["db"] = group_states.Group("db", group_states.UNPROTECTED, "db2 is not synced", "a")
     assert await listed(chain) == {"job/a1/export": "warning", "group/db": "warning"}
     groups["db"] = group_states.Group("db", group_states.NO_ACTIVE, "db1 keeps crashing", "a")
@@ -237,10 +237,12 @@ async def test_a_standby_that_a_release_restarts_is_no_warning_unless_the_group_
     chain = await branches.Chain().open()
     back_up(chain)
     await chain.run(20, tick_s=10)
-    board = chain.ctx.component(failover.Board)
+    failover_state = chain.ctx.component(failover.FailoverState)
     instances = [types.SimpleNamespace(server=server, role=f"shop{server}") for server in ("a1", "a2")]
-    board.sets["shops"] = (types.SimpleNamespace(instances=instances),)
-    board.groups["shops"] = group_states.Group("shops", group_states.UNPROTECTED, "shopa2 is not synced", "a")
+    failover_state.sets["shops"] = (types.SimpleNamespace(instances=instances),)
+    failover_state.groups["shops"] = group_states.Group(
+        "shops", group_states.UNPROTECTED, "shopa2 is not synced", "a"
+    )
     not_ready(chain, "a2", messages.NORMAL_START)
     facts = chain.ctx.master.convergence.facts[chain.agents["a2"].id]
     severities = []

@@ -61,7 +61,7 @@ async def test_the_canary_is_a_server_whose_active_instances_are_not_touched(sta
     async with world.running() as (at, tree):
         shop = shops.Shops(world, at, tree)
         await shop.open()
-        at.ctx.component(failover.Board).instances = {
+        at.ctx.component(failover.FailoverState).instances = {
             (server, f"web{server[1]}"): "synced" if server == standby else "active"
             for server in shops.SERVERS
         } | {(standby, "untouched"): "active"}

@@ -45,12 +45,12 @@ async def served() -> tuple[mic_world.World, service.Mic]:
 
 
 def do(mic: service.Mic, redis1: str, redis2: str) -> None:
-    mic.ctx.component(failover.Board).instances = {
+    mic.ctx.component(failover.FailoverState).instances = {
         ("n1", "redis1"): redis1, ("n2", "redis2"): redis2, ("n1", "moved1"): "active", ("n2", "moved1"): "synced",
     }  # fmt: skip
     for name, role in (("group:cache", "redis1"), ("moved1", "moved1")):
         record = records.Record(name, holder=standby.Instance("n1", role), fence=4)
-        mic.ctx.component(failover.Board).sets[name] = (record, succession.View({}))
+        mic.ctx.component(failover.FailoverState).sets[name] = (record, succession.View({}))
 
 
 @pytest.mark.parametrize(
@@ -65,7 +65,7 @@ async def test_a_forced_switchover_needs_only_its_target_and_says_what_may_be_lo
     code, answer = await world.ask(mic, Verb.SWITCHOVER, programs.Switchover(*api_request, force=True))
     assert (code, answer["to"], answer["to_server"]) == ("", to, "n2")
     assert "may be lost" in answer["warning"]
-    assert [one.request for one in mic.ctx.component(failover.Board).requests.values()] == [
+    assert [one.request for one in mic.ctx.component(failover.FailoverState).requests.values()] == [
         succession.Request(standby.Instance("n2", to), 4, force=True)
     ]
 
@@ -75,9 +75,9 @@ async def test_the_standby_that_has_everything_takes_over_and_that_is_audited() 
     do(mic, "active", succession.SYNCED)
     planned = {"group": "cache", "active": "redis1", "active_server": "n1", "to": "redis2", "to_server": "n2"}
     assert await world.ask(mic, Verb.SWITCHOVER, programs.Switchover("cache", rehearse=True)) == ("", planned)
-    assert not mic.ctx.component(failover.Board).requests
+    assert not mic.ctx.component(failover.FailoverState).requests
     assert await world.ask(mic, Verb.SWITCHOVER, programs.Switchover("cache")) == ("", planned)
-    assert mic.ctx.component(failover.Board).requests["group:cache"].request.to.role == "redis2"
+    assert mic.ctx.component(failover.FailoverState).requests["group:cache"].request.to.role == "redis2"
     _code, found = await world.ask(mic, Verb.AUDIT)
     assert found["entries"][0]["detail"] == "switchover of cache from redis1 on n1 to redis2 on n2"
 
@@ -108,7 +108,7 @@ async def test_each_refusal_has_its_reason(
     got, problem = await world.ask(mic, Verb.SWITCHOVER, programs.Switchover(*api_request))
     assert got == code
     assert words in f"{problem['detail']} {problem['hint']}"
-    assert not mic.ctx.component(failover.Board).requests
+    assert not mic.ctx.component(failover.FailoverState).requests
 
 
 async def test_the_state_of_a_group_is_in_the_status_the_roles_and_the_metrics() -> None:
@@ -117,7 +117,7 @@ async def test_the_state_of_a_group_is_in_the_status_the_roles_and_the_metrics()
     group = group_states.Group(
         "cache", "unprotected", "redis2 on n2 is not synced", "north", "redis1", "n1", ("n1",)
     )
-    ctx.component(failover.Board).groups = {
+    ctx.component(failover.FailoverState).groups = {
         "group:cache": group,
         "other": group_states.Group("other", "no_active"),
     }

@@ -250,7 +250,7 @@ async def test_a_window_names_the_servers_on_which_a_standby_has_taken_over(
     monkeypatch.setattr(data_sets, "obstacles", lambda *_: ())
     expanded = expansion.expand(document(change=branches.with_standby))
     chain.ctx.state = msgspec.structs.replace(chain.ctx.state, expanded=expanded)
-    chain.ctx.component(failover.Board).instances = {(active, f"shop{active}"): "active"}
+    chain.ctx.component(failover.FailoverState).instances = {(active, f"shop{active}"): "active"}
     await chain.change(document("v2"), 10, window="22:00-05:00")
     assert chain.target.window.promoted == promoted
 
