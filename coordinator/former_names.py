@@ -128,7 +128,7 @@ BY_MODULE: dict[str, str] = {
     "nodeagent.main.refresh_nodes": "LOOK_S=POLL_INTERVAL_S",
     "nodeagent.main.run_server": "look_at=save_parent_addresses",
     "nodeagent.main.stop_server": "LOOK_S=POLL_INTERVAL_S",
-    "nodeagent.roles.programs.activity": "LOOK_S=POLL_INTERVAL_S REST_LOOKS=SETTLED_POLL_FACTOR",
+    "nodeagent.roles.programs.activity": "Hands=ProgramControl LOOK_S=POLL_INTERVAL_S REST_LOOKS=SETTLED_POLL_FACTOR",
     "nodeagent.roles.programs.file_check": "judge=validate_files",
     "nodeagent.roles.programs.run_record": "SAID_LINES=OUTPUT_LINES",
     "nodeagent.servershell.certificate_renewal": "IDLE_LOOKS=IDLE_POLL_FACTOR LOOK_S=POLL_INTERVAL_S",

@@ -233,11 +233,11 @@ class ProcessRole:
 
     def _create_activity(self, present: duty.Part) -> activity.Activity:
         context = self._program.context
-        hands = activity.Hands(
+        control = activity.ProgramControl(
             self._current, self._run_program, self._end_program, self._kill_program, context.changed,
             lambda: self._watch.machine.report.health is role.Health.HEALTHY, self._probe_runner(),
         )  # fmt: skip
-        self._activity = activity.Activity(hands, present)
+        self._activity = activity.Activity(control, present)
         return self._activity
 
     def _standby_command_changed(

@@ -216,7 +216,7 @@ def test_a_program_that_has_no_standby_any_more_follows_no_decision(tmp_path: pa
         assert node.report().health is role.Health.HEALTHY
 
 
-def test_an_instance_that_hands_over_does_not_blame_its_parameters(tmp_path: pathlib.Path) -> None:
+def test_a_switchover_is_not_attributed_to_the_parameters_of_the_instance(tmp_path: pathlib.Path) -> None:
     with testing.Node(process_type.TYPE, tmp_path) as node:
 
         def grant(mode: active_state.Mode) -> None:

@@ -242,7 +242,7 @@ async def test_lease_survives_a_leader_change_and_expires_under_the_new_leader(
     await conditions.eventually(gone)
 
 
-async def test_a_sealed_group_hands_over_to_a_new_one_of_one_member(
+async def test_a_sealed_group_transfers_its_data_to_a_new_group_of_one_member(
     group: store_group.Group, tmp_path: pathlib.Path
 ) -> None:
     leader = await group.leader()

@@ -52,7 +52,7 @@ STANDBY_SETBACK_S = 5.0
 _LOG = logs.Log("process.activity")
 
 
-class Hands(msgspec.Struct, frozen=True):
+class ProgramControl(msgspec.Struct, frozen=True):
     """The callbacks through which `Activity` starts, stops and kills the role's program."""
 
     now: Callable[[], program.Program]
@@ -71,13 +71,15 @@ class Activity:
     to it.
     """
 
-    def __init__(self, hands: Hands, present: Part, timer: lease_timer.LeaseTimer | None = None) -> None:
+    def __init__(
+        self, hands: ProgramControl, present: Part, timer: lease_timer.LeaseTimer | None = None
+    ) -> None:
         """Create the controller of one instance. `hands` holds the callbacks that start and stop the program, and
         `present` is the program's current mode (active, standby or stopped).
         """
         self.problem = ""
         """Why the program could not be promoted."""
-        self._hands = hands
+        self._control = hands
         self._directory = pathlib.Path(hands.now().context.state_directory)
         self._node = pathlib.Path(hands.now().context.node_directory)
         interrupted = None if present == ACTIVE else self._read_interrupted_fence()
@@ -133,7 +135,7 @@ class Activity:
         """
         if self.present.mode is Mode.STANDBY and params.standby is not None:
             return self._command(params.standby)
-        return self._with_fence(self._hands.now().command(params.command))
+        return self._with_fence(self._control.now().command(params.command))
 
     def report(self, report: role.Report) -> role.Report:
         """Return the health of a role that has standbys, based on the program's own health in `report`. A standby
@@ -151,7 +153,7 @@ class Activity:
                 role.Health.PROGRESSING, "waits_for_mic", "waiting for the active instance to be chosen"
             )
             return report if self.present == ACTIVE else waiting
-        has_check, follows = self._hands.now().params.synced is not None, f"follows {self.present.active}"
+        has_check, follows = self._control.now().params.synced is not None, f"follows {self.present.active}"
         unanswered = has_check and self.synced and report.code in watching.UNANSWERED
         if report.health is not role.Health.HEALTHY and not unanswered:
             return report
@@ -181,7 +183,7 @@ class Activity:
         return not self._data().marker().continues(grant.marker)
 
     def _data(self) -> instance_data.Data:
-        current = self._hands.now()
+        current = self._control.now()
         return instance_data.Data(self._directory, current.params.directory, current.data_directory)
 
     def _is_doubted(self) -> bool:
@@ -195,7 +197,7 @@ class Activity:
         """Return how far the files have regressed. Without `position` and `data_directory`, only the loss of all files
         can be detected.
         """
-        data, params = self._data(), self._hands.now().params
+        data, params = self._data(), self._control.now().params
         if params.position is None and params.data_directory is None and data.size_bytes(is_exact=False):
             return 0.0
         return self._files.setback_s(data, is_data_only=params.data_directory is not None)
@@ -204,7 +206,7 @@ class Activity:
 
     async def inspect(self) -> None:
         """Find out whether the data of the stopped program is older than it was when the program last ran."""
-        setback_s, words = self._measure_setback(), self._hands.now().params.position
+        setback_s, words = self._measure_setback(), self._control.now().params.position
         stopped_at = None if self._planned is None else self._planned.position
         is_comparable = stopped_at is not None and stopped_at > 0
         if words is not None and (setback_s or is_comparable):
@@ -277,9 +279,9 @@ class Activity:
         self._is_ending, self._is_hanging = requested and not is_hung, False
         if self.present != ACTIVE:
             return False
-        number = process_params.signal_number(self._hands.now().params.stop.signal)
+        number = process_params.signal_number(self._control.now().params.stop.signal)
         has_exited = status is not None and status >= 0
-        is_tolerated = has_exited and compatibility.server_mode(self._hands.now().context.server_directory)
+        is_tolerated = has_exited and compatibility.server_mode(self._control.now().context.server_directory)
         is_clean = requested and (status in {0, -number, 128 + number} or bool(is_tolerated))
         self._stop_problem = "" if is_clean else f"the program {machine.describe(status)}"
         self._is_interrupted = not is_clean and (is_hung or not requested)
@@ -307,7 +309,7 @@ class Activity:
         was_active = was_active and not self._is_interrupted
         self._mark_stopped()
         if was_active and self._planned is None and not self._setback_s:
-            words = self._hands.now().params.position
+            words = self._control.now().params.position
             self._record_planned_stop(None if words is None else duty.UNKNOWN_POSITION)
             if words is not None:
                 with anyio.move_on_after(limits.NODE_STOP_TIMEOUT_S - stop_s - duty.MARGIN_S):
@@ -355,7 +357,7 @@ class Activity:
             return False
         if self.present != ACTIVE:
             return self.present != STOPPED
-        stop_s = units.seconds(self._hands.now().params.stop.timeout)
+        stop_s = units.seconds(self._control.now().params.stop.timeout)
         return bool(
             self._ready_s
         ) and active_state.now_s() + SETTLED_POLL_FACTOR * POLL_INTERVAL_S < self._duty.stop_at_s(stop_s)
@@ -377,11 +379,11 @@ class Activity:
         """Note when the active program becomes ready. A program that is still not ready after its `start_timeout`
         counts as ready too, because it may accept writes although its probe fails.
         """
-        now_s, timeout_s = active_state.now_s(), units.seconds(self._hands.now().params.start_timeout)
+        now_s, timeout_s = active_state.now_s(), units.seconds(self._control.now().params.start_timeout)
         if (
             self._group
             and not self._ready_s
-            and (self._hands.is_ready() or now_s - self._spawned_s > timeout_s)
+            and (self._control.is_ready() or now_s - self._spawned_s > timeout_s)
         ):
             self._ready_s = now_s
             self._forget_planned_stop()
@@ -406,7 +408,7 @@ class Activity:
                 if left_s > 0:
                     pause_s = min(pause_s, left_s + ticks.EARLY_S)
                 elif self._may_be_active:
-                    self._hands.kill()
+                    self._control.kill()
                     pause_s = POLL_INTERVAL_S
                 await watch.wait(pause_s)
 
@@ -414,12 +416,12 @@ class Activity:
         try:
             self._timer.set(self._duty.lease_s if self._may_be_active else math.inf, self._group)
         except OSError as error:
-            name = self._hands.now().context.role
+            name = self._control.now().context.role
             _LOG.warning("the kernel cannot enforce the lease", role=name, reason=redaction.reason(error))
 
     @property
     def _identity(self) -> str:
-        current = self._hands.now()
+        current = self._control.now()
         return current.params.identity or current.context.role
 
     def _read_grant(self) -> None:
@@ -433,7 +435,7 @@ class Activity:
 
     def _wanted(self) -> Part:
         self._read_grant()
-        params = self._hands.now().params
+        params = self._control.now().params
         stop_s = units.seconds(params.stop.timeout)
         wanted = self._duty.wanted(active_state.now_s(), stop_s, has_rivals=params.lease is not None)
         is_running = self._may_be_active and self._group
@@ -442,7 +444,7 @@ class Activity:
         return wanted
 
     async def _change(self, wanted: Part) -> None:
-        current = self._hands.now()
+        current = self._control.now()
         if self.present == STOPPED:
             await self.inspect()
         if not self._write_state(Mode.CHANGING) and wanted != STOPPED:
@@ -454,7 +456,7 @@ class Activity:
         if self.present == STOPPED:
             if self._prepare(wanted):
                 self._enter(wanted)
-                self._hands.start()
+                self._control.start()
             else:
                 self._write_state(Mode.STOPPED)
         elif promote is not None and self._failed < PROMOTE_TRIES:
@@ -463,7 +465,7 @@ class Activity:
             await self._stop()
         if not self.problem and self.present == wanted:
             self._write_state(wanted.mode)
-        self._hands.changed()
+        self._control.changed()
 
     async def _promote(self, words: tuple[str, ...]) -> None:
         """Make the standby active by running its `promote` command. If the command still fails after several
@@ -482,18 +484,18 @@ class Activity:
                 return
             self._failed += 1
             self._write_state(Mode.CHANGING)
-            self._hands.changed()
+            self._control.changed()
             await anyio.sleep(SYNCED_EVERY_S)
         await self._stop()
 
     async def _stop(self) -> None:
-        params, began_s = self._hands.now().params, active_state.now_s()
+        params, began_s = self._control.now().params, active_state.now_s()
         timeout_s, is_handover = (
             units.seconds(params.stop.timeout),
             self.present == ACTIVE and self._duty.in_handover,
         )
         self._sample_files()
-        await self._hands.stop(timeout_s + duty.HANDOVER_GRACE_S if is_handover else timeout_s)
+        await self._control.stop(timeout_s + duty.HANDOVER_GRACE_S if is_handover else timeout_s)
         # Without a position, a slow stop is the only sign that the program could not send its last writes.
         if is_handover and params.position is None and active_state.now_s() - began_s > timeout_s:
             self._stop_problem = (
@@ -581,12 +583,12 @@ class Activity:
             await self._check()
 
     async def _check(self) -> None:
-        params, is_standby = self._hands.now().params, self.present.mode is Mode.STANDBY
+        params, is_standby = self._control.now().params, self.present.mode is Mode.STANDBY
         # Without `synced`, the position is the best evidence that a standby has received anything.
         is_unchecked = is_standby and params.synced is None
         if is_standby:
             self._detail = (
-                "" if params.synced is None else (await self._run(params.synced, self._hands.run_synced))[0]
+                "" if params.synced is None else (await self._run(params.synced, self._control.run_synced))[0]
             )
             succeeded = not self._detail and bool(self._group)
             self._replication.checked(
@@ -601,7 +603,7 @@ class Activity:
         report = self.report(role.Report(role.Health.HEALTHY))
         if report != self._reported:
             self._reported = report
-            self._hands.changed()
+            self._control.changed()
 
     async def _measure(self, words: tuple[str, ...]) -> None:
         problem, output = await self._run(words)
@@ -615,7 +617,7 @@ class Activity:
         """Run one of the program's failover commands, such as `promote`. Return an error message, which is empty on
         success, and the command's output.
         """
-        launcher = self._hands.now().context.launcher
+        launcher = self._control.now().context.launcher
         try:
             command = self._command(words, is_periodic=runner is not None)
             outcome = await (runner or captured.run)(launcher, command, COMMAND_S)
@@ -625,14 +627,14 @@ class Activity:
 
     def _command(self, words: tuple[str, ...], *, is_periodic: bool = False) -> effects.Command:
         filled = tuple(word.replace("{active}", self.present.active) for word in words)
-        current = self._hands.now()
+        current = self._control.now()
         return self._with_fence(current.probe_command(filled) if is_periodic else current.command(filled))
 
     def _write_state(self, mode: Mode) -> bool:
         """Report the instance's mode to the server agent by writing its state file. Return False if the file cannot
         be written.
         """
-        current = self._hands.now()
+        current = self._control.now()
         position = None if current.params.position is None else self._position
         stop = self._planned or instance_data.PlannedStop(self._stop_problem, position)
         state = active_state.State(

@@ -396,12 +396,12 @@ async def _let_in(_at: context.RequestContext, _caller: context.Caller, _body: b
 
 
 @pytest.fixture
-def hands(monkeypatch: pytest.MonkeyPatch) -> None:
+def immediate_handlers(monkeypatch: pytest.MonkeyPatch) -> None:
     """Whoever is let in is answered at once: some verbs wait for what no test here does."""
     monkeypatch.setattr(dispatch, "VERBS", dict.fromkeys(Verb, _let_in))
 
 
-@pytest.mark.usefixtures("hands")
+@pytest.mark.usefixtures("immediate_handlers")
 @pytest.mark.parametrize("rank", list(accounts.Rank))
 @pytest.mark.parametrize("verb", list(Verb))
 def test_a_person_may_do_what_the_table_says_and_nothing_else(verb: Verb, rank: accounts.Rank) -> None:
@@ -418,7 +418,7 @@ def test_a_person_may_do_what_the_table_says_and_nothing_else(verb: Verb, rank: 
     anyio.run(main)
 
 
-@pytest.mark.usefixtures("hands")
+@pytest.mark.usefixtures("immediate_handlers")
 @pytest.mark.parametrize("over", [None, *messages.ChildKind])
 def test_nothing_is_answered_over_a_link_that_the_table_does_not_name(
     over: messages.ChildKind | None,

@@ -67,7 +67,7 @@ def test_a_shop_follows_an_instance_that_its_own_revision_does_not_have():
     assert shop.references == {"address:b001-pg": "10.1.1.11"}
 
 
-def test_a_move_hands_over_only_once_the_server_of_the_holder_runs_its_revision():
+def test_a_move_switches_over_only_once_the_server_of_the_holder_runs_its_revision():
     def moved(home, other):
         pair = {
             "templates": {"pg": {"params": {"standby": ["follow"], "synced": ["true"], "standby_on": other}}}

@@ -268,7 +268,7 @@ def handed_to(outputs: tuple[messages.Output, ...]) -> list[str]:
     return [to for to, message in sent(outputs) if isinstance(message, messages.Succeed)]
 
 
-def test_a_leader_whose_disk_is_full_hands_over_to_a_member_with_everything_and_with_room() -> None:
+def test_a_leader_with_a_full_disk_transfers_to_an_up_to_date_member_with_free_space() -> None:
     first = leader(1)
     answered(first, THREE, 9.1)
     answered(first, TWO, 9.1, full=True)

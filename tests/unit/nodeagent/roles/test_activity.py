@@ -73,10 +73,10 @@ class World:
         timer: Any = types.SimpleNamespace(
             set=lambda until_s, _group: self.deadlines.append(until_s), cancel=lambda: None
         )
-        hands = activity.Hands(
+        control = activity.ProgramControl(
             lambda: now, self._start, self._stop, lambda: self.acts.append("kill"), lambda: None
         )
-        return activity.Activity(hands, duty.STOPPED, timer)
+        return activity.Activity(control, duty.STOPPED, timer)
 
     def _start(self) -> None:
         self.acts.append(" ".join(self.activity.command(PARAMS).argv))
