@@ -184,14 +184,14 @@ def _with_moved(document: model.Document) -> model.Document:
     """
     structure = {site: dict(servers) for site, servers in document.structure.items()}
     for servers in list(structure.values())[:MOVED]:
-        name, home = next(
+        name, source_server = next(
             (name, server)
             for server, placed in servers.items()
             for name in placed
             if document.roles[name].type == "ic"
         )
-        other = next(server for server in reversed(servers) if server != home)
-        servers[home] = tuple(one for one in servers[home] if one != name)
+        other = next(server for server in reversed(servers) if server != source_server)
+        servers[source_server] = tuple(one for one in servers[source_server] if one != name)
         servers[other] = (*servers[other], name)
     return msgspec.structs.replace(document, structure=structure)
 

@@ -69,10 +69,10 @@ def of_worker(expanded: expansion.Expanded, node: topology.Node) -> model.Docume
     included = {name: expanded.roles[name] for name in wanted if name in expanded.roles}
     if groups := set(_standby_groups(included.values())):
         included |= {one.name: one for one in expanded.by_type[references.PROCESS] if one.group in groups}
-    homes = {(placed.site, placed.server) for placed in included.values()}
-    homes |= {(placed.site, placed.server) for placed in expanded.seconds if placed.name in included}
+    placements = {(placed.site, placed.server) for placed in included.values()}
+    placements |= {(placed.site, placed.server) for placed in expanded.seconds if placed.name in included}
     structure: _Structure = {}
-    for site, server in homes:
+    for site, server in placements:
         if site is not None and server is not None:
             placed_here = tuple(name for name in document.structure[site][server] if name in included)
             structure.setdefault(site, {})[server] = placed_here
@@ -84,7 +84,7 @@ def of_worker(expanded: expansion.Expanded, node: topology.Node) -> model.Docume
         aliases=document.aliases,
         templates={name: document.templates[name] for name in likes if name in document.templates},
         sites={name: document.sites[name] for name in structure if name in document.sites},
-        servers={name: document.servers[name] for _, name in homes if name and name in document.servers},
+        servers={name: document.servers[name] for _, name in placements if name and name in document.servers},
         roles=roles,
         structure=structure,
     )

@@ -173,11 +173,11 @@ def _build_group(name: str, roles: list[expansion.PlacedRole]) -> StandbyGroup:
     ordered = sorted(roles, key=_preference)
     addresses = {_instance(placed): placed.address for placed in ordered}
     lease_s = max(leases.seconds(placed.lease or leases.FOR_EVER, leases.LEASE_S) for placed in ordered)
-    homes = {placed.name: _instance(placed).server for placed in ordered if not placed.second}
+    primary_servers = {placed.name: _instance(placed).server for placed in ordered if not placed.second}
     sites = {placed.site for placed in ordered}
     site = sites.pop() if len(sites) == 1 else None
     only, excluded = _voter_patterns(ordered, "only"), _voter_patterns(ordered, "exclude")
-    return StandbyGroup(name, tuple(addresses), addresses, lease_s, homes, site, only, excluded)
+    return StandbyGroup(name, tuple(addresses), addresses, lease_s, primary_servers, site, only, excluded)
 
 
 def _voter_patterns(roles: list[expansion.PlacedRole], key: str) -> tuple[str, ...]:

@@ -66,16 +66,16 @@ def path(environment: Mapping[str, str]) -> pathlib.Path:
     """
     if override := settings.variable(environment, VARIABLE):
         return pathlib.Path(override)
-    in_home = pathlib.Path(environment["HOME"], ".config", _FILE) if environment.get("HOME") else None
+    default_path = pathlib.Path(environment["HOME"], ".config", _FILE) if environment.get("HOME") else None
     config_home = pathlib.Path(environment.get("XDG_CONFIG_HOME", ""))
-    if config_home.is_absolute() and not (in_home and os.path.lexists(in_home)):
+    if config_home.is_absolute() and not (default_path and os.path.lexists(default_path)):
         return config_home / _FILE
-    if in_home is None:
+    if default_path is None:
         raise errors.UsageError(
             "cannot locate the contexts file, because HOME is not set",
             hint=f"set {VARIABLE} to the path of a file",
         )
-    return in_home
+    return default_path
 
 
 def parsed(data: bytes) -> object:

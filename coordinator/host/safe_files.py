@@ -1,9 +1,9 @@
 """Works on files in directories that a program can write, without lending the program the rights of root.
 
 A path is opened one name at a time, and the kernel never follows a link. All further work goes through the descriptor of
-the directory, so a name that is replaced meanwhile cannot redirect it. `home` is a directory that no program can
-replace, such as a role's state directory. The path to `home` is the administrator's, and may contain any link. A path
-outside `home` is opened from `/`.
+the directory, so a name that is replaced meanwhile cannot redirect it. `state_dir` is a directory that no program can
+replace, such as a role's state directory. The path to `state_dir` is the administrator's, and may contain any link. A path
+outside `state_dir` is opened from `/`.
 
 A link is a *program's link* if the link or its directory belongs to a user other than root and this process's user.
 
@@ -229,65 +229,65 @@ def open_child(parent: int, name: str, *, create: bool) -> int:
 
 
 def open_folder(
-    path: pathlib.Path, home: pathlib.Path | None, links: Links = Links.OWNED, *, create: bool = False
+    path: pathlib.Path, state_dir: pathlib.Path | None, links: Links = Links.OWNED, *, create: bool = False
 ) -> Folder:
-    """Open a directory, and with `create` also create what is missing up to `home`. Raises `OSError` on failure."""
+    """Open a directory, and with `create` also create what is missing up to `state_dir`. Raises `OSError` on failure."""
     try:
-        with _resolve(path, home, links) as (handle, status):
+        with _resolve(path, state_dir, links) as (handle, status):
             if not stat.S_ISDIR(status.st_mode):
                 raise UnsafePathError(f"{path} is not a directory")
             return Folder(os.open(".", _DIRECTORY, dir_fd=handle), path)
     except FileNotFoundError:
-        if not create or home is None:
+        if not create or state_dir is None:
             raise
-    if path == home:
-        home.mkdir(mode=0o700, parents=True, exist_ok=True)
-        return open_folder(path, home, links)
-    with open_folder(path.parent, home, links, create=True) as parent:
+    if path == state_dir:
+        state_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
+        return open_folder(path, state_dir, links)
+    with open_folder(path.parent, state_dir, links, create=True) as parent:
         return parent.child(path.name, create=True)
 
 
-def open_target(path: pathlib.Path, home: pathlib.Path | None, links: Links) -> BinaryIO:
+def open_target(path: pathlib.Path, state_dir: pathlib.Path | None, links: Links) -> BinaryIO:
     """Open the regular file to which a path leads, which may itself be a link. Raises `OSError` on failure."""
-    with _resolve(path, home, links) as (handle, status):
+    with _resolve(path, state_dir, links) as (handle, status):
         return _open_regular(handle, status, path)
 
 
-def stat_target(path: pathlib.Path, home: pathlib.Path | None, user: int = 0) -> os.stat_result:
+def stat_target(path: pathlib.Path, state_dir: pathlib.Path | None, user: int = 0) -> os.stat_result:
     """Return the status of what a path leads to. If the program of `user` has chosen the path, the path counts as that
     program's link. Raises `OSError` on failure.
     """
-    with _resolve(path, home, Links.READABLE, user) as (_handle, status):
+    with _resolve(path, state_dir, Links.READABLE, user) as (_handle, status):
         return status
 
 
-def read(path: pathlib.Path, home: pathlib.Path | None, max_bytes: int) -> bytes:
+def read(path: pathlib.Path, state_dir: pathlib.Path | None, max_bytes: int) -> bytes:
     """Return the beginning of a regular file. Raises `OSError` on failure."""
-    with open_folder(path.parent, home) as folder, folder.open_file(path.name) as file:
+    with open_folder(path.parent, state_dir) as folder, folder.open_file(path.name) as file:
         return file.read(max_bytes)
 
 
-def replace(path: pathlib.Path, home: pathlib.Path | None, data: bytes, *, durable: bool = True) -> None:
+def replace(path: pathlib.Path, state_dir: pathlib.Path | None, data: bytes, *, durable: bool = True) -> None:
     """Like `Folder.replace`. Raises `OSError` on failure."""
-    with open_folder(path.parent, home) as folder:
+    with open_folder(path.parent, state_dir) as folder:
         folder.replace(path.name, data, durable=durable)
 
 
-def remove(path: pathlib.Path, home: pathlib.Path | None) -> None:
+def remove(path: pathlib.Path, state_dir: pathlib.Path | None) -> None:
     """Remove a file if it exists. Raises `OSError` on failure."""
-    with contextlib.suppress(FileNotFoundError), open_folder(path.parent, home) as folder:
+    with contextlib.suppress(FileNotFoundError), open_folder(path.parent, state_dir) as folder:
         folder.remove(path.name)
 
 
-def remove_tree(path: pathlib.Path, home: pathlib.Path | None) -> None:
+def remove_tree(path: pathlib.Path, state_dir: pathlib.Path | None) -> None:
     """Remove a file or a directory with its content, if it exists. Raises `OSError` on failure."""
-    with contextlib.suppress(FileNotFoundError), open_folder(path.parent, home) as folder:
+    with contextlib.suppress(FileNotFoundError), open_folder(path.parent, state_dir) as folder:
         folder.remove_tree(path.name)
 
 
-def exists(path: pathlib.Path, home: pathlib.Path | None) -> bool:
+def exists(path: pathlib.Path, state_dir: pathlib.Path | None) -> bool:
     """Return whether there is an entry of any type at `path`."""
-    with contextlib.suppress(OSError), open_folder(path.parent, home) as folder:
+    with contextlib.suppress(OSError), open_folder(path.parent, state_dir) as folder:
         return folder.status(path.name) is not None
     return False
 
@@ -296,21 +296,23 @@ def find_own(state: pathlib.Path, name: str) -> list[pathlib.Path]:
     """Return the files of this name that Tiercast's own roles keep in their directories below `state`. A file in the
     directory of a program with its own user could be forged, and is omitted.
     """
-    homes = (
-        home
-        for home in sorted(state.glob("*"))
-        if home.is_dir() and home.stat().st_uid in {0, state.stat().st_uid}
+    state_dirs = (
+        state_dir
+        for state_dir in sorted(state.glob("*"))
+        if state_dir.is_dir() and state_dir.stat().st_uid in {0, state.stat().st_uid}
     )
-    return [home / name for home in homes if os.path.lexists(home / name)]
+    return [state_dir / name for state_dir in state_dirs if os.path.lexists(state_dir / name)]
 
 
 @contextlib.contextmanager
 def _resolve(
-    path: pathlib.Path, home: pathlib.Path | None, links: Links, user: int = 0
+    path: pathlib.Path, state_dir: pathlib.Path | None, links: Links, user: int = 0
 ) -> Iterator[tuple[int, os.stat_result]]:
     """Yield an O_PATH descriptor and the status of what `path` leads to."""
-    is_below = home is not None and path.parts[: len(home.parts)] == home.parts
-    start, names = (str(home), path.parts[len(home.parts) :]) if home and is_below else (".", path.parts)
+    is_below = state_dir is not None and path.parts[: len(state_dir.parts)] == state_dir.parts
+    start, names = (
+        (str(state_dir), path.parts[len(state_dir.parts) :]) if state_dir and is_below else (".", path.parts)
+    )
     pending, followed = list(reversed(names)), 0
     users = set(filter(is_program_user, [user]))
     handle = os.open("/" if start == "." and path.is_absolute() else start, os.O_PATH | os.O_CLOEXEC)

@@ -19,13 +19,18 @@ def pinned(document: expansion.Expanded | None, site: names.SiteName | None = No
     return digests if release is None else digests | {release.digest}
 
 
-def own_admission(content: mirror.Content, home: server_state.Home) -> bytes:
-    own = content.admissions.get(home.identity.server_id)
+def own_admission(content: mirror.Content, local_state: server_state.ServerState) -> bytes:
+    own = content.admissions.get(local_state.identity.server_id)
     return b"" if own is None else own.raw
 
 
 def create(
-    context: role.Context, home: server_state.Home, folder: pathlib.Path, route: Callable[[], download.Route]
+    context: role.Context,
+    local_state: server_state.ServerState,
+    folder: pathlib.Path,
+    route: Callable[[], download.Route],
 ) -> artifact_cache.ArtifactCache:
-    uplink = download.Uplink(home.own, home.driver_env(context).local_address, route, context.clock)
+    uplink = download.Uplink(
+        local_state.own, local_state.driver_env(context).local_address, route, context.clock
+    )
     return artifact_cache.ArtifactCache(store.Store(folder), uplink, context.background)

@@ -57,7 +57,7 @@ async def newest(
     return result
 
 
-async def pin(here: server_state.Home, store: port.Store) -> None:
+async def pin(here: server_state.ServerState, store: port.Store) -> None:
     """Periodically reload the pinned public keys of the store members, until cancelled. A member must present its
     pinned key when it connects. The key comes from the membership record of the member's server.
     """

@@ -42,7 +42,9 @@ def _ignore_change(_held: Papers) -> None:
 
 
 async def follow(
-    here: server_state.Home, layout: settings.Layout, on_change: Callable[[Papers], None] = _ignore_change
+    here: server_state.ServerState,
+    layout: settings.Layout,
+    on_change: Callable[[Papers], None] = _ignore_change,
 ) -> None:
     """Poll the server's credential files until cancelled. Changed credentials are used from the next TLS handshake
     on, and are passed to `on_change`.

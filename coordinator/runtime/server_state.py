@@ -57,7 +57,7 @@ class Untouched:
         """Do nothing, because another process owns the directory."""
 
 
-class Home(msgspec.Struct, frozen=True):
+class ServerState(msgspec.Struct, frozen=True):
     """The local state of a server: its identity, its trust bundle and the configuration that it has accepted."""
 
     root: disk.DirectoryDisk
@@ -87,14 +87,14 @@ class Home(msgspec.Struct, frozen=True):
         return driver.DriverEnv(context.clock, context.random, self.own, address if shared else None)
 
 
-def find(context: role.Context) -> Home:
+def find(context: role.Context) -> ServerState:
     """Load the identity, trust bundle and accepted configuration of the server on which a role runs. Raises
     `NotFoundError` if the server has no identity, and `DamagedError` or `SignatureError` if its files are corrupt.
     """
     return load(settings.Layout(context.server_directory), context.clock)
 
 
-def load(layout: settings.Layout, clock: effects.Clock) -> Home:
+def load(layout: settings.Layout, clock: effects.Clock) -> ServerState:
     """Load a server's identity, trust bundle and accepted configuration from the directory given by `layout`.
     Raises the same errors as `find`.
     """
@@ -106,7 +106,7 @@ def load(layout: settings.Layout, clock: effects.Clock) -> Home:
     content, body = _load_accepted(layout, root, identity, trust)
     roots = content.trust.content.roots
     own = credentials.Credentials(identity, clock, roots)
-    return Home(root, identity, trust, content, body, own)
+    return ServerState(root, identity, trust, content, body, own)
 
 
 def _load_accepted(
@@ -129,7 +129,9 @@ def _load_accepted(
     return content, body
 
 
-def with_current_certificate(home: Home, trust: mirror.SignedTrust, clock: effects.Clock) -> Home:
+def with_current_certificate(
+    home: ServerState, trust: mirror.SignedTrust, clock: effects.Clock
+) -> ServerState:
     """Return the state of a coordinator's server with a certificate from the server's own CA, if `trust` lists that CA
     as newer than the certificate's issuer. Nothing is written.
 
@@ -148,7 +150,7 @@ def with_current_certificate(home: Home, trust: mirror.SignedTrust, clock: effec
     return msgspec.structs.replace(home, identity=identity, own=own)
 
 
-def coordinators(home: Home, body: bytes) -> tuple[events.Parent, ...]:
+def coordinators(home: ServerState, body: bytes) -> tuple[events.Parent, ...]:
     """Return the coordinator addresses in the configuration document `body`. If the document lists no coordinator,
     return the parent addresses in the server's membership record.
     """

@@ -156,8 +156,8 @@ def _other_uses(
         for parameters in layout.nodes.glob(f"*/last-good/{role}.json"):
             if mention.search(parameters.read_text(encoding="utf-8", errors="replace")):
                 yield f"the parameters of {role} refer to {folder}"
-        home = layout.state / role
-        with contextlib.suppress(FileNotFoundError), safe_files.open_folder(home, home) as top:
+        state_dir = layout.state / role
+        with contextlib.suppress(FileNotFoundError), safe_files.open_folder(state_dir, state_dir) as top:
             for path in (parent.path / name for parent, name in top.walk() if parent.read_link(name)[0]):
                 target = shared_data.link_target(path)
                 if target is not None and path not in shared and target.is_relative_to(folder.resolve()):

@@ -69,7 +69,7 @@ def _group(group: str) -> int:
 
 
 def hand_over(
-    folder: pathlib.Path, root: pathlib.Path, account: Account, home: pathlib.Path | None = None
+    folder: pathlib.Path, root: pathlib.Path, account: Account, state_dir: pathlib.Path | None = None
 ) -> None:
     """Make the program's user the owner of a role's directory, and make the parent directories up to the server's
     `root` traversable. `home` is the state directory, if `folder` is below it.
@@ -79,8 +79,8 @@ def hand_over(
     """
     if account.user == -1:
         return
-    home = home or folder
-    with safe_files.open_folder(folder, home) as opened:
+    state_dir = state_dir or folder
+    with safe_files.open_folder(folder, state_dir) as opened:
         stat = os.fstat(opened.descriptor)
         is_owned = (stat.st_uid, stat.st_gid) == (account.user, account.group)
         if not is_owned and (skipped := opened.change_owner(account.user, account.group)):
@@ -88,24 +88,24 @@ def hand_over(
     if account.user == 0:
         return
     for parent in folder.parents:
-        if parent.is_relative_to(root) or parent.is_relative_to(home):
-            _allow_traversal(parent, home, 0o001)
+        if parent.is_relative_to(root) or parent.is_relative_to(state_dir):
+            _allow_traversal(parent, state_dir, 0o001)
         elif not parent.stat().st_mode & 0o001 and not _can_traverse(parent, account):
             detail = f"the user {account.name or account.user} cannot reach {folder}, because the user has no permission to enter {parent}"
             raise role.RoleRefusedError("directory_not_reachable", detail)
 
 
-def open_path(folder: pathlib.Path, root: pathlib.Path, home: pathlib.Path | None = None) -> None:
+def open_path(folder: pathlib.Path, root: pathlib.Path, state_dir: pathlib.Path | None = None) -> None:
     """Make the directories from the server's `root` down to `folder` traversable, but not listable, for every user.
     `home` is the state directory, if `folder` is below it.
     """
     for path in (folder, *folder.parents):
         if path.is_relative_to(root):
-            _allow_traversal(path, home or folder, 0o011)
+            _allow_traversal(path, state_dir or folder, 0o011)
 
 
-def _allow_traversal(path: pathlib.Path, home: pathlib.Path, required: int) -> None:
-    with safe_files.open_folder(path, home if path.is_relative_to(home) else path) as folder:
+def _allow_traversal(path: pathlib.Path, state_dir: pathlib.Path, required: int) -> None:
+    with safe_files.open_folder(path, state_dir if path.is_relative_to(state_dir) else path) as folder:
         mode = os.fstat(folder.descriptor).st_mode & 0o7777
         if mode & required != required:
             os.fchmod(folder.descriptor, mode | 0o011)

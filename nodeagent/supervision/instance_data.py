@@ -108,9 +108,9 @@ class Data:
         )
 
     def _write_copy(self, marker: standby.Marker) -> None:
-        path, home = active_state.path_in(self._data_directory, data_files.MARKER_COPY), self._state
-        with safe_files.open_folder(path.parent, home) as folder:
-            user = home.stat().st_uid
+        path, state_dir = active_state.path_in(self._data_directory, data_files.MARKER_COPY), self._state
+        with safe_files.open_folder(path.parent, state_dir) as folder:
+            user = state_dir.stat().st_uid
             if (
                 self._is_recorded
                 and safe_files.is_program_user(user)

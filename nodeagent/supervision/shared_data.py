@@ -35,17 +35,17 @@ def links_into(state: pathlib.Path, owner: str) -> dict[pathlib.Path, int]:
     with the user to whom the link belongs.
     """
     folder, links = (state / owner).resolve(), {}
-    for home in sorted(state.glob("*")):
-        if home.name != owner and not state_links.identity_behind(home):
-            with contextlib.suppress(OSError), safe_files.open_folder(home, home) as opened:
+    for state_dir in sorted(state.glob("*")):
+        if state_dir.name != owner and not state_links.identity_behind(state_dir):
+            with contextlib.suppress(OSError), safe_files.open_folder(state_dir, state_dir) as opened:
                 for name in opened.names():
                     target, user = opened.read_link(name)
                     if (
                         target
-                        and _absolute(home / target) == folder / name
+                        and _absolute(state_dir / target) == folder / name
                         and os.path.lexists(folder / name)
                     ):
-                        links[home / name] = user
+                        links[state_dir / name] = user
     return links
 
 

@@ -195,8 +195,8 @@ def starts(root: pathlib.Path, name: str) -> int:
     """A program writes a line into its HOME at every start; that folder was the node's in the released version."""
     server, _, node = name.partition("/")
     role = node.partition("@")[0]
-    homes = (root / server / "nodes" / node, root / server / "state" / role)
-    files = {(home / "starts").resolve() for home in homes if (home / "starts").exists()}
+    workers = (root / server / "nodes" / node, root / server / "state" / role)
+    files = {(directory / "starts").resolve() for directory in workers if (directory / "starts").exists()}
     return sum(file.read_text().count("started") for file in files)
 
 

@@ -194,7 +194,7 @@ class Member:
             mirror.SignedTrust(first, msgspec.structs.replace(body, roots=rotation.roots))
         )
         root = disk.DirectoryDisk(directory)
-        here = server_state.Home(root, self.own.identity, first, content, None, self.own)
+        here = server_state.ServerState(root, self.own.identity, first, content, None, self.own)
         group = member_setup.group_of(
             journal.Identity(CLUSTER, self.members[0], self.members), here, clock.SystemClock()
         )

@@ -36,7 +36,7 @@ class Service(Protocol):
     def die(self, *, silently: bool = False) -> None: ...
 
 
-class Home(Protocol):
+class RoleHost(Protocol):
     """The node that hosts roles."""
 
     alive: bool
@@ -53,9 +53,9 @@ class Home(Protocol):
 class Hosted:
     """One role of one node."""
 
-    def __init__(self, env: process.ProcessEnv, home: Home, name: names.RoleName) -> None:
+    def __init__(self, env: process.ProcessEnv, host: RoleHost, name: names.RoleName) -> None:
         self._env = env
-        self._home = home
+        self._host = host
         self._name = name
         self._life = 0
         self._mood = 0
@@ -90,41 +90,41 @@ class Hosted:
             self._service.die(silently=silently)
         if self.running:
             self.running = False
-            self._env.checks.ends(self._home.server, self._name, self._env.engine.now)
+            self._env.checks.ends(self._host.server, self._name, self._env.engine.now)
 
     def _soon(self, low: float, high: float, act: Callable[[], None]) -> None:
         life = self._life
         wait = self._env.engine.rng.uniform(low, high)
-        self._env.engine.after(wait, lambda: act() if self._home.alive and life == self._life else None)
+        self._env.engine.after(wait, lambda: act() if self._host.alive and life == self._life else None)
 
     def _unless_cancelled(self, act: Callable[[events.WantedRole], None], wanted: events.WantedRole) -> None:
         """Slow roles stand for the role types that can be cancelled."""
         if self._cancelled and _mode(wanted) is Mode.SLOW:
-            self._home.answer(events.RoleCancelled(self._name))
+            self._host.answer(events.RoleCancelled(self._name))
         else:
             act(wanted)
 
     def _start(self, wanted: events.WantedRole) -> None:
         if _mode(wanted) is Mode.REFUSE:
-            self._home.answer(events.RoleRefused(self._name, "refused", "not these parameters"))
+            self._host.answer(events.RoleRefused(self._name, "refused", "not these parameters"))
             return
         self.running = True
         self.starts += 1
-        self._env.checks.starts(self._home.server, self._name, _print(wanted))
-        self._service = self._home.service(wanted)
-        self._home.answer(events.RoleStarted(self._name))
+        self._env.checks.starts(self._host.server, self._name, _print(wanted))
+        self._service = self._host.service(wanted)
+        self._host.answer(events.RoleStarted(self._name))
         self._settle(wanted)
 
     def _apply(self, new: events.WantedRole) -> None:
         mode = _mode(new)
         if mode is Mode.REFUSE:
-            self._home.answer(events.RoleRefused(self._name, "refused", "not these parameters"))
+            self._host.answer(events.RoleRefused(self._name, "refused", "not these parameters"))
         elif mode in (Mode.RESTART, Mode.CRASH):
-            self._home.answer(events.RoleRestartNeeded(self._name))
+            self._host.answer(events.RoleRestartNeeded(self._name))
         else:
-            self._env.checks.ends(self._home.server, self._name, self._env.engine.now)
-            self._env.checks.runs(self._home.server, self._name, _print(new))
-            self._home.answer(events.RoleAppliedHot(self._name))
+            self._env.checks.ends(self._host.server, self._name, self._env.engine.now)
+            self._env.checks.runs(self._host.server, self._name, _print(new))
+            self._host.answer(events.RoleAppliedHot(self._name))
             self._settle(new)
 
     def _settle(self, wanted: events.WantedRole) -> None:
@@ -132,7 +132,7 @@ class Hosted:
         self._mood += 1
         mood, mode = self._mood, _mode(wanted)
         if mode is Mode.CRASH:
-            self._soon(0.1, 2.0, lambda: self._home.crash(1))
+            self._soon(0.1, 2.0, lambda: self._host.crash(1))
         elif mode is Mode.FAIL:
             report = role.Report(role.Health.FAILED, "failed", "does not work " + "x" * 300)
             self._soon(0.1, 1.0, lambda: self._report(report, mood))
@@ -143,7 +143,7 @@ class Hosted:
 
     def _report(self, report: role.Report, mood: int) -> None:
         if self.running and mood == self._mood:
-            self._home.answer(events.Reported(self._name, report))
+            self._host.answer(events.Reported(self._name, report))
 
     def flap(self) -> None:
         """Unwell for a while, without a reason."""
@@ -160,12 +160,12 @@ class Hosted:
             service.stop(self._stopped)
 
     def _stopped(self) -> None:
-        if not self._home.alive:
+        if not self._host.alive:
             return
         self._life += 1
         self.running = False
-        self._env.checks.ends(self._home.server, self._name, self._env.engine.now)
-        self._home.answer(events.RoleStopped(self._name))
+        self._env.checks.ends(self._host.server, self._name, self._env.engine.now)
+        self._host.answer(events.RoleStopped(self._name))
 
 
 def _mode(wanted: events.WantedRole) -> Mode:

@@ -79,9 +79,9 @@ def crash(world, _rng):
 
 
 def switch_over(world, rng):
-    homes = {(server, role) for group in world.groups.values() for role, server in group.homes.items()}
+    workers = {(server, role) for group in world.groups.values() for role, server in group.homes.items()}
     synced = [one for one, state in world.states().items() if state == succession.SYNCED]
-    synced = sorted(one for one in synced if (one.server, one.role) in homes)
+    synced = sorted(one for one in synced if (one.server, one.role) in workers)
     if world.mic_up and synced:
         world.request(rng.choice(synced))
 

@@ -144,10 +144,10 @@ class Done(msgspec.Struct):
 class Terminal:
     """Runs commands; `typed` are a person's answers, empty without a terminal."""
 
-    def __init__(self, home: pathlib.Path) -> None:
+    def __init__(self, directory: pathlib.Path) -> None:
         self.clock = Clock()
         self.system = System(self.clock)
-        self.environment: dict[str, str] = {"HOME": str(home)}
+        self.environment: dict[str, str] = {"HOME": str(directory)}
         place = contexts.path(self.environment)
         contexts.write_context(place, "demo", self.system.place, b"PEM", "secret-token")
         self.connected: list[contexts.Context] = []

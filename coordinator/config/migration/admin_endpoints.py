@@ -133,19 +133,19 @@ def _restore_web_role(
     assert old.server is not None
     assert old.site is not None
     active = turn.active.document
-    home = topology.places(draft).get(old.server, turn.renamed.get(old.site, old.site))
+    site = topology.places(draft).get(old.server, turn.renamed.get(old.site, old.site))
     role = active.roles[old.name]
     if role.like and draft.templates.get(role.like) != active.templates.get(role.like):
         role = msgspec.structs.replace(role, type=core_params.WS, like=None, params=old.params)
-    if home != document_pair.master_site(after):
+    if site != document_pair.master_site(after):
         role = msgspec.structs.replace(role, params={**role.params, "admin": True})
     others = (placed for placed in topology.instances(after, core_params.WS) if placed.name != old.name)
-    if (home, old.group, old.order) in {(placed.site, placed.group, placed.order) for placed in others}:
+    if (site, old.group, old.order) in {(placed.site, placed.group, placed.order) for placed in others}:
         role = msgspec.structs.replace(role, order=edits.next_order(draft))
     draft = edits.with_role(draft, old.name, role)
-    if old.name in draft.structure.get(home, {}).get(old.server, ()):
+    if old.name in draft.structure.get(site, {}).get(old.server, ()):
         return draft
-    return edits.role_at(draft, old.name, (home, old.server), active)
+    return edits.role_at(draft, old.name, (site, old.server), active)
 
 
 def _urls(endpoints: AdminEndpoints) -> str:

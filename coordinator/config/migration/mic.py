@@ -107,10 +107,10 @@ def _keep_coordinator(turn: kinds.Turn, draft: model.Document) -> model.Document
             and _is_spare(placed, active, sites)
         )
         if placed.type in together and placed.server is not None and placed.site is not None and not leaves:
-            home = sites.get(placed.server, renamed.get(placed.site, placed.site))
+            site = sites.get(placed.server, renamed.get(placed.site, placed.site))
             draft = edits.with_role(draft, name, active.document.roles[name])
-            if name not in draft.structure.get(home, {}).get(placed.server, ()):
-                draft = edits.role_at(draft, name, (home, placed.server), active.document)
+            if name not in draft.structure.get(site, {}).get(placed.server, ()):
+                draft = edits.role_at(draft, name, (site, placed.server), active.document)
     return _keep_old_addresses(_resolve_order_conflicts(draft, active), active)
 
 

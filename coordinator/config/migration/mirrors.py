@@ -29,12 +29,12 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
         else:
             assert old.server is not None
             assert old.site is not None
-            home = turn.renamed.get(old.site, old.site)
+            site = turn.renamed.get(old.site, old.site)
             assert new.site is not None
             if new.server not in draft.structure.get(new.site, {}):  # it changes its site first
-                draft = edits.role_at(draft, name, (home, old.server), turn.active.document)
+                draft = edits.role_at(draft, name, (site, old.server), turn.active.document)
                 continue
-            draft, temporary_name = _add_temporary_instance(turn, draft, (old.name, home, old.server), new)
+            draft, temporary_name = _add_temporary_instance(turn, draft, (old.name, site, old.server), new)
             notes.append(f"{temporary_name} runs on {new.server} in addition to {name} on {old.server}")
     gates = kinds.settled(turn.observed) if has_takeover else ()
     return kinds.Proposal(draft, gates, notes=tuple(notes))

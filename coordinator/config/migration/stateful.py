@@ -174,9 +174,9 @@ def _restore_placement(turn: kinds.Turn, draft: model.Document, old: expansion.P
     draft lacks that server's site, the site is added.
     """
     assert old.server is not None
-    home = _old_site(turn, draft, old)
-    draft = edits.with_site(draft, home, turn.active)
-    return edits.role_at(draft, old.name, (home, old.server), turn.active.document)
+    site = _old_site(turn, draft, old)
+    draft = edits.with_site(draft, site, turn.active)
+    return edits.role_at(draft, old.name, (site, old.server), turn.active.document)
 
 
 def _with_server(turn: kinds.Turn, draft: model.Document, old: expansion.PlacedRole) -> model.Document:
@@ -186,9 +186,9 @@ def _with_server(turn: kinds.Turn, draft: model.Document, old: expansion.PlacedR
     assert old.server is not None
     if any(old.server in servers for servers in draft.structure.values()):
         return draft
-    home = _old_site(turn, draft, old)
-    draft = edits.with_site(draft, home, turn.active)
-    return edits.placed(draft, (home, old.server), turn.active.document)
+    site = _old_site(turn, draft, old)
+    draft = edits.with_site(draft, site, turn.active)
+    return edits.placed(draft, (site, old.server), turn.active.document)
 
 
 def _old_site(turn: kinds.Turn, draft: model.Document, old: expansion.PlacedRole) -> names.SiteName:

@@ -130,10 +130,10 @@ def _former_group(
         has_data = record.holder not in view.seen or view.seen[record.holder].has_data
         is_visible = sites is None or all(site_of.get(one.server, "") in sites for one in addresses)
         if is_visible and not (list(addresses) == [record.holder] and has_data):
-            homes = {
+            preferred_servers = {
                 one.instance.role: (one.moves_to or one.instance).server for one in record.settings.members
             }
-            return standby.StandbyGroup(name, tuple(addresses), addresses, 0.0, homes)
+            return standby.StandbyGroup(name, tuple(addresses), addresses, 0.0, preferred_servers)
     return None
 
 
@@ -202,22 +202,27 @@ def _synced_target(
             f"no instance of {name} is known to be active" + (f": {reason}" if reason else ""),
             hint=f"to accept a loss of data, run `tiercast switchover {name} --to {_instance_name(standby_group, to)} --force`",
         )
-    homes = [instance for instance in others if standby_group.homes.get(instance.role) == instance.server]
-    if not homes:
+    preferred_instances = [
+        instance for instance in others if standby_group.homes.get(instance.role) == instance.server
+    ]
+    if not preferred_instances:
         role, server = others[0].role, others[0].server
         raise errors.RefusedError(
             f"cannot switch {role} over to {server}: without --force, a role can only switch to the server on which the document places it, and {role} is already active on that server",
             hint=f"place {role} on {server}, with its current server as `standby_on`, and apply the document",
         )
-    synced = next((instance for instance in homes if states[instance] == succession.SYNCED), None)
+    synced = next(
+        (instance for instance in preferred_instances if states[instance] == succession.SYNCED), None
+    )
     if synced is None:
         words = {activity.STANDBY: "not synced", activity.UNKNOWN: "offline"}
         listed = ", ".join(
-            f"{instance} is {words.get(states[instance], states[instance])}" for instance in homes
+            f"{instance} is {words.get(states[instance], states[instance])}"
+            for instance in preferred_instances
         )
         raise errors.RefusedError(
             f"no standby is synced with {active}: {listed}",
-            hint=f"run `tiercast describe {homes[0].role}` to see the state of each instance",
+            hint=f"run `tiercast describe {preferred_instances[0].role}` to see the state of each instance",
         )
     return synced
 

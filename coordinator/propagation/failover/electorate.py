@@ -146,8 +146,10 @@ def members(contest: standby.StandbyGroup) -> tuple[records.Member, ...]:
     """Return the members of a failover set according to one revision."""
     result = []
     for instance in contest.instances:
-        home = contest.homes.get(instance.role, instance.server)
-        moves_to = None if home == instance.server else standby.Instance(home, instance.role)
+        placed_server = contest.homes.get(instance.role, instance.server)
+        moves_to = (
+            None if placed_server == instance.server else standby.Instance(placed_server, instance.role)
+        )
         result.append(records.Member(instance, contest.addresses[instance], moves_to))
     return tuple(result)
 

@@ -24,8 +24,8 @@ def desired_successor(
         return intent.request.to
     member, seen = record.member(record.holder), {} if view is None else view.seen
     # A move waits until the holder's own server has started the revision, for example in its maintenance window.
-    is_home = member is not None and member.instance in seen and seen[member.instance].told.is_home
-    if member is not None and member.moves_to is not None and not is_home:
+    is_at_destination = member is not None and member.instance in seen and seen[member.instance].told.is_home
+    if member is not None and member.moves_to is not None and not is_at_destination:
         return member.moves_to
     for one in seen.values():
         successors = [successor for successor in one.told.heirs if record.member(successor) is not None]

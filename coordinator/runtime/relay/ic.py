@@ -56,7 +56,7 @@ class IcRole:
 
     def __init__(self) -> None:
         self._context: role.Context
-        self._home: server_state.Home
+        self._local_state: server_state.ServerState
         self._relay: state_machine.Relay | None = None
         self._artifacts: relay_artifacts.AtRelay
         self._timed: timed_relay.TimedRelay
@@ -83,24 +83,31 @@ class IcRole:
         """
         self._context, self._params = context, params
         try:
-            self._home = server_state.find(context)
+            self._local_state = server_state.find(context)
         except errors.TiercastError as problem:
             raise server_state.refused(problem, "") from problem
         self._keys = relay_keys.RelayKeys(
-            context, self._home, self._content, self._parent, keeps_history=params.etcd_port is not None
+            context,
+            self._local_state,
+            self._content,
+            self._parent,
+            keeps_history=params.etcd_port is not None,
         )
         self._artifacts = relay_artifacts.AtRelay(
             context,
-            self._home,
+            self._local_state,
             self._content,
             self._parent,
             self._body,
         )
         self._outboxes = forwarding.Forwarder(
-            self._home.driver_env(context), self._home.identity.server_id, self._content, self._parent
+            self._local_state.driver_env(context),
+            self._local_state.identity.server_id,
+            self._content,
+            self._parent,
         )
         receiver = bundle_forwarder.Receiver(
-            context.role, self._home.identity.server_id, lambda: self._machine.intake, self._on_import,
+            context.role, self._local_state.identity.server_id, lambda: self._machine.intake, self._on_import,
             self._rows, self._keys.follower.adopt, self._job_report,
         )  # fmt: skip
         self._bundle_forwarder = bundle_forwarder.BundleForwarder(
@@ -113,11 +120,17 @@ class IcRole:
             from coordinator.runtime.relay import relay_etcd  # noqa: PLC0415 loads much of the coordinator
 
             self._etcd = relay_etcd.RelayEtcd(
-                context, self._home, self._content, lambda: self._params, lambda: self._machine.subscriber
+                context,
+                self._local_state,
+                self._content,
+                lambda: self._params,
+                lambda: self._machine.subscriber,
             )
             context.background(functools.partial(self._etcd.run, self._keys, self._upward, params.etcd_port))
         layout = settings.Layout(context.server_directory)
-        context.background(functools.partial(credentials.follow, self._home, layout, self._on_credentials))
+        context.background(
+            functools.partial(credentials.follow, self._local_state, layout, self._on_credentials)
+        )
 
     async def _begin(self) -> None:
         """Load the relay's cached configuration and start the relay. Raises `RoleRefusedError` if the relay cannot
@@ -126,14 +139,14 @@ class IcRole:
         context = self._context
         try:
             cache = ledger.Ledger(disk.DirectoryDisk(context.state_directory, ledger.OFTEN))
-            content, body_cache = _load_mirror(self._home, cache)
+            content, body_cache = _load_mirror(self._local_state, cache)
         except errors.TiercastError as problem:
             raise server_state.refused(problem, "") from problem
-        me = self._home.me(messages.ChildKind.IC, context)
+        me = self._local_state.me(messages.ChildKind.IC, context)
         self._relay = state_machine.Relay(me, content, body_cache, _any_document, floor=cache.load().accepted)
         self._relay.from_bundle = self._bundle_forwarder.answer
         self._timed = timed_relay.TimedRelay(self._relay)
-        self._driver = driver.Driver(self._timed, self._home.driver_env(context), self._perform, cache)
+        self._driver = driver.Driver(self._timed, self._local_state.driver_env(context), self._perform, cache)
         view = context.view()
         self._follow(
             view.body if self._prefers_server_document(view) else self._body(content.digest) or view.body
@@ -145,7 +158,7 @@ class IcRole:
             context.background(self._listen_later)
 
     def _content(self) -> mirror.Content:
-        return self._home.content if self._relay is None else self._relay.content
+        return self._local_state.content if self._relay is None else self._relay.content
 
     def _parent(self) -> events.Parent | None:
         return None if self._relay is None or self._without else self._relay.subscriber.parent
@@ -233,7 +246,7 @@ class IcRole:
         """
 
         def shown() -> enrollment.Shown:
-            return enrollment.Shown(self._home.own.identity, self._content().trust.content.roots)
+            return enrollment.Shown(self._local_state.own.identity, self._content().trust.content.roots)
 
         join = functools.partial(self._upward.ask, join_messages.JOIN)
         install = functools.partial(self._upward.ask, join_messages.INSTALL)
@@ -326,7 +339,7 @@ class IcRole:
             )
             return
         self._keys.follow(body)
-        parents = server_state.coordinators(self._home, body)
+        parents = server_state.coordinators(self._local_state, body)
         if parents:
             self._driver.act(self._relay.follow(parents, self._context.clock.monotonic()))
 
@@ -405,15 +418,17 @@ def _any_document(_body: bytes) -> intake.Refusal | None:
     return None
 
 
-def _load_mirror(home: server_state.Home, cache: ledger.Ledger) -> tuple[mirror.Content, encoding.BodyCache]:
+def _load_mirror(
+    local_state: server_state.ServerState, cache: ledger.Ledger
+) -> tuple[mirror.Content, encoding.BodyCache]:
     """Load and verify the relay's cached configuration. If the local server has accepted newer signed objects, add
     them to the cache durably. Raises `DamagedError` if the stored configuration is corrupt.
     """
-    content, body = _load_cache(home, cache)
-    added = _newer_objects(home, content, cache.load())
+    content, body = _load_cache(local_state, cache)
+    added = _newer_objects(local_state, content, cache.load())
     has_new_target = any(isinstance(signed, mirror.SignedTarget) for signed in added)
     content = content.take_all(added)
-    body = home.body if has_new_target else body
+    body = local_state.body if has_new_target else body
     raws = {mirror.ledger_key(signed): signed.raw for signed in added if signed.raw}
     if raws:
         known = (content.digest, body) if has_new_target and body is not None else None
@@ -426,7 +441,7 @@ def _load_mirror(home: server_state.Home, cache: ledger.Ledger) -> tuple[mirror.
 
 
 def _newer_objects(
-    home: server_state.Home, content: mirror.Content, stored: ledger.Contents
+    local_state: server_state.ServerState, content: mirror.Content, stored: ledger.Contents
 ) -> tuple[mirror.AnySigned, ...]:
     """Return the signed objects that the relay should copy from its own server, because the server's version is
     newer than the cached one. The candidates are the trust bundle, this server's membership record and the
@@ -439,7 +454,7 @@ def _newer_objects(
     - The configuration is an unconfirmed revision, and the cache lacks the document to revert to. The site's
       servers may request that document from the relay.
     """
-    server, me = home.content, home.identity.server_id
+    server, me = local_state.content, local_state.identity.server_id
     added: list[mirror.AnySigned] = []
     if server.trust.content.serial > content.trust.content.serial or not content.trust.raw:
         added.append(server.trust)
@@ -453,16 +468,20 @@ def _newer_objects(
     return tuple(added)
 
 
-def _load_cache(home: server_state.Home, cache: ledger.Ledger) -> tuple[mirror.Content, bytes | None]:
+def _load_cache(
+    local_state: server_state.ServerState, cache: ledger.Ledger
+) -> tuple[mirror.Content, bytes | None]:
     """Load the relay's own cache. Anything that cannot be read or verified counts as missing and is fetched
     again.
     """
-    keyring = signing.Keyring.trusting(home.first_trust, home.identity.cluster)
+    keyring = signing.Keyring.trusting(local_state.first_trust, local_state.identity.cluster)
     try:
-        content = mirror.from_ledger({mirror.TRUST_KEY: home.first_trust, **cache.load().objects}, keyring)
+        content = mirror.from_ledger(
+            {mirror.TRUST_KEY: local_state.first_trust, **cache.load().objects}, keyring
+        )
     except errors.SignatureError as problem:
         _LOG.error("the relay's configuration cache failed verification", reason=problem.message)
-        return mirror.Content(home.content.trust), None
+        return mirror.Content(local_state.content.trust), None
     body = None if content.target is None else cache.body(names.Digest(content.digest))
     if body is None or content.record is None:
         return msgspec.structs.replace(content, target=None, record=None), None

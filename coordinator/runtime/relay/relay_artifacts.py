@@ -28,14 +28,14 @@ class AtRelay:
     def __init__(
         self,
         context: role.Context,
-        home: server_state.Home,
+        home: server_state.ServerState,
         content: Callable[[], mirror.Content],
         parent: Callable[[], events.Parent | None],
         body: Callable[[names.Digest], bytes | None],
     ) -> None:
         self._body = body
         self._pinned: dict[names.Digest, set[str]] = {}
-        self._context, self._home, self._content, self._parent = context, home, content, parent
+        self._context, self._local_state, self._content, self._parent = context, home, content, parent
         self.artifact_cache = artifact_services.create(
             context, home, pathlib.Path(context.state_directory, store.RELAY_FOLDER), self._route
         )
@@ -50,14 +50,14 @@ class AtRelay:
 
     async def _is_own_site(self, client: objects.Admission, _digest: str) -> bool:
         """Serve only the relay's own site. The coordinator decides what reaches the relay's cache."""
-        own = self._content().admissions.get(self._home.identity.server_id)
+        own = self._content().admissions.get(self._local_state.identity.server_id)
         return client.site == self._context.site or (own is not None and client.site == own.content.site)
 
     def _route(self) -> download.Route:
-        coordinators = server_state.coordinators(self._home, self._context.view().body)
+        coordinators = server_state.coordinators(self._local_state, self._context.view().body)
         order = parent_search.for_streams(coordinators, (), self._parent())
         return download.Route(
-            artifact_services.own_admission(self._content(), self._home), *order, is_relay=True
+            artifact_services.own_admission(self._content(), self._local_state), *order, is_relay=True
         )
 
     async def digests(self) -> tuple[str, ...]:

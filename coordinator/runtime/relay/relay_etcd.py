@@ -37,13 +37,13 @@ class RelayEtcd:
     def __init__(
         self,
         context: role.Context,
-        home: server_state.Home,
+        home: server_state.ServerState,
         content: Callable[[], mirror.Content],
         params: Callable[[], core_params.IcParams],
         uplink: Callable[[], subscriber.Subscriber],
     ) -> None:
         self._uplink = uplink
-        self._context, self._home, self._content, self._params = context, home, content, params
+        self._context, self._local_state, self._content, self._params = context, home, content, params
         self._pair: ws_certificate.Pair | None = None
         self.trouble: role.Report | None = role.Report(
             role.Health.PROGRESSING, "no_certificate", "waiting for a certificate for the etcd port"
@@ -59,12 +59,12 @@ class RelayEtcd:
                 "cannot serve the etcd port, because the package extra tiercast[etcd-api] is not installed",
             )
             return
-        certificate = ws_certificate.Certificate(self._context, self._home, upward)
+        certificate = ws_certificate.Certificate(self._context, self._local_state, upward)
         self._pair = certificate.kept()
         while self._pair is None:
             await self._renew(certificate, RETRY_S)
         await keys.copy.loaded.wait()
-        identity = self._home.identity
+        identity = self._local_state.identity
         reads = replica_reads.Reads(
             keys.copy, service.number(identity.cluster), service.number(identity.server_id)
         )
@@ -108,7 +108,7 @@ class RelayEtcd:
         from coordinator.api.etcd import listener  # noqa: PLC0415 gRPC is an extra
 
         assert self._pair is not None
-        own = self._home.own
+        own = self._local_state.own
         pair = (
             (own.identity.cert_pem, own.identity.key_pem)
             if as_client
@@ -133,7 +133,7 @@ class RelayEtcd:
         from coordinator.api.etcd import client_certificates  # noqa: PLC0415 gRPC is an extra
 
         wall, content = self._context.clock.wall(), self._content()
-        client = client_certificates.identified(pem, self._home.identity.cluster, wall)
+        client = client_certificates.identified(pem, self._local_state.identity.cluster, wall)
         client_certificates.check_issuer(client.issuer, content.trust.content.roots, "the client")
         if isinstance(client, peers.ProgramIdentity):
             certificate = client.token

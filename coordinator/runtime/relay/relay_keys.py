@@ -26,14 +26,14 @@ class RelayKeys:
     def __init__(
         self,
         context: role.Context,
-        home: server_state.Home,
+        home: server_state.ServerState,
         content: Callable[[], mirror.Content],
         parent: Callable[[], events.Parent | None],
         *,
         keeps_history: bool,
     ) -> None:
         """Start replicating. `parent` returns the coordinator to which the relay is connected, if any."""
-        self._context, self._home, self._content, self._parent = context, home, content, parent
+        self._context, self._local_state, self._content, self._parent = context, home, content, parent
         self._coordinators: tuple[events.Parent, ...] = ()
         self._other_relays: tuple[events.Parent, ...] = ()
         self._site = names.SiteName("")
@@ -77,7 +77,7 @@ class RelayKeys:
         configuration document `body`. A document that this version cannot read is ignored.
         """
         content = self._content()
-        own = content.admissions.get(self._home.identity.server_id)
+        own = content.admissions.get(self._local_state.identity.server_id)
         if own is None or not body:
             return
         expanded = site_reader.read(body, own.content.name)
@@ -85,7 +85,7 @@ class RelayKeys:
         if not published_keys.of_site(expanded.document, self._site):
             self.follower.follow(None)
             return
-        self._coordinators = server_state.coordinators(self._home, body)
+        self._coordinators = server_state.coordinators(self._local_state, body)
         self._other_relays = tuple(
             events.Parent(relay.server, relay.address, relay.port)
             for relay in topology.ics(expanded, own.content.name)

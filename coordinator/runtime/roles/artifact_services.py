@@ -46,14 +46,14 @@ class AtCoordinator:
     def __init__(
         self,
         context: role.Context,
-        home: server_state.Home,
+        home: server_state.ServerState,
         leader: Callable[[], request_context.RequestContext | None],
         moving: copies.Copies,
     ) -> None:
         """Create the artifact service. `leader` returns the request context if this coordinator is the leader, and
         None otherwise. `moving` is the service that sends copies of the store to new members during a store move.
         """
-        self._context, self._home, self._leader = context, home, leader
+        self._context, self._local_state, self._leader = context, home, leader
         self._known = home.content
         self._share_at = 0.0
         self._uplink: tuple[expansion.Expanded | None, float | None] = None, None
@@ -108,7 +108,9 @@ class AtCoordinator:
             (one.address, one.port) for one in self._coordinators() if one.server != self._context.server
         ]
         return download.Route(
-            artifact_services.own_admission(self._known if ctx is None else ctx.state.content, self._home),
+            artifact_services.own_admission(
+                self._known if ctx is None else ctx.state.content, self._local_state
+            ),
             others,
         )
 

@@ -41,23 +41,23 @@ class DcRole:
 
     def __init__(self) -> None:
         self._context: role.Context
-        self._home: server_state.Home
+        self._local_state: server_state.ServerState
         self._link: mic_client.Upstream | None = None
 
     async def start(self, _params: core_params.DcParams, context: role.Context) -> None:
         self._context = context
         try:
-            self._home = server_state.find(context)
+            self._local_state = server_state.find(context)
         except errors.TiercastError as problem:
             raise server_state.refused(problem, "") from problem
-        me = self._home.me(messages.ChildKind.DC, context)
-        self._link = mic_client.Upstream(me, self._home.content, self._home.driver_env(context))
-        self._link.start(server_state.coordinators(self._home, context.view().body))
+        me = self._local_state.me(messages.ChildKind.DC, context)
+        self._link = mic_client.Upstream(me, self._local_state.content, self._local_state.driver_env(context))
+        self._link.start(server_state.coordinators(self._local_state, context.view().body))
         context.background(self._watch)
         context.background(self._copy)
         layout = settings.Layout(context.server_directory)
         learn = functools.partial(credentials.pass_on, self._link)
-        context.background(functools.partial(credentials.follow, self._home, layout, learn))
+        context.background(functools.partial(credentials.follow, self._local_state, layout, learn))
 
     async def _watch(self) -> None:
         assert self._link is not None
@@ -91,7 +91,7 @@ class DcRole:
 
     async def configured(self, view: role.View) -> None:
         if self._link is not None:
-            self._link.follow(server_state.coordinators(self._home, view.body))
+            self._link.follow(server_state.coordinators(self._local_state, view.body))
 
     async def stop(self) -> None:
         if self._link is not None:

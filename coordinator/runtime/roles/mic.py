@@ -82,7 +82,7 @@ class MicRole:
     def __init__(self) -> None:
         self._context: role.Context
         self._params: core_params.MicParams
-        self._home: server_state.Home
+        self._local_state: server_state.ServerState
         """The server's state at start-up. The server's id does not change afterwards."""
         self._authority: authority.Authority
         self._running: _Running | None = None
@@ -122,15 +122,15 @@ class MicRole:
         self._leader_seen = leader_seen.LeaderSeen(seen_path, context.clock)
         endpoint = f"{context.address}:{params.port}"
         try:
-            home = server_state.find(context)
-            self._authority = authority.Authority.load(home.root)
-            self._home = home
+            local_state = server_state.find(context)
+            self._authority = authority.Authority.load(local_state.root)
+            self._local_state = local_state
             layout = settings.Layout(context.server_directory)
-            self._move = store_move.StoreMove(home, layout, context.clock)
+            self._move = store_move.StoreMove(local_state, layout, context.clock)
             self._artifacts = artifact_services.AtCoordinator(
-                context, home, self._request_context, self._move.copies
+                context, local_state, self._request_context, self._move.copies
             )
-            context.background(functools.partial(credentials.follow, home, layout))
+            context.background(functools.partial(credentials.follow, local_state, layout))
             etcd_listener.preload(params)
             with anyio.fail_after(limits.READY_TIMEOUT_S / 2):
                 await self._open()
@@ -145,7 +145,7 @@ class MicRole:
         """Open the local store. Raises the same errors as `engine.open_store`."""
         context = self._context
         layout = settings.Layout(context.server_directory)
-        self._store = await engine.open_store(layout, self._home, context.clock, context.random)
+        self._store = await engine.open_store(layout, self._local_state, context.clock, context.random)
         await anyio.to_thread.run_sync(self._move.opened, self._store)
 
     async def _run_store_tasks(self) -> None:
@@ -158,7 +158,7 @@ class MicRole:
             store, root = self._store, settings.Layout(self._context.server_directory).root
             reopened, shared = self._reopened, (await store.status()).shared
             async with anyio.create_task_group() as tasks:
-                tasks.start_soon(authority_keys.pin, self._home, store)
+                tasks.start_soon(authority_keys.pin, self._local_state, store)
                 tasks.start_soon(self._serve_control_socket, store)
                 tasks.start_soon(snapshots.keep_saving, store, root)
                 tasks.start_soon(self._move.tidy)
@@ -249,7 +249,7 @@ class MicRole:
     async def _stand_by(self, store: engine.MicStore) -> None:
         if self._driver is None:
             standby_driver = driver.Driver(
-                standby.Standby(self._mics.known), self._home.driver_env(self._context), _reject_output
+                standby.Standby(self._mics.known), self._local_state.driver_env(self._context), _reject_output
             )
             await self._listen(standby_driver, _reject_join)
             standby_driver.start()
@@ -312,7 +312,7 @@ class MicRole:
         await self._stop_listening("the store has moved")
         if distributor is not None:
             move_driver = driver.Driver(
-                distributor.machine, self._home.driver_env(self._context), distributor.perform
+                distributor.machine, self._local_state.driver_env(self._context), distributor.perform
             )
             await self._listen(move_driver, _reject_join)
             distributor.expected = self._relays
@@ -324,9 +324,11 @@ class MicRole:
         """Start the proxy that forwards etcd clients to the leader, if the role has an `etcd_port`."""
         if self._params.etcd_port is None:
             return None
-        identity = self._home.identity
+        identity = self._local_state.identity
         active = etcd_relay.Active(store, identity.cluster, identity.server_id)
-        proxy = etcd_relay.Relay(active.find, self._home.driver_env(self._context).local_address, active.wait)
+        proxy = etcd_relay.Relay(
+            active.find, self._local_state.driver_env(self._context).local_address, active.wait
+        )
         endpoint = self._context.address, self._params.etcd_port
         self._context.background(functools.partial(proxy.run, *endpoint))
         return proxy
@@ -336,17 +338,19 @@ class MicRole:
         leader now, or None if it can. Raises `NoQuorumError` if the store has no quorum.
         """
         try:
-            other = await leadership.holder(store, self._home.identity.server_id)
+            other = await leadership.holder(store, self._local_state.identity.server_id)
             (self._leader_seen.free if other is None else self._leader_seen.held)()
             if other is not None and other != self._other[0]:
                 self._other = other, await leadership.name_of(store, other)
             if other is not None and await takeover.evict_failed_leader(store) == other:
                 _LOG.warning("taking over because the leader is not responding", server=self._other[1])
                 other = None
-            identity = self._home.own.identity
+            identity = self._local_state.own.identity
             if other is not None:
                 await self._mics.include(self._other[1], store)
-            self._authority = await authority_keys.newest(store, self._home.root, identity, self._authority)
+            self._authority = await authority_keys.newest(
+                store, self._local_state.root, identity, self._authority
+            )
         except engine.REFUSALS as problem:
             return role.Report(role.Health.DEGRADED, problem.code, problem.message)
         self._met = True
@@ -375,11 +379,13 @@ class MicRole:
         leader lease. The errors of `startup.open_mic` are propagated.
         """
         context = self._context
-        home = msgspec.structs.replace(server_state.find(context), own=self._home.own)
-        identity = home.own.identity
-        self._authority = await authority_keys.newest(store, home.root, identity, self._authority)
+        local_state = msgspec.structs.replace(server_state.find(context), own=self._local_state.own)
+        identity = local_state.own.identity
+        self._authority = await authority_keys.newest(store, local_state.root, identity, self._authority)
         # A server agent of 0.1.0 records no mode, and may restart this role after a newer version was installed.
-        from_0_1 = home.content.target is not None and home.content.target.published_mode is None
+        from_0_1 = (
+            local_state.content.target is not None and local_state.content.target.published_mode is None
+        )
         deps = request_context.Dependencies(
             identity.cluster,
             identity.server_id,
@@ -394,22 +400,22 @@ class MicRole:
                 )
                 or compatibility.requested(os.environ)
             ),
-            save_authority=functools.partial(authority.Authority.save, disk=home.root),
+            save_authority=functools.partial(authority.Authority.save, disk=local_state.root),
             lineage=store if isinstance(store, port.Lineage) else None,
             copies=self._move.copies,
             previous_leader_until=self._leader_seen.until,
             can_listen_on=machine_addresses.can_listen_on,
         )
-        served = await startup.open_mic(deps, store, _load_local_state(home, context))
+        served = await startup.open_mic(deps, store, _load_local_state(local_state, context))
         assert self._artifacts is not None
         await catalogue.attach(served.ctx, self._artifacts.artifact_cache)
         backups = pathlib.Path(context.server_directory, export.DIRECTORY)
-        await export.attach(served.ctx, export.Source(home.root, backups, store.snapshot))
+        await export.attach(served.ctx, export.Source(local_state.root, backups, store.snapshot))
         await self._stop_listening("this coordinator is becoming the leader")
         self._move.copies.active = True
-        leader_driver = driver.Driver(served.machine, home.driver_env(context), served.perform)
-        key_publisher = publishing.Publisher(served.ctx, home.own)
-        outboxes = outbox_service.Service(served.ctx, home.own)
+        leader_driver = driver.Driver(served.machine, local_state.driver_env(context), served.perform)
+        key_publisher = publishing.Publisher(served.ctx, local_state.own)
+        outboxes = outbox_service.Service(served.ctx, local_state.own)
         served.ctx.component(site_lines.Lines).connections = functools.partial(
             _connections, served.ctx, leader_driver, key_publisher
         )
@@ -450,8 +456,8 @@ class MicRole:
 
     def _join_credentials(self) -> enrollment.Shown:
         """Return the certificate and CAs to present to joining machines."""
-        content = self._home.content if self._running is None else self._running.mic.ctx.state.content
-        return enrollment.Shown(self._home.own.identity, content.trust.content.roots)
+        content = self._local_state.content if self._running is None else self._running.mic.ctx.state.content
+        return enrollment.Shown(self._local_state.own.identity, content.trust.content.roots)
 
     async def _rotate(self, verb: str) -> rotate_keys.Progress:
         """Start a CA or key rotation, or return its progress, for a control-socket request. Raises
@@ -459,7 +465,7 @@ class MicRole:
         """
         ctx = self._active()
         assert self._store is not None
-        return await authority_keys.rotated(ctx, verb, self._store, self._home.own.identity)
+        return await authority_keys.rotated(ctx, verb, self._store, self._local_state.own.identity)
 
     async def _reset(self, name: str, password: str) -> str:
         """Reset an administrator's password for a control-socket request. Raises `NoCoordinatorError` if this
@@ -609,16 +615,16 @@ def _reject_output(output: object) -> None:
     raise AssertionError(f"unexpected output from a standby coordinator: {output}")
 
 
-def _load_local_state(home: server_state.Home, context: role.Context) -> startup.Memory:
+def _load_local_state(local_state: server_state.ServerState, context: role.Context) -> startup.Memory:
     """Load the part of the coordinator's state that is kept outside the store: the highest issued version, the
     initial configuration, and the configuration that this server has accepted. Raises `DamagedError` if that state
     is corrupt.
     """
-    data = home.root.read(bootstrap.FILE)
+    data = local_state.root.read(bootstrap.FILE)
     mark = high_water_mark.HighWater(disk.DirectoryDisk(context.state_directory))
     first = None if data is None else bootstrap.decode(data)
-    accepted = None if home.content.target is None else home.content
-    return startup.Memory(mark, first, accepted, home.body)
+    accepted = None if local_state.content.target is None else local_state.content
+    return startup.Memory(mark, first, accepted, local_state.body)
 
 
 def _connections(

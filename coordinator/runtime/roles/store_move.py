@@ -39,10 +39,10 @@ _LOG = logs.Log("store")
 class StoreMove:
     """The state of a store move on this server. One instance exists for the lifetime of the role."""
 
-    def __init__(self, home: server_state.Home, layout: settings.Layout, clock: effects.Clock) -> None:
+    def __init__(self, home: server_state.ServerState, layout: settings.Layout, clock: effects.Clock) -> None:
         self.copies = copies.Copies(home.identity.cluster, home.own, clock, self._copy_source)
         self.copies.late = self._late_join_data
-        self._home = home
+        self._local_state = home
         self._layout = layout
         self._clock = clock
         self._store: raft.RaftStore | None = None
@@ -80,7 +80,10 @@ class StoreMove:
         """Return the etcd settings and the encrypted authority keys that a new coordinator server needs. Raises
         `NotFoundError` if either is missing. Store errors are propagated.
         """
-        etcd_access, encrypted_keys = engine.load(self._home.root), await store.get(keys.sealed(server))
+        etcd_access, encrypted_keys = (
+            engine.load(self._local_state.root),
+            await store.get(keys.sealed(server)),
+        )
         if etcd_access is None or encrypted_keys is None:
             raise errors.NotFoundError(
                 "the store has no encrypted copy of the CA and signing keys for the new coordinator server"
@@ -110,7 +113,7 @@ class StoreMove:
 
     @property
     def _me(self) -> names.ServerId:
-        return self._home.identity.server_id
+        return self._local_state.identity.server_id
 
     def opened(self, store: engine.MicStore) -> None:
         """Register the newly opened store, and load the previous Raft group's final state if its files are still on
@@ -120,7 +123,7 @@ class StoreMove:
         if self._store is None:
             self.copies.reads, self.copies.external = store.get, functools.partial(self._external, store)
         if self._ended is None and self._store is not None:
-            self._ended = next_group.before(self._layout, self._home.identity.cluster, store.member)
+            self._ended = next_group.before(self._layout, self._local_state.identity.cluster, store.member)
 
     async def tidy(self) -> None:
         """Wait until the store move is complete, and then remove the files of the previous Raft group."""
@@ -171,7 +174,7 @@ class StoreMove:
         Raises `OSError` on failure.
         """
         assert self._ended is not None
-        cluster, ended = self._home.identity.cluster, self._ended.source().state
+        cluster, ended = self._local_state.identity.cluster, self._ended.source().state
         next_group.make(self._layout, cluster, self._me, ended, random)
 
     @contextlib.asynccontextmanager
@@ -232,9 +235,9 @@ class StoreMove:
         if self._over or alone or self.waits:
             return None
         reads = typing.cast("port.Store", self._ended)  # `load` only reads
-        stored_state = await state.load(reads, self._home.identity.cluster)
+        stored_state = await state.load(reads, self._local_state.identity.cluster)
         assert stored_state is not None, "a store cannot be moved before it has a document"
-        return passing_on.PassingOn(self._home.identity.cluster, self._me, stored_state, self._clock)
+        return passing_on.PassingOn(self._local_state.identity.cluster, self._me, stored_state, self._clock)
 
     def report(self) -> role.Report:
         """Return the health report for a coordinator that can no longer serve because the store is moving, or has
@@ -253,5 +256,7 @@ class StoreMove:
         item, trust = final_keys.get(keys.admission(server)), final_keys.get(keys.TRUST)
         if item is None or trust is None:
             return server
-        signed = mirror.verify(item.value, signing.Keyring.trusting(trust.value, self._home.identity.cluster))
+        signed = mirror.verify(
+            item.value, signing.Keyring.trusting(trust.value, self._local_state.identity.cluster)
+        )
         return signed.content.name if isinstance(signed, mirror.SignedAdmission) else server

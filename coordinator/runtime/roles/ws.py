@@ -40,7 +40,7 @@ class WsRole:
     def __init__(self) -> None:
         self._context: role.Context
         self._params: core_params.WsParams
-        self._home: server_state.Home
+        self._local_state: server_state.ServerState
         self._certificate: ws_certificate.Certificate
         self._link: mic_client.Upstream | None = None
         self._runner: web.AppRunner | None = None
@@ -66,20 +66,24 @@ class WsRole:
         """
         self._context, self._params = context, params
         try:
-            self._home = server_state.find(context)
+            self._local_state = server_state.find(context)
         except errors.TiercastError as problem:
             raise server_state.refused(problem, "") from problem
-        me = self._home.me(messages.ChildKind.WS, context)
-        self._link = link = mic_client.Upstream(me, self._home.content, self._home.driver_env(context))
-        link.start(server_state.coordinators(self._home, context.view().body))
-        self._certificate = ws_certificate.Certificate(context, self._home, link)
+        me = self._local_state.me(messages.ChildKind.WS, context)
+        self._link = link = mic_client.Upstream(
+            me, self._local_state.content, self._local_state.driver_env(context)
+        )
+        link.start(server_state.coordinators(self._local_state, context.view().body))
+        self._certificate = ws_certificate.Certificate(context, self._local_state, link)
         pair = self._certificate.kept() or self._certificate.here()
         if pair is not None:
             await self._listen(pair)
         context.background(self._watch)
         context.background(self._keep_certificate_current)
         layout = settings.Layout(context.server_directory)
-        context.background(functools.partial(credentials.follow, self._home, layout, self._on_credentials))
+        context.background(
+            functools.partial(credentials.follow, self._local_state, layout, self._on_credentials)
+        )
 
     def _on_credentials(self, current: credentials.Papers) -> None:
         assert self._link is not None
@@ -203,7 +207,7 @@ class WsRole:
 
     async def configured(self, view: role.View) -> None:
         if self._link is not None:
-            self._link.follow(server_state.coordinators(self._home, view.body))
+            self._link.follow(server_state.coordinators(self._local_state, view.body))
         if self._former is not None:
             await self._former.follow(runtime_former.of(self._context, view.body))
 

@@ -73,11 +73,11 @@ class Certificate:
     def __init__(
         self,
         context: role.Context,
-        here: server_state.Home,
+        here: server_state.ServerState,
         link: mic_client.Upstream | parent_requests.Upward,
     ) -> None:
         self._context = context
-        self._home = here
+        self._local_state = here
         self._link = link
         self._disk: effects.Disk = disk.DirectoryDisk(context.state_directory)
 
@@ -115,15 +115,15 @@ class Certificate:
         """Return whether a currently trusted CA issued the certificate. The check is needed because the
         certificate may have been copied from another system. Parsing errors are propagated.
         """
-        return any(certificates.is_of(certificate, root) for root in self._home.own.roots)
+        return any(certificates.is_of(certificate, root) for root in self._local_state.own.roots)
 
     def here(self) -> Pair | None:
         """Issue a certificate locally, or return None if this server's authority keys are missing or out of date."""
         try:
-            authority_keys = authority.Authority.load(self._home.root)
+            authority_keys = authority.Authority.load(self._local_state.root)
         except errors.NotFoundError:
             return None
-        if authority_keys.ca_pem.strip() != self._home.own.roots[-1].strip():
+        if authority_keys.ca_pem.strip() != self._local_state.own.roots[-1].strip():
             return None
         key = certificates.new_key()
         wall, host_names = (
@@ -174,7 +174,7 @@ class Certificate:
 
     def due(self, pair: Pair) -> bool:
         """Return whether the certificate must be replaced."""
-        is_from_current_ca = certificates.is_of(pair.certificate, self._home.own.identity.ca_pem)
+        is_from_current_ca = certificates.is_of(pair.certificate, self._local_state.own.identity.ca_pem)
         return (
             not is_from_current_ca
             or not pair.fresh(self._context.clock.wall())

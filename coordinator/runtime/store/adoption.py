@@ -41,27 +41,31 @@ def adopt(ground: handover.StoreEnv, result: recovery.Found, into: access.Access
     propagated.
     """
     with lock.DirectoryLock(ground.layout.root):
-        home = server_state.load(ground.layout, ground.clock)
-        puts = _puts(ground, home, result)
-        if (renewed := server_state.with_current_certificate(home, result.trust, ground.clock)) is not home:
-            renewed.identity.replace(home.root)
+        local_state = server_state.load(ground.layout, ground.clock)
+        puts = _puts(ground, local_state, result)
+        if (
+            renewed := server_state.with_current_certificate(local_state, result.trust, ground.clock)
+        ) is not local_state:
+            renewed.identity.replace(local_state.root)
         state = revision_jump.jumped(with_puts(result.state, puts), ground.clock.wall())
         if into is None:
-            text = _into_raft(ground, home, result, state)
+            text = _into_raft(ground, local_state, result, state)
         else:
-            text = etcd.begin(into, home.identity.cluster, state)
+            text = etcd.begin(into, local_state.identity.cluster, state)
             text += _put_aside(ground)
-        engine.save(home.root, into)
-        _write_local_cache(ground, home, result, {put.key: put.value for put in puts})
+        engine.save(local_state.root, into)
+        _write_local_cache(ground, local_state, result, {put.key: put.value for put in puts})
         return text
 
 
 def _into_raft(
-    env: handover.StoreEnv, home: server_state.Home, result: recovery.Found, state: mvcc.State
+    env: handover.StoreEnv, local_state: server_state.ServerState, result: recovery.Found, state: mvcc.State
 ) -> str:
-    header = snapshot.Header(snapshot.FORMAT, home.identity.cluster, result.end, ())
+    header = snapshot.Header(snapshot.FORMAT, local_state.identity.cluster, result.end, ())
     member = env.random.token(membership.TOKEN_BYTES)
-    handover.begin(env, home.identity.cluster, member, (member,), b"".join(snapshot.encode(header, state)))
+    handover.begin(
+        env, local_state.identity.cluster, member, (member,), b"".join(snapshot.encode(header, state))
+    )
     text = _put_aside(env)
     member_setup.rename(env.next, env.layout.store)
     return text
@@ -79,12 +83,15 @@ def _put_aside(env: handover.StoreEnv) -> str:
 
 
 def _write_local_cache(
-    env: handover.StoreEnv, home: server_state.Home, result: recovery.Found, values: Mapping[bytes, bytes]
+    env: handover.StoreEnv,
+    local_state: server_state.ServerState,
+    result: recovery.Found,
+    values: Mapping[bytes, bytes],
 ) -> None:
     """Write the recovered configuration to the server's local configuration cache. Without this step, a server that
     has lost its cache would never start the coordinator.
     """
-    me = home.identity.server_id
+    me = local_state.identity.server_id
     raws = {
         mirror.TRUST_KEY: values[keys.TRUST],
         mirror.TARGET_KEY: values[keys.TARGET],
@@ -105,9 +112,9 @@ def with_puts(state: mvcc.State, operations: tuple[commands.Put, ...]) -> mvcc.S
 
 
 def _puts(
-    env: handover.StoreEnv, home: server_state.Home, result: recovery.Found
+    env: handover.StoreEnv, local_state: server_state.ServerState, result: recovery.Found
 ) -> tuple[commands.Put, ...]:
-    signer, wall = _signer(home.root, home.identity, result), env.clock.wall()
+    signer, wall = _signer(local_state.root, local_state.identity, result), env.clock.wall()
     rollout = names.RolloutId(f"r{result.version.revision}-{env.random.token(ROLLOUT_BYTES)}")
     record, target = _reissue(result, signer, rollout, wall)
     digest, expanded = record.content.digest, expansion.expand(model.decode(result.body))
@@ -129,10 +136,10 @@ def _puts(
     )
     content = mirror.Content(result.trust, target, record, result.admissions)
     admissions = {server: admission.raw for server, admission in result.admissions.items()}
-    for admission in _corrected_admissions(content, expanded, result.revoked, home.identity):
+    for admission in _corrected_admissions(content, expanded, result.revoked, local_state.identity):
         admissions[admission.server_id] = signer.sign(objects.Kind.ADMISSION, objects.encode(admission))
     has_body = any(result.state.keys.pairs(keys.body(digest), commands.prefix_end(keys.body(digest))))
-    first = home.root.read(bootstrap.FILE)
+    first = local_state.root.read(bootstrap.FILE)
     token = None if first is None or result.state.revision else bootstrap.decode(first).token
     return (
         commands.put(keys.TRUST, _trust(result, signer, result.version)),

@@ -18,7 +18,7 @@ class ArtifactCopy:
     def __init__(
         self,
         layout: settings.Layout,
-        here: server_state.Home,
+        here: server_state.ServerState,
         sources: Sequence[download.Address],
         local: str | None,
     ) -> None:

@@ -155,7 +155,7 @@ def share(
     The coordinator may keep running. Raises `UsageError` if a required output file is not given, `InUseError` if
     the output file exists, and `NotFoundError` if a server is not enrolled. Errors from etcd are propagated.
     """
-    home = server_state.load(ground.layout, ground.clock)
+    local_state = server_state.load(ground.layout, ground.clock)
     if len(wanted) > 1 and output is None:
         raise errors.UsageError(
             "an output file is required, because the other servers need that file for `tiercast store join`",
@@ -165,7 +165,7 @@ def share(
         raise errors.InUseError(f"{output} already exists", hint="choose a different file name")
 
     async def act(store: etcd.EtcdStore) -> dict[names.ServerName, names.ServerId]:
-        servers = await handover.servers_of(store, home, wanted)
+        servers = await handover.servers_of(store, local_state, wanted)
         puts = [commands.put(keys.member(server), b"") for server in servers.values()]
         current_members = (await store.scan(keys.MEMBERS)).items
         deletes = [
@@ -174,13 +174,13 @@ def share(
         await store.commit(commands.Txn(success=(*puts, *deletes)))
         return servers
 
-    servers = done(used, home.identity.cluster, act)
+    servers = done(used, local_state.identity.cluster, act)
     member_ids = [
         membership.MemberId(ground.random.token(membership.TOKEN_BYTES), servers[name], address)
         for name, address in wanted.items()
     ]
     if output is not None:
-        handover.write(home, output, tuple(member_id.member for member_id in member_ids), b"", used)
+        handover.write(local_state, output, tuple(member_id.member for member_id in member_ids), b"", used)
         yield f"written   {output}: contains private keys; copy it to the other servers over a secure channel"
     for name in wanted:
         yield f"member    {name}"

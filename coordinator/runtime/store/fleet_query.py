@@ -84,7 +84,7 @@ class _RecordingSubscriber:
 
 
 async def ask(
-    here: server_state.Home, clock: effects.Clock, random: effects.Random, places: Sequence[Place]
+    here: server_state.ServerState, clock: effects.Clock, random: effects.Random, places: Sequence[Place]
 ) -> Mapping[Place, QueryResult]:
     """Query the servers concurrently for their newest configuration, allowing `ANSWER_S` seconds for each server.
     Servers that did not respond are missing from the result.
@@ -105,14 +105,20 @@ async def ask(
 
 
 async def _query(
-    home: server_state.Home, clock: effects.Clock, random: effects.Random, place: Place
+    local_state: server_state.ServerState, clock: effects.Clock, random: effects.Random, place: Place
 ) -> QueryResult | None:
-    content = msgspec.structs.replace(home.content, target=None, record=None)
+    content = msgspec.structs.replace(local_state.content, target=None, record=None)
     body_cache = encoding.BodyCache()
     config_intake = intake.Intake(
-        content, body_cache, home.identity.cluster, server_state.check, own=home.identity.server_id
+        content,
+        body_cache,
+        local_state.identity.cluster,
+        server_state.check,
+        own=local_state.identity.server_id,
     )
-    me = subscriber.Me(home.identity.cluster, messages.ChildKind.SHELL, "", home.identity.server_id)
+    me = subscriber.Me(
+        local_state.identity.cluster, messages.ChildKind.SHELL, "", local_state.identity.server_id
+    )
     machine = _RecordingSubscriber(subscriber.Subscriber(me, config_intake, boot=0))
     finished = anyio.Event()
 
@@ -120,7 +126,7 @@ async def _query(
         if isinstance(output, events.Accepted):
             finished.set()
 
-    query_driver = driver.Driver(machine, driver.DriverEnv(clock, random, home.own), perform)
+    query_driver = driver.Driver(machine, driver.DriverEnv(clock, random, local_state.own), perform)
     parent = events.Parent(place.server, place.address, place.port)
     try:
         query_driver.act(machine.machine.follow((parent,), clock.monotonic()))

@@ -104,11 +104,11 @@ def hand_over(
     server is unknown, `InUseError` if the store or the output file is in use, `NoQuorumError` without a majority
     of the current members, and `DamagedError` if the store is corrupt.
     """
-    home = server_state.load(ground.layout, ground.clock)
+    local_state = server_state.load(ground.layout, ground.clock)
     if member_setup.finish(ground.layout.store):
         yield "done      completed an interrupted handover"
     with files.held(ground.layout.store) as store_files:
-        image = files.read(store_files, home.identity.cluster)
+        image = files.read(store_files, local_state.identity.cluster)
     if len(wanted) > 1 and output is None:
         raise errors.UsageError(
             "an output file is required, because the other members need that file for `tiercast store join`",
@@ -121,23 +121,23 @@ def hand_over(
         raise errors.InUseError(f"{output} already exists", hint="choose a different file name")
     part = ground.layout.root / _PART
     part.unlink(missing_ok=True)
-    members = anyio.run(_seal_and_snapshot, ground, home, wanted, part)
+    members = anyio.run(_seal_and_snapshot, ground, local_state, wanted, part)
     data = part.read_bytes()
     part.unlink()
     yield f"sealed    the old group ({', '.join(image.identity.members)}) accepts no more writes"
     if output is not None:
-        write(home, output, members, data)
+        write(local_state, output, members, data)
         yield f"written   {output}: contains private keys; copy it to the other members over a secure channel"
     own = next(
         (
             member_id
             for member_id in membership.parse_members(members)
-            if member_id.server == home.identity.server_id
+            if member_id.server == local_state.identity.server_id
         ),
         None,
     )
     if own is not None:
-        begin(ground, home.identity.cluster, own.member, members, data)
+        begin(ground, local_state.identity.cluster, own.member, members, data)
     aside = ground.layout.root / f"store.before-{_short(image.identity.member)}"
     member_setup.rename(ground.layout.store, aside)
     yield f"kept      the old group's files in {aside}"
@@ -149,14 +149,14 @@ def hand_over(
 
 async def _seal_and_snapshot(
     env: StoreEnv,
-    home: server_state.Home,
+    local_state: server_state.ServerState,
     wanted: dict[names.ServerName, str],
     part: pathlib.Path,
 ) -> tuple[str, ...]:
     """Seal (permanently close) the old Raft group unless it is already sealed, and write its final snapshot to
     `part`. Return the members of the new group.
     """
-    store = await member_setup.open_store(env.layout.store, home, env.clock, env.random)
+    store = await member_setup.open_store(env.layout.store, local_state, env.clock, env.random)
     async with store:
         with anyio.move_on_after(QUORUM_S):
             while not await _has_quorum(store):
@@ -167,7 +167,7 @@ async def _seal_and_snapshot(
                 hint="start the coordinator (or `tiercast store join`) on the other members first. If a "
                 "majority is lost permanently, run `tiercast store recover`",
             )
-        servers = await servers_of(store, home, wanted)
+        servers = await servers_of(store, local_state, wanted)
         # Do not check the files instead: their last entry may be a seal that no majority accepted and that was
         # discarded.
         if not store.sealed:
@@ -230,7 +230,7 @@ async def _has_quorum(store: raft.RaftStore) -> bool:
 
 
 async def servers_of(
-    store: port.Store, here: server_state.Home, wanted: dict[names.ServerName, str]
+    store: port.Store, here: server_state.ServerState, wanted: dict[names.ServerName, str]
 ) -> dict[names.ServerName, names.ServerId]:
     """Return the ids of the given servers. Raises `NotFoundError` if one of them is not enrolled."""
     trust = await store.get(keys.TRUST)
@@ -254,7 +254,7 @@ async def servers_of(
 
 
 def write(
-    here: server_state.Home,
+    here: server_state.ServerState,
     output: pathlib.Path,
     members: tuple[str, ...],
     data: bytes,
@@ -301,15 +301,17 @@ def join(ground: StoreEnv, content: HandOver) -> Iterator[str]:
     Raises `IdentityError` if the file does not list this server, and `InUseError` if this server already has a
     store that has not been handed over.
     """
-    home = server_state.load(ground.layout, ground.clock)
-    cluster = home.identity.cluster
+    local_state = server_state.load(ground.layout, ground.clock)
+    cluster = local_state.identity.cluster
     member_ids = membership.parse_members(content.members)
-    own = next((member_id for member_id in member_ids if member_id.server == home.identity.server_id), None)
+    own = next(
+        (member_id for member_id in member_ids if member_id.server == local_state.identity.server_id), None
+    )
     if content.cluster != cluster or own is None:
         raise errors.IdentityError("the handover file does not list this server as a member of the store")
-    _take_authority(home, content)
+    _take_authority(local_state, content)
     if content.etcd is not None:
-        engine.save(home.root, content.etcd)
+        engine.save(local_state.root, content.etcd)
         yield f"etcd      {content.etcd.address}, for {len(member_ids)} servers"
         return
     if _clear_store_directory(ground, cluster, own.member):
@@ -346,16 +348,16 @@ def _clear_store_directory(env: StoreEnv, cluster: names.ClusterId, member: str)
     return True
 
 
-def _take_authority(home: server_state.Home, content: HandOver) -> None:
+def _take_authority(local_state: server_state.ServerState, content: HandOver) -> None:
     authority_keys = authority.Authority(
         content.cluster, content.ca_key_pem, content.ca_pem, content.signing_private
     )
     if content.authority:
         authority_keys = authority.Authority.decode(content.authority)
-    keep_authority(home, authority_keys)
+    keep_authority(local_state, authority_keys)
 
 
-def keep_authority(here: server_state.Home, given: authority.Authority) -> None:
+def keep_authority(here: server_state.ServerState, given: authority.Authority) -> None:
     """Save the authority keys `given` on this server, unless the server's own keys are at least as new. Raises
     `IdentityError` if this server has the keys of another cluster.
     """
@@ -374,14 +376,14 @@ async def serve(ground: StoreEnv) -> names.Version | None:
     """Run the store member until a revision assigns the `mic` role to this server. Return the configuration version
     of that revision.
     """
-    home = server_state.load(ground.layout, ground.clock)
-    if placed(home):
-        return home.content.version
-    store = await member_setup.open_store(ground.layout.store, home, ground.clock, ground.random)
+    local_state = server_state.load(ground.layout, ground.clock)
+    if placed(local_state):
+        return local_state.content.version
+    store = await member_setup.open_store(ground.layout.store, local_state, ground.clock, ground.random)
     async with store, anyio.create_task_group() as tasks:
-        tasks.start_soon(credentials.follow, home, ground.layout)
-        tasks.start_soon(authority_keys.pin, home, store)
-        now = home
+        tasks.start_soon(credentials.follow, local_state, ground.layout)
+        tasks.start_soon(authority_keys.pin, local_state, store)
+        now = local_state
         while not placed(now):
             await anyio.sleep(POLL_INTERVAL_S)
             now = await anyio.to_thread.run_sync(server_state.load, ground.layout, ground.clock)
@@ -389,7 +391,7 @@ async def serve(ground: StoreEnv) -> names.Version | None:
     return now.content.version
 
 
-def placed(here: server_state.Home) -> bool:
+def placed(here: server_state.ServerState) -> bool:
     """Return whether this server has the `mic` role in the configuration document that it has accepted."""
     own = here.content.admissions.get(here.identity.server_id)
     if own is None or here.body is None:

@@ -22,7 +22,7 @@ Missing = Callable[[roll_call.RollCall], tuple[names.SiteName, ...]]
 
 
 async def listen(  # noqa: PLR0913 the parts of the environment, each by name
-    home: server_state.Home,
+    home: server_state.ServerState,
     clock: effects.Clock,
     random: effects.Random,
     *,

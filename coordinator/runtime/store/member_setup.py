@@ -30,7 +30,7 @@ POLL_INTERVAL_S = 0.25
 
 
 async def open_store(
-    directory: pathlib.Path, here: server_state.Home, clock: effects.Clock, random: effects.Random
+    directory: pathlib.Path, here: server_state.ServerState, clock: effects.Clock, random: effects.Random
 ) -> raft.RaftStore:
     """Open this server's store member.
 
@@ -113,7 +113,9 @@ async def _identity(directory: pathlib.Path) -> journal.Identity | None:
             store_files.close()
 
 
-def group_of(identity: journal.Identity, here: server_state.Home, clock: effects.Clock) -> transport.Group:
+def group_of(
+    identity: journal.Identity, here: server_state.ServerState, clock: effects.Clock
+) -> transport.Group:
     """Return the addresses and TLS settings for this store member's connections to the other members. Raises
     `DamagedError` if a member id is invalid, and `IdentityError` if the member belongs to another server.
     """
@@ -133,18 +135,18 @@ def group_of(identity: journal.Identity, here: server_state.Home, clock: effects
 
 
 def _identify(
-    home: server_state.Home, members: dict[names.ServerId, str], clock: effects.Clock
+    local_state: server_state.ServerState, members: dict[names.ServerId, str], clock: effects.Clock
 ) -> Callable[[bytes], str]:
-    home.own.trust(home.content.trust.content.roots, home.content.trust.content.revoked)
+    local_state.own.trust(local_state.content.trust.content.roots, local_state.content.trust.content.revoked)
 
     def identify(certificate: bytes) -> str:
-        peer_identity = tls.identified(certificate, home.identity.cluster, clock.wall())
-        peer, pinned = peer_identity.server_id, home.own.pins.get(peer_identity.server_id)
+        peer_identity = tls.identified(certificate, local_state.identity.cluster, clock.wall())
+        peer, pinned = peer_identity.server_id, local_state.own.pins.get(peer_identity.server_id)
         if pinned is not None and not pinned(peer_identity.key):
             raise errors.IdentityError(f"the key of server {peer} does not match its membership record")
-        if not home.own.counts(peer_identity):
+        if not local_state.own.counts(peer_identity):
             raise errors.IdentityError(f"the certificate of server {peer} was issued by a retired CA")
-        if peer in home.own.revoked or peer not in members:
+        if peer in local_state.own.revoked or peer not in members:
             raise errors.IdentityError(f"server {peer} is not a member of the store")
         return members[peer]
 

@@ -62,7 +62,7 @@ class Order(msgspec.Struct, frozen=True):
 class Receiving:
     """Copies the store from the coordinator to this server."""
 
-    def __init__(self, layout: settings.Layout, order: Order, here: server_state.Home) -> None:
+    def __init__(self, layout: settings.Layout, order: Order, here: server_state.ServerState) -> None:
         self._layout = layout
         self._order = order
         self._here = here
@@ -260,8 +260,8 @@ async def _main() -> None:
     layout = settings.Layout(sys.argv[1])
     logs.configure(form="json", facts={"directory": str(layout.root)})
     order = msgspec.json.decode((layout.root / ORDER).read_bytes(), type=Order)
-    home = await anyio.to_thread.run_sync(server_state.load, layout, clock.SystemClock())
-    await Receiving(layout, order, home).run()
+    local_state = await anyio.to_thread.run_sync(server_state.load, layout, clock.SystemClock())
+    await Receiving(layout, order, local_state).run()
 
 
 if __name__ == "__main__":

@@ -199,8 +199,8 @@ def find_newest_config(
     Raises `NotFoundError` if no configuration is found, `InUseError` if the store is open, `DamagedError` if a
     source is corrupt, and `IdentityError` if a source belongs to another cluster.
     """
-    home = server_state.load(ground.layout, ground.clock)
-    state, end, reason = _read_stored(ground, home, file, into)
+    local_state = server_state.load(ground.layout, ground.clock)
+    state, end, reason = _read_stored(ground, local_state, file, into)
     return search(ground, Stored(state, end, reason), addresses, say, listen)
 
 
@@ -237,7 +237,7 @@ def search(
     revoked |= membership.replaced(
         signed.content for server, signed in admissions.items() if server not in revoked
     )
-    if progress.home.identity.server_id in revoked:
+    if progress.local_state.identity.server_id in revoked:
         raise errors.IdentityError(
             f"the server {progress.server} was revoked after this backup; nothing was changed",
             hint="use a newer backup, or recover on a server that runs the coordinator in the newest revision",
@@ -266,13 +266,19 @@ class _Search:
 
     def __init__(self, env: handover.StoreEnv, state: mvcc.State, say: Callable[[str], None]) -> None:
         self._env, self._say = env, say
-        home = server_state.load(env.layout, env.clock)
-        self.sources = [*_of_state(state, home), *_of_ledgers(env, home), *_of_seed(home)]
-        if home.content.target is not None:
-            self.sources.append(Source("this server", home.content, home.body))
-        home = _with_newest_admission(home, self.sources)
-        self.home = server_state.with_current_certificate(home, home.content.trust, env.clock)
-        own = self.home.content.admissions.get(home.identity.server_id)
+        local_state = server_state.load(env.layout, env.clock)
+        self.sources = [
+            *_of_state(state, local_state),
+            *_of_ledgers(env, local_state),
+            *_of_seed(local_state),
+        ]
+        if local_state.content.target is not None:
+            self.sources.append(Source("this server", local_state.content, local_state.body))
+        local_state = _with_newest_admission(local_state, self.sources)
+        self.local_state = server_state.with_current_certificate(
+            local_state, local_state.content.trust, env.clock
+        )
+        own = self.local_state.content.admissions.get(local_state.identity.server_id)
         self.server = names.ServerName("") if own is None else own.content.name
         self.running: dict[names.ServerName, Running] = {}
         self.unanswered: list[str] = []
@@ -294,11 +300,11 @@ class _Search:
         env = self._env
         while places := [
             place
-            for place in (*places, *_places(_best(self.sources), self.home))
+            for place in (*places, *_places(_best(self.sources), self.local_state))
             if place not in self._queried and place.server not in self.running
         ]:
             self._say(fleet_query.announced(places))
-            replies = anyio.run(fleet_query.ask, self.home, env.clock, env.random, places)
+            replies = anyio.run(fleet_query.ask, self.local_state, env.clock, env.random, places)
             self._queried.update(places)
             self.unanswered += [place.title for place in places if place not in replies]
             for reply in replies.values():
@@ -337,13 +343,13 @@ class _Search:
             at = msgspec.structs.replace(at, address=address)
         known = _newest(signed for source in self.sources for signed in source.content.admissions.values())
         content = msgspec.structs.replace(
-            self.home.content, admissions=known | dict(self.home.content.admissions)
+            self.local_state.content, admissions=known | dict(self.local_state.content.admissions)
         )
         listen = functools.partial(
             listening.listen, at=at, limit_s=limit_s, missing=self._missing, say=self._say
         )
-        home = msgspec.structs.replace(self.home, content=content)
-        responses = anyio.run(listen, home, self._env.clock, self._env.random)
+        local_state = msgspec.structs.replace(self.local_state, content=content)
+        responses = anyio.run(listen, local_state, self._env.clock, self._env.random)
         self.sources += _of_offers(responses)
         for trust in (content.trust, *responses.trusts.values()):
             self.sources.append(Source("", mirror.Content(trust, admissions=responses.admissions), None))
@@ -401,21 +407,25 @@ def _confirmed(newest: Source, sources: Sequence[Source]) -> Source:
     return _best([one for one in sources if one.content.digest == unconfirmed.previous.digest]) or newest
 
 
-def _with_newest_admission(home: server_state.Home, sources: list[Source]) -> server_state.Home:
-    """Return a copy of this server's local state (`home`), updated from the recovery's `sources`. The copy has the
+def _with_newest_admission(
+    local_state: server_state.ServerState, sources: list[Source]
+) -> server_state.ServerState:
+    """Return a copy of this server's local state (`local_state`), updated from the recovery's `sources`. The copy has the
     newest trust bundle and this server's newest membership record. The other servers check that record when this
     server connects to them.
     """
-    me = home.identity.server_id
+    me = local_state.identity.server_id
     result = _newest([admission for source in sources for admission in source.content.admissions.values()])
     trust = max(
         (source.content.trust for source in sources),
         key=lambda signed_trust: signed_trust.content.serial,
         default=None,
     )
-    content = home.content if trust is None else msgspec.structs.replace(home.content, trust=trust)
+    content = (
+        local_state.content if trust is None else msgspec.structs.replace(local_state.content, trust=trust)
+    )
     own = {me: result[me]} if me in result else content.admissions
-    return msgspec.structs.replace(home, content=msgspec.structs.replace(content, admissions=own))
+    return msgspec.structs.replace(local_state, content=msgspec.structs.replace(content, admissions=own))
 
 
 def _newest(admissions: Iterable[mirror.SignedAdmission]) -> dict[names.ServerId, mirror.SignedAdmission]:
@@ -427,7 +437,7 @@ def _newest(admissions: Iterable[mirror.SignedAdmission]) -> dict[names.ServerId
     return result
 
 
-def _places(best: Source | None, home: server_state.Home) -> list[fleet_query.Place]:
+def _places(best: Source | None, local_state: server_state.ServerState) -> list[fleet_query.Place]:
     """Return the servers that the recovery should ask for their configuration. These are the other servers listed
     in `best`, the newest configuration found so far. If a newer configuration is found later, it may list different
     servers.
@@ -437,7 +447,7 @@ def _places(best: Source | None, home: server_state.Home) -> list[fleet_query.Pl
     if best is None:
         return []
     document = model.decode(best.body or b"")
-    own = home.content.admissions.get(home.identity.server_id)
+    own = local_state.content.admissions.get(local_state.identity.server_id)
     sites = topology.places(document)
     own_name = None if own is None else own.content.name
     own_site = None if own_name is None else sites.get(own_name)
@@ -450,32 +460,35 @@ def _places(best: Source | None, home: server_state.Home) -> list[fleet_query.Pl
 
 
 def _read_stored(
-    env: handover.StoreEnv, home: server_state.Home, file: pathlib.Path | None, into: access.Access | None
+    env: handover.StoreEnv,
+    local_state: server_state.ServerState,
+    file: pathlib.Path | None,
+    into: access.Access | None,
 ) -> tuple[mvcc.State, log.Position, str]:
     """Return the state in the snapshot `file` or, if no file is given, in the local store. If the store cannot be
     read, return an empty state and the reason.
     """
     if file is not None:
         loaded = files.load_snapshot(file)
-        if loaded.header.cluster != home.identity.cluster:
+        if loaded.header.cluster != local_state.identity.cluster:
             raise errors.IdentityError(
-                f"the snapshot belongs to another cluster: {loaded.header.cluster} (expected {home.identity.cluster})"
+                f"the snapshot belongs to another cluster: {loaded.header.cluster} (expected {local_state.identity.cluster})"
             )
         return loaded.state, loaded.header.end, ""
-    etcd_access = engine.load(home.root)
+    etcd_access = engine.load(local_state.root)
     if etcd_access is not None:
-        state, reason = etcd.stored(etcd_access, home.identity.cluster)
+        state, reason = etcd.stored(etcd_access, local_state.identity.cluster)
         return state, log.NOTHING, reason
     try:
         with files.held(env.layout.store) as store_files:
-            image = files.read(store_files, home.identity.cluster)
+            image = files.read(store_files, local_state.identity.cluster)
     except (errors.NotFoundError, errors.DamagedError) as problem:
-        state = mvcc.State() if into is None else etcd.stored(into, home.identity.cluster)[0]
+        state = mvcc.State() if into is None else etcd.stored(into, local_state.identity.cluster)[0]
         return state, log.NOTHING, "" if state.revision else problem.message
     return image.state, image.last, ""
 
 
-def _of_state(state: mvcc.State, home: server_state.Home) -> tuple[Source, ...]:
+def _of_state(state: mvcc.State, local_state: server_state.ServerState) -> tuple[Source, ...]:
     """Return the configuration in the store's `state` as a recovery source. Return an empty tuple if any part of
     the configuration is missing or fails verification.
     """
@@ -484,7 +497,7 @@ def _of_state(state: mvcc.State, home: server_state.Home) -> tuple[Source, ...]:
     if trust is None or target is None:
         return ()
     try:
-        keyring = signing.Keyring.trusting(trust.value, home.identity.cluster)
+        keyring = signing.Keyring.trusting(trust.value, local_state.identity.cluster)
         raws = [target.value, *(item.value for key, item in items.items() if key.startswith(keys.ADMISSIONS))]
         content = mirror.Content(mirror.SignedTrust(trust.value, keyring.body))
         content = content.take_all(tuple(mirror.verify(raw, keyring) for raw in raws))
@@ -501,20 +514,24 @@ def _of_state(state: mvcc.State, home: server_state.Home) -> tuple[Source, ...]:
     return (Source(STORE, content, body),)
 
 
-def _of_seed(home: server_state.Home) -> tuple[Source, ...]:
+def _of_seed(local_state: server_state.ServerState) -> tuple[Source, ...]:
     """Return the configuration that `init` created, which includes a membership record for this server."""
-    data = home.root.read(bootstrap.FILE)
+    data = local_state.root.read(bootstrap.FILE)
     if data is None:
         return ()
     first = bootstrap.decode(data)
-    return (Source("the initial configuration", bootstrap.content(first, home.identity.cluster), first.body),)
+    return (
+        Source(
+            "the initial configuration", bootstrap.content(first, local_state.identity.cluster), first.body
+        ),
+    )
 
 
-def _of_ledgers(env: handover.StoreEnv, home: server_state.Home) -> Iterator[Source]:
+def _of_ledgers(env: handover.StoreEnv, local_state: server_state.ServerState) -> Iterator[Source]:
     """Yield the configurations that the site relays on this server have cached. A relay's cache also contains all
     membership records.
     """
-    keyring = signing.Keyring.trusting(home.first_trust, home.identity.cluster)
+    keyring = signing.Keyring.trusting(local_state.first_trust, local_state.identity.cluster)
     for head in safe_files.find_own(env.layout.state, ledger.HEAD):
         cache = ledger.Ledger(disk.DirectoryDisk(head.parent))
         try:

@@ -32,9 +32,9 @@ def rejoin(at: handover.StoreEnv, file: pathlib.Path | None) -> Iterator[str]:
     `IdentityError` if the file does not list this server, `DamagedError` if a file is corrupt, and `InUseError` if
     the coordinator is running.
     """
-    home = server_state.load(at.layout, at.clock)
+    local_state = server_state.load(at.layout, at.clock)
     member_setup.finish(at.layout.store)
-    identity = _identity(at) if file is None else _identity_from_file(home, file)
+    identity = _identity(at) if file is None else _identity_from_file(local_state, file)
     if len(identity.members) == 1:
         raise errors.RefusedError(
             "the store has only one member, so there is no other member to copy from",
@@ -65,11 +65,11 @@ def _identity(at: handover.StoreEnv) -> journal.Identity:
     return identity
 
 
-def _identity_from_file(home: server_state.Home, file: pathlib.Path) -> journal.Identity:
+def _identity_from_file(local_state: server_state.ServerState, file: pathlib.Path) -> journal.Identity:
     """Read the member's identity from a file that `tiercast store members` wrote."""
     content = handover.decode(file.read_bytes())
     member_ids = () if content.etcd is not None else membership.parse_members(content.members)
-    own = next((one for one in member_ids if one.server == home.identity.server_id), None)
-    if content.cluster != home.identity.cluster or own is None:
+    own = next((one for one in member_ids if one.server == local_state.identity.server_id), None)
+    if content.cluster != local_state.identity.cluster or own is None:
         raise errors.IdentityError("the handover file does not list this server as a member of the store")
     return journal.Identity(names.ClusterId(content.cluster), own.member, content.members)

@@ -44,13 +44,13 @@ class Program:
         shares_node_folder = (
             not params.user and (node / "files" / self.identity).is_dir()
         )  # see `node_folder.prepare`
-        self._home = node if shares_node_folder else self.state
+        self._base_directory = node if shares_node_folder else self.state
         self.files = (
             secret_files.SecretFiles(
-                self._home, context.role, pathlib.Path(context.server_directory), self.identity
+                self._base_directory, context.role, pathlib.Path(context.server_directory), self.identity
             )
             if params.secrets
-            else program_files.Files(self._home, self.identity)
+            else program_files.Files(self._base_directory, self.identity)
         )
         self._fill = (
             compatibility.fill if compatibility.on_server(context.server_directory) else placeholders.fill
@@ -59,7 +59,7 @@ class Program:
     @property
     def directory(self) -> pathlib.Path:
         """The program's working directory."""
-        return pathlib.Path(self._with_artifacts(self.params.directory) or self._home)
+        return pathlib.Path(self._with_artifacts(self.params.directory) or self._base_directory)
 
     @functools.cached_property
     def data_directory(self) -> str:
@@ -208,8 +208,8 @@ class Program:
         `accounts.hand_over`.
         """
         files = self.files.directory
-        for folder, home in ((files, self._home), (self.state / "files", self.state)):
-            with safe_files.open_folder(folder, home, create=True):
+        for folder, state_dir in ((files, self._base_directory), (self.state / "files", self.state)):
+            with safe_files.open_folder(folder, state_dir, create=True):
                 pass
         for folder in (self.state, files.parent, files):
             self.hand_over(folder)
@@ -224,7 +224,7 @@ class Program:
         declared = (file for file in self.params.files.values() if isinstance(file, process_params.File))
         if any(file.owner is not None or int(file.mode, 8) & 0o077 for file in declared):
             root = pathlib.Path(self.context.server_directory)
-            accounts.open_path(files or self.files.directory, root, self._home)
+            accounts.open_path(files or self.files.directory, root, self._base_directory)
 
     def enforce_limits(self) -> None:
         """Set the limits of the program's cgroup. Call this before each run. Raises `RoleRefusedError` if a limit
@@ -244,7 +244,9 @@ class Program:
 
     def hand_over(self, folder: pathlib.Path) -> None:
         """Make the program's user the owner of a directory. Raises the same errors as `accounts.hand_over`."""
-        accounts.hand_over(folder, pathlib.Path(self.context.server_directory), self.account, self._home)
+        accounts.hand_over(
+            folder, pathlib.Path(self.context.server_directory), self.account, self._base_directory
+        )
 
     def _bounds(self) -> effects.Bounds:
         params, account = self.params, self.account

@@ -30,12 +30,12 @@ class SecretFiles(program_files.Files):
         self._role, self._server_directory = role, server_directory
 
     @functools.cached_property
-    def _home(self) -> pathlib.Path:
+    def _memory_root(self) -> pathlib.Path:
         return memory_directory.find(self._server_directory) / self._role
 
     @functools.cached_property
     def _memory(self) -> program_files.Files:
-        return program_files.Files(self._home, "current")
+        return program_files.Files(self._memory_root, "current")
 
     def path_of(self, key: str, trial: pathlib.Path | None = None) -> pathlib.Path:
         """Return the path of the file that holds the secret `key`. If `trial` names the temporary directory of a
@@ -77,7 +77,7 @@ class SecretFiles(program_files.Files):
         return self._memory.directory if trial is None else self._memory.directory.with_name(trial.name)
 
     def _make(self, directory: pathlib.Path) -> None:
-        for path in (self._home.parent, self._home, directory.parent, directory):
+        for path in (self._memory_root.parent, self._memory_root, directory.parent, directory):
             memory_directory.make(path)
         if directory.is_relative_to(self._server_directory):
             accounts.open_path(directory, self._server_directory)

@@ -36,10 +36,10 @@ _LAST_READS = 64  # after the processes have exited, at most the content of a pi
 
 def as_user(account: accounts.Account, variables: dict[str, str]) -> effects.Command:
     """Return the environment, directory and bounds of a command that runs as the `exec` user."""
-    home = account.home if pathlib.Path(account.home).is_dir() else "/"
-    environment = {**fork_protocol.ENVIRONMENT, "HOME": home, "USER": account.name, "LOGNAME": account.name}
+    worker = account.home if pathlib.Path(account.home).is_dir() else "/"
+    environment = {**fork_protocol.ENVIRONMENT, "HOME": worker, "USER": account.name, "LOGNAME": account.name}
     bounds = effects.Bounds(account.user, account.group, account.groups, umask=0o022)
-    return effects.Command((), environment | variables, home, "", bounds)
+    return effects.Command((), environment | variables, worker, "", bounds)
 
 
 def _shell_of(user: int) -> str:

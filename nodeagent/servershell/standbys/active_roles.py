@@ -37,7 +37,7 @@ _WORDS = {
 }
 
 
-class Home(msgspec.Struct, frozen=True):
+class WorkerSummary(msgspec.Struct, frozen=True):
     """A summary of one worker process: its name, its roles and whether it is stopped."""
 
     name: names.NodeName
@@ -83,10 +83,10 @@ def storage(
     )
 
 
-def homes(nodes: Iterable[node.Node]) -> tuple[Home, ...]:
+def summarize_workers(nodes: Iterable[node.Node]) -> tuple[WorkerSummary, ...]:
     """Return the name and roles of each worker process, and whether the process is stopped."""
     return tuple(
-        Home(
+        WorkerSummary(
             worker.name, tuple(one.identity for one in planned), worker.process.state is machine.State.STOPPED
         )
         for worker in nodes
@@ -95,7 +95,7 @@ def homes(nodes: Iterable[node.Node]) -> tuple[Home, ...]:
 
 
 def carry_out(
-    layout: settings.Layout, present: Sequence[Home], decisions: activity.Decisions
+    layout: settings.Layout, present: Sequence[WorkerSummary], decisions: activity.Decisions
 ) -> activity.Answer:
     """Apply the decisions of a release 0.2.0 coordinator, which chooses the active instances itself instead of
     holding a vote. Return the states of the affected instances.
@@ -134,7 +134,7 @@ def follow(layout: settings.Layout, active: Iterable[activity.Active], *, comple
     return True
 
 
-def write(layout: settings.Layout, present: Sequence[Home], order: voting.Order) -> bool:
+def write(layout: settings.Layout, present: Sequence[WorkerSummary], order: voting.Order) -> bool:
     """Write the file (grant) that tells an instance to switch to the mode in `order`. Return False if the write
     fails, in which case the instance may still follow an older grant.
     """
@@ -168,7 +168,7 @@ def can_write(layout: settings.Layout) -> bool:
     return True
 
 
-def withdraw(layout: settings.Layout, present: Sequence[Home], role: names.RoleName) -> None:
+def withdraw(layout: settings.Layout, present: Sequence[WorkerSummary], role: names.RoleName) -> None:
     """Delete the file (grant) that sets a role's failover mode, so that the role runs as an ordinary program. Call
     this function when the role no longer has standbys.
     """
@@ -177,7 +177,7 @@ def withdraw(layout: settings.Layout, present: Sequence[Home], role: names.RoleN
             (folder / active_state.FOLDER / f"{role}.grant").unlink()
 
 
-def has_grant(layout: settings.Layout, present: Sequence[Home], role: names.RoleName) -> bool:
+def has_grant(layout: settings.Layout, present: Sequence[WorkerSummary], role: names.RoleName) -> bool:
     """Return whether a role has received a failover mode that has not been withdrawn."""
     return any(
         (one / active_state.FOLDER / f"{role}.grant").exists() for one in _folders(layout, present, role)
@@ -186,7 +186,7 @@ def has_grant(layout: settings.Layout, present: Sequence[Home], role: names.Role
 
 def state(
     layout: settings.Layout,
-    present: Sequence[Home],
+    present: Sequence[WorkerSummary],
     role: names.RoleName,
     directory: Storage | str | None = None,
     due: Callable[[activity.InstanceReport], standby.Marker | None] | None = None,
@@ -214,7 +214,7 @@ def state(
         if reported.directory is not None:
             kept = replace(kept, directory=reported.directory, data_directory=reported.data_directory or "")
     else:
-        may_run = any(not home.stopped and (role in home.roles or not home.roles) for home in present)
+        may_run = any(not worker.stopped and (role in worker.roles or not worker.roles) for worker in present)
         instance_report = activity.InstanceReport(role, activity.UNKNOWN if may_run else activity.STOPPED)
         if (stop := instance_data.read_stop(folder)) is not None:
             instance_report = replace(
@@ -282,5 +282,7 @@ def _marked(
     return instance_report if marker is None else replace(instance_report, marker=marker)
 
 
-def _folders(layout: settings.Layout, present: Sequence[Home], role: names.RoleName) -> list[pathlib.Path]:
-    return [active_state.path_in(layout.nodes, home.name) for home in present if role in home.roles]
+def _folders(
+    layout: settings.Layout, present: Sequence[WorkerSummary], role: names.RoleName
+) -> list[pathlib.Path]:
+    return [active_state.path_in(layout.nodes, worker.name) for worker in present if role in worker.roles]

@@ -65,7 +65,7 @@ class Failover:
     """
 
     def __init__(self, layout: settings.Layout, machine: core.Shell, env: driver.DriverEnv, run: int) -> None:
-        self.votes = votes.Votes(layout, machine.me.server_id, run, self._homes)
+        self.votes = votes.Votes(layout, machine.me.server_id, run, self._worker_summaries)
         machine.revisions.records = self.votes.agreed_records
         machine.groups = self._groups
         self._layout, self._machine, self._env = layout, machine, env
@@ -233,8 +233,8 @@ class Failover:
             raise errors.IdentityError(seniority.REJECTED)
         self._senders[server] = claim, now
 
-    def _homes(self) -> tuple[active_roles.Home, ...]:
-        return active_roles.homes(self._machine.nodes.values())
+    def _worker_summaries(self) -> tuple[active_roles.WorkerSummary, ...]:
+        return active_roles.summarize_workers(self._machine.nodes.values())
 
     def _own_roles(self) -> tuple[expansion.PlacedRole, ...]:
         own, expanded = self._machine.admission, self._machine.expanded
@@ -244,7 +244,7 @@ class Failover:
         for placed in self._own_roles() if self.votes.released else ():
             if placed.identity in self.votes.released and not placed.lease:
                 self.votes.released.discard(placed.identity)
-                active_roles.withdraw(self._layout, self._homes(), placed.identity)
+                active_roles.withdraw(self._layout, self._worker_summaries(), placed.identity)
 
     # --- connections to other servers -------------------------------------------------------------------------------
 

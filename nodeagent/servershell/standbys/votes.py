@@ -79,7 +79,7 @@ class Votes:
         layout: settings.Layout,
         server_id: names.ServerId,
         run: int,
-        homes: Callable[[], Sequence[active_roles.Home]],
+        homes: Callable[[], Sequence[active_roles.WorkerSummary]],
     ) -> None:
         self.intents: dict[str, succession.Intent] = {}
         self.released: set[names.RoleName] = set()
@@ -93,7 +93,7 @@ class Votes:
         self.is_leaving = False
         """Whether the server is stopping."""
         self.is_mode_0_5 = False
-        self._layout, self._run, self._homes = layout, run, homes
+        self._layout, self._run, self._worker_summaries = layout, run, homes
         self._stored = _load(layout)
         if self._stored.server_id != server_id:  # the machine has joined again, possibly another system
             self._stored = Stored(server_id=server_id)
@@ -161,7 +161,7 @@ class Votes:
             if revision is None or standby_group is None or (known is not None and known.record.instances):
                 continue
             roles = [one.role for one in standby_group.instances if one.server == revision.server]
-            if any(active_roles.has_grant(self._layout, self._homes(), role) for role in roles):
+            if any(active_roles.has_grant(self._layout, self._worker_summaries(), role) for role in roles):
                 continue  # another set, or a coordinator of release 0.2.0, still controls the instance
             if revision.server != self._server:
                 self._server, self.participants, known = revision.server, {}, None
@@ -220,7 +220,10 @@ class Votes:
             if not await self._store():
                 obeyed = tuple(replace(decision, mode="") for decision in obeyed)
             return await anyio.to_thread.run_sync(
-                active_roles.carry_out, self._layout, self._homes(), replace(decisions, roles=obeyed)
+                active_roles.carry_out,
+                self._layout,
+                self._worker_summaries(),
+                replace(decisions, roles=obeyed),
             )
 
     def _filter_decision(self, decision: activity.Decision) -> activity.Decision:
@@ -259,7 +262,10 @@ class Votes:
             self.released, self._roles = (self.released | self._roles) - local, local
             if not await self._store():
                 return
-            homes, known = self._homes(), {name: one[0].states(now) for name, one in work.items()}
+            workers, known = (
+                self._worker_summaries(),
+                {name: one[0].states(now) for name, one in work.items()},
+            )
 
             def write() -> dict[str, tuple[activity.InstanceReport, ...]]:
                 # A holder whose lease has expired has no grant to write, but must not ask for a lease again.
@@ -268,12 +274,12 @@ class Votes:
                 )
                 return {
                     name: tuple(
-                        self._state(homes, record, one, known[name])
+                        self._state(workers, record, one, known[name])
                         for one in record.instances
                         if one.server == participant.me
                     )
                     for name, (participant, orders, record) in work.items()
-                    if all(active_roles.write(self._layout, homes, order) for order in orders.items)
+                    if all(active_roles.write(self._layout, workers, order) for order in orders.items)
                     and name not in blocked
                 }
 
@@ -303,7 +309,7 @@ class Votes:
 
     def _state(
         self,
-        homes: Sequence[active_roles.Home],
+        workers: Sequence[active_roles.WorkerSummary],
         record: records.Record,
         instance: standby.Instance,
         known: Mapping[standby.Instance, activity.InstanceReport],
@@ -327,7 +333,7 @@ class Votes:
             expects_files=comparison.expects_files(record, instance, known),
             is_mode_0_5=self.is_mode_0_5,
         )
-        return described(active_roles.state(self._layout, homes, instance.role, storage, due))
+        return described(active_roles.state(self._layout, workers, instance.role, storage, due))
 
     @property
     def held(self) -> list[str]:

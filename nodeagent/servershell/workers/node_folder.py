@@ -226,9 +226,9 @@ def remove_program_links(nodes: pathlib.Path) -> None:
                 path.unlink()
 
 
-def _is_handed_over(home: pathlib.Path) -> bool:
+def _is_handed_over(state_dir: pathlib.Path) -> bool:
     """Return whether a state directory belongs to a program's own user."""
-    return home.is_dir() and safe_files.is_program_user(home.stat().st_uid)
+    return state_dir.is_dir() and safe_files.is_program_user(state_dir.stat().st_uid)
 
 
 def _link(directory: pathlib.Path, state: pathlib.Path) -> None:
@@ -270,10 +270,10 @@ def _move_files(directory: pathlib.Path, state: pathlib.Path, role: str) -> None
     """Move a role's `files` directory from a worker process's folder to the role's state directory. Files that the
     program has created in that directory are moved too.
     """
-    source, home, record = directory / FILES / role, state / role, f".{role}.json"
+    source, state_dir, record = directory / FILES / role, state / role, f".{role}.json"
     with (
-        safe_files.open_folder(home / FILES, home) as parent,
-        safe_files.open_folder(home / FILES / role, home, create=True) as target,
+        safe_files.open_folder(state_dir / FILES, state_dir) as parent,
+        safe_files.open_folder(state_dir / FILES / role, state_dir, create=True) as target,
     ):
         former, listed = file_records.read(parent, record), _listed_files(directory, role)
         for path in sorted(source.iterdir()):

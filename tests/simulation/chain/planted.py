@@ -363,7 +363,7 @@ def restore_keeps_an_unconfirmed_change():
 
 @bug(stored("backup_in_the_middle_of_a_rotation"))
 def backup_from_a_rotation_cannot_be_restored():
-    replace(server_state, "with_current_certificate", lambda home, *_given: home)
+    replace(server_state, "with_current_certificate", lambda directory, *_given: directory)
 
 
 @bug(stored("transfers_share_the_bandwidth_of_a_site"))

@@ -17,7 +17,7 @@ from nodeagent.supervision import active_state
 from nodeagent.supervision.active_state import Grant, Mode, State
 
 REDIS, NODE, ID = names.RoleName("redis1"), names.NodeName("redis1@10.2.0.11"), names.ServerId("id")
-HOME = active_roles.Home(NODE, (REDIS,), stopped=False)
+WORKER = active_roles.WorkerSummary(NODE, (REDIS,), stopped=False)
 CONTENDS = process_params.ProcessParams(command=("a",), standby=("b",), lease="30s")
 
 
@@ -39,19 +39,19 @@ def wanted(
 
 def carry_out_decision(
     nodes: pathlib.Path,
-    *homes: active_roles.Home,
+    *workers: active_roles.WorkerSummary,
     mode: str = "",
     contact_s: float = 0.0,
     lease_s: float = 0.0,
 ) -> protocol.InstanceReport:
     decision = protocol.Decision(REDIS, mode, "10.2.0.12", lease_s)
     decisions = protocol.Decisions(ID, 1, orders.Number(), contact_s, (decision,))
-    (answer,) = active_roles.carry_out(settings.Layout(nodes.parent), homes, decisions).roles
+    (answer,) = active_roles.carry_out(settings.Layout(nodes.parent), workers, decisions).roles
     return answer
 
 
 def test_a_decision_is_written_and_the_state_of_a_running_worker_is_reported(nodes: pathlib.Path) -> None:
-    assert carry_out_decision(nodes, HOME, mode="standby").mode == protocol.UNKNOWN, (
+    assert carry_out_decision(nodes, WORKER, mode="standby").mode == protocol.UNKNOWN, (
         "it runs, and has said nothing"
     )
     assert active_state.read_grant(nodes / NODE, REDIS) == Grant(
@@ -60,25 +60,27 @@ def test_a_decision_is_written_and_the_state_of_a_running_worker_is_reported(nod
     own = active_state.own_process()
     for mode, word in (("active", "active"), ("changing", "unknown"), ("stopped", "stopped")):
         active_state.write_state(nodes / NODE, REDIS, State(Mode(mode), own))
-        assert carry_out_decision(nodes, HOME).mode == word
+        assert carry_out_decision(nodes, WORKER).mode == word
     gone = effects.ProcessId(own.pid, own.start_ticks + 1, own.boot_id)
     active_state.write_state(nodes / NODE, REDIS, State(Mode.STOPPED, gone))
-    assert carry_out_decision(nodes, HOME).mode == protocol.UNKNOWN, "another process wrote that"
+    assert carry_out_decision(nodes, WORKER).mode == protocol.UNKNOWN, "another process wrote that"
 
 
 def test_a_role_is_stopped_only_where_no_node_can_run_it(nodes: pathlib.Path) -> None:
-    other = active_roles.Home(names.NodeName("web1@10.2.0.11"), (names.RoleName("web1"),), stopped=False)
-    leaving = active_roles.Home(NODE, (), stopped=False)
+    other = active_roles.WorkerSummary(
+        names.NodeName("web1@10.2.0.11"), (names.RoleName("web1"),), stopped=False
+    )
+    leaving = active_roles.WorkerSummary(NODE, (), stopped=False)
     assert carry_out_decision(nodes).mode == protocol.STOPPED
     assert carry_out_decision(nodes, other).mode == protocol.STOPPED
     assert carry_out_decision(nodes, other, leaving).mode == protocol.UNKNOWN
-    assert carry_out_decision(nodes, msgspec.structs.replace(HOME, stopped=True)).mode == protocol.STOPPED
+    assert carry_out_decision(nodes, msgspec.structs.replace(WORKER, stopped=True)).mode == protocol.STOPPED
 
 
 def test_a_lease_counts_from_the_time_that_the_server_itself_reported(nodes: pathlib.Path) -> None:
-    carry_out_decision(nodes, HOME, mode="active", lease_s=30.0)
+    carry_out_decision(nodes, WORKER, mode="active", lease_s=30.0)
     assert active_state.read_grant(nodes / NODE, REDIS) is None, "nothing was heard from it yet"
-    carry_out_decision(nodes, HOME, mode="active", lease_s=30.0, contact_s=100.0)
+    carry_out_decision(nodes, WORKER, mode="active", lease_s=30.0, contact_s=100.0)
     grant = active_state.read_grant(nodes / NODE, REDIS)
     assert grant is not None
     assert grant.until_s == 130.0
@@ -91,7 +93,7 @@ def test_a_lease_counts_from_the_time_that_the_server_itself_reported(nodes: pat
 def test_a_decision_that_cannot_be_written_leaves_the_state_unknown(nodes: pathlib.Path) -> None:
     (nodes / NODE).write_text("in the way", encoding="utf-8")
     assert (
-        carry_out_decision(nodes, msgspec.structs.replace(HOME, stopped=True), mode="stopped").mode
+        carry_out_decision(nodes, msgspec.structs.replace(WORKER, stopped=True), mode="stopped").mode
         == protocol.UNKNOWN
     )
 

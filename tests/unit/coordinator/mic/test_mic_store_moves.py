@@ -45,11 +45,11 @@ class EndedElsewhere:
 
 
 async def test_a_group_that_another_member_has_ended_has_ended_here_too() -> None:
-    home: Any = types.SimpleNamespace(
+    server_state: Any = types.SimpleNamespace(
         identity=types.SimpleNamespace(cluster="acme", server_id=names.ServerId("s1")), own=None
     )
     layout: Any = None
-    moving = store_move.StoreMove(home, layout, mic_world.Clock())
+    moving = store_move.StoreMove(server_state, layout, mic_world.Clock())
     store: Any = EndedElsewhere()
     moving._store = store
     assert await moving.end_group()

@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 
 from coordinator.domains import login_limits
 
-ATTACKER, HOME = "192.0.2.66", "198.51.100.7"
+ATTACKER, OWNER = "192.0.2.66", "198.51.100.7"
 
 
 def test_one_source_gets_a_few_tries_at_an_account_and_then_one_every_half_minute() -> None:
@@ -21,7 +21,7 @@ def test_one_source_may_not_go_through_all_accounts_either() -> None:
     held = login_limits.Tries()
     through = [account for account in range(100) if held.take(f"a{account}", ATTACKER, 0.0) == 0.0]
     assert len(through) == login_limits.OF_SOURCE.burst
-    assert held.take("bob", HOME, 0.0) == 0.0
+    assert held.take("bob", OWNER, 0.0) == 0.0
 
 
 @settings(max_examples=30)
@@ -34,24 +34,24 @@ def test_whoever_hammers_an_account_from_one_or_two_places_never_keeps_others_ou
         now += pause
         held.take("alice", ATTACKER, now)
         held.take("alice", "192.0.2.67", now)
-        assert login_limits.Tries().take("alice", HOME, now) == 0.0
-    assert held.take("alice", HOME, now) == 0.0
+        assert login_limits.Tries().take("alice", OWNER, now) == 0.0
+    assert held.take("alice", OWNER, now) == 0.0
 
 
 def test_where_the_account_was_entered_before_a_thousand_places_do_not_keep_its_owner_out() -> None:
     held = login_limits.Tries()
-    assert held.take("alice", HOME, 0.0) == 0.0
-    held.entered("alice", HOME, 0.0)
+    assert held.take("alice", OWNER, 0.0) == 0.0
+    held.entered("alice", OWNER, 0.0)
     blocked = [n for n in range(1000) if held.take("alice", f"10.0.{n // 250}.{n % 250}", 1.0)]
     assert len(blocked) > 900
-    assert held.take("alice", HOME, 1.0) == 0.0
+    assert held.take("alice", OWNER, 1.0) == 0.0
 
 
 def test_a_right_password_costs_nothing() -> None:
     held = login_limits.Tries()
     for n in range(200):
-        assert held.take("alice", HOME, 0.0) == 0.0, n
-        held.entered("alice", HOME, 0.0)
+        assert held.take("alice", OWNER, 0.0) == 0.0, n
+        held.entered("alice", OWNER, 0.0)
 
 
 def test_what_is_remembered_is_bounded() -> None:
@@ -105,12 +105,12 @@ def test_a_clock_that_was_set_back_gives_nothing_back_and_nonsense_is_passed_ove
 
 def test_only_what_a_successor_must_know_is_marked() -> None:
     held = login_limits.Tries()
-    held.take("alice", HOME, 0.0)
-    held.entered("alice", HOME, 0.0)
+    held.take("alice", OWNER, 0.0)
+    held.entered("alice", OWNER, 0.0)
     before = held.marks
     for _ in range(10):
-        held.take("alice", HOME, 0.0)
-        held.entered("alice", HOME, 0.0)
+        held.take("alice", OWNER, 0.0)
+        held.entered("alice", OWNER, 0.0)
     assert held.marks == before
     held.take("alice", ATTACKER, 0.0)
     assert held.marks > before

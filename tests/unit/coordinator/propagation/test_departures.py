@@ -68,12 +68,12 @@ def test_a_shop_follows_an_instance_that_its_own_revision_does_not_have():
 
 
 def test_a_move_switches_over_only_once_the_server_of_the_holder_runs_its_revision():
-    def moved(home, other):
+    def moved(server_name, other):
         pair = {
             "templates": {"pg": {"params": {"standby": ["follow"], "synced": ["true"], "standby_on": other}}}
         }
         roles = {"a": ["ic", "shop1"], "b": ["shop2"]}
-        roles[home].append("pg")
+        roles[server_name].append("pg")
         return expansion.expand(
             source_documents.compiled(pair, {"site_templates": {"branch": {"structure": roles}}})
         )

@@ -39,7 +39,7 @@ class Stand:
         raw = self.first.first_trust()
         body = signing.Keyring.trusting(raw, mic_world.CLUSTER).body
         content = mirror.Content(mirror.SignedTrust(raw, body))
-        here = server_state.Home(self.disk, self.own.identity, raw, content, None, self.own)
+        here = server_state.ServerState(self.disk, self.own.identity, raw, content, None, self.own)
         context = self.context()
         link = mic_client.Upstream(here.me(messages.ChildKind.WS, context), content, here.driver_env(context))
         return ws_certificate.Certificate(context, here, link)

@@ -17,7 +17,7 @@ FILES = (authority.TRUST_FILE, authority.ADMISSION_FILE, authority.JOINED_FILE)
 
 
 @pytest.fixture
-def home(tmp_path: pathlib.Path) -> settings.Layout:
+def joined_server(tmp_path: pathlib.Path) -> settings.Layout:
     """A server that has joined, and was started once."""
     keys = authority.create_authority(CLUSTER, WALL)
     parents = (objects.ParentAddress(names.ServerName("c1"), "10.1.0.11", 7401),)
@@ -51,25 +51,25 @@ def mended(layout: settings.Layout) -> ledger.Ledger:
 
 @pytest.mark.parametrize("empty", [*((one,) for one in FILES), FILES], ids=[*FILES, "all"])
 def test_an_emptied_file_is_as_it_was_after_the_next_start(
-    home: settings.Layout, empty: tuple[str, ...]
+    joined_server: settings.Layout, empty: tuple[str, ...]
 ) -> None:
-    before = {name: (home.root / name).read_bytes() for name in FILES}
+    before = {name: (joined_server.root / name).read_bytes() for name in FILES}
     for name in empty:
-        (home.root / name).write_bytes(b"")
-    mended(home)
-    assert {name: (home.root / name).read_bytes() for name in FILES} == before
+        (joined_server.root / name).write_bytes(b"")
+    mended(joined_server)
+    assert {name: (joined_server.root / name).read_bytes() for name in FILES} == before
 
 
 @pytest.mark.parametrize("name", [authority.TRUST_FILE, authority.ADMISSION_FILE])
-def test_a_file_without_a_copy_is_named(home: settings.Layout, name: str) -> None:
-    (home.root / name).write_bytes(b"")
-    for one in home.ledger.glob("*"):
+def test_a_file_without_a_copy_is_named(joined_server: settings.Layout, name: str) -> None:
+    (joined_server.root / name).write_bytes(b"")
+    for one in joined_server.ledger.glob("*"):
         if one.is_file():
             one.write_bytes(b"")
     with pytest.raises(errors.DamagedError, match=name):
-        mended(home)
+        mended(joined_server)
 
 
-def test_a_lost_ledger_is_begun_anew_from_the_identity(home: settings.Layout) -> None:
-    (home.ledger / ledger.HEAD).write_bytes(b"")
-    assert len(mended(home).load().objects) == 2
+def test_a_lost_ledger_is_begun_anew_from_the_identity(joined_server: settings.Layout) -> None:
+    (joined_server.ledger / ledger.HEAD).write_bytes(b"")
+    assert len(mended(joined_server).load().objects) == 2

@@ -194,7 +194,7 @@ def test_the_last_report_of_an_instance_does_not_describe_the_same_role_without_
     layout = Instance(tmp_path).layout
     stopped = active_state.State(Mode.STOPPED, active_state.own_process())
     active_state.write_state(layout.nodes / "node", "r1", stopped)
-    running = [active_roles.Home("node", ("r1",), stopped=False)]
+    running = [active_roles.WorkerSummary("node", ("r1",), stopped=False)]
     assert active_roles.state(layout, running, "r1", active_roles.Storage(is_plain=is_plain)).mode == mode
 
 

@@ -31,7 +31,9 @@ def server(root: pathlib.Path, server_id: str = "id2", run: int = 1) -> votes.Vo
     """The agent of n2."""
     layout = settings.Layout(root)
     layout.nodes.mkdir(exist_ok=True)
-    return votes.Votes(layout, server_id, run, lambda: [active_roles.Home("node", ("r2",), stopped=True)])
+    return votes.Votes(
+        layout, server_id, run, lambda: [active_roles.WorkerSummary("node", ("r2",), stopped=True)]
+    )
 
 
 def report(record: records.Record = RECORD, **vote) -> records.Report:

@@ -25,8 +25,8 @@ class Server:
         self.host = renewals.Channel(root, self.node)
 
     def grant(self, until_s, mode="active"):
-        homes = [active_roles.Home("node", ("db",), stopped=False)]
-        assert active_roles.write(self.layout, homes, voting.Order("db", mode, "", until_s, 7))
+        workers = [active_roles.WorkerSummary("node", ("db",), stopped=False)]
+        assert active_roles.write(self.layout, workers, voting.Order("db", mode, "", until_s, 7))
 
     def report(self, mode, synced_s=0.0):
         self.host.write_state("db", State(mode, active_state.own_process(), synced_s))
