@@ -137,6 +137,7 @@ BY_MODULE: dict[str, str] = {
     "nodeagent.servershell.downloads.imported_bundle": "Imported.courier=bundle_forwarder",
     "nodeagent.servershell.events": "PeersAsked=PeersResponded",
     "nodeagent.servershell.idle_jobs": "LOOK_S=POLL_INTERVAL_S",
+    "nodeagent.servershell.local.local_view": "Outlook=LocalView",
     "nodeagent.servershell.local.view_socket": "Asked=LocalRequest Look=ViewSource",
     "nodeagent.servershell.monitoring.own_metrics": "look=measure",
     "nodeagent.servershell.requests.programs": "LOOK_S=POLL_INTERVAL_S",

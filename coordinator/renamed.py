@@ -187,6 +187,7 @@ MODULES = {
     "coordinator.mic.migration.ways_in": "coordinator.mic.migration.admin_endpoints",
     "coordinator.mic.newer_sites": "coordinator.mic.recovery.newer_sites",
     "coordinator.mic.programs.succession": "coordinator.propagation.failover.succession",
+    "coordinator.mic.restarts.outlook": "coordinator.mic.restarts.restart_status",
     "coordinator.mic.rollout.announcement": "coordinator.mic.rollout.transaction",
     "coordinator.mic.rollout.judge": "coordinator.mic.rollout.decide",
     "coordinator.mic.rollout.staging": "coordinator.mic.rollout.strategy",

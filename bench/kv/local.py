@@ -20,13 +20,13 @@ EVENT_TIMEOUT_S = 60.0
 _ROLES = 10
 
 
-def view(revision: int) -> local_view.Outlook:
+def view(revision: int) -> local_view.LocalView:
     """Return a sample of the configuration that a server shows to local programs, with ten roles."""
     roles = {
         names.RoleName(f"web{number}"): local_view.SeenRole("process", f"web{number}@n1", "10.2.0.11", {"command": ["/bin/true"]})
         for number in range(_ROLES)
     }  # fmt: skip
-    return local_view.Outlook(1, revision, f"{revision:064x}", "n1", "north", "placed", "10.2.0.11", roles)
+    return local_view.LocalView(1, revision, f"{revision:064x}", "n1", "north", "placed", "10.2.0.11", roles)
 
 
 async def measure(watchers: int, changes: int) -> list[measures.Measure]:

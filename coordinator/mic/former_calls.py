@@ -15,7 +15,7 @@ from coordinator.config.changes import diff
 from coordinator.config.rules import change_rules
 from coordinator.mic.config import document_source, plan
 from coordinator.mic.request import context
-from coordinator.mic.restarts import outlook, pending
+from coordinator.mic.restarts import pending, restart_status
 from coordinator.mic.rollout import conditions, situation
 from coordinator.mic.rollout import policy as policies
 from coordinator.mic.rollout import turns as gate
@@ -134,7 +134,7 @@ def named(ctx: context.RequestContext, servers: Collection[names.ServerId]) -> s
 
 def opening(ctx: context.RequestContext) -> Iterator[str]:
     """Yield a line with the servers that `--now` would restart, if any server waits for a window."""
-    if waiting := outlook.waiting_for_windows(ctx):
+    if waiting := restart_status.waiting_for_windows(ctx):
         yield f"with --now, the servers that wait for the maintenance window restart now, in turn: {named(ctx, waiting)}"
 
 
@@ -148,7 +148,7 @@ def urgent(ctx: context.RequestContext, servers: Collection[names.ServerId]) -> 
         record = ctx.state.records.get(revision)
         message = f" ({record.message})" if record is not None and record.message else ""
         yield f"these servers take along the changes that they owe up to revision {revision}{message}: {carriers}"
-    if others := len(set(outlook.waiting_for_windows(ctx)).difference(servers)):
+    if others := len(set(restart_status.waiting_for_windows(ctx)).difference(servers)):
         yield f"the maintenance window stays in force for {wording.count(others, 'other server')}"
     if (running := ctx.state.latest_rollout.in_progress) is not None and not running.activated:
         yield f"the staged rollout of revision {running.version.revision} continues under a new number, and includes this change"

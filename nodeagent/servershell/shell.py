@@ -175,7 +175,7 @@ class ServerShell:
         self._node_boots = boot * _BOOTS_PER_START
         self._keys = local_keys.LocalKeys(place.layout, self.machine, place.ground)
         self._writes = local_writes.LocalWrites(place.layout, self.machine, place.ground)
-        self._window = view_socket.Window(self._outlook, self._keys, self._writes)
+        self._window = view_socket.Window(self._local_view, self._keys, self._writes)
         self._programs = programs.Programs(place.layout, lambda: self.machine.nodes)
         self._jobs = job_requests.JobRequests(place.layout.root, self.machine, self._clock)
         terms = exec_requests.AcceptedTerms(self.machine)
@@ -323,7 +323,7 @@ class ServerShell:
         identity = own.identity if isinstance(own, credentials.Credentials) else self._place.identity
         return enrollment.Shown(identity, self.machine.content.trust.content.roots)
 
-    def _outlook(self) -> tuple[local_view.Outlook, bytes]:
+    def _local_view(self) -> tuple[local_view.LocalView, bytes]:
         """Return the configuration as local programs see it: this server's view, and the whole document."""
         content = self.machine.running.content
         body = self.machine.intake.bodies.get(content.digest) if content.target is not None else None

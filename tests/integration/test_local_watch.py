@@ -24,12 +24,12 @@ pytestmark = [pytest.mark.anyio, pytest.mark.integration]
 EXAMPLE = pathlib.Path(__file__).parents[2] / "examples" / "local_watch.py"
 
 
-def view(revision: int, **roles: str) -> local_view.Outlook:
+def view(revision: int, **roles: str) -> local_view.LocalView:
     seen = {
         names.RoleName(name): local_view.SeenRole(kind, f"{name}@n1", "10.2.0.11", {})
         for name, kind in roles.items()
     }
-    return local_view.Outlook(1, revision, f"{revision:064x}", "n1", "north", "placed", "10.2.0.11", seen)
+    return local_view.LocalView(1, revision, f"{revision:064x}", "n1", "north", "placed", "10.2.0.11", seen)
 
 
 class Server:
@@ -41,7 +41,7 @@ class Server:
         self.document = b'{"schema":"tiercast/1"}'
         self.window = view_socket.Window(lambda: (self.now, self.document))
 
-    def accept(self, now: local_view.Outlook) -> None:
+    def accept(self, now: local_view.LocalView) -> None:
         self.now = now
         self.window.notify()
 

@@ -9,7 +9,7 @@ import pytest
 from playwright.async_api import expect
 
 from coordinator.apitypes import base, kv, secrets
-from coordinator.mic.restarts import outlook
+from coordinator.mic.restarts import restart_status
 from tests.support import browser, mic_world, simulated_chain
 
 pytestmark = [
@@ -197,7 +197,7 @@ async def test_a_hotfix_and_its_rollback_leave_the_other_branches_waiting(anyio_
         await page.keyboard.press("Enter")
         await mic_world.until(lambda: state().version.revision == number + 2)
         targets = chain.mic.ctx.master.convergence.targets
-        assert {targets[server].site for server in outlook.waiting_for_windows(chain.mic.ctx)} == {
+        assert {targets[server].site for server in restart_status.waiting_for_windows(chain.mic.ctx)} == {
             "b001",
             "b003",
         }

@@ -357,7 +357,7 @@ _JSON: dict[str, Any] = {
     "fingerprint of a data directory": instance_data.Fingerprint,
 }
 _RESPONSES: dict[str, Any] = {
-    "view": local_view.Outlook,
+    "view": local_view.LocalView,
     "view socket error": view_socket.Refused,
     "server status": server_status.Status,
 }

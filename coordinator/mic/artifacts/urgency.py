@@ -7,7 +7,7 @@ from coordinator.artifacts import admission
 from coordinator.config import maintenance_windows, rollout_settings
 from coordinator.mic.artifacts import site_access
 from coordinator.mic.request import context
-from coordinator.mic.restarts import outlook, pending
+from coordinator.mic.restarts import pending, restart_status
 from coordinator.mic.state import rollout_record
 from coordinator.propagation.protocol import objects, restarts
 
@@ -68,7 +68,7 @@ def _opening(
     ctx: context.RequestContext, site: names.SiteName, owed: objects.Conditions, now: float
 ) -> float:
     """Return the Unix time from which a site may restart under these conditions, or 0 if it may do so now."""
-    start = max(now, outlook.frozen_until(ctx, owed, site))
+    start = max(now, restart_status.frozen_until(ctx, owed, site))
     if owed.period:
         window, zone = (
             maintenance_windows.Window.parse(owed.period),

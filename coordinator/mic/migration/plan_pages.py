@@ -10,7 +10,7 @@ from coordinator.config.migration import steps
 from coordinator.mic.config import plan
 from coordinator.mic.migration import outdated
 from coordinator.mic.request import context
-from coordinator.mic.restarts import outlook
+from coordinator.mic.restarts import restart_status
 
 
 async def page(
@@ -44,7 +44,7 @@ async def with_steps(
     if opens_windows:
         view = ctx.master.convergence
         starting = {
-            view.targets[one].name for one in outlook.waiting_for_windows(ctx) if view.facts[one].links
+            view.targets[one].name for one in restart_status.waiting_for_windows(ctx) if view.facts[one].links
         }
         listed = tuple(
             msgspec.structs.replace(

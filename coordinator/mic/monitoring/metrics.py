@@ -17,7 +17,7 @@ from coordinator.mic.problems import tracking
 from coordinator.mic.programs import places
 from coordinator.mic.request import context, health, server_requests
 from coordinator.mic.request import rollout as request_rollout
-from coordinator.mic.restarts import outlook
+from coordinator.mic.restarts import restart_status
 from coordinator.mic.rollout import overview
 from coordinator.mic.servers import unplaced
 from coordinator.mic.state import failover, server_counts
@@ -268,7 +268,7 @@ def _of_rollout(ctx: context.RequestContext) -> Iterator[measurements.Family]:
     states: dict[str, float] = {str(one): one == current.state for one in convergence.RolloutState}
     yield _values("rollout_state", "1 for the state of the active revision's rollout", "state", states)
     text = "1 if the remaining servers only wait for their maintenance window or for a thaw"
-    yield _value("rollout_waiting_for_window", text, outlook.only_windows_remain(ctx))
+    yield _value("rollout_waiting_for_window", text, restart_status.only_windows_remain(ctx))
     text = "Time from the activation to the last ack, or until now"
     yield _value("rollout_duration_seconds", text, request_rollout.elapsed_s(ctx, rollout))
     numbers: dict[str, float] = {

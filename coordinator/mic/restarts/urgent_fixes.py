@@ -11,7 +11,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from coordinator import limits, names
 from coordinator.apitypes import problems
 from coordinator.mic.request import context, tracks
-from coordinator.mic.restarts import outlook, pending
+from coordinator.mic.restarts import pending, restart_status
 from coordinator.mic.state import state as mic_state
 from coordinator.propagation.protocol import effective, objects, restarts
 
@@ -80,7 +80,7 @@ def to_offer(ctx: context.RequestContext) -> tuple[int, frozenset[names.ServerId
         if revision in state.records
         and view.facts[server].links
         and not view.keeps_newer(server)
-        and not outlook.frozen_until(ctx, objects.Conditions(), view.targets[server].site)
+        and not restart_status.frozen_until(ctx, objects.Conditions(), view.targets[server].site)
     }
     current, _ = offered(state.content.target.content)
     revision = current if current in due.values() else max(due.values(), default=0)

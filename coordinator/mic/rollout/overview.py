@@ -19,7 +19,7 @@ from coordinator.config import (
     rollout_settings,
 )
 from coordinator.mic.request import context, health, tracks
-from coordinator.mic.restarts import outlook, pending
+from coordinator.mic.restarts import pending, restart_status
 from coordinator.mic.rollout import release_views
 from coordinator.propagation import role_states
 from coordinator.propagation.protocol import by_application, messages
@@ -163,7 +163,7 @@ class _Application:
         facts = self._ctx.master.convergence.facts
         yield "restart" if all(facts[server].links for server in servers) else "connection", 0.0
         for restart in restarts:
-            if until := outlook.frozen_until(view, restart.conditions, site):
+            if until := restart_status.frozen_until(view, restart.conditions, site):
                 yield "freeze", until
             if period := restart.conditions.period:
                 window, zone = (

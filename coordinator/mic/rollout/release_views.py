@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from coordinator import names
 from coordinator.apitypes import stages
 from coordinator.mic.request import context, health, tracks
-from coordinator.mic.restarts import outlook, pending
+from coordinator.mic.restarts import pending, restart_status
 from coordinator.mic.rollout import decide, faults, scopes
 from coordinator.mic.state import records
 from coordinator.mic.state.rollout_record import Record
@@ -181,7 +181,7 @@ def _wait(ctx: context.RequestContext, server: names.ServerId) -> str:
     ack, restart = ctx.master.convergence.facts[server].ack, pending.restart_of(ctx, server)
     if ack is None or restart is None or restarts.awaited_revision(ack) != restart.revision:
         return stages.RUNNING
-    if outlook.frozen_until(ctx, restart.conditions, ctx.master.convergence.targets[server].site):
+    if restart_status.frozen_until(ctx, restart.conditions, ctx.master.convergence.targets[server].site):
         return stages.FROZEN
     if restart.conditions.period and ack.code == messages.WINDOW_CLOSED:
         return stages.SCHEDULED

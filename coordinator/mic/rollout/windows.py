@@ -18,7 +18,7 @@ from coordinator.config import (
 )
 from coordinator.config.changes import application_changes, diff
 from coordinator.mic.request import context
-from coordinator.mic.restarts import outlook, pending
+from coordinator.mic.restarts import pending, restart_status
 from coordinator.mic.rollout import policy, request
 from coordinator.mic.state import failover
 from coordinator.propagation import convergence
@@ -63,7 +63,7 @@ def left_over(ctx: context.RequestContext) -> dict[names.ServerId, tuple[str, ..
         server: restarts.get(server, ())
         for server, restart in pending.owing(ctx).items()
         if view.defers(server)
-        and not outlook.frozen_until(ctx, restart.conditions, view.targets[server].site)
+        and not restart_status.frozen_until(ctx, restart.conditions, view.targets[server].site)
     }
 
 
@@ -84,7 +84,8 @@ def is_scheduled(ctx: context.RequestContext) -> bool:
     ):
         return False
     return any(
-        restart.conditions.period or outlook.frozen_until(ctx, restart.conditions, view.targets[server].site)
+        restart.conditions.period
+        or restart_status.frozen_until(ctx, restart.conditions, view.targets[server].site)
         for server, restart in pending.owing(ctx).items()
     )
 

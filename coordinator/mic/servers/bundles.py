@@ -13,7 +13,7 @@ from coordinator import errors, limits, names
 from coordinator.apitypes import bundles as api
 from coordinator.config import artifact_references, core_params, findings, release_labels
 from coordinator.mic.request import context
-from coordinator.mic.restarts import outlook
+from coordinator.mic.restarts import restart_status
 from coordinator.mic.servers import bundle_secrets
 from coordinator.mic.state import keys
 from coordinator.propagation import bundles
@@ -75,8 +75,11 @@ async def create(
         detail = f"created a bundle of revision {content.version.revision} for the site {site}"
         await ctx.commit(context.Change((), ctx.state, caller=caller, detail=detail))
     artifacts = tuple(sorted(bundle.artifacts.values()))
-    servers, owes = tuple(sorted(members.values())), outlook.of_servers(ctx, members, is_delivered=True)
-    has_window = not members.keys().isdisjoint(outlook.waiting_for_windows(ctx))
+    servers, owes = (
+        tuple(sorted(members.values())),
+        restart_status.of_servers(ctx, members, is_delivered=True),
+    )
+    has_window = not members.keys().isdisjoint(restart_status.waiting_for_windows(ctx))
     return api.BundleView(
         site, content.version, servers, signed, artifacts, tuple(warnings), owes, has_window
     )

@@ -11,7 +11,7 @@ from coordinator.config.rules import versions
 from coordinator.domains import accounts
 from coordinator.mic.config import kept_source, plan
 from coordinator.mic.request import context
-from coordinator.mic.restarts import outlook
+from coordinator.mic.restarts import restart_status
 from coordinator.mic.rollout import guards
 from coordinator.mic.state import failover
 from coordinator.propagation import convergence
@@ -44,7 +44,7 @@ async def check(
         obstacles.append(Obstacle("standby", message, "run `tiercast status` to see why"))
     warnings = [warning async for warning in _ignored(ctx, protocol)]
     view = ctx.master.convergence
-    if offline := [one for one in outlook.waiting_for_windows(ctx) if not view.facts[one].links]:
+    if offline := [one for one in restart_status.waiting_for_windows(ctx) if not view.facts[one].links]:
         listed = wording.listing(sorted(view.targets[one].name for one in offline))
         warnings.append(
             f"these offline servers wait for a maintenance window, and may restart outside it: {listed}"

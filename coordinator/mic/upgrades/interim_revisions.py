@@ -12,7 +12,7 @@ from coordinator.config import maintenance_windows, model, release_labels, rollo
 from coordinator.config.artifact_references import Reference
 from coordinator.mic.config import kept_source, plan
 from coordinator.mic.request import context, server_requests
-from coordinator.mic.restarts import outlook, pending
+from coordinator.mic.restarts import pending, restart_status
 from coordinator.propagation import interim, operations, site_reader
 from coordinator.propagation.protocol import messages, objects, restarts, server_status
 
@@ -122,7 +122,7 @@ def _awaited(ctx: context.RequestContext, server: names.ServerId) -> str:
     if restart is None:
         return ""
     owed, target = restart.conditions, ctx.state.content.target
-    if outlook.frozen_until(ctx, owed, site):
+    if restart_status.frozen_until(ctx, owed, site):
         return "after the freeze"
     if owed.period:
         window = maintenance_windows.Window.parse(owed.period)

@@ -8,7 +8,7 @@ from coordinator.apitypes import views
 from coordinator.config import maintenance_windows, model, rollout_settings
 from coordinator.mic.artifacts import usage
 from coordinator.mic.request import context
-from coordinator.mic.restarts import outlook
+from coordinator.mic.restarts import restart_status
 from coordinator.mic.views import status
 
 
@@ -20,7 +20,9 @@ async def of(ctx: context.RequestContext, sites: Collection[str]) -> dict[str, v
     document, wall = ctx.state.document, ctx.clock.wall()
     details = {
         str(site): views.SiteDetails(
-            tuple(usage.versions(uses[site])), window(document, site, wall), outlook.of_servers(ctx, servers)
+            tuple(usage.versions(uses[site])),
+            window(document, site, wall),
+            restart_status.of_servers(ctx, servers),
         )
         for site, servers in status.by_site(ctx).items()
         if site in sites

@@ -21,7 +21,7 @@ from coordinator.mic.outbox import backlogs, untaken
 from coordinator.mic.problems import tracking
 from coordinator.mic.request import context, health, long_poll, other_names, server_requests, tracks
 from coordinator.mic.request import rollout as request_rollout
-from coordinator.mic.restarts import outlook, pending
+from coordinator.mic.restarts import pending, restart_status
 from coordinator.mic.servers import unplaced
 from coordinator.mic.state import failover, holds, job_table, membership, records, rollout_record
 from coordinator.mic.views import histories, machines
@@ -103,10 +103,10 @@ def view(ctx: context.RequestContext, held: records.Rollout) -> base.RolloutView
         absent=absent,
         index=long_poll.index(ctx),
         outcome=request_rollout.outcome(ctx, now.version.revision),
-        scheduled=outlook.scheduled(ctx) if blocking else 0,
+        scheduled=restart_status.scheduled(ctx) if blocking else 0,
         not_installed=_count_planned(ctx) if absent else 0,
-        interrupted=tuple(outlook.interrupted(ctx)[:NAMED]) if absent else (),
-        left_waiting=outlook.left_waiting(ctx) if blocking else 0,
+        interrupted=tuple(restart_status.interrupted(ctx)[:NAMED]) if absent else (),
+        left_waiting=restart_status.left_waiting(ctx) if blocking else 0,
         waiting_for_window=_waiting_for_window(ctx)
         if blocking and blocking[0].sync in {"held", "failed"}
         else 0,
@@ -206,7 +206,7 @@ def reason(ctx: context.RequestContext, server: names.ServerId) -> str:
         remarks = (one.replica_remarks.get(server, "") for one in timers) if observed.defers(server) else ()
         owes = "; ".join(filter(None, remarks))
     else:
-        owes = outlook.of_server(ctx, server)
+        owes = restart_status.of_server(ctx, server)
     return "; ".join(filter(None, (observed.reason(server), owes)))
 
 
@@ -436,7 +436,7 @@ def _site(
         listed = budget.of(candidates)
     download = "" if worst is convergence.Sync.CONVERGED else usage.downloads(ctx, servers).get(site, "")
     offline = [server for server in servers if not observed.facts[server].links]
-    owes = "; ".join(filter(None, (_interrupted(ctx, offline), outlook.of_servers(ctx, offline))))
+    owes = "; ".join(filter(None, (_interrupted(ctx, offline), restart_status.of_servers(ctx, offline))))
     each = {server: health.of_server(ctx, server) for server in servers}
     ready = [server for server, condition in each.items() if condition.is_ready]
     return base.SiteView(

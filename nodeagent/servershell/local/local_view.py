@@ -23,7 +23,7 @@ class SeenRole(msgspec.Struct, frozen=True):
     params: Mapping[str, Any]
 
 
-class Outlook(msgspec.Struct, frozen=True):
+class LocalView(msgspec.Struct, frozen=True):
     """The configuration that this server has accepted. The revision is 0 until the server has accepted one."""
 
     generation: int
@@ -39,16 +39,16 @@ class Outlook(msgspec.Struct, frozen=True):
 
 def of(
     own: objects.Admission | None, content: mirror.Content, expanded: expansion.Expanded | None
-) -> Outlook:
+) -> LocalView:
     """Build the summary of the configuration that local programs read: this server's revision, site, address and
     roles. `own` is the server's membership record.
     """
     version = content.version
     if own is None:
-        return Outlook(version.generation, version.revision, content.digest, "", "", "parked", "", {})
+        return LocalView(version.generation, version.revision, content.digest, "", "", "parked", "", {})
     place = None if expanded is None else topology.place(expanded.document, own.name)
     if place is None or expanded is None:
-        return Outlook(
+        return LocalView(
             version.generation, version.revision, content.digest, own.name, "", own.state.value, "", {}
         )
     nodes = {role.name: node.name for node in topology.nodes(expanded, own.name) for role in node.roles}
@@ -56,7 +56,7 @@ def of(
         role.name: SeenRole(role.type, nodes.get(role.name, ""), role.address, role.params)
         for role in expanded.by_server.get(own.name, ())
     }
-    return Outlook(
+    return LocalView(
         version.generation,
         version.revision,
         content.digest,
@@ -68,7 +68,7 @@ def of(
     )
 
 
-def line(outlook: Outlook, document: bytes | None) -> bytes:
+def line(outlook: LocalView, document: bytes | None) -> bytes:
     """Encode the server's view of the configuration as one line of JSON. If `document` is given, it must be
     canonical JSON, and is added as the field `document`.
     """

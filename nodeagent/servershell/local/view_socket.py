@@ -48,7 +48,7 @@ _GONE = (anyio.EndOfStream, anyio.BrokenResourceError, anyio.ClosedResourceError
 """
 
 What = Literal["view", "document"]
-ViewSource = Callable[[], tuple[local_view.Outlook, bytes]]
+ViewSource = Callable[[], tuple[local_view.LocalView, bytes]]
 """A function that returns this server's view of the configuration, and the whole document as canonical JSON (empty
 if the server has none).
 """
@@ -98,7 +98,7 @@ class Window:
     ) -> None:
         self._keys, self._writes = keys, writes
         self._get_view = look
-        self._seen: local_view.Outlook | None = None
+        self._seen: local_view.LocalView | None = None
         self._lines: dict[What, bytes] = {}
         self._news = anyio.Event()
         self._open = 0
@@ -112,16 +112,16 @@ class Window:
             self._news = anyio.Event()
 
     def _refresh(self) -> bool:
-        outlook, _document = self._get_view()
-        if outlook == self._seen:
+        snapshot, _document = self._get_view()
+        if snapshot == self._seen:
             return False
-        self._seen, self._lines = outlook, {}
+        self._seen, self._lines = snapshot, {}
         return True
 
     def _line(self, subject: What) -> bytes:
         if subject not in self._lines:
-            outlook, document = self._get_view()
-            self._lines[subject] = local_view.line(outlook, document if subject == "document" else None)
+            snapshot, document = self._get_view()
+            self._lines[subject] = local_view.line(snapshot, document if subject == "document" else None)
         return self._lines[subject]
 
     async def serve(

@@ -97,15 +97,15 @@ async def test_turns_and_delays_describe_the_waiting_rollout():
 async def test_the_lines_of_a_plan_name_the_waiting_servers():
     chain = await waiting_chain()
     ctx, document = chain.ctx, chain.ctx.state.document
-    outlook, servers = "mic.restarts.outlook", [chain.agents[name].id for name in ("b1", "a1")]
-    assert released(f"{outlook}:named")(ctx, servers) == "a1; b1 (offline, on reconnecting)"
-    (opening,) = released(f"{outlook}:opening")(ctx)
+    module, servers = "mic.restarts.restart_status", [chain.agents[name].id for name in ("b1", "a1")]
+    assert released(f"{module}:named")(ctx, servers) == "a1; b1 (offline, on reconnecting)"
+    (opening,) = released(f"{module}:opening")(ctx)
     assert opening.endswith("a1, a2, d1, d2; b1, b2 (offline, on reconnecting)")
-    _, carried, others = released(f"{outlook}:urgent")(ctx, servers)
+    _, carried, others = released(f"{module}:urgent")(ctx, servers)
     assert ("(new shop): a1; b1" in carried, "4 other servers" in others) == (True, True)
-    now, later = released(f"{outlook}:next_restarts")(
+    now, later = released(f"{module}:next_restarts")(
         ctx, {"a": [WINDOW], "b": [""]}, document, is_staged=False
     )
     assert (now, later.endswith("22:00 Europe/Berlin: a")) == ("next restart now: b", True)
     assert WINDOW in released("mic.rollout.strategy:describe")(ctx, chain.record, document)
-    assert released(f"{outlook}:waiting_for_windows")(ctx, [chain.agents["a1"].ack.digest]) == []
+    assert released(f"{module}:waiting_for_windows")(ctx, [chain.agents["a1"].ack.digest]) == []

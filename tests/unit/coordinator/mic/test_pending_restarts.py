@@ -9,7 +9,7 @@ import pytest
 from coordinator import limits, names
 from coordinator.apitypes import base, bundles, holds, servers
 from coordinator.config import maintenance_windows
-from coordinator.mic.restarts import outlook, pending
+from coordinator.mic.restarts import pending, restart_status
 from coordinator.mic.rollout import transaction, turns
 from coordinator.propagation.protocol import objects, restarts
 from tests.support import branches
@@ -219,9 +219,9 @@ async def test_a_site_restarts_in_its_own_window(chain):
         ("15:00 Europe/Berlin", "b"),
         ("22:00 Europe/Berlin", "a"),
     ]
-    assert outlook.only_windows_remain(chain.ctx)
+    assert restart_status.only_windows_remain(chain.ctx)
     await chain.at_utc(13, 10)
-    assert not outlook.only_windows_remain(chain.ctx)
+    assert not restart_status.only_windows_remain(chain.ctx)
     await chain.run(90, tick_s=5.0)
     await chain.at_utc(14)
     assert chain.versions() == "v1 v1 v2 v2 v2 v2"
