@@ -126,7 +126,7 @@ def check(wanted: tuple[pathlib.Path | None, pathlib.Path | None]) -> None:
 
 def save(result: saved.Saved, wanted: tuple[pathlib.Path | None, pathlib.Path | None]) -> None:
     """Write the page and the image, if they were requested. Raises `UsageError` if that fails."""
-    page, picture = wanted
+    page, image = wanted
     rows = results.rows(result.revisions)
     if page is not None:
         content = html_page.ReportContent(
@@ -138,5 +138,5 @@ def save(result: saved.Saved, wanted: tuple[pathlib.Path | None, pathlib.Path | 
             where=result.where,
         )
         page.write_text(html_page.page(content))
-    if picture is not None:
-        png_plots.save(rows, picture, result.partial)
+    if image is not None:
+        png_plots.save(rows, image, result.partial)

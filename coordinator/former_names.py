@@ -67,6 +67,7 @@ BY_MODULE: dict[str, str] = {
     "coordinator.mic.state.prepare_answers": "Looks=PrepareResponses",
     "coordinator.mic.views.events": "LOOK_S=POLL_INTERVAL_S",
     "coordinator.mic.views.histories": "asked=fetch",
+    "coordinator.mic.views.last_seen": "picture=take_snapshot",
     "coordinator.propagation.child.freshness": "Freshness.heard=on_heartbeat",
     "coordinator.propagation.child.intake": "Intake.judged=on_validated Intake.shelf=bodies",
     "coordinator.propagation.child.prepared_body": "Told=PrepareStatus",

@@ -169,13 +169,13 @@ class History:
         return () if link is None else (events.FrameReceived(link, frame),)
 
 
-def picture(machine: master.Master) -> dict[str, Any]:
+def snapshot(machine: master.Master) -> dict[str, Any]:
     """All that is known and counted."""
     return vars(machine.convergence) | {"expected": vars(machine.convergence.expected)}
 
 
 @given(HISTORY)
-def test_the_picture_is_that_of_counting_before_anything_is_offered(
+def test_deferred_counting_gives_the_same_state_as_counting_before_the_offers(
     steps: list[tuple[float, dict[str, Any]]],
 ) -> None:
     history, now = History(), 1.0
@@ -188,7 +188,7 @@ def test_the_picture_is_that_of_counting_before_anything_is_offered(
     for passed, step in (*begin, *steps):
         now += passed
         if step["act"] == "read":
-            assert picture(later) == picture(eager)
+            assert snapshot(later) == snapshot(eager)
         elif step["act"] == "serve":
             served = history.serves(step)
             assert later.serve(served, now) == eager.serve(served, now)
@@ -198,4 +198,4 @@ def test_the_picture_is_that_of_counting_before_anything_is_offered(
             for event in history.inputs(step):
                 assert later.handle(event, now) == eager.handle(event, now)
     assert later.deadline == eager.deadline
-    assert picture(later) == picture(eager)
+    assert snapshot(later) == snapshot(eager)

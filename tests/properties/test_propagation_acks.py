@@ -124,7 +124,7 @@ def test_only_progress_waits_for_the_acks_of_many_others(
 
 # --- the coordinator's counts -------------------------------------------------------------------------------------
 
-PICTURE_STEP = st.one_of(
+CONVERGENCE_STEP = st.one_of(
     st.tuples(st.just("row"), st.integers(1, 3), SERVER, st.booleans(), st.none() | ACK),
     st.tuples(st.just("full"), st.integers(1, 3), SERVER, st.booleans(), st.none() | ACK),
     st.tuples(st.just("down"), st.integers(1, 3), SERVER, st.booleans(), st.none()),
@@ -144,34 +144,34 @@ def targets_of(server: names.ServerId, *, leaving: bool) -> dict[names.ServerId,
     }
 
 
-def check_counts(picture: convergence.Convergence) -> None:
-    summary = picture.summary
+def check_counts(observed: convergence.Convergence) -> None:
+    summary = observed.summary
     ready = reachable = 0
-    for server, targeted in picture.targets.items():
-        facts = picture.facts[server]
+    for server, targeted in observed.targets.items():
+        facts = observed.facts[server]
         wanted = messages.Level.RELEASED if targeted.leaving else messages.Level.READY
         ack = facts.ack
         well = bool(
             facts.links
             and ack is not None
             and ack.epoch in facts.links.values()
-            and (ack.version, ack.digest, ack.level) == (picture.version, picture.digest, wanted)
+            and (ack.version, ack.digest, ack.level) == (observed.version, observed.digest, wanted)
             and ack.outcome is messages.Outcome.OK
         )
         ready += well
         linked = bool(facts.links) or (facts.latched and not facts.done)
-        reachable += well if server in picture.excused else linked
-    assert (summary.ready, summary.reachable, summary.asked) == (ready, reachable, len(picture.targets))
+        reachable += well if server in observed.excused else linked
+    assert (summary.ready, summary.reachable, summary.asked) == (ready, reachable, len(observed.targets))
     assert summary.ready <= summary.reachable <= summary.asked
     assert (summary.state is convergence.RolloutState.CONVERGED) == (0 < ready == summary.asked)
 
 
-@given(st.lists(PICTURE_STEP, max_size=40))
+@given(st.lists(CONVERGENCE_STEP, max_size=40))
 def test_incremental_counts_equal_a_full_recount(
     steps: list[tuple[str, int, str, bool, messages.AckState | None]],
 ) -> None:
-    picture, now = convergence.Convergence(), 0.0
-    picture.activate(
+    observed, now = convergence.Convergence(), 0.0
+    observed.activate(
         names.RolloutId("ro-1"), VERSIONS[0], DIGESTS[VERSIONS[0]], targets_of(SERVERS[0], leaving=False), now
     )
     for word, number, name, flag, ack in steps:
@@ -179,25 +179,25 @@ def test_incremental_counts_equal_a_full_recount(
         now += 0.1
         match word:
             case "row":
-                picture.row(link, messages.Row(server, flag, ack), now)
+                observed.row(link, messages.Row(server, flag, ack), now)
             case "full":
-                picture.rows(link, True, (messages.Row(server, flag, ack),), now)
+                observed.rows(link, True, (messages.Row(server, flag, ack),), now)
             case "down":
-                picture.link_down(link, now)
+                observed.link_down(link, now)
             case "activate":
                 version = VERSIONS[number]
                 targets = targets_of(server, leaving=flag)
-                picture.activate(names.RolloutId(f"ro-{version}"), version, DIGESTS[version], targets, now)
+                observed.activate(names.RolloutId(f"ro-{version}"), version, DIGESTS[version], targets, now)
             case "excuse":
-                picture.excuse(frozenset([server][:number]), now)
+                observed.excuse(frozenset([server][:number]), now)
             case _:
                 now += number
-                picture.tick(now)
-        check_counts(picture)
+                observed.tick(now)
+        check_counts(observed)
 
 
 @given(st.lists(st.tuples(st.integers(1, 3), SERVER, ACK), max_size=12), st.randoms(use_true_random=False))
-def test_rows_of_several_links_end_in_one_picture_however_they_mix(
+def test_rows_of_several_connections_give_the_same_state_in_any_order(
     reports: list[tuple[int, names.ServerId, messages.AckState]], rng: random.Random
 ) -> None:
     """Each epoch has only one ack, and the order within each connection is kept."""
@@ -208,13 +208,13 @@ def test_rows_of_several_links_end_in_one_picture_however_they_mix(
     mixed = [waiting[number].pop(0) for number in turns]
     pictures = []
     for order in (reports, mixed):
-        picture = convergence.Convergence()
+        observed = convergence.Convergence()
         version, targets = VERSIONS[0], targets_of(SERVERS[0], leaving=False)
-        picture.activate(names.RolloutId("ro"), version, DIGESTS[version], targets, 0.0)
+        observed.activate(names.RolloutId("ro"), version, DIGESTS[version], targets, 0.0)
         for number, server, ack in order:
             row = messages.Row(server, True, truth[server, ack.epoch])
-            picture.row(names.LinkId(number), row, 1.0)
-        pictures.append((picture.summary, {s: (f.sync, f.ack) for s, f in sorted(picture.facts.items())}))
+            observed.row(names.LinkId(number), row, 1.0)
+        pictures.append((observed.summary, {s: (f.sync, f.ack) for s, f in sorted(observed.facts.items())}))
     assert pictures[0] == pictures[1]
 
 
@@ -240,24 +240,24 @@ ROLLUP_STEP = st.one_of(
 
 
 def check_taken(
-    picture: convergence.Convergence, link: names.LinkId, rows: list[messages.Row], now: float
+    observed: convergence.Convergence, link: names.LinkId, rows: list[messages.Row], now: float
 ) -> list[messages.Row]:
     """Apply the rows, in groups if possible, and return their order. A group accepts only newer acks."""
     order = []
     for shared, some in itertools.groupby(rows, shared_of):
         alike = list(some)
         if shared is None or len({row.server for row in alike}) < len(alike):
-            picture.rows(link, False, alike, now)
+            observed.rows(link, False, alike, now)
             order += alike
             continue
-        before = {name: facts.ack for name, facts in picture.facts.items()}
+        before = {name: facts.ack for name, facts in observed.facts.items()}
         own = b"".join(split_acks.split(row.ack).own for row in alike)
-        others = picture.group(link, messages.Group(tuple(row.server for row in alike), shared, own), now)
+        others = observed.group(link, messages.Group(tuple(row.server for row in alike), shared, own), now)
         assert set(others) <= set(alike)
         for row in set(alike) - set(others):
             assert row.ack.epoch > before[row.server].epoch
-            assert not picture.targets[row.server].leaving
-        picture.rows(link, False, others, now)
+            assert not observed.targets[row.server].leaving
+        observed.rows(link, False, others, now)
         order += sorted(alike, key=others.count)
     return order
 
@@ -267,23 +267,21 @@ def shared_of(row):
 
 
 @given(st.lists(ROLLUP_STEP, max_size=20), st.booleans())
-def test_the_rows_of_a_rollup_make_the_picture_that_they_make_one_by_one(
-    steps: list[object], leaving: bool
-) -> None:
+def test_a_rollup_gives_the_same_state_as_its_rows_one_by_one(steps: list[object], leaving: bool) -> None:
     together, single = convergence.Convergence(), convergence.Convergence()
     targets, now = targets_of(SERVERS[0], leaving=leaving), 0.0
     for step in [VERSIONS[0], *steps]:
         match step:
             case names.Version():
-                for picture in (together, single):
-                    picture.activate(names.RolloutId(f"ro-{step}"), step, DIGESTS[step], targets, now)
+                for observed in (together, single):
+                    observed.activate(names.RolloutId(f"ro-{step}"), step, DIGESTS[step], targets, now)
             case float():
                 now += step
-                for picture in (together, single):
-                    picture.tick(now)
+                for observed in (together, single):
+                    observed.tick(now)
             case str():
-                for picture in (together, single):
-                    picture.excuse(picture.excused ^ {names.ServerId(step)}, now)
+                for observed in (together, single):
+                    observed.excuse(observed.excused ^ {names.ServerId(step)}, now)
             case (int() as link, list() as reported):
                 rows = [messages.Row(*row) for row in reported]
                 for row in check_taken(together, names.LinkId(link), rows, now):
@@ -299,18 +297,18 @@ def test_the_rows_of_a_rollup_make_the_picture_that_they_make_one_by_one(
 def test_an_activation_judges_servers_as_their_next_rows_do(
     reports: list[tuple[int, names.ServerId, bool, messages.AckState | None]], leaving: names.ServerId
 ) -> None:
-    picture = convergence.Convergence()
+    observed = convergence.Convergence()
     old, new = VERSIONS
-    picture.activate(names.RolloutId("ro-1"), old, DIGESTS[old], targets_of(leaving, leaving=False), 1.0)
+    observed.activate(names.RolloutId("ro-1"), old, DIGESTS[old], targets_of(leaving, leaving=False), 1.0)
     for number, server, linked, ack in reports:
-        picture.row(names.LinkId(number), messages.Row(server, linked, ack), 2.0)
-    picture.excuse(frozenset(SERVERS[1:2]), 2.5)
-    picture.activate(names.RolloutId("ro-2"), new, DIGESTS[new], targets_of(leaving, leaving=True), 3.0)
-    evaluated, summary = {name: vars_of(facts) for name, facts in picture.facts.items()}, picture.summary
-    for server, facts in picture.facts.items():
-        picture._evaluate(server, facts, 4.0)
-    assert evaluated == {name: vars_of(facts) for name, facts in picture.facts.items()}
-    assert summary == picture.summary
+        observed.row(names.LinkId(number), messages.Row(server, linked, ack), 2.0)
+    observed.excuse(frozenset(SERVERS[1:2]), 2.5)
+    observed.activate(names.RolloutId("ro-2"), new, DIGESTS[new], targets_of(leaving, leaving=True), 3.0)
+    evaluated, summary = {name: vars_of(facts) for name, facts in observed.facts.items()}, observed.summary
+    for server, facts in observed.facts.items():
+        observed._evaluate(server, facts, 4.0)
+    assert evaluated == {name: vars_of(facts) for name, facts in observed.facts.items()}
+    assert summary == observed.summary
 
 
 def vars_of(facts: convergence.Facts) -> dict[str, object]:
@@ -322,7 +320,7 @@ def test_a_server_silent_before_an_activation_is_absent_and_one_that_accepted_it
     relayed: bool, silence: float, later: float, took: bool
 ) -> None:
     """A parent notices silence after `SILENT_S`, and the activation happens within that time."""
-    picture, link = convergence.Convergence(), names.LinkId(1)
+    observed, link = convergence.Convergence(), names.LinkId(1)
     old, new = VERSIONS
     targets = {SERVERS[0]: convergence.TargetServer(names.ServerName("n1"), names.SiteName("north"))}
 
@@ -332,26 +330,26 @@ def test_a_server_silent_before_an_activation_is_absent_and_one_that_accepted_it
         )
         return messages.Row(SERVERS[0], True, reported)
 
-    picture.activate(names.RolloutId("ro-1"), old, DIGESTS[old], targets, 1.0)
-    picture.row(link, ack(old, 1), 10.0)
+    observed.activate(names.RolloutId("ro-1"), old, DIGESTS[old], targets, 1.0)
+    observed.row(link, ack(old, 1), 10.0)
     received = 20.0
     activated = received + silence
-    picture.activate(names.RolloutId("ro-2"), new, DIGESTS[new], targets, activated)
+    observed.activate(names.RolloutId("ro-2"), new, DIGESTS[new], targets, activated)
     if took:
         level = messages.Level.ACCEPTED
         accepted = msgspec.structs.replace(ack(new, 2).ack, level=level)
         received = activated + min(later, 0.1)
-        picture.row(link, messages.Row(SERVERS[0], True, accepted), received)
+        observed.row(link, messages.Row(SERVERS[0], True, accepted), received)
     noticed = received + limits.SILENT_S
     if relayed:
-        picture.row(link, messages.Row(SERVERS[0], False, None), noticed)
+        observed.row(link, messages.Row(SERVERS[0], False, None), noticed)
     else:
-        picture.link_down(link, noticed, received)
-    assert picture.summary.state is convergence.RolloutState.RUNNING
-    picture.tick(noticed + limits.SILENT_S)
-    facts = picture.facts[SERVERS[0]]
+        observed.link_down(link, noticed, received)
+    assert observed.summary.state is convergence.RolloutState.RUNNING
+    observed.tick(noticed + limits.SILENT_S)
+    facts = observed.facts[SERVERS[0]]
     assert facts.sync is (convergence.Sync.LOST if took else convergence.Sync.PENDING)
-    assert (picture.summary.state is convergence.RolloutState.FAILED) is took
+    assert (observed.summary.state is convergence.RolloutState.FAILED) is took
     assert facts.since == (noticed if relayed else received)
 
 
@@ -360,13 +358,13 @@ def test_offline_time_counts_from_the_last_contact_with_any_coordinator(
     linked: bool, written: float, head_office: float, gap: float
 ) -> None:
     """The committed state may be old, but the coordinator that wrote it saw the server connected until it stopped."""
-    picture, wall = convergence.Convergence(), 1e9
+    observed, wall = convergence.Convergence(), 1e9
     before = wall - gap
     last = before - head_office
     seen = convergence.Seen(ack=None, last=last - (0.0 if linked else written), linked=linked)
-    picture.seen({SERVERS[0]: seen}, 5e6, wall, before)
+    observed.seen({SERVERS[0]: seen}, 5e6, wall, before)
     expected = gap if linked else gap + head_office + written
-    assert abs((5e6 - picture.facts[SERVERS[0]].since) - expected) < 0.01
+    assert abs((5e6 - observed.facts[SERVERS[0]].since) - expected) < 0.01
 
 
 # --- requests -----------------------------------------------------------------------------------------------------

@@ -123,9 +123,9 @@ def test_mic_believes_the_same_of_a_group_as_of_its_rows(steps):
         )
         rollup, states = messages.Rollup(seq, full, (), (group,)), []
         for mic, frame in zip(machines, (rollup, split_acks.whole(rollup)), strict=True):
-            outputs, picture = cluster.hear(mic, 1, frame), mic.convergence
+            outputs, observed = cluster.hear(mic, 1, frame), mic.convergence
             known = (vars(mic.sightings), mic._reused_epochs, mic.publisher.children)
-            states.append((outputs, picture.facts, picture.summary, picture.index, known))
+            states.append((outputs, observed.facts, observed.summary, observed.index, known))
         assert states[0] == states[1]
 
 

@@ -71,7 +71,7 @@ def replay(state: mvcc.State, log: list[commands.Command | None]) -> tuple[mvcc.
     return state, results
 
 
-def picture(state: mvcc.State) -> list[bytes]:
+def snapshot(state: mvcc.State) -> list[bytes]:
     return [*image.encode(state), b"%d" % state.size_bytes, repr(list(state.attached.pairs())).encode()]
 
 
@@ -121,7 +121,7 @@ def test_guarded_lease_command_acts_as_usual_or_has_no_effect_if_its_guard_fails
     assert isinstance(request.answer, port.TxnResult)
     if request.answer.succeeded:
         free, wanted = mvcc.apply(state, msgspec.structs.replace(command, guard=()))
-        assert (picture(after), result) == (picture(free), wanted)
+        assert (snapshot(after), result) == (snapshot(free), wanted)
     else:
         assert after is state
         assert result == mvcc.OVERRULED
@@ -133,9 +133,9 @@ def test_a_snapshot_and_the_tail_equal_the_whole_log(log: list[commands.Command 
     whole, whole_results = replay(mvcc.State(), log)
     half, _results = replay(mvcc.State(), log[:cut])
     restored = image.decode(list(image.encode(half)))
-    assert picture(restored) == picture(half)
+    assert snapshot(restored) == snapshot(half)
     tail, tail_results = replay(restored, log[cut:])
-    assert picture(tail) == picture(whole)
+    assert snapshot(tail) == snapshot(whole)
     assert tail_results == whole_results[cut:]
 
 

@@ -300,17 +300,17 @@ class Story:
         return self.do_status() if done else f"not within {SETTLE_S:.0f} s; {self.do_status()}"
 
     def do_status(self) -> str:
-        picture = self.stage.picture
-        if picture is None:
+        observed = self.stage.observed
+        if observed is None:
             return "no coordinator"
-        summary = picture.summary
+        summary = observed.summary
         counts = f"ready {summary.ready} of reachable {summary.reachable} of asked {summary.asked}"
         late = [
-            f"{targeted.name} {picture.facts[server].sync}"
-            for server, targeted in sorted(picture.targets.items())
-            if picture.facts[server].sync is not convergence.Sync.CONVERGED
+            f"{targeted.name} {observed.facts[server].sync}"
+            for server, targeted in sorted(observed.targets.items())
+            if observed.facts[server].sync is not convergence.Sync.CONVERGED
         ]
-        return "; ".join([f"{picture.version} {summary.state}: {counts}", *late])
+        return "; ".join([f"{observed.version} {summary.state}: {counts}", *late])
 
     def do_accepted(self, server: str) -> str:
         return " ".join(self._accepted.get(server, []))

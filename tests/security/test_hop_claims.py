@@ -110,10 +110,10 @@ def test_a_relay_reports_only_existing_servers_of_its_own_site(made: cluster.Clu
     foreign = [*map(cluster.sid, ("c1", "c2", "u1", "p1")), *(names.ServerId(f"no-{n}") for n in range(5000))]
     rows = tuple(messages.Row(server, True, made.ack()) for server in (*foreign, cluster.sid("n2")))
     cluster.hear(served, 1, messages.Rollup(1, True, rows))
-    picture = served.convergence
-    assert [server for server, facts in picture.facts.items() if facts.links] == [cluster.sid("n2")]
-    assert len(picture.facts) <= len(cluster.MEMBERS)
-    assert picture.summary.ready == 1
+    observed = served.convergence
+    assert [server for server, facts in observed.facts.items() if facts.links] == [cluster.sid("n2")]
+    assert len(observed.facts) <= len(cluster.MEMBERS)
+    assert observed.summary.ready == 1
 
 
 def test_a_repeated_old_rollup_changes_nothing(made: cluster.Cluster) -> None:

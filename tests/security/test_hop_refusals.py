@@ -53,10 +53,10 @@ def test_a_relays_own_rejection_is_reported_for_each_of_its_servers() -> None:
 
 
 def test_a_servers_row_keeps_its_reason_only_while_it_has_no_link() -> None:
-    picture = convergence.Convergence()
+    observed = convergence.Convergence()
     server, targets = SID("n1"), convergence.TargetServer(names.ServerName("n1"), names.SiteName("north"))
-    picture.activate(names.RolloutId("r"), names.Version(1, 1), names.Digest("d"), {server: targets}, 0.0)
-    picture.row(names.LinkId(1), messages.Row(server, False, None, "unknown server"), 1.0)
-    assert picture.reason(server).endswith("refused: unknown server")
-    picture.row(names.LinkId(1), messages.Row(server, True, None), 2.0)
-    assert "refused" not in picture.reason(server)
+    observed.activate(names.RolloutId("r"), names.Version(1, 1), names.Digest("d"), {server: targets}, 0.0)
+    observed.row(names.LinkId(1), messages.Row(server, False, None, "unknown server"), 1.0)
+    assert observed.reason(server).endswith("refused: unknown server")
+    observed.row(names.LinkId(1), messages.Row(server, True, None), 2.0)
+    assert "refused" not in observed.reason(server)

@@ -41,12 +41,12 @@ def _short(ack: messages.AckState) -> str:
     return f"{ack.version} {ack.level.word} {ack.outcome} {ack.code} at {ack.epoch.boot}.{ack.epoch.seq}"
 
 
-def expected(picture: convergence.Convergence, server: names.ServerId) -> tuple[names.Version, names.Digest]:
+def expected(observed: convergence.Convergence, server: names.ServerId) -> tuple[names.Version, names.Digest]:
     """What a server should run, by the target that MIC serves."""
-    target = picture.expected._target
+    target = observed.expected._target
     if target is None:
-        return picture.version, picture.digest
-    pointer = effective.running(target, server, picture.targets[server].site)
+        return observed.version, observed.digest
+    pointer = effective.running(target, server, observed.targets[server].site)
     return effective.version(target, pointer), pointer.digest
 
 
@@ -182,35 +182,35 @@ class Checks:
         name = self.names.get(server, server)
         self.expect(ack in reported, "I5", f"{tier} holds what {name} never said: {_short(ack)}")
 
-    def believes(self, picture: convergence.Convergence, now: float, *, steady: bool) -> None:
+    def believes(self, observed: convergence.Convergence, now: float, *, steady: bool) -> None:
         """MIC counts as ready only what runs now, or, while nobody stands still, ran until a moment ago."""
-        for server, facts in picture.facts.items():
+        for server, facts in observed.facts.items():
             if facts.ack is not None:
                 self.holds("mic", server, facts.ack)
             if facts.sync is not convergence.Sync.CONVERGED:
                 continue
             name = self.names[server]
             self.expect(bool(facts.links), "I5", f"{name} counts as ready without a link")
-            if picture.targets[server].leaving or not steady:
+            if observed.targets[server].leaving or not steady:
                 continue
-            for role, how in self.wanted(expected(picture, server)[1], name).items():
+            for role, how in self.wanted(expected(observed, server)[1], name).items():
                 ended = self._ran.get((name, role), {}).get(how, 0.0)
                 fresh = ended is None or now - ended <= READY_AGE_S
                 self.expect(
                     fresh, "I5", f"{role} of {name} counts as ready, and ended {now - (ended or 0):.1f} s ago"
                 )
 
-    def counts(self, picture: convergence.Convergence) -> None:
+    def counts(self, observed: convergence.Convergence) -> None:
         """The counts kept row by row are those of a recount, and in their order; servers that should run the next revision
         are counted apart.
         """
         recounted = {False: [0, 0, 0], True: [0, 0, 0]}
-        for server, targeted in picture.targets.items():
-            facts = picture.facts[server]
+        for server, targeted in observed.targets.items():
+            facts = observed.facts[server]
             wanted = messages.Level.RELEASED if targeted.leaving else messages.Level.READY
             ack = facts.ack
-            version, digest = expected(picture, server)
-            if version != picture.version and ack is not None and ack.level is messages.Level.RELEASED:
+            version, digest = expected(observed, server)
+            if version != observed.version and ack is not None and ack.level is messages.Level.RELEASED:
                 wanted = ack.level  # what is prepared does not name it any more
             there = (
                 bool(facts.links)
@@ -220,11 +220,11 @@ class Checks:
                 and ack.outcome is messages.Outcome.OK
             )
             linked = bool(facts.links) or (facts.latched and not facts.done)
-            numbers = recounted[version != picture.version]
+            numbers = recounted[version != observed.version]
             numbers[0] += there
-            numbers[1] += there if server in picture.excused else linked
+            numbers[1] += there if server in observed.excused else linked
             numbers[2] += 1
-        for ahead, summary in ((False, picture.summary), (True, picture.expected.ahead)):
+        for ahead, summary in ((False, observed.summary), (True, observed.expected.ahead)):
             found = [summary.ready, summary.reachable, summary.asked]
             self.expect(
                 found == recounted[ahead], "counts", f"{found}, recounted {recounted[ahead]}, ahead: {ahead}"

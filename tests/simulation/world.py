@@ -191,21 +191,21 @@ class World:
     # --- the snapshot ---------------------------------------------------------------------------------------------
 
     @property
-    def picture(self) -> convergence.Convergence | None:
+    def observed(self) -> convergence.Convergence | None:
         return None if self.mic is None else self.mic.machine.convergence
 
     def converged(self) -> bool:
         """MIC says so, and it is so."""
-        picture = self.picture
-        if picture is None or picture.version != self.model.content.version:
+        observed = self.observed
+        if observed is None or observed.version != self.model.content.version:
             return False
-        summary = picture.summary
-        ahead = picture.expected.ahead
+        summary = observed.summary
+        ahead = observed.expected.ahead
         if summary.state is not convergence.RolloutState.CONVERGED or ahead.ready != ahead.asked:
             return False
         for server in self.design.everyone():
             name = names.ServerName(server)
-            _, digest = checkers.expected(picture, self.servers[server].id)
+            _, digest = checkers.expected(observed, self.servers[server].id)
             for role, how in self.checks.wanted(digest, name).items():
                 if self.checks.running.get((name, role)) != how:
                     return False
@@ -213,15 +213,15 @@ class World:
 
     def complaints(self) -> str:
         """Who has not converged, and why."""
-        picture = self.picture
-        if picture is None:
+        observed = self.observed
+        if observed is None:
             return "no MIC"
         parts = [
-            f"{targeted.name} {picture.facts[server].sync} ({picture.reason(server)})"
-            for server, targeted in picture.targets.items()
-            if picture.facts[server].sync is not convergence.Sync.CONVERGED
+            f"{targeted.name} {observed.facts[server].sync} ({observed.reason(server)})"
+            for server, targeted in observed.targets.items()
+            if observed.facts[server].sync is not convergence.Sync.CONVERGED
         ]
-        return f"{self.model.content.version}, {picture.summary}: {', '.join(parts)}"
+        return f"{self.model.content.version}, {observed.summary}: {', '.join(parts)}"
 
     def figures(self) -> Figures:
         return Figures(
@@ -236,11 +236,11 @@ class World:
     # --- looking on -----------------------------------------------------------------------------------------------
 
     def _poll(self) -> None:
-        picture = self.picture
-        if picture is not None:
-            self.checks.counts(picture)
+        observed = self.observed
+        if observed is not None:
+            self.checks.counts(observed)
             steady = self.engine.now >= self.env.steady_from
-            self.checks.believes(picture, self.engine.now, steady=steady)
+            self.checks.believes(observed, self.engine.now, steady=steady)
         for server in self.servers.values():
             self._check_server(server)
         if self.mic is not None and self.engine.now >= self.env.steady_from:

@@ -477,6 +477,6 @@ class World:
             "I13: something was done of which a client was told that it was not"
         )
         pictures = [list(image.encode(n.state)) for n in self.nodes.values()]
-        assert all(picture == pictures[0] for picture in pictures), "states differ"
+        assert all(observed == pictures[0] for observed in pictures), "states differ"
         keys = {key for key, _item in leaders[0].state.keys.pairs()}
         assert len(keys) >= len(self.done)

@@ -53,7 +53,7 @@ def _age(seen: convergence.Seen) -> tuple[names.Epoch, float, names.Version]:
 class Places:
     """The known servers, grouped by the store key of their site.
 
-    The grouping is cached until the membership records change. Without the cache, the function `picture` would take
+    The grouping is cached until the membership records change. Without the cache, the function `take_snapshot` would take
     twice as long to collect the servers' state.
     """
 
@@ -75,7 +75,7 @@ class Places:
         return self._sites
 
 
-def picture(ctx: context.RequestContext, places: Places | None = None) -> dict[str, records.SiteSeen]:
+def take_snapshot(ctx: context.RequestContext, places: Places | None = None) -> dict[str, records.SiteSeen]:
     """Return the current state of all servers, grouped by the store key of their site."""
     wall, now = ctx.clock.wall(), ctx.clock.monotonic()
     # the next MIC may run an older program, until the store has risen to a level that it cannot open
@@ -235,7 +235,7 @@ class Watcher:
         """
         ctx = self._ctx
         operations, changed = list[commands.Operation](), dict[str, records.SiteSeen]()
-        for site, item in picture(ctx, self._places).items():
+        for site, item in take_snapshot(ctx, self._places).items():
             before = ctx.state.seen.get(site)
             part, encoded = _fit_into_value(item) if before is not None and before.left_out else (item, b"")
             if _is_unchanged(part, before) and moved.isdisjoint(part.servers):

@@ -102,7 +102,7 @@ def test_a_saved_file_is_shown_again_with_its_page(tmp_path: pathlib.Path) -> No
     assert page.read_text().startswith("<!doctype html>")
 
 
-def test_modes_and_transports_never_share_a_bar_of_the_picture():
+def test_modes_and_transports_never_share_a_bar_of_the_chart():
     kinds = [
         result(mode=mode, transport=variant)
         for mode in ("lean", "propagation", "full")

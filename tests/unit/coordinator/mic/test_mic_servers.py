@@ -139,11 +139,11 @@ def test_a_server_that_has_converged_is_remembered_as_any_other() -> None:
         async with world.running() as (served, tree):
             tree.connect(mic_world.FIRST)
             tree.ack(mic_world.FIRST)
-            picture = served.ctx.master.convergence
-            facts = picture.facts[mic_world.FIRST]
+            observed = served.ctx.master.convergence
+            facts = observed.facts[mic_world.FIRST]
             assert facts.done
-            remembered = last_seen.picture(served.ctx)["central"].servers[mic_world.FIRST]
-            assert remembered == picture.remember(mic_world.FIRST, facts.ack, remembered.last)
+            remembered = last_seen.take_snapshot(served.ctx)["central"].servers[mic_world.FIRST]
+            assert remembered == observed.remember(mic_world.FIRST, facts.ack, remembered.last)
             assert remembered.linked
 
     anyio.run(main)

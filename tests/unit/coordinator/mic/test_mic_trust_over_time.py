@@ -313,28 +313,28 @@ async def test_two_machines_with_one_identity_stand_in_status() -> None:
 
 async def test_duplicate_machines_at_two_relays_are_reported_and_cleared_when_one_is_gone() -> None:
     """Each IC held one of them, and neither noticed; the one that changes its parent is none of them."""
-    picture, server = convergence.Convergence(), names.ServerId("id-n1")
+    observed, server = convergence.Convergence(), names.ServerId("id-n1")
     targets = {server: convergence.TargetServer(names.ServerName("n1"), names.SiteName("north"))}
-    picture.activate(names.RolloutId("r1"), names.Version(1, 1), names.Digest("d"), targets, 0.0)
+    observed.activate(names.RolloutId("r1"), names.Version(1, 1), names.Digest("d"), targets, 0.0)
     ready = messages.AckState(
         names.Version(1, 1), names.Digest("d"), messages.Level.READY, messages.Outcome.OK, names.Epoch(1, 1)
     )
     one, other = names.LinkId(1), names.LinkId(2)
-    picture.row(one, messages.Row(server, True, ready), 1.0)
-    picture.row(other, messages.Row(server, True, ready), 2.0)
-    picture.tick(10.0)
-    assert picture.remark(server) == ""
-    index = picture.index
-    picture.tick(2.0 + convergence.TWOFOLD_S + 1.0)
-    assert picture.remark(server) == children.TWINS
-    assert picture.remarked() == [server]
-    assert picture.index > index, "viewers are told"
-    picture.row(other, messages.Row(server, True, ready, children.TWINS), 30.0)
-    assert picture.remark(server) == children.TWINS
-    picture.link_down(one, 31.0)
-    picture.row(other, messages.Row(server, True, ready), 32.0)
-    picture.tick(60.0)
-    assert picture.remark(server) == ""
+    observed.row(one, messages.Row(server, True, ready), 1.0)
+    observed.row(other, messages.Row(server, True, ready), 2.0)
+    observed.tick(10.0)
+    assert observed.remark(server) == ""
+    index = observed.index
+    observed.tick(2.0 + convergence.TWOFOLD_S + 1.0)
+    assert observed.remark(server) == children.TWINS
+    assert observed.remarked() == [server]
+    assert observed.index > index, "viewers are told"
+    observed.row(other, messages.Row(server, True, ready, children.TWINS), 30.0)
+    assert observed.remark(server) == children.TWINS
+    observed.link_down(one, 31.0)
+    observed.row(other, messages.Row(server, True, ready), 32.0)
+    observed.tick(60.0)
+    assert observed.remark(server) == ""
 
 
 async def test_what_a_server_says_of_its_trust_stands_in_status_whatever_it_runs() -> None:

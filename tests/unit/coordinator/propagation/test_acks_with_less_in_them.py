@@ -22,7 +22,7 @@ WHOLE = messages.AckState(
 BY_RELEASED = msgspec.structs.replace(WHOLE, program="", speaks=1)
 
 
-def picture() -> convergence.Convergence:
+def active_convergence() -> convergence.Convergence:
     made = convergence.Convergence()
     targets = {SERVER: convergence.TargetServer(names.ServerName("n1"), names.SiteName("north"))}
     made.activate(names.RolloutId("r4"), VERSION, DIGEST, targets, 1.0)
@@ -38,13 +38,13 @@ def receive_ack(
 
 def test_an_ack_committed_by_an_earlier_coordinator_is_replaced_by_the_same_ack_from_a_connection() -> None:
     for stored in (BY_RELEASED, msgspec.structs.replace(WHOLE, roles=())):
-        made = picture()
+        made = active_convergence()
         made.seen({SERVER: convergence.Seen(stored, 2.0)}, 2.0, 2.0)
         assert receive_ack(made, WHOLE) == WHOLE
 
 
 def test_an_ack_from_a_relay_of_the_released_version_is_replaced_once_the_relay_is_upgraded() -> None:
-    made = picture()
+    made = active_convergence()
     assert receive_ack(made, BY_RELEASED) == BY_RELEASED
     assert receive_ack(made, WHOLE, 2) == WHOLE
     assert (
@@ -53,6 +53,6 @@ def test_an_ack_from_a_relay_of_the_released_version_is_replaced_once_the_relay_
 
 
 def test_an_older_ack_never_replaces_the_known_ack() -> None:
-    made = picture()
+    made = active_convergence()
     made.seen({SERVER: convergence.Seen(BY_RELEASED, 2.0)}, 2.0, 2.0)
     assert receive_ack(made, msgspec.structs.replace(WHOLE, epoch=names.Epoch(2, 6))) == BY_RELEASED
