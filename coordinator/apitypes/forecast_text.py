@@ -46,7 +46,7 @@ def restart_lines(prediction: forecast.Forecast, *, full: bool = False) -> Itera
     """Yield a line for each group of restarts, under a heading for its time and place, and then the notes. With
     `full`, no list is shortened.
     """
-    groups = [group for group in prediction.restarts if _is_news(group)]
+    groups = [group for group in prediction.restarts if _is_informative(group)]
     scheduled = [group for group in groups if group.cause == forecast.WAITING]
     if full or len(scheduled) <= SCHEDULED_GROUPS:
         scheduled = []
@@ -92,7 +92,7 @@ def _policy(settings: Sequence[forecast.Setting]) -> str:
     )
 
 
-def _is_news(group: forecast.Restarts) -> bool:
+def _is_informative(group: forecast.Restarts) -> bool:
     """Return whether a group says more than the list of changed roles and the list of offline servers do."""
     if group.when != forecast.NOW or group.cause not in {forecast.CHANGE, forecast.WAITING}:
         return True

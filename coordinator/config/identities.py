@@ -250,18 +250,18 @@ class _Matching:
         for side, roles in enumerate((gone, added)):
             for placed in (one for one in roles if one.server in servers):
                 alike[placed.server, placed.type, _settings(placed, _INCIDENTAL)][side].append(placed)
-        for olds, news in alike.values():
-            equal = {new.name: [old for old in olds if _settings(old) == _settings(new)] for new in news}
+        for olds, new_roles in alike.values():
+            equal = {new.name: [old for old in olds if _settings(old) == _settings(new)] for new in new_roles}
             counts = collections.Counter(old.name for some in equal.values() for old in some)
             unpaired = []
-            for new in news:
+            for new in new_roles:
                 same, last = equal[new.name], self._history.last.get(new.name)
                 has_own_data = last is not None and last not in used
                 if len(same) != 1 or counts[same[0].name] > 1 or has_own_data:
                     unpaired.append((new, last if last and has_own_data else _unused(new.name, used)))
                 elif self._inherit(same[0], new):
                     self._inferred.append((same[0], new))
-            taken = {self._chosen.get(new.name) for new in news}
+            taken = {self._chosen.get(new.name) for new in new_roles}
             for new, own in unpaired:
                 if others := [old for old in olds if old.identity not in taken]:
                     self._doubt(new, others, own, "may have been renamed to")

@@ -46,7 +46,7 @@ class Signs:
         Return whether the heartbeat was kept.
         """
         point = fresh.store
-        if point is None or not self._is_news(point):
+        if point is None or not self._is_newer(point):
             return False
         self._kept.pop((point.group, point.term), None)
         self._kept[point.group, point.term] = point, raw
@@ -60,13 +60,13 @@ class Signs:
         """
         try:
             claimed = objects.decode_fresh(signing.opened(raw).payload)
-            if claimed.store is None or not self._is_news(claimed.store):
+            if claimed.store is None or not self._is_newer(claimed.store):
                 return False
             return self.take(objects.decode_fresh(keyring.verify(raw, objects.Kind.FRESH)), raw)
         except (errors.SignatureError, msgspec.DecodeError, UnicodeDecodeError):
             return False
 
-    def _is_news(self, point: objects.StorePoint) -> bool:
+    def _is_newer(self, point: objects.StorePoint) -> bool:
         known = self._kept.get((point.group, point.term))
         return known is None or known[0].index < point.index
 

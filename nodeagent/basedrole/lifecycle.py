@@ -133,8 +133,8 @@ class Machine:
         """
         reported = () if self._reported is None else self._reported.roles
         roles = [slot.ack() for slot in self.slots.values()]
-        is_news = any(ack.code == long_stops.DRAINING for ack in (*roles, *reported))
-        return self._report_roles(roles) if is_news else ()
+        has_update = any(ack.code == long_stops.DRAINING for ack in (*roles, *reported))
+        return self._report_roles(roles) if has_update else ()
 
     def _report_roles(self, roles: Iterable[messages.RoleAck]) -> tuple[events.Acked, ...]:
         assert self._view is not None

@@ -118,7 +118,7 @@ class Renewing:
             self._wake = anyio.Event()
             if self._due_at is None:
                 await ticks.until(
-                    functools.partial(self._has_news, self._own),
+                    functools.partial(self._needs_attention, self._own),
                     IDLE_POLL_FACTOR * POLL_INTERVAL_S,
                     self._wake,
                 )
@@ -127,7 +127,7 @@ class Renewing:
 
     # --- when to renew -------------------------------------------------------------------------------------------------
 
-    def _has_news(self, own: credentials.Credentials) -> bool:
+    def _needs_attention(self, own: credentials.Credentials) -> bool:
         return self._is_due(own) or self._certificate_details(own) != self._shown
 
     def _show(self, own: credentials.Credentials) -> None:

@@ -593,12 +593,12 @@ class Shell:
             "reached": verdict.level.word,
             "outcome": verdict.outcome.value,
         }
-        is_news = earlier is None or (earlier.version, earlier.level, earlier.outcome) != (
+        has_changed = earlier is None or (earlier.version, earlier.level, earlier.outcome) != (
             verdict.version,
             verdict.level,
             verdict.outcome,
         )
-        notes = [hop.Note(hop.Severity.INFO, "server acks", facts)] if is_news else []
+        notes = [hop.Note(hop.Severity.INFO, "server acks", facts)] if has_changed else []
         return (*notes, *(output for output in outputs if isinstance(output, _OUTWARD)))
 
 

@@ -355,7 +355,7 @@ async def get_status(client: aiohttp.ClientSession, path: str, statuses: list[in
         statuses.append(response.status)
 
 
-async def test_those_who_wait_for_news_never_take_the_whole_link() -> None:
+async def test_long_polls_never_occupy_the_whole_connection() -> None:
     mic = Waiting()
     statuses: list[int] = []
     async with serving(mic) as client:

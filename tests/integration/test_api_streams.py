@@ -42,7 +42,7 @@ class Mic:
         self.away = False
         self.revoked: set[str] = set()
         self.restricted: set[str] = set()
-        self._news = anyio.Event()
+        self._changed = anyio.Event()
 
     @property
     def last(self) -> str:
@@ -56,8 +56,8 @@ class Mic:
                     f"{self.term}.{number}", "server", 1.0, fake_mic.ACTIVE, server=name, now="converged"
                 )
             )
-        self._news.set()
-        self._news = anyio.Event()
+        self._changed.set()
+        self._changed = anyio.Event()
 
     def succeeded(self) -> None:
         """Another MIC, with a journal of its own."""
@@ -89,7 +89,7 @@ class Mic:
             return "", msgspec.json.encode(view)
         if request.wait_s and int(number) >= len(self.events):
             with anyio.move_on_after(request.wait_s):
-                await self._news.wait()
+                await self._changed.wait()
             if self.away:
                 raise AWAY
             if term != str(self.term):
@@ -487,7 +487,7 @@ async def test_the_servers_own_copy_stands_in_where_mic_has_answered_such_a_ques
         ("GET", f"{CFG}/servers/n1"),
     ],
 )
-async def test_a_change_a_wait_for_news_and_the_question_of_health_are_never_answered_from_memory(
+async def test_changes_long_polls_and_health_checks_are_never_served_from_the_cache(
     method: str, path: str
 ) -> None:
     mic = Leaving()

@@ -138,7 +138,7 @@ async def test_the_first_screen_says_who_is_not_there_yet_and_why(chromium):
         await expect(row).to_contain_text("role web2 is not ready yet")
         link, before = row.get_by_role("link", name="n2"), await row.locator("[data-since]").inner_text()
         await link.focus()
-        person.mic.news = [
+        person.mic.events = [
             views.Event("1.1", "server", 1.0, names.Version(1, 42), site="north", server="n3", now="failed")
         ]
         await expect(person.page.get_by_text("n3 (north): failed").last).to_be_visible()
@@ -219,7 +219,7 @@ async def test_tabs_share_one_event_stream_and_outlive_the_tab_that_holds_it(chr
         assert len(streams) == 1
         async with person.page.context.expect_event("response", lambda one: one.url.endswith("/events")):
             await person.page.close()
-        mic.news = [views.Event("1.1", "revision", 1.0, names.Version(1, 43), author="bob")]
+        mic.events = [views.Event("1.1", "revision", 1.0, names.Version(1, 43), author="bob")]
         for tab in tabs:
             await expect(tab.get_by_text("Revision 43 was applied by bob")).to_be_visible()
         assert len(streams) == 2

@@ -106,7 +106,7 @@ async def test_files_are_read_as_people_save_them_and_edits_outlast_another_revi
             await files.set_input_files({"name": "old.yaml", "mimeType": "", "buffer": buffer})
             await expect(page.get_by_text(reported)).to_be_visible()
         await expect_text(page.get_by_label("Text of utf-32.yaml"), wanted)
-        mic.news = [views.Event("1.1", "revision", 1.0, names.Version(1, 43), author="bob")]
+        mic.events = [views.Event("1.1", "revision", 1.0, names.Version(1, 43), author="bob")]
         await expect(page.get_by_text("Revision 43 became active while you were editing")).to_be_visible()
         await page.get_by_role("button", name="Keep my text").click()
         await page.get_by_role("button", name="Plan").click()

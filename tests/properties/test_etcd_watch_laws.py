@@ -41,7 +41,7 @@ class Client:
         self.left = -1
         """Messages until the connection breaks; below 0 it does not."""
         self.answers: list[Any] = []
-        self.news = anyio.Event()
+        self.changed = anyio.Event()
         self.ask: Any = None
 
     def watch(self, number: int, prefix: bytes, revision: int = 0) -> None:
@@ -56,8 +56,8 @@ class Client:
         self.left -= 1
         self.answers.append(answer)
         self._learn(answer)
-        self.news.set()
-        self.news = anyio.Event()
+        self.changed.set()
+        self.changed = anyio.Event()
 
     def _learn(self, answer: Any) -> None:
         numbers = self.next if answer.watch_id == watches.WHOLE_STREAM else (answer.watch_id,)
@@ -147,7 +147,7 @@ async def test_a_client_that_resumes_from_its_last_response_misses_nothing(seed:
 async def settled(client: Client, answers: int) -> Any:
     with anyio.fail_after(mic_world.DEADLINE_S):
         while len(client.answers) < answers:
-            await client.news.wait()
+            await client.changed.wait()
     return client.answers[answers - 1]
 
 

@@ -38,7 +38,7 @@ class Mic(fake_mic.FakeUpstream):
 
     def __init__(self):
         super().__init__()
-        self.news = []
+        self.events = []
         shown = self.answers[base.Verb.SHOW]
         before = msgspec.structs.replace(shown.revision, version=names.Version(1, 41), state="superseded")
         self.revisions = {0: shown, 41: msgspec.structs.replace(shown, revision=before)}
@@ -59,9 +59,9 @@ class Mic(fake_mic.FakeUpstream):
         if not request.after:
             return "", msgspec.json.encode(views.EventsView("1.0", False, (), self.answers[base.Verb.STATUS]))
         with anyio.move_on_after(request.wait_s):
-            while not self.news and not isinstance(self.answers[verb], base.Problem):  # noqa: ASYNC110 tests change both
+            while not self.events and not isinstance(self.answers[verb], base.Problem):  # noqa: ASYNC110 tests change both
                 await anyio.sleep(0.02)
-        events, self.news = tuple(self.news), []
+        events, self.events = tuple(self.events), []
         return "", msgspec.json.encode(
             views.EventsView(events[-1].id if events else request.after, False, events)
         )

@@ -161,7 +161,7 @@ class _Feed:
         self._viewers = 0
         self._asking = False
         self._away = False
-        self._news = anyio.Event()
+        self._updated = anyio.Event()
         self.pending = anyio.CancelScope()
 
     @contextlib.contextmanager
@@ -194,13 +194,13 @@ class _Feed:
     def away(self) -> bool:
         return self._away
 
-    async def news(self, ask: Ask) -> None:
+    async def wait_for_events(self, ask: Ask) -> None:
         """Wait until new events may be available, or until a keep-alive is due. If no long poll to the coordinator
         is pending, send one with `ask` on behalf of all clients.
         """
         if self._asking:
             with anyio.move_on_after(KEEP_ALIVE_S):
-                await self._news.wait()
+                await self._updated.wait()
             return
         self._asking = True
         try:
@@ -208,8 +208,8 @@ class _Feed:
                 await self._request(ask)
         finally:
             self._asking = False
-            self._news.set()
-            self._news = anyio.Event()
+            self._updated.set()
+            self._updated = anyio.Event()
 
     async def _request(self, ask: Ask) -> None:
         try:
@@ -253,7 +253,7 @@ class _Viewer:
             await self._send_view(first)
             with self._feed.joined(self._last):
                 while True:
-                    await self._feed.news(self._ask)
+                    await self._feed.wait_for_events(self._ask)
                     await self._send_new()
                     await self._check()
         except (errors.TiercastError, ConnectionError):

@@ -75,7 +75,7 @@ class _Collector:
         table, now = servers.known(ctx), ctx.clock.monotonic()
         await run_queue.settle(ctx)
         await history.save(ctx)
-        if table.news or (table.unsaved and now >= self._progress.saved_at + SAVE_S):
+        if table.pending_events or (table.unsaved and now >= self._progress.saved_at + SAVE_S):
             await self._save_reports()
         if table.reports and now >= self._progress.orphans_due:
             await history.remove_orphans(ctx)
@@ -87,11 +87,11 @@ class _Collector:
         """
         ctx, table = self._ctx, servers.known(self._ctx)
         async with ctx.write_lock:
-            first = itertools.chain((server for server, _role, _run in table.news), table.unsaved)
+            first = itertools.chain((server for server, _role, _run in table.pending_events), table.unsaved)
             reports = {
                 server: table.reports.get(server, {}) for server in itertools.islice(first, SAVED_AT_ONCE)
             }
-            new_runs = [item for item in table.news if item[0] in reports]
+            new_runs = [item for item in table.pending_events if item[0] in reports]
             operations = [
                 commands.put(job_table.REPORTS + server.encode(), msgspec.msgpack.encode(jobs))
                 for server, jobs in reports.items()
@@ -102,7 +102,7 @@ class _Collector:
                 [(server, run.result, job_table.describe(role, run)) for server, role, run in new_runs],
             )
         stored = set(map(id, new_runs))
-        table.news = [item for item in table.news if id(item) not in stored]
+        table.pending_events = [item for item in table.pending_events if id(item) not in stored]
         table.unsaved -= {server for server, jobs in reports.items() if table.reports.get(server, {}) is jobs}
         if not table.unsaved:
             self._progress.saved_at = ctx.clock.monotonic()

@@ -61,7 +61,7 @@ def encode(
 
 def _webhook(name: str, system: str, message: outbox.Message, web_url: str) -> dict[str, object]:
     """Return what Alertmanager sends to a webhook (version 4)."""
-    notices = sorted(message.notices, key=lambda one: not one.is_news)
+    notices = sorted(message.notices, key=lambda one: not one.is_update)
     notices = notices[: BRIEF_ALERTS if message.is_brief else ALERTS]
     labels = [_labels(system, one.problem) for one in notices]
     annotations = [_annotations(one, is_brief=message.is_brief) for one in notices]
@@ -181,15 +181,15 @@ def _teams_card(lines: _Lines) -> bytes:
 
 def _mail(origin: str, receiver: receivers.Receiver, message: outbox.Message, lines: _Lines) -> bytes:
     """Return an e-mail. Its ID and its date depend only on its updates, so that a mailbox recognises a repetition."""
-    news = [one for one in message.notices if one.is_news]
-    first, text = min(news, key=lambda one: one.is_resolved), _paragraphs(lines)
-    events = sorted((one.problem.id, one.problem.severity, one.is_resolved, one.changed) for one in news)
+    updates = [one for one in message.notices if one.is_update]
+    first, text = min(updates, key=lambda one: one.is_resolved), _paragraphs(lines)
+    events = sorted((one.problem.id, one.problem.severity, one.is_resolved, one.changed) for one in updates)
     identifier = hashlib.sha256(msgspec.json.encode((origin, message.group, events))).hexdigest()[:32]
-    written = max(one.changed for one in news)
+    written = max(one.changed for one in updates)
     mail = email.message.EmailMessage(email.policy.SMTP.clone(cte_type="7bit"))
     mail["From"], mail["To"] = receiver.sender, ", ".join(receiver.to)
     mail["Subject"] = f"[Tiercast] {texts.headline(first)}" + (
-        f" (and {len(news) - 1} more)" if news[1:] else ""
+        f" (and {len(updates) - 1} more)" if updates[1:] else ""
     )
     mail["Date"] = email.utils.format_datetime(dt.datetime.fromtimestamp(written, dt.UTC))
     mail["Message-ID"] = f"<{identifier}@{receiver.sender.rpartition('@')[2]}>"

@@ -49,7 +49,7 @@ class Notice(msgspec.Struct, frozen=True):
     """Whether the receiver may know this critical problem as a warning."""
 
     @property
-    def is_news(self) -> bool:
+    def is_update(self) -> bool:
         return not self.is_sent or bool(self.ended)
 
     @property
@@ -145,7 +145,7 @@ class Outbox:
         kept = {
             key: one
             for key, one in self.notices.items()
-            if not (self.failure and one.is_news and wall - one.changed >= GIVE_UP_S)
+            if not (self.failure and one.is_update and wall - one.changed >= GIVE_UP_S)
         }
         given_up, self.notices, self._expects_more = len(self.notices) - len(kept), kept, False
         for key, notice in kept.items():
@@ -165,7 +165,7 @@ class Outbox:
             elif entry.problem.severity == problems.CRITICAL != known.problem.severity:
                 kept[key] = Notice(entry.problem, wall, known.group, was_warning=True)
                 self._setbacks.pop(known.group, None)
-        pending = {*self._due, *(one.group for one in kept.values() if one.is_news)}
+        pending = {*self._due, *(one.group for one in kept.values() if one.is_update)}
         self._setbacks = {group: one for group, one in self._setbacks.items() if group in pending}
         return given_up
 
@@ -179,9 +179,9 @@ class Outbox:
         if self._sending is not None or now < self._paused_until:
             return None
         if self._last_group in self._due:  # updates and regular messages alternate
-            message = self._next_news(wall, now) or self._next_regular(wall, now)
+            message = self._next_update(wall, now) or self._next_regular(wall, now)
         else:
-            message = self._next_regular(wall, now) or self._next_news(wall, now)
+            message = self._next_regular(wall, now) or self._next_update(wall, now)
         if message is not None:
             is_brief = bool(self._setbacks.get(message.group, _NO_SETBACK).rejections)
             self._sending, self._last_group = (
@@ -190,7 +190,7 @@ class Outbox:
             )
         return self._sending
 
-    def _next_news(self, wall: float, now: float) -> Message | None:
+    def _next_update(self, wall: float, now: float) -> Message | None:
         groups: dict[str, list[Notice]] = {}
         for notice in self.notices.values():
             groups.setdefault(notice.group, []).append(notice)
@@ -208,7 +208,7 @@ class Outbox:
         """Return the heartbeat, or the repetition of the open alerts for Alertmanager, if one of them is due."""
         if self.receiver.format == "alertmanager-api" and now >= self._due[_REPEAT]:
             self._due[_REPEAT] = now + REPEAT_S
-            if known := tuple(one for one in self.notices.values() if not one.is_news):
+            if known := tuple(one for one in self.notices.values() if not one.is_update):
                 return Message(_REPEAT, known)
             self._setbacks.pop(_REPEAT, None)
         if self.receiver.heartbeat_s and now >= self._due[HEARTBEAT]:
@@ -219,15 +219,15 @@ class Outbox:
 
     def _is_ready(self, notices: Collection[Notice], wall: float) -> bool:
         """Return whether a group has updates, and has waited long enough for further updates."""
-        news = [one for one in notices if one.is_news]
-        if not news:
+        updates = [one for one in notices if one.is_update]
+        if not updates:
             return False
-        ages_s = [abs(wall - one.changed) for one in news]  # the clock may have been set back
+        ages_s = [abs(wall - one.changed) for one in updates]  # the clock may have been set back
         if max(ages_s) >= GATHER_S:
             return True
-        if not news[0].group:
+        if not updates[0].group:
             return min(ages_s) >= QUIET_S and not self._expects_more
-        is_partly_resolved = len(news) < len(notices) and all(one.is_sent for one in news)
+        is_partly_resolved = len(updates) < len(notices) and all(one.is_sent for one in updates)
         return min(ages_s) >= (EXPECTED_S if is_partly_resolved else QUIET_S)
 
     def record(self, message: Message, result: Result, now: float) -> None:

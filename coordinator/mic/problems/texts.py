@@ -53,14 +53,16 @@ def lines(
     """Return the lines of a message, each with its link or an empty string. Until the result `fits`, fewer problems
     are described, and then fewer are named. The last lines count the rest.
     """
-    news = [one for one in message.notices if one.is_news]
-    described, named = min(len(news), 1 if message.is_brief else DETAILED), len(news)
+    updates = [one for one in message.notices if one.is_update]
+    described, named = min(len(updates), 1 if message.is_brief else DETAILED), len(updates)
     while True:
-        result = [_line(one, web_url, is_brief=message.is_brief) for one in news[:described]]
+        result = [_line(one, web_url, is_brief=message.is_brief) for one in updates[:described]]
         for label, is_resolved in (("more problems", False), ("also resolved", True)):
-            if rest := [_subject(one.problem) for one in news[described:] if one.is_resolved is is_resolved]:
+            if rest := [
+                _subject(one.problem) for one in updates[described:] if one.is_resolved is is_resolved
+            ]:
                 result.append((f"{label}: {wording.listing(rest, named)}", link(web_url)))
-        if remaining := len(message.notices) - len(news):
+        if remaining := len(message.notices) - len(updates):
             result.append((f"still open: {wording.count(remaining, 'other problem')}", ""))
         if fits(result) or not (described or named):
             return result

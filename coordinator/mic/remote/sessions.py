@@ -121,7 +121,7 @@ class Session(msgspec.Struct, eq=False, kw_only=True):
         return bool(self.need.port)
 
     @property
-    def has_news(self) -> bool:
+    def has_updates(self) -> bool:
         """Whether a read should return without waiting."""
         has_ended = self.is_half_closed and self.received == self.size and not self.has_reported_half_close
         return bool(self.buffer or self.outcome or has_ended)

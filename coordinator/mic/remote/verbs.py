@@ -264,7 +264,7 @@ async def read(ctx: context.RequestContext, caller: context.Caller, request: rem
         group.attended(),
         anyio.move_on_after(min(request.wait_s, WAIT_S) if len(wanted) == len(request.offsets) else 0),
     ):
-        while not any(session.has_news for session in wanted.values()):
+        while not any(session.has_updates for session in wanted.values()):
             await group.changed.wait()
         with anyio.move_on_after(GATHER_S):
             while any(

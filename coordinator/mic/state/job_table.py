@@ -51,7 +51,7 @@ class Table:
         self.loaded = False
         self.reports: dict[names.ServerName, Jobs] = {}
         self.unsaved: set[names.ServerName] = set()
-        self.news: list[tuple[names.ServerName, str, job_messages.Run]] = []
+        self.pending_events: list[tuple[names.ServerName, str, job_messages.Run]] = []
         """The job runs for which an event still has to be stored, each with its server and role."""
         self.queue: dict[str, Queued] = {}
         """The number of instructions to run a job that this leader has sent."""
@@ -122,7 +122,9 @@ class Table:
         before, known = self.reports.get(server, {}), self.request_for(server).known
         self._complete.add(server)
         for role, status in report.jobs.items():
-            self.news += ((server, role, run) for run in _runs_needing_event(before.get(role), status))
+            self.pending_events += (
+                (server, role, run) for run in _runs_needing_event(before.get(role), status)
+            )
             if status.last_finished is not None and status.last_finished.id != known.get(role):
                 runs = job_history.from_report(server, status, report.last_lines.get(role, {}))
                 self.new_runs[role] = job_history.merged(self.new_runs.get(role, ()), runs)

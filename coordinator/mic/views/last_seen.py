@@ -173,7 +173,7 @@ class Watcher:
         The delay grows with the number of servers, so that saving takes only a small share of the coordinator's
         time.
         """
-        if not self.has_news:
+        if not self.has_changes:
             return None
         now = anyio.current_time()
         self._due = now + self._rest_s if self._due is None else self._due
@@ -186,7 +186,7 @@ class Watcher:
         return 0.0
 
     @property
-    def has_news(self) -> bool:
+    def has_changes(self) -> bool:
         """Whether the state of the servers may have changed since it was last saved."""
         moved = self._ctx.master.convergence.index != self._index or self._ctx.settled != self._settled
         return moved and not self._ctx.recovery
@@ -195,7 +195,7 @@ class Watcher:
         """Save the changed server states and the new events to the store, and return whether anything was written.
         Raises the error of the store if the commit fails.
         """
-        if not self.has_news:
+        if not self.has_changes:
             return False
         ctx = self._ctx
         index, settled = ctx.master.convergence.index, ctx.settled

@@ -100,7 +100,7 @@ class Window:
         self._get_view = look
         self._seen: local_view.LocalView | None = None
         self._lines: dict[What, bytes] = {}
-        self._news = anyio.Event()
+        self._view_changed = anyio.Event()
         self._open = 0
 
     def notify(self) -> None:
@@ -108,8 +108,8 @@ class Window:
         has changed or no client is connected.
         """
         if self._open and self._refresh():
-            self._news.set()
-            self._news = anyio.Event()
+            self._view_changed.set()
+            self._view_changed = anyio.Event()
 
     def _refresh(self) -> bool:
         snapshot, _document = self._get_view()
@@ -244,12 +244,12 @@ class Window:
     async def _follow(self, stream: anyio.abc.SocketStream, subject: What) -> None:
         sent: bytes = b""
         while True:
-            changed, line = self._news, self._line(subject)
+            changed, line = self._view_changed, self._line(subject)
             if line is not sent and line != sent:
                 with anyio.fail_after(STUCK_S):
                     await stream.send(line)
                 sent = line
-            elif changed is self._news:
+            elif changed is self._view_changed:
                 await changed.wait()
 
 

@@ -30,7 +30,7 @@ class Stream:
         self._input, self._accepted, self._has_input_ended = bytearray(), 0, False
         self._scope, self._stop_reason = anyio.CancelScope(), ""
         self._changed = anyio.Event()
-        self._is_half_closed = self._has_news = False
+        self._is_half_closed = self._has_update = False
 
     def stop(self, reason: str) -> None:
         self._stop_reason = self._stop_reason or reason
@@ -46,9 +46,9 @@ class Stream:
             self._notify()
         with anyio.move_on_after(wait_s):
             await self._until(
-                lambda: self.outcome is not None or self._has_news or bool(max_bytes and self._output)
+                lambda: self.outcome is not None or self._has_update or bool(max_bytes and self._output)
             )
-        self._has_news = False
+        self._has_update = False
         data = bytes(self._output[:max_bytes]) if offset == self._confirmed else b""
         return exec_messages.Piece(data, self._size, self.outcome, self._is_half_closed)
 
@@ -80,7 +80,7 @@ class Stream:
         self._notify()
 
     def _end_output(self) -> None:
-        self._is_half_closed = self._has_news = True
+        self._is_half_closed = self._has_update = True
         self._notify()
 
     async def _feed(self, descriptor: int) -> None:

@@ -374,8 +374,8 @@ class Failover:
     async def _note_holders(self, known: Iterable[records.Record], sets: Container[str]) -> None:
         for record in known:
             active = record.announcement() if record.name in sets and record.started else None
-            is_news = active is not None and active != self._known.get(record.name)
-            if active is not None and is_news and await self._follow((active,), complete=False):
+            has_changed = active is not None and active != self._known.get(record.name)
+            if active is not None and has_changed and await self._follow((active,), complete=False):
                 self._known[record.name] = active
 
     async def _follow(self, active: tuple[activity.Active, ...], *, complete: bool) -> bool:

@@ -110,7 +110,7 @@ def test_an_apply_that_starts_a_rollout_says_where_it_is() -> None:
     )
 
 
-def test_an_apply_that_changes_nothing_is_no_news() -> None:
+def test_an_apply_that_changes_nothing_creates_nothing() -> None:
     applied = msgspec.structs.replace(fake_mic.GOOD[base.Verb.APPLY], unchanged=True, rollout="")
     meaning = responses_headers.meaning(route_of(base.Verb.APPLY), msgspec.json.encode(applied))
     assert meaning == responses_headers.Meaning(200, {"ETag": '"1.42"'})

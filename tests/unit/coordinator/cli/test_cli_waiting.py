@@ -98,7 +98,7 @@ def test_each_poll_requests_only_newer_state(cli: terminal.Terminal) -> None:
     assert requests[1].wait_s > 0
 
 
-def test_a_server_that_answers_at_once_without_news_is_not_asked_in_a_circle(
+def test_a_server_that_responds_at_once_without_changes_is_not_polled_in_a_busy_loop(
     cli: terminal.Terminal,
 ) -> None:
     class Hasty(terminal.System):

@@ -53,22 +53,22 @@ def test_a_server_that_repeats_numbers_which_only_its_ic_reported_gets_a_greater
 
 def test_reports_that_only_count_more_servers_wake_those_who_follow_them_and_no_other_task() -> None:
     async def main() -> None:
-        news, woken = notifier.Notifier(), []
+        updates, woken = notifier.Notifier(), []
 
         async def wait(name, wake) -> None:
             await wake()
             woken.append(name)
 
         async with anyio.create_task_group() as tasks:
-            tasks.start_soon(wait, "follower", news.wait)
-            tasks.start_soon(wait, "other", news.changed)
+            tasks.start_soon(wait, "follower", updates.wait)
+            tasks.start_soon(wait, "other", updates.changed)
             await anyio.wait_all_tasks_blocked()
-            news.progressed()
+            updates.progressed()
             await anyio.wait_all_tasks_blocked()
             assert woken == ["follower"]
-            tasks.start_soon(wait, "follower", news.wait)
+            tasks.start_soon(wait, "follower", updates.wait)
             await anyio.wait_all_tasks_blocked()
-            news.notify()
+            updates.notify()
         assert sorted(woken) == ["follower", "follower", "other"]
 
     anyio.run(main)

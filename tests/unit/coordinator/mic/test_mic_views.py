@@ -194,22 +194,22 @@ async def test_a_rollout_is_found_by_its_id_its_revision_and_as_the_active_one()
 
 
 @pytest.mark.parametrize("verb", [Verb.STATUS, Verb.HISTORY])
-async def test_whoever_waits_for_news_is_answered_with_the_next_change(verb: Verb) -> None:
+async def test_a_long_poll_returns_with_the_next_change(verb: Verb) -> None:
     world = mic_world.World()
     async with world.running() as (served, tree):
         kind: Any = base.Status if verb is Verb.STATUS else base.History
         first = await call(world, served, verb, kind())
-        news: list[Any] = []
+        updates: list[Any] = []
 
         async def waits() -> None:
-            news.append(await call(world, served, verb, kind(index=first["index"], wait_s=20.0)))
+            updates.append(await call(world, served, verb, kind(index=first["index"], wait_s=20.0)))
 
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(waits)
             await anyio.wait_all_tasks_blocked()
-            assert news == []
+            assert updates == []
             tree.connect(mic_world.FIRST)
-        assert news[0]["index"] > first["index"]
+        assert updates[0]["index"] > first["index"]
 
 
 async def test_a_status_names_no_more_servers_than_it_may(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -132,7 +132,7 @@ async def test_a_revision_runs_with_the_instance_that_became_active_since_the_la
     assert list(one.used()) == [FIRST_USES, SECOND_USES]
 
 
-async def test_a_removed_file_is_no_news(made: cluster.Cluster, tmp_path: pathlib.Path) -> None:
+async def test_a_removed_file_changes_nothing(made: cluster.Cluster, tmp_path: pathlib.Path) -> None:
     one = Stand(made, tmp_path)
     active_state.write_followed(tmp_path, SECOND)
     one.accept(document())
