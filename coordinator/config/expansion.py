@@ -32,7 +32,7 @@ ANY_ADDRESS, LOOPBACK = "0.0.0.0", "127.0.0.1"  # noqa: S104 the address of such
 """The address on which the roles of an `auto` interface listen, and the address at which their own server reaches them."""
 
 Params = Mapping[str, Any]
-_Spot = tuple[names.SiteName, names.ServerName]
+_Placement = tuple[names.SiteName, names.ServerName]
 _name_of = operator.attrgetter("name")
 _index_keys = operator.attrgetter("type", "enabled", "server")
 
@@ -134,7 +134,7 @@ class _Kept(msgspec.Struct, frozen=True, gc=False):
     """The roles without the values that depend on other roles: references and leases."""
     referring: Mapping[names.RoleName, _Listed]
     """The references of each program that has any."""
-    spots: Mapping[names.RoleName, _Spot]
+    placements: Mapping[names.RoleName, _Placement]
     maps: Collection[Params]
     """See `parameter_maps`."""
 
@@ -202,20 +202,22 @@ def _expanded(
 ) -> _Kept:
     expander, before = _Expander(document, aliased=aliased), _kept(earlier)
     is_placed_alike = earlier is not None and earlier.structure == document.structure
-    spots = before.spots if before and is_placed_alike else _spots(document)
-    similar = {} if earlier is None or before is None else _with_same_params(document, spots, earlier, before)
+    placements = before.placements if before and is_placed_alike else _placements_of(document)
+    similar = (
+        {} if earlier is None or before is None else _with_same_params(document, placements, earlier, before)
+    )
     redefined = set() if len(similar) == len(document.roles) else document.roles.keys() - similar.keys()
     changed = set(redefined)
     if earlier and before and similar:
         if servers := model.replaced(earlier.servers, document.servers):
             changed.update([name for name, placed in similar.items() if placed.server in servers])
         if not is_placed_alike:
-            changed.update([name for name in similar if spots.get(name) != before.spots.get(name)])
+            changed.update([name for name in similar if placements.get(name) != before.placements.get(name)])
     unresolved: dict[names.RoleName, Any] = dict.fromkeys(document.roles)
     unresolved.update(similar)
     for name in changed:
         params = similar[name].params if name in similar else None
-        unresolved[name] = expander.role(name, document.roles[name], spots.get(name), params)
+        unresolved[name] = expander.role(name, document.roles[name], placements.get(name), params)
     found = dict(_references(unresolved[name] for name in redefined)) if referring else {}
     found |= {name: one for name, one in before.referring.items() if name in similar} if before else {}
     outdated = changed | (before.unresolved.keys() - unresolved.keys() if before and found else set())
@@ -241,22 +243,29 @@ def _expanded(
     is_same_structure = earlier is not None and earlier.structure is document.structure
     fields = before and is_same_structure and _reindexed(roles, before, redefined, resolved)
     return _Kept(
-        fields or _indexed(document, roles, spots), unresolved if resolved else roles, found, spots, maps
+        fields or _indexed(document, roles, placements),
+        unresolved if resolved else roles,
+        found,
+        placements,
+        maps,
     )
 
 
-def _spots(document: model.Document) -> Mapping[names.RoleName, _Spot]:
+def _placements_of(document: model.Document) -> Mapping[names.RoleName, _Placement]:
     return {
-        name: spot
+        name: location
         for site, servers in document.structure.items()
         for server, placed in servers.items()
-        for spot in [(site, server)]
+        for location in [(site, server)]
         for name in placed
     }
 
 
 def _with_same_params(
-    document: model.Document, spots: Mapping[names.RoleName, _Spot], earlier: model.Document, before: _Kept
+    document: model.Document,
+    placements: Mapping[names.RoleName, _Placement],
+    earlier: model.Document,
+    before: _Kept,
 ) -> Mapping[names.RoleName, PlacedRole]:
     """Return the roles of `earlier` that have the same definition, template and aliases in `document`. Definitions
     and templates are compared by identity, because equality does not distinguish 1 from `true`.
@@ -277,7 +286,8 @@ def _with_same_params(
     return {
         name: placed
         for name, placed in result.items()
-        if old.get(placed.server or _NO_SERVER) == new.get(spots[name][1] if name in spots else _NO_SERVER)
+        if old.get(placed.server or _NO_SERVER)
+        == new.get(placements[name][1] if name in placements else _NO_SERVER)
     }
 
 
@@ -310,16 +320,20 @@ def _reindexed(
 def _indexed(
     document: model.Document,
     roles: Mapping[names.RoleName, PlacedRole],
-    spots: Mapping[names.RoleName, _Spot],
+    placements: Mapping[names.RoleName, _Placement],
 ) -> tuple[Any, ...]:
     seconds = tuple(_second_instances(roles, document))
     listed = sum(sum(map(len, servers.values())) for servers in document.structure.values())
-    is_regular = listed == len(spots) and spots.keys() <= roles.keys()  # as in every valid document
+    is_regular = listed == len(placements) and placements.keys() <= roles.keys()  # as in every valid document
     by_server = {
         server: tuple(map(roles.__getitem__, placed))
         if is_regular
         else tuple(
-            [roles[name] for name in dict.fromkeys(placed) if name in roles and spots[name] == (site, server)]
+            [
+                roles[name]
+                for name in dict.fromkeys(placed)
+                if name in roles and placements[name] == (site, server)
+            ]
         )
         for site, servers in document.structure.items()
         for server, placed in servers.items()
@@ -557,12 +571,12 @@ class _Expander:
         self,
         name: names.RoleName,
         role: model.Role,
-        spot: _Spot | None,
+        location: _Placement | None,
         params: Params | None,
     ) -> PlacedRole:
         """Expand one role. `params` are its final parameters, if they are known."""
         template = self._document.templates.get(role.like or "", _NO_TEMPLATE)
-        site, server_name = spot or (None, None)
+        site, server_name = location or (None, None)
         server = self._document.servers.get(server_name or _NO_SERVER, _NOWHERE)
         interface = role.interface or template.interface or control_interface(server)
         enabled = template.enabled if role.enabled is None else role.enabled

@@ -71,7 +71,9 @@ def _by_server(difference: diff.Difference) -> dict[names.ServerName, list[str]]
         lines_by_server.setdefault(names.ServerName(item.name), []).append(f"server {item.action}")
     for change in difference.roles:
         description = f"{change.action} {change.template or change.role}{_paths(change)}"
-        for server in dict.fromkeys(spot.server for spot in (change.old, change.new) if spot is not None):
+        for server in dict.fromkeys(
+            location.server for location in (change.old, change.new) if location is not None
+        ):
             lines = lines_by_server.setdefault(server, [])
             if description not in lines:
                 lines.append(description)

@@ -64,7 +64,7 @@ class Change(msgspec.Struct, frozen=True, gc=False):
     new: Any
 
 
-class Spot(msgspec.Struct, frozen=True, gc=False):
+class Placement(msgspec.Struct, frozen=True, gc=False):
     """The site, server and worker process in which a role runs."""
 
     site: names.SiteName
@@ -77,8 +77,8 @@ class RoleChange(msgspec.Struct, frozen=True, gc=False):
 
     role: names.RoleName
     action: Action
-    old: Spot | None
-    new: Spot | None
+    old: Placement | None
+    new: Placement | None
     changes: tuple[Change, ...] = ()
     placed: expansion.PlacedRole | None = None
     """The role as it will run, or None if it stops."""
@@ -184,16 +184,16 @@ def between(old: expansion.Expanded, new: expansion.Expanded, catalogue: role.Ca
     clients = list(active_references.clients_of_changed_instances(old, new, edited))
     hidden = {one.name: active_references.hidden_changes(old, new, one.name) for one in clients}
     servers |= {one.server for one in clients if one.server}
-    old_spots, new_spots = _spots(old, servers), _spots(new, servers)
+    old_placements, new_placements = _placements(old, servers), _placements(new, servers)
     before, after, comparer = running(old), running(new), _Comparer(catalogue, hidden)
     changes = tuple(
         change
-        for name in sorted({*old_spots, *new_spots, *model.differing(before, after)})
+        for name in sorted({*old_placements, *new_placements, *model.differing(before, after)})
         if (
             change := comparer.role(
                 before.get(name),
                 after.get(name),
-                (old_spots.get(name), new_spots.get(name)),
+                (old_placements.get(name), new_placements.get(name)),
                 (new.document.roles.get(name) or old.document.roles[name]).like or "",
             )
         )
@@ -207,7 +207,7 @@ def between(old: expansion.Expanded, new: expansion.Expanded, catalogue: role.Ca
     return Difference(
         sites=_sites(old.document, new.document),
         servers=_servers(old.document, new.document),
-        nodes=tuple(_nodes(old_spots, new_spots)),
+        nodes=tuple(_nodes(old_placements, new_placements)),
         roles=changes,
         settings=_settings(old.document, new.document),
         unchanged=len(after) - sum(change.placed is not None for change in changes),
@@ -230,7 +230,7 @@ def changed(old: object, new: object, path: str = "") -> Iterator[Change]:
         yield Change(path, old, new)
 
 
-Spots = Mapping[names.RoleName, Spot]
+Placements = Mapping[names.RoleName, Placement]
 
 
 def _changed_servers(old: expansion.Expanded, new: expansion.Expanded) -> set[names.ServerName]:
@@ -249,15 +249,15 @@ def _changed_servers(old: expansion.Expanded, new: expansion.Expanded) -> set[na
     }
 
 
-def _spots(expanded: expansion.Expanded, servers: Iterable[names.ServerName]) -> Spots:
-    spots, places = {}, topology.places(expanded.document)
+def _placements(expanded: expansion.Expanded, servers: Iterable[names.ServerName]) -> Placements:
+    placements, places = {}, topology.places(expanded.document)
     for server in sorted(places.keys() & servers):
         for node, roles in topology.roles_by_node(expanded, server):
-            spot = Spot(places[server], server, node)
+            location = Placement(places[server], server, node)
             for placed in roles:
                 if not placed.second:
-                    spots[placed.name] = spot
-    return spots
+                    placements[placed.name] = location
+    return placements
 
 
 def _data_folder(old: expansion.PlacedRole, catalogue: role.Catalogue) -> str:
@@ -280,32 +280,36 @@ class _Comparer:
         self,
         old: expansion.PlacedRole | None,
         new: expansion.PlacedRole | None,
-        spots: tuple[Spot | None, Spot | None],
+        placements: tuple[Placement | None, Placement | None],
         template: str,
     ) -> RoleChange | None:
         if old is None:
             assert new is not None
-            return RoleChange(new.name, Action.START, *spots, placed=new, template=template)
+            return RoleChange(new.name, Action.START, *placements, placed=new, template=template)
         if new is None:
             return RoleChange(
-                old.name, Action.STOP, *spots, keeps=_data_folder(old, self._catalogue), template=template
+                old.name,
+                Action.STOP,
+                *placements,
+                keeps=_data_folder(old, self._catalogue),
+                template=template,
             )
         placed = new
         for reference, (was, becomes) in self._hidden.get(new.name, {}).items():
             old = msgspec.structs.replace(old, references={**old.references, reference: was})
             new = msgspec.structs.replace(new, references={**new.references, reference: becomes})
-        if old == new and spots[0] == spots[1]:
+        if old == new and placements[0] == placements[1]:
             return None
-        assert spots[0] is not None
-        assert spots[1] is not None
+        assert placements[0] is not None
+        assert placements[1] is not None
         params = (id(old.params), id(new.params))
         if params not in self._changes:
             is_same = old.params is new.params
             self._changes[params] = () if is_same else tuple(changed(old.params, new.params, "params"))
-        changes = (*_changed_fields(old, new, (spots[0], spots[1])), *self._changes[params])
-        action = self.action(old, new, renamed=spots[0].node != spots[1].node)
+        changes = (*_changed_fields(old, new, (placements[0], placements[1])), *self._changes[params])
+        action = self.action(old, new, renamed=placements[0].node != placements[1].node)
         keeps = _data_folder(old, self._catalogue) if action is Action.MOVE else ""
-        return RoleChange(new.name, action, *spots, changes, placed, keeps, template)
+        return RoleChange(new.name, action, *placements, changes, placed, keeps, template)
 
     def action(self, old: expansion.PlacedRole, new: expansion.PlacedRole, *, renamed: bool) -> Action:
         if old.server != new.server:
@@ -334,14 +338,14 @@ def _running_key(placed: expansion.PlacedRole) -> Hashable:
 
 
 def _changed_fields(
-    old: expansion.PlacedRole, new: expansion.PlacedRole, spots: tuple[Spot, Spot]
+    old: expansion.PlacedRole, new: expansion.PlacedRole, placements: tuple[Placement, Placement]
 ) -> list[Change]:
     result = []
     if (old_fields := _plain_fields(old)) != (new_fields := _plain_fields(new)):
         for index in itertools.compress(itertools.count(), map(operator.ne, old_fields, new_fields)):
             result.append(Change(_PLAIN_PATHS[index], old_fields[index], new_fields[index]))  # noqa: PERF401 faster
-    if spots[0].node != spots[1].node:
-        result.append(Change("node", spots[0].node, spots[1].node))
+    if placements[0].node != placements[1].node:
+        result.append(Change("node", placements[0].node, placements[1].node))
     if old.references != new.references:
         for reference in sorted(model.differing(old.references, new.references)):
             before, after = old.references.get(reference), new.references.get(reference)
@@ -359,7 +363,7 @@ def _reloads_in_place(old: expansion.Params, new: expansion.Params, role_type: r
         return False
 
 
-def _nodes(old: Spots, new: Spots) -> Iterator[NodeChange]:
+def _nodes(old: Placements, new: Placements) -> Iterator[NodeChange]:
     before, after = set(map(_node_of, old.values())), set(map(_node_of, new.values()))
     by_server: dict[names.ServerName, list[names.NodeName]] = {}
     for server, node in before ^ after:

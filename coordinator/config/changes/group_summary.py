@@ -65,7 +65,7 @@ def _items(kind: Kind, items: Sequence[diff.ItemChange]) -> Iterator[Summary]:
 
 def _roles(group: groups.Group) -> Summary:
     first = group.changes[0]
-    site = groups.spot(first).site
+    site = groups.placement_of(first).site
     values = tuple(
         _value(change)
         if all(change in other.changes for other in group.changes)
@@ -83,7 +83,9 @@ def _roles(group: groups.Group) -> Summary:
         name=first.role if len(group.changes) == 1 else group.name,
         action=first.action,
         count=len(group.changes),
-        examples=tuple(f"{item.role} on {groups.spot(item).server}" for item in group.changes[:EXAMPLES]),
+        examples=tuple(
+            f"{item.role} on {groups.placement_of(item).server}" for item in group.changes[:EXAMPLES]
+        ),
         changes=values,
         sites=group.sites,
         note=" ".join(filter(None, notes)),

@@ -34,10 +34,10 @@ class Group(msgspec.Struct, frozen=True):
 
     @property
     def sites(self) -> int:
-        return len({spot(change).site for change in self.changes})
+        return len({placement_of(change).site for change in self.changes})
 
 
-def spot(change: diff.RoleChange) -> diff.Spot:
+def placement_of(change: diff.RoleChange) -> diff.Placement:
     """Return where the role will run, or where it ran if it stops."""
     result = change.new or change.old
     assert result is not None, "a changed role runs before or after the change"
@@ -54,7 +54,7 @@ def of_roles(difference: diff.Difference) -> Sequence[Group]:
     for change in difference.roles:
         paths, values = tuple(map(_path_of, change.changes)), tuple[str, ...]()
         if not _OF_THE_PLACE.issuperset(paths):
-            site = spot(change).site
+            site = placement_of(change).site
             paths = tuple([general_path(item, site) for item in change.changes])
             values = tuple([essence(item, site, shared) for item in change.changes])
         alike.setdefault((change.action, _kind(change), paths), {}).setdefault(values, []).append(change)
@@ -114,7 +114,9 @@ def shared_values(difference: diff.Difference) -> set[str]:
     the name of another site, as a digest may, that is a coincidence.
     """
     found = (
-        (_changed_part(item), spot(change).site) for change in difference.roles for item in change.changes
+        (_changed_part(item), placement_of(change).site)
+        for change in difference.roles
+        for item in change.changes
     )
     return {text for text, site in found if site not in text}
 
@@ -160,7 +162,7 @@ def _without_common(
 def _kind(change: diff.RoleChange) -> str:
     if change.template:
         return change.template
-    place = spot(change)
+    place = placement_of(change)
     for name in (place.server, place.site):
         if f"-{name}-" in f"-{change.role}-" and name != str(change.role):
             return f"-{change.role}-".replace(f"-{name}-", "-").strip("-")

@@ -292,7 +292,7 @@ def _roles(group: groups.Group) -> str:
         return f"{line}: renamed{first.keeps and '; they keep their data'}"
     if first.action in {diff.Action.STOP, diff.Action.MOVE}:
         line += f" ({wording.listing((change.role for change in group.changes), 3)})"
-    site = groups.spot(first).site
+    site = groups.placement_of(first).site
     reasons = [
         _change(change)
         if group.same_values and all(change in other.changes for other in group.changes)
@@ -309,8 +309,8 @@ def _item(item: diff.ItemChange) -> str:
 
 
 def _role(change: diff.RoleChange) -> str:
-    spot = groups.spot(change)
-    where = f"{spot.server} ({spot.site})"
+    location = groups.placement_of(change)
+    where = f"{location.server} ({location.site})"
     if former := renames.former_name(change):
         data = change.keeps and f"; it keeps its data in {change.keeps}"
         return f"{_verb(change.action):<8}{change.role} on {where}: renamed from {former}{data}"

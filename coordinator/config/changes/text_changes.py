@@ -51,7 +51,7 @@ class Shared(msgspec.Struct):
         """Compare the old and the new text line by line, and return the differences."""
         lines = difference(self.change.old, self.change.new)
         added, removed = (sum(line.startswith(sign) for line in lines) for sign in "+-")
-        sites = len({groups.spot(role).site for role in self.roles})
+        sites = len({groups.placement_of(role).site for role in self.roles})
         template = self.roles[0].template if self.roles else ""
         heading = self.owner or self._of_template(template, sites) or self._of_roles()
         return TextChange(heading, self.change.path, template, len(self.roles), sites, added, removed, lines)
@@ -63,9 +63,10 @@ class Shared(msgspec.Struct):
         )
 
     def _of_roles(self) -> str:
-        spots = [(role.role, groups.spot(role)) for role in self.roles[:NAMED]]
+        placements = [(role.role, groups.placement_of(role)) for role in self.roles[:NAMED]]
         return wording.listing(
-            (f"{name} on {spot.server} ({spot.site})" for name, spot in spots), total=len(self.roles)
+            (f"{name} on {location.server} ({location.site})" for name, location in placements),
+            total=len(self.roles),
         )
 
 
@@ -133,7 +134,7 @@ def _of_roles(difference: diff.Difference) -> dict[Hashable, Shared]:
         for change in role.changes:
             if is_text(change):
                 essence = groups.essence(
-                    change, groups.spot(role).site, groups.shared_values(difference)
+                    change, groups.placement_of(role).site, groups.shared_values(difference)
                 ) or (
                     _key(change.old),
                     _key(change.new),

@@ -103,7 +103,7 @@ def mics(judged: rule_input.Scope, collector: findings.Findings) -> None:
             hint = f"place the coordinator on a server of the site {allowed[0]}"
             collector.error(
                 "S09",
-                _spot(judged, placed.name),
+                _placement_path(judged, placed.name),
                 f"the coordinator {placed.name} must run on the master site",
                 hint,
             )
@@ -337,7 +337,7 @@ def requirements(judged: rule_input.Scope, collector: findings.Findings) -> None
                 )
 
 
-def _spot(scope: rule_input.Scope, name: names.RoleName) -> findings.Path:
+def _placement_path(scope: rule_input.Scope, name: names.RoleName) -> findings.Path:
     placed = scope.expanded.roles[name]
     assert placed.site is not None
     assert placed.server is not None

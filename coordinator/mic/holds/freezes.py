@@ -116,7 +116,9 @@ def _affected_items(
     """
     for change in difference.roles:
         yield from (
-            (spot.site, f"role {change.role}") for spot in (change.old, change.new) if spot is not None
+            (location.site, f"role {change.role}")
+            for location in (change.old, change.new)
+            if location is not None
         )
     yield from ((names.SiteName(item.name), f"site {item.name}") for item in difference.sites)
     for item in difference.servers:

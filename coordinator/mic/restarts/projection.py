@@ -128,7 +128,7 @@ def programs_of(
     kept: dict[names.RoleName, str] = {}
     sides = expansion.expand(before), expansion.expand(after)
     for change in difference.roles:
-        old, new = (None if spot is None else spot.server for spot in (change.old, change.new))
+        old, new = (None if location is None else location.server for location in (change.old, change.new))
         kept[change.role] = forecast.RELOAD if change.action is diff.Action.HOT else forecast.RESTART
         actions = {old: kept[change.role]} if old == new else {old: forecast.STOP, new: forecast.START}
         is_certain = not _depends_on_active_instance(change, *sides)

@@ -278,7 +278,7 @@ def _following_moves(
         return set()
     moved, sites = (
         {one.role for one in moves},
-        {spot.site for one in moves for spot in (one.old, one.new) if spot},
+        {location.site for one in moves for location in (one.old, one.new) if location},
     )
     referring = {
         change.new.server

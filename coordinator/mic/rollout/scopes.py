@@ -77,7 +77,9 @@ class Scope:
         """For each value of the revision that no role has in a later document, yield the servers that were to get it."""
         for value, changes in self._values.items():
             if not any(_has_value(active, change, value) for change in changes):
-                yield frozenset(spot.server for one in changes for spot in (one.old, one.new) if spot)
+                yield frozenset(
+                    location.server for one in changes for location in (one.old, one.new) if location
+                )
 
     @functools.cached_property
     def _values(self) -> Mapping[_Value, Sequence[diff.RoleChange]]:

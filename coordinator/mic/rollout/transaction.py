@@ -638,8 +638,8 @@ class Transaction:
 
 def _keeps_versions(difference: diff.Difference) -> bool:
     servers = {item.name for item in difference.servers if item.action in {"added", "removed"}}
-    spots = (spot for change in difference.roles for spot in (change.old, change.new) if spot)
-    return not difference.templates and all(spot.server in servers for spot in spots)
+    locations = (location for change in difference.roles for location in (change.old, change.new) if location)
+    return not difference.templates and all(location.server in servers for location in locations)
 
 
 def _without_repeats(operations: Iterable[commands.Operation]) -> Iterable[commands.Operation]:

@@ -162,7 +162,10 @@ def check_urgent(ctx: context.RequestContext, proposal: request.Proposal) -> Non
         return
     view = ctx.master.convergence
     changed = {
-        spot.server for change in proposal.plan.difference.roles for spot in (change.old, change.new) if spot
+        location.server
+        for change in proposal.plan.difference.roles
+        for location in (change.old, change.new)
+        if location
     }
     bound = sorted(
         view.targets[server].name
