@@ -33,6 +33,7 @@ BY_MODULE: dict[str, str] = {
     "coordinator.config.standby": "Contest=StandbyGroup contest_of=group_of contests=groups recorded_contests=recorded_groups",
     "coordinator.hop.artifacts.artifact_cache": "Depot=ArtifactCache",
     "coordinator.hop.bundle_forwarder": "Courier=BundleForwarder",
+    "coordinator.hop.enrollment": "Door=JoinEndpoint",
     "coordinator.host.unix_socket": "LOOK_S=CHECK_INTERVAL_S",
     "coordinator.limits": (
         "ASKS_UNDER_WAY=REQUESTS_IN_FLIGHT KV_WRITES_UNDER_WAY=KV_WRITES_IN_FLIGHT "
@@ -54,6 +55,7 @@ BY_MODULE: dict[str, str] = {
     "coordinator.mic.programs.live_groups": "LiveGroups.contests=standby_groups",
     "coordinator.mic.remote.sessions": "Session.has_news=has_updates",
     "coordinator.mic.request.context": "RequestContext.office=leadership",
+    "coordinator.mic.request.permissions": "DOOR=JOIN_ENDPOINT",
     "coordinator.mic.request.store_loss": "LOOK_S=CHECK_INTERVAL_S",
     "coordinator.mic.rollout.engine": "way_to=plan_migration",
     "coordinator.mic.rollout.recovered_limits": "with_way_back=with_return_conditions",
@@ -124,6 +126,7 @@ BY_MODULE: dict[str, str] = {
     "coordinator.store.backends.raft.transport": "LOOK_S=CERT_CHECK_INTERVAL_S",
     "coordinator.store.membership": "Seat=MemberId seat=parse_member seats=parse_members",
     "coordinator.support.rate_limit": "Buckets.look=peek",
+    "coordinator.trust.tls": "door_context=join_server_context",
     "nodeagent.basedrole.host": "LOOK_EVERY_S=HEALTH_POLL_S",
     "nodeagent.basedrole.role_runner": "Lane.look=poll_health",
     "nodeagent.basedrole.start_gate": "LONGEST_LOOK_S=MAX_POLL_INTERVAL_S LOOK_S=POLL_INTERVAL_S look_s=poll_interval_s",

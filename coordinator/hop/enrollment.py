@@ -52,7 +52,7 @@ class Shown(msgspec.Struct, frozen=True):
     """The trusted CA certificates in PEM, in addition to the identity's own CA."""
 
 
-class Door:
+class JoinEndpoint:
     """Handles the join requests of new machines on one listening port."""
 
     def __init__(self, shown: Callable[[], Shown], ask: Ask, clock: effects.Clock) -> None:
@@ -105,7 +105,7 @@ class Door:
         async with asyncio.timeout_at(until):
             await streams.read_preface(connected, streams.JOIN)
             reader, writer = await streams.accept_tls(
-                connected, streams.JOIN, tls.door_context(presented.identity)
+                connected, streams.JOIN, tls.join_server_context(presented.identity)
             )
         try:
             async with asyncio.timeout_at(until):

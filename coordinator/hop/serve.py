@@ -36,7 +36,7 @@ _LOG = logs.Log("hop")
 
 class Strangers(Protocol):
     """A handler for clients that do not start with a TLS handshake, such as joining machines. This interface is
-    declared separately because its implementation, `enrollment.Door`, is too expensive to import in every worker
+    declared separately because its implementation, `enrollment.JoinEndpoint`, is too expensive to import in every worker
     process.
     """
 

@@ -39,7 +39,7 @@ def client_context(identity: authority.Identity, roots: Iterable[bytes] = ()) ->
     return _hop_context(context, identity, roots)
 
 
-def door_context(identity: authority.Identity) -> ssl.SSLContext:
+def join_server_context(identity: authority.Identity) -> ssl.SSLContext:
     """Return the TLS context for the join endpoint. The context presents this server's certificate, and does not
     request a client certificate.
     """

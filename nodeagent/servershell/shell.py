@@ -213,7 +213,7 @@ class ServerShell:
         place = self._place
         join = functools.partial(self._upward.ask, join_messages.JOIN)
         assert place.ground.own is not None
-        join_endpoint = enrollment.Door(self._presented_identity, join, place.ground.clock)
+        join_endpoint = enrollment.JoinEndpoint(self._presented_identity, join, place.ground.clock)
         self._voters = voter_links.Listener(place.ground.own, self._failover.respond_to_server)
         replicas = peer_replicas.Listener(
             place.ground.own, lambda: self.machine.subscriber.ack, own_report.OwnReport(self.machine)

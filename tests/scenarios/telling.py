@@ -188,9 +188,9 @@ class Story:
         self.stage.enroll(server, _at(former, limits.PORT_MIC) if former else None)
         self._server(server).start()
 
-    def do_join(self, server: str, _word: str, door: str) -> None:
+    def do_join(self, server: str, _word: str, join_endpoint: str) -> None:
         self.stage.enroll(server)
-        self._server(server).joined = (_at(door, limits.PORT_SHELL),)
+        self._server(server).joined = (_at(join_endpoint, limits.PORT_SHELL),)
         self._server(server).start()
 
     def do_standby(self, server: str) -> None:

@@ -1,7 +1,7 @@
 """Floods of unauthenticated clients at every port are limited before authentication, and a legitimate client gets
 through.
 
-`test_http_strangers` has the same for WS, `test_door_strangers` for the join endpoint of a hop.
+`test_http_strangers` has the same for WS, `test_join_endpoint_peers` for the join endpoint of a hop.
 """
 
 import asyncio  # noqa: TID251 links are asyncio's

@@ -83,7 +83,9 @@ class Stage:
             ADDRESS,
         )
         self.driver = driver.Driver(machine, env, self._perform)
-        self.door = enrollment.Door(lambda: enrollment.Shown(own), self._join, clock.SystemClock())
+        self.join_endpoint = enrollment.JoinEndpoint(
+            lambda: enrollment.Shown(own), self._join, clock.SystemClock()
+        )
         self.port = 0
         self.parent = cluster.sid(name)
 
@@ -133,7 +135,7 @@ async def standing(made: cluster.Cluster, kind: str) -> AsyncIterator[Stage]:
     makers: dict[str, Callable[[], cluster.Machine]] = {"mic": made.mic, "ic": made.ic, "shell": made.shell}
     machine = makers[kind]()
     stage = Stage(made, machine, "c1" if kind == "mic" else "n1")
-    stage.port = (await stage.driver.listen(ADDRESS, 0, stage.door)).port
+    stage.port = (await stage.driver.listen(ADDRESS, 0, stage.join_endpoint)).port
     stage.driver.start()
     try:
         yield stage

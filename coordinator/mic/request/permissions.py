@@ -34,7 +34,7 @@ def over(route: routes.Route) -> frozenset[messages.ChildKind]:
     return _FROM_SERVERS if route.from_servers else _WEB
 
 
-DOOR = "door"
+JOIN_ENDPOINT = "door"
 """The connection kind of a machine that has no identity yet and connects directly to the coordinator's port."""
 
 
@@ -54,8 +54,8 @@ class Proven(enum.StrEnum):
 _P = Proven
 
 PROVEN: Mapping[Proven, frozenset[str]] = {
-    _P.JOIN: frozenset({DOOR, messages.ChildKind.IC, messages.ChildKind.SHELL}),
-    _P.INSTALL: frozenset({DOOR, messages.ChildKind.IC}),
+    _P.JOIN: frozenset({JOIN_ENDPOINT, messages.ChildKind.IC, messages.ChildKind.SHELL}),
+    _P.INSTALL: frozenset({JOIN_ENDPOINT, messages.ChildKind.IC}),
     _P.LEAVE: frozenset({messages.ChildKind.IC, messages.ChildKind.SHELL}),
     _P.RENEW: frozenset({messages.ChildKind.IC, messages.ChildKind.SHELL}),
     _P.SECRET: frozenset({messages.ChildKind.IC, messages.ChildKind.SHELL}),

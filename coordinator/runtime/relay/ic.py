@@ -252,7 +252,7 @@ class IcRole:
         install = functools.partial(self._upward.ask, join_messages.INSTALL)
         return streams.Router(
             {
-                streams.JOIN: enrollment.Door(shown, join, self._context.clock),
+                streams.JOIN: enrollment.JoinEndpoint(shown, join, self._context.clock),
                 streams.INSTALL: installs.Service(self._artifacts.artifact_cache, install, is_relay=True),
                 streams.ARTIFACTS: self._artifacts.service,
                 streams.KEYS: self._keys.service,

@@ -431,9 +431,9 @@ class MicRole:
         self, new_driver: driver.Driver, respond: _Respond, of_leader: _Handlers | None = None
     ) -> None:
         self._driver = new_driver  # `stop` closes it from here on
-        join = functools.partial(respond, join_messages.JOIN, permissions.DOOR)
-        install = functools.partial(respond, join_messages.INSTALL, permissions.DOOR)
-        join_endpoint = enrollment.Door(self._join_credentials, join, self._context.clock)
+        join = functools.partial(respond, join_messages.JOIN, permissions.JOIN_ENDPOINT)
+        install = functools.partial(respond, join_messages.INSTALL, permissions.JOIN_ENDPOINT)
+        join_endpoint = enrollment.JoinEndpoint(self._join_credentials, join, self._context.clock)
         assert self._artifacts is not None
         handlers: _Handlers = {
             streams.JOIN: join_endpoint,

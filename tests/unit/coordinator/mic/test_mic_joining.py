@@ -43,7 +43,7 @@ class Machine:
     async def ask(self, served: service.Mic, **changes: Any) -> tuple[str, Any]:
         """(code, grant or problem)."""
         carried = join_messages.encode(join_messages.Carried("10.9.9.9", self.request(**changes)))
-        code, data = await served.answered(join_messages.JOIN, permissions.DOOR, carried)
+        code, data = await served.answered(join_messages.JOIN, permissions.JOIN_ENDPOINT, carried)
         if code:
             return code, msgspec.json.decode(data, type=base.Problem)
         sealed = msgspec.json.decode(data, type=join_messages.Sealed)
@@ -458,12 +458,12 @@ def test_verbs_that_carry_their_own_proof_come_over_the_links_of_the_table_alone
     anyio.run(main)
 
 
-def test_a_door_leads_to_no_other_verb() -> None:
+def test_the_join_endpoint_allows_no_other_operation() -> None:
     async def main() -> None:
         world = mic_world.World()
         served, _ = await world.open()
         for verb in Verb:
-            assert (await world.ask(served, verb, over=permissions.DOOR))[0] == "not_allowed"
+            assert (await world.ask(served, verb, over=permissions.JOIN_ENDPOINT))[0] == "not_allowed"
 
     anyio.run(main)
 

@@ -232,7 +232,7 @@ def test_coordinators_come_last_and_alone_and_no_stage_is_only_offline():
 async def serve(system, listener):
     service = installs.Service(
         system.artifact_cache,
-        functools.partial(system.mic.answered, join_messages.INSTALL, permissions.DOOR),
+        functools.partial(system.mic.answered, join_messages.INSTALL, permissions.JOIN_ENDPOINT),
         is_relay=False,
     )
     while True:

@@ -18,7 +18,7 @@ def _closes_within_its_first_word(listener: socket.socket) -> None:
     connected, _ = listener.accept()
     with connected, contextlib.suppress(OSError):
         connected.recv(len(streams.JOIN.preface), socket.MSG_WAITALL)
-        with tls.door_context(identity).wrap_socket(connected, server_side=True) as inside:
+        with tls.join_server_context(identity).wrap_socket(connected, server_side=True) as inside:
             inside.sendall(b"\0\0")
             inside.unwrap().close()
 

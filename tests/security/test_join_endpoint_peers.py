@@ -127,7 +127,7 @@ async def standing(**changes: Any) -> AsyncIterator[Stage]:
     stage.answer = changes.get("answer", stage.answer)
     own = credentials.Credentials(stage.identity, clock.SystemClock())
     shown = enrollment.Shown(stage.identity)
-    strangers = enrollment.Door(lambda: shown, stage.ask, changes.get("clock", clock.SystemClock()))
+    strangers = enrollment.JoinEndpoint(lambda: shown, stage.ask, changes.get("clock", clock.SystemClock()))
     listening = await serve.serve(ADDRESS, 0, own, stage, strangers=strangers)
     stage.place = join_client.Place(ADDRESS, listening.port)
     try:
