@@ -34,6 +34,7 @@ BY_MODULE: dict[str, str] = {
     "coordinator.hop.artifacts.artifact_cache": "Depot=ArtifactCache",
     "coordinator.hop.bundle_forwarder": "Courier=BundleForwarder",
     "coordinator.hop.enrollment": "Door=JoinEndpoint",
+    "coordinator.hop.probe": "knock=check_reachable",
     "coordinator.host.unix_socket": "LOOK_S=CHECK_INTERVAL_S",
     "coordinator.limits": (
         "ASKS_UNDER_WAY=REQUESTS_IN_FLIGHT KV_WRITES_UNDER_WAY=KV_WRITES_IN_FLIGHT "
@@ -70,7 +71,7 @@ BY_MODULE: dict[str, str] = {
     "coordinator.mic.state.leadership": "Office=Leadership",
     "coordinator.mic.state.machine_table": "Table.asked=record_poll",
     "coordinator.mic.state.membership": "LastAsked=TargetsCache asked=target_servers seated=updates_on_activation",
-    "coordinator.mic.state.moves": "Move.seats=new_members",
+    "coordinator.mic.state.moves": "Copies.answer_knocks=accept_probes Move.seats=new_members",
     "coordinator.mic.state.prepare_answers": "Looks=PrepareResponses",
     "coordinator.mic.views.events": "LOOK_S=POLL_INTERVAL_S",
     "coordinator.mic.views.histories": "asked=fetch",
@@ -100,7 +101,7 @@ BY_MODULE: dict[str, str] = {
     "coordinator.runtime.server_commands.rollback_local": "LOOK_S=POLL_INTERVAL_S",
     "coordinator.runtime.server_state": "Home=ServerState ServerState.ground=driver_env shelf_of=body_cache_with",
     "coordinator.runtime.store.artifact_copy": "LOOK_S=POLL_INTERVAL_S",
-    "coordinator.runtime.store.copies": "HEARD_S=REPORT_MAX_AGE_S Said=CopyProgress",
+    "coordinator.runtime.store.copies": "Copies.answer_knocks=accept_probes HEARD_S=REPORT_MAX_AGE_S Said=CopyProgress",
     "coordinator.runtime.store.fleet_query": "Told=QueryResult",
     "coordinator.runtime.store.handover": "LOOK_S=POLL_INTERVAL_S",
     "coordinator.runtime.store.member_setup": "LOOK_S=POLL_INTERVAL_S",
@@ -132,6 +133,7 @@ BY_MODULE: dict[str, str] = {
     "nodeagent.basedrole.start_gate": "LONGEST_LOOK_S=MAX_POLL_INTERVAL_S LOOK_S=POLL_INTERVAL_S look_s=poll_interval_s",
     "nodeagent.main.check_machine": "Asked=CheckOptions look=run_checks",
     "nodeagent.main.control_client": "LOOK_S=POLL_INTERVAL_S",
+    "nodeagent.main.join_client": "Knock=JoinConnection",
     "nodeagent.main.leave_system": "LOOK_S=POLL_INTERVAL_S",
     "nodeagent.main.purge": "LOOK_S=POLL_INTERVAL_S",
     "nodeagent.main.refresh_nodes": "LOOK_S=POLL_INTERVAL_S",

@@ -160,6 +160,7 @@ MODULES = {
     "coordinator.hop.artifacts.depot": "coordinator.hop.artifacts.artifact_cache",
     "coordinator.hop.courier": "coordinator.hop.bundle_forwarder",
     "coordinator.hop.door": "coordinator.hop.enrollment",
+    "coordinator.hop.knock": "coordinator.hop.probe",
     "coordinator.hop.outbox.log": "nodeagent.servershell.outbox.log",
     "coordinator.hop.outbox.spool": "nodeagent.servershell.outbox.spool",
     "coordinator.hop.outbox.uplink": "nodeagent.servershell.outbox.uplink",

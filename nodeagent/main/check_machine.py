@@ -164,8 +164,8 @@ def _compare_clocks(place: join_client.Place, local_address: str | None, clock: 
     name = f"clock of {place}"
     try:
         before = clock.wall()
-        with join_client.Knock(place, local_address) as knock:
-            skew_s = knock.greeting.wall - (before + clock.wall()) / 2
+        with join_client.JoinConnection(place, local_address) as connection:
+            skew_s = connection.greeting.wall - (before + clock.wall()) / 2
     except errors.TiercastError as error:
         return Row(
             name,

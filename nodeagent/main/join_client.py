@@ -1,7 +1,7 @@
 """A blocking client that a machine without an identity uses to join the system through one of its servers.
 
 The client connects, sends a fixed preface that selects the join protocol, verifies the server's identity, sends at
-most one request, and disconnects. No request is sent until `Knock.vouched` has verified the server.
+most one request, and disconnects. No request is sent until `JoinConnection.vouched` has verified the server.
 """
 
 import contextlib
@@ -110,7 +110,7 @@ def _connect(place: Place, local_address: str | None, proxy: http_proxy.Proxy | 
         raise
 
 
-class Knock:
+class JoinConnection:
     """A connection from a joining machine to one server. Use it as a context manager."""
 
     def __init__(

@@ -206,10 +206,10 @@ def _request_grant(
     rejects the request.
     """
     try:
-        with join_client.Knock(place, wanted.local_address, wanted.proxy) as knock:
-            cluster, ca_pem = knock.vouched(wanted.line.pin)
+        with join_client.JoinConnection(place, wanted.local_address, wanted.proxy) as connection:
+            cluster, ca_pem = connection.vouched(wanted.line.pin)
             request, public = _request(wanted, key_pem, cluster, clock)
-            answer = knock.ask(request)
+            answer = connection.ask(request)
     except errors.UnreachableError as problem:
         raise _TemporaryError(problem.message) from problem
     if answer.code:

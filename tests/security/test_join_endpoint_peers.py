@@ -94,10 +94,10 @@ class Stage:
                 return self.encrypted(f"127.0.90.{10 + number}")  # no source comes too often
         raise AssertionError("the door greets no stranger")
 
-    def knock(self, source: str = ADDRESS) -> join_messages.Answer:
-        with join_client.Knock(self.place, source) as knocked:
-            assert knocked.vouched(self.pin)[0] == CLUSTER
-            return knocked.ask(GOOD)
+    def request_join(self, source: str = ADDRESS) -> join_messages.Answer:
+        with join_client.JoinConnection(self.place, source) as connection:
+            assert connection.vouched(self.pin)[0] == CLUSTER
+            return connection.ask(GOOD)
 
 
 def exactly(connected: socket.socket, size: int) -> bytes:
@@ -149,7 +149,7 @@ def played(act: Callable[[Stage], object], **changes: Any) -> Stage:
 
 
 def test_a_stranger_is_greeted_asks_once_and_is_answered() -> None:
-    stage = played(lambda stage: stage.knock(), answer=("", b'{"grant":""}'))
+    stage = played(lambda stage: stage.request_join(), answer=("", b'{"grant":""}'))
     assert [(one.source, one.body) for one in stage.requests] == [(ADDRESS, join_messages.encode(GOOD))]
     assert stage.links == []
 
@@ -231,7 +231,7 @@ def test_any_other_message_closes_the_connection_and_is_not_forwarded(
                 for name in SPEECHES:
                     tasks.start_soon(one, stage, name)
             monkeypatch.undo()
-            answer = await anyio.to_thread.run_sync(stage.knock)
+            answer = await anyio.to_thread.run_sync(stage.request_join)
             assert answer.code == "unauthenticated", "the door goes on"
             return stage, closed
 
@@ -244,11 +244,11 @@ def test_any_other_message_closes_the_connection_and_is_not_forwarded(
 def test_a_source_that_comes_too_often_is_turned_away_and_others_are_not() -> None:
     def act(stage: Stage) -> None:
         for _ in range(enrollment.PACE.burst):
-            assert stage.knock().code == "unauthenticated"
+            assert stage.request_join().code == "unauthenticated"
         for _ in range(5):
             with pytest.raises(errors.UnreachableError):
-                stage.knock()
-        assert stage.knock("127.0.90.2").code == "unauthenticated"
+                stage.request_join()
+        assert stage.request_join("127.0.90.2").code == "unauthenticated"
 
     assert len(played(act, clock=Slow()).requests) == enrollment.PACE.burst + 1
 
@@ -261,7 +261,7 @@ def test_no_more_than_so_many_are_inside_at_once_however_many_sources_they_have(
 
             def come(source: str) -> None:
                 try:
-                    codes.append(stage.knock(source).code)
+                    codes.append(stage.request_join(source).code)
                 except errors.UnreachableError:
                     codes.append("away")
 
@@ -289,7 +289,7 @@ def test_an_idle_connection_is_evicted_for_one_with_a_request() -> None:
             for number in range(enrollment.ROOM + 4):
                 raw = held.enter_context(stage.connect(f"127.0.91.{number % 2 + 1}"))
                 raw.sendall(streams.JOIN.preface[: 1 + number % 3])
-            assert stage.knock("127.0.91.99").code == "unauthenticated"
+            assert stage.request_join("127.0.91.99").code == "unauthenticated"
 
     assert len(played(act, clock=Slow()).requests) == 1
 
@@ -300,7 +300,7 @@ def test_a_listener_that_stops_does_not_wait_for_whoever_waits_for_mic() -> None
 
         def come(stage: Stage) -> None:
             try:
-                stage.knock()
+                stage.request_join()
             except errors.UnreachableError as problem:
                 received.append(problem.message)
 
@@ -323,10 +323,10 @@ def test_a_machine_sends_nothing_to_an_endpoint_of_another_system() -> None:
 
     def act(stage: Stage) -> None:
         with (
-            join_client.Knock(stage.place, ADDRESS) as knocked,
+            join_client.JoinConnection(stage.place, ADDRESS) as connection,
             pytest.raises(errors.IdentityError) as raised,
         ):
-            knocked.vouched("0" * 64)
+            connection.vouched("0" * 64)
         assert stage.pin in raised.value.message
         assert "0" * 64 in raised.value.message
 

@@ -336,7 +336,7 @@ async def _check_own_member(
     if len(move.members) == 1 or ctx.deps.copies is None or move.external:
         return ""
     try:
-        await ctx.deps.copies.answer_knocks(store_member.address)
+        await ctx.deps.copies.accept_probes(store_member.address)
     except errors.UnreachableError as problem:
         return problem.message
     return ""

@@ -68,7 +68,7 @@ class Copies(Protocol):
         """Return a server's progress in copying the store, or None if the server has not reported recently."""
         ...
 
-    async def answer_knocks(self, address: str) -> None:
+    async def accept_probes(self, address: str) -> None:
         """Accept the new members' connectivity checks at this member's address. Raises `UnreachableError` if this
         member cannot listen there.
         """

@@ -19,7 +19,7 @@ import anyio
 import msgspec
 
 from coordinator import effects, errors, limits, names
-from coordinator.hop import credentials, knock, streams
+from coordinator.hop import credentials, probe, streams
 from coordinator.host import logs
 from coordinator.mic.state import keys, moves
 from coordinator.propagation import mirror
@@ -122,7 +122,7 @@ class Copies:
         either the open store or the old Raft group's final state.
         """
         self._gives = gives
-        self._knocked: knock.Listener | None = None
+        self._probe_listener: probe.Listener | None = None
         self._open: set[anyio.CancelScope] = set()
         self.late: Callable[[names.ServerId], Late | None] = _never_late
         self.external: Callable[[names.ServerId], Awaitable[External]] | None = None
@@ -144,20 +144,24 @@ class Copies:
             None if known is None or known.heard + REPORT_MAX_AGE_S < self._clock.monotonic() else known.said
         )
 
-    async def answer_knocks(self, address: str) -> None:
+    async def accept_probes(self, address: str) -> None:
         """Listen on the Raft port, so that future members can check that they can reach this server. This is only
         needed for a single-member store, which does not listen on that port itself. Raises `UnreachableError` if
         the port cannot be opened.
         """
         copy_source = self._gives()
-        if self._knocked is None and copy_source is not None and len(copy_source.source().members) == 1:
-            self._knocked = await knock.listen(address, limits.PORT_RAFT, self._own)
+        if (
+            self._probe_listener is None
+            and copy_source is not None
+            and len(copy_source.source().members) == 1
+        ):
+            self._probe_listener = await probe.listen(address, limits.PORT_RAFT, self._own)
 
     def deaf(self) -> None:
         """Stop listening for connectivity checks on the Raft port, so that the store member can use the port."""
-        if self._knocked is not None:
-            self._knocked.close()
-            self._knocked = None
+        if self._probe_listener is not None:
+            self._probe_listener.close()
+            self._probe_listener = None
 
     async def attend(self, connected: socket.socket, until: float) -> None:
         """Send a copy of the store to one connected server, until the server disconnects. Errors are logged, not

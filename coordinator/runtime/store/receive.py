@@ -22,7 +22,7 @@ import anyio.to_thread
 import msgspec
 
 from coordinator import errors, limits
-from coordinator.hop import knock, streams
+from coordinator.hop import probe, streams
 from coordinator.host import clock, event_loop, logs, settings
 from coordinator.mic.state import keys, moves
 from coordinator.runtime import credentials, server_state
@@ -167,7 +167,7 @@ class Receiving:
 
     async def _check_readiness(self) -> None:
         """Keep checking that this server has enough disk space and can reach the other new members."""
-        listening: knock.Listener | None = None
+        listening: probe.Listener | None = None
         while not self._whole:
             state = self._taker.state
             item = None if state is None else state.keys.get(keys.MOVE)
@@ -176,7 +176,7 @@ class Receiving:
                 member_ids = moves.MOVE.decode(item.value).new_members
                 if len(member_ids) > 1 and not trouble:
                     try:
-                        listening = listening or await knock.listen(
+                        listening = listening or await probe.listen(
                             self._order.address, limits.PORT_RAFT, self._here.own
                         )
                         await self._check_connectivity(member_ids)
@@ -197,7 +197,7 @@ class Receiving:
         """
         for member_id in member_ids:
             if member_id.server != self._here.identity.server_id:
-                await knock.knock(
+                await probe.check_reachable(
                     (member_id.address, limits.PORT_RAFT), self._here.own, member_id.server, self._local
                 )
 

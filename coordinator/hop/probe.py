@@ -45,7 +45,7 @@ async def listen(address: str, port: int, own: link.Own) -> Listener:
         ) from error
 
 
-async def knock(
+async def check_reachable(
     place: tuple[str, int], own: link.Own, wanted: names.ServerId, local_address: str | None = None
 ) -> None:
     """Check that the server with the id `wanted` responds at `place`, an address and port. Raises
