@@ -35,6 +35,7 @@ BY_MODULE: dict[str, str] = {
     "coordinator.hop.bundle_forwarder": "Courier=BundleForwarder",
     "coordinator.hop.enrollment": "Door=JoinEndpoint",
     "coordinator.hop.probe": "knock=check_reachable",
+    "coordinator.hop.serve": "Strangers=UnauthenticatedHandler",
     "coordinator.host.unix_socket": "LOOK_S=CHECK_INTERVAL_S",
     "coordinator.limits": (
         "ASKS_UNDER_WAY=REQUESTS_IN_FLIGHT KV_WRITES_UNDER_WAY=KV_WRITES_IN_FLIGHT "
@@ -81,6 +82,7 @@ BY_MODULE: dict[str, str] = {
     "coordinator.propagation.child.prepared_body": "Told=PrepareStatus",
     "coordinator.propagation.convergence": "Asked=TargetServer Convergence.asked=targets",
     "coordinator.propagation.failover.comparison": "judge_holder=evaluate_holder",
+    "coordinator.propagation.failover.site": "strangers=unidentified_contacts",
     "coordinator.propagation.failover.voting": "Participant.heard=recent_report",
     "coordinator.propagation.master": "Master.shelf=bodies",
     "coordinator.propagation.parent.authorization": "judge=authorize",
@@ -127,7 +129,7 @@ BY_MODULE: dict[str, str] = {
     "coordinator.store.backends.raft.transport": "LOOK_S=CERT_CHECK_INTERVAL_S",
     "coordinator.store.membership": "Seat=MemberId seat=parse_member seats=parse_members",
     "coordinator.support.rate_limit": "Buckets.look=peek",
-    "coordinator.trust.tls": "door_context=join_server_context",
+    "coordinator.trust.tls": "door_context=join_server_context stranger_context=join_client_context",
     "nodeagent.basedrole.host": "LOOK_EVERY_S=HEALTH_POLL_S",
     "nodeagent.basedrole.role_runner": "Lane.look=poll_health",
     "nodeagent.basedrole.start_gate": "LONGEST_LOOK_S=MAX_POLL_INTERVAL_S LOOK_S=POLL_INTERVAL_S look_s=poll_interval_s",

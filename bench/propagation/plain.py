@@ -26,8 +26,10 @@ class PlainDriver(driver.Driver):
     server_id = names.ServerId("")
     """The id that is sent to every peer. It must be set before the first connection."""
 
-    async def listen(self, address: str, port: int, strangers: serve.Strangers | None = None) -> serve.Server:
-        assert strangers is None, "only peers with an identity connect here"
+    async def listen(
+        self, address: str, port: int, unauthenticated: serve.UnauthenticatedHandler | None = None
+    ) -> serve.Server:
+        assert unauthenticated is None, "only peers with an identity connect here"
         listener = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         listener.bind((_loopback(address), port))

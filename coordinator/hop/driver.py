@@ -161,7 +161,9 @@ class Driver:
         """Send the state machine its first tick, which also starts the timer for later ticks."""
         self.feed(events.Tick())
 
-    async def listen(self, address: str, port: int, strangers: serve.Strangers | None = None) -> serve.Server:
+    async def listen(
+        self, address: str, port: int, strangers: serve.UnauthenticatedHandler | None = None
+    ) -> serve.Server:
         """Listen for children over TLS. `strangers` handles unauthenticated clients, such as joining machines.
         Raises `InUseError` if the port is in use, and `UnreachableError` if the address is not local.
         """

@@ -34,7 +34,7 @@ TLS_HANDSHAKE = b"\x16"
 _LOG = logs.Log("hop")
 
 
-class Strangers(Protocol):
+class UnauthenticatedHandler(Protocol):
     """A handler for clients that do not start with a TLS handshake, such as joining machines. This interface is
     declared separately because its implementation, `enrollment.JoinEndpoint`, is too expensive to import in every worker
     process.
@@ -72,7 +72,7 @@ class Server:
         own: link.Own | None,
         events: link.LinkEvents,
         links_max: int = limits.LINKS,
-        strangers: Strangers | None = None,
+        strangers: UnauthenticatedHandler | None = None,
     ) -> None:
         """Start accepting connections on the socket `listener`. The socket must be non-blocking, and is closed
         together with the server.
@@ -84,7 +84,7 @@ class Server:
         """The TLS credentials. If they are replaced after a renewal, new connections use the new ones."""
         self._listener = listener
         self._events = events
-        self._strangers = strangers
+        self._unauthenticated_handler = strangers
         self._links_max = links_max
         self._links: set[link.Link] = set()
         self._handlers: set[asyncio.Task[None]] = set()
@@ -213,8 +213,8 @@ class Server:
         with connected:
             until = self._loop.time() + limits.HELLO_S
             try:
-                if self._strangers is not None and await self._is_non_tls(connected, until):
-                    await self._strangers.attend(connected, until)
+                if self._unauthenticated_handler is not None and await self._is_non_tls(connected, until):
+                    await self._unauthenticated_handler.attend(connected, until)
                     return
                 connection = incoming.link = await self._greet(connected, until)
             except (OSError, errors.IdentityError) as error:  # the handshake failed or timed out
@@ -278,7 +278,7 @@ async def serve(
     events: link.LinkEvents,
     *,
     links_max: int = limits.LINKS,
-    strangers: Strangers | None = None,
+    strangers: UnauthenticatedHandler | None = None,
 ) -> Server:
     """Listen for children over TLS. Raises `InUseError` if the port is in use, or `UnreachableError` if the
     address is not local.

@@ -62,7 +62,7 @@ class Router:
     unauthenticated clients, also receives the connections that ask for no known service.
     """
 
-    def __init__(self, handlers: Mapping[Service, serve.Strangers]) -> None:
+    def __init__(self, handlers: Mapping[Service, serve.UnauthenticatedHandler]) -> None:
         self._handlers = {service.preface[:1]: handler for service, handler in handlers.items()}
         self._default = handlers[JOIN]
 

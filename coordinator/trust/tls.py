@@ -50,7 +50,7 @@ def join_server_context(identity: authority.Identity) -> ssl.SSLContext:
     return context
 
 
-def stranger_context() -> ssl.SSLContext:
+def join_client_context() -> ssl.SSLContext:
     """Return a non-verifying TLS context for a joining machine, which knows the CA only by its fingerprint.
 
     The caller must verify the server's certificate itself before it sends anything.

@@ -125,7 +125,7 @@ class JoinConnection:
                 self._plain = opened.enter_context(_connect(place, local_address, proxy))
                 self._plain.settimeout(limits.HELLO_S)
                 self._plain.sendall(streams.JOIN.preface)
-                self._session = _TlsSession(self._plain, tls.stranger_context())
+                self._session = _TlsSession(self._plain, tls.join_client_context())
                 self._session.handshake()
                 self.greeting = join_messages.greeting(self._receive_frame())
             except (OSError, EOFError, ValueError) as error:

@@ -76,13 +76,13 @@ HOLES: Final = {
         "first of several last parts for the end, and fail until the real one comes"
     ),
     # Unauthenticated clients.
-    "test_no_stranger_has_code_run": "whatever reaches the port is unpickled before anything is checked",
+    "test_an_unauthenticated_peer_cannot_run_code": "whatever reaches the port is unpickled before anything is checked",
     "test_a_store_works_where_nothing_can_be_pickled": (
         "wire, log, dumps and the file of term and vote are all pickles"
     ),
-    "test_a_small_frame_of_a_stranger_takes_little_memory": "frames are inflated without a bound",
+    "test_a_small_frame_of_an_unauthenticated_peer_uses_little_memory": "frames are inflated without a bound",
     "test_a_length_of_two_gib_is_not_waited_for": "any length is believed, and what comes is kept until it is there",
-    "test_no_stranger_makes_a_member": (
+    "test_an_unauthenticated_peer_cannot_add_a_member": (
         "anybody may ask for a new member; a store of one that took an unreachable one never answers again"
     ),
     "test_members_are_not_added_three_at_a_time": (

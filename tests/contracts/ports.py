@@ -30,7 +30,7 @@ Connection = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 Opening = Callable[[pathlib.Path], contextlib.AbstractAsyncContextManager["Port"]]
 
 
-class Stranger(NamedTuple):
+class HostilePeer(NamedTuple):
     """One kind of client that connects to the port."""
 
     connect: Callable[[], Awaitable[Connection]]
@@ -66,7 +66,7 @@ class Port(NamedTuple):
     """A member's store, and the clients that connect to its port."""
 
     store: port.Store
-    strangers: Sequence[Stranger]
+    hostile_peers: Sequence[HostilePeer]
     join: Callable[[], Awaitable[None]]
     """Start the other members that are needed for a quorum."""
 
@@ -116,7 +116,9 @@ async def raft_port(directory: pathlib.Path) -> AsyncIterator[Port]:
             return reader, writer
 
         kinds = (in_the_clear, with_a_foreign_certificate, as_a_member)
-        yield Port(group.stores[victim], [Stranger(connect, _our_head, _hung_up) for connect in kinds], join)
+        yield Port(
+            group.stores[victim], [HostilePeer(connect, _our_head, _hung_up) for connect in kinds], join
+        )
     finally:
         await group.close()
 
@@ -140,7 +142,7 @@ async def stock_port(directory: pathlib.Path) -> AsyncIterator[Port]:
         async def join() -> None:
             """Do nothing, because the group has a single member."""
 
-        yield Port(store, [Stranger(connect, _plain_head, settle)], join)
+        yield Port(store, [HostilePeer(connect, _plain_head, settle)], join)
 
 
 PORTS: Final[Mapping[str, Opening]] = {"raft": raft_port, "pysyncobj": stock_port}

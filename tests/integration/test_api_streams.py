@@ -264,7 +264,7 @@ async def test_viewers_are_bounded_in_number(monkeypatch: pytest.MonkeyPatch) ->
                         break
 
 
-async def test_a_stranger_gets_a_problem_and_no_stream() -> None:
+async def test_an_unauthenticated_client_gets_an_error_and_no_stream() -> None:
     mic = Mic()
     mic.revoked.add("stranger")
     async with serving(mic) as session, session.get(EVENTS, headers=bearer("stranger")) as response:

@@ -128,9 +128,9 @@ async def test_a_context_is_enough_to_ask_a_system(tmp_path: pathlib.Path) -> No
 
 
 async def test_the_token_is_not_sent_to_an_unverified_system(tmp_path: pathlib.Path) -> None:
-    stranger = authority.create_authority(names.ClusterId("other"), clock.SystemClock().wall())
+    outsider = authority.create_authority(names.ClusterId("other"), clock.SystemClock().wall())
     async with system(tmp_path) as running:
-        running.known_as(running.url, ca_pem=stranger.ca_pem)
+        running.known_as(running.url, ca_pem=outsider.ca_pem)
         code, _, stderr = await running.run("status")
     assert code == 9
     assert "could not be verified for this context" in stderr
@@ -196,7 +196,7 @@ async def test_patience_with_nobody_ends_and_says_so(tmp_path: pathlib.Path) -> 
     assert len(clock.slept) == before
 
 
-async def test_a_stranger_is_not_tried_again(tmp_path: pathlib.Path) -> None:
+async def test_an_unverified_server_is_not_retried(tmp_path: pathlib.Path) -> None:
     clock = terminal.Clock()
     other = System(tmp_path)
     async with system(tmp_path) as running:

@@ -155,12 +155,12 @@ async def test_roots_that_are_trusted_later_are_believed_without_a_restart(tmp_p
     """After a rotation of the CA every machine had a certificate that the listener did not know."""
     async with shops.opened(tmp_path) as shop:
         world = shop.world
-        stranger = authority.create_authority(names.ClusterId("other"), world.clock.wall())
+        outsider = authority.create_authority(names.ClusterId("other"), world.clock.wall())
         key = certificates.new_key()
         cert = authority.issue_https(
             world.authority, certificates.public_pem(key), ["127.0.0.1"], ["localhost"], world.clock.wall()
         )
-        trusted = [stranger.ca_pem]
+        trusted = [outsider.ca_pem]
         made = listener.Listener(shop.mic)
         shop.port = await made.listen(
             "127.0.0.1", ports.free(), lambda: listener.Tls(cert, key, b"".join(trusted))

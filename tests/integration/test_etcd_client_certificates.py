@@ -72,9 +72,9 @@ async def refused(opened: store.EtcdStore) -> errors.TiercastError:
 
 async def test_each_mistake_of_an_address_is_named_with_the_option_that_mends_it(strict: Strict) -> None:
     ca, cert, key = strict.files
-    stranger = trustme.CA().issue_cert("client")
+    outsider = trustme.CA().issue_cert("client")
     foreign = strict.directory / "foreign.pem"
-    foreign.write_bytes(stranger.private_key_and_cert_chain_pem.bytes())
+    foreign.write_bytes(outsider.private_key_and_cert_chain_pem.bytes())
     cases = {
         "requires a client certificate": ((strict.http, ca), "--store-cert and --store-key"),
         "rejected the client certificate": ((strict.http, ca, foreign), "--trusted-ca-file"),

@@ -434,8 +434,8 @@ async def test_a_wrong_authority_is_named_and_nothing_is_sent(tmp_path: pathlib.
     with etcd_cluster.running(tmp_path / "c", tls=True) as one:
         async with await one.store("/t") as store:
             await store.commit(put(b"/k"))
-        stranger = etcd_cluster.Cluster(tmp_path / "other", tls=True)
-        one.ca_pem = stranger.ca_pem
+        outsider = etcd_cluster.Cluster(tmp_path / "other", tls=True)
+        one.ca_pem = outsider.ca_pem
         with (
             idle_time.at_most(QUORUM_S + SLACK_S),
             pytest.raises(errors.IdentityError, match="cannot be verified with the configured CA"),

@@ -247,12 +247,12 @@ async def test_an_unsupported_version_is_rejected_without_further_requests(versi
 
 @PATIENT
 async def test_one_member_of_an_unwanted_version_or_another_cluster_is_passed_over() -> None:
-    for stranger in (Member(good(), version="3.5.0"), Member(good(), cluster="8")):
+    for outsider in (Member(good(), version="3.5.0"), Member(good(), cluster="8")):
         own_member = Member(good(), refusal(14, "etcdserver: no leader"), good(6))
-        async with cluster(own_member, stranger) as through:
+        async with cluster(own_member, outsider) as through:
             for _ in range(2):
                 assert (await txn(through, gateway.Sending.ONCE)).succeeded
-        assert stranger.count(messages.TXN) == 0
+        assert outsider.count(messages.TXN) == 0
 
 
 @PATIENT

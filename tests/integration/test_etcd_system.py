@@ -170,7 +170,7 @@ def test_a_first_server_is_made_only_where_its_store_can_be(system: System) -> N
         "sent unencrypted": init(system, address.replace("127.0.0.1", "10.255.255.1"), *engine[2:]),
         "not a valid etcd address": init(system, "http://127.0.0.1:2379/x"),
         "cannot be verified with the configured CA": init(
-            system, address, "--store-ca", str(_stranger(system)), *engine[2:]
+            system, address, "--store-ca", str(_foreign_ca(system)), *engine[2:]
         ),
         "invalid user ID or password": init(system, address, *engine[:2], "--store-user-file", str(wrong)),
         "etcd requires a user": init(system, address, *engine[:2]),
@@ -205,7 +205,7 @@ def test_a_first_server_is_made_only_where_its_store_can_be(system: System) -> N
     assert not [data for data in (*reported, *logs) if PASSWORD.encode() in data]
 
 
-def _stranger(system: System) -> pathlib.Path:
+def _foreign_ca(system: System) -> pathlib.Path:
     file = system.world.root / "stranger.pem"
     file.write_text(etcd_cluster.Cluster(system.world.root / "stranger", tls=True).ca_pem)
     return file

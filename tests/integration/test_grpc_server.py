@@ -16,7 +16,7 @@ from coordinator.domains import accounts
 from coordinator.hop import handshake_queue
 from coordinator.store.backends import memory
 from coordinator.support import tcp
-from tests.security import test_etcd_strangers as strangers
+from tests.security import test_etcd_hostile_peers as hostile_peers
 
 pytestmark = [pytest.mark.anyio, pytest.mark.integration]
 CODE = grpc.StatusCode
@@ -25,10 +25,10 @@ CODE = grpc.StatusCode
 @contextlib.asynccontextmanager
 async def connected(directory):
     """Yield a channel to a coordinator, and the metadata with the administrator's token."""
-    async with strangers.serving(directory) as served:
+    async with hostile_peers.serving(directory) as served:
         credentials = grpc.ssl_channel_credentials(*served._pems)
-        async with grpc.aio.secure_channel(f"{strangers.ADDRESS}:{served.port}", credentials) as channel:
-            with anyio.fail_after(2 * strangers.ENDS_S):
+        async with grpc.aio.secure_channel(f"{hostile_peers.ADDRESS}:{served.port}", credentials) as channel:
+            with anyio.fail_after(2 * hostile_peers.ENDS_S):
                 yield channel, (("token", served._token),)
 
 
@@ -105,5 +105,5 @@ async def test_a_handshake_that_has_waited_in_an_overloaded_coordinator_is_not_r
 ):
     monkeypatch.setattr(handshake_queue, "OVERLOAD", 1)
     monkeypatch.setattr(tcp, "waited_s", lambda _connected: 5.0)
-    async with strangers.serving(tmp_path) as served:
+    async with hostile_peers.serving(tmp_path) as served:
         assert await served.by_grpc() == 0

@@ -350,7 +350,7 @@ def test_a_full_listener_rejects_new_connections_and_recovers(run: Run, ours: au
     run(main)
 
 
-def test_strangers_are_refused_at_both_ends(run: Run, ours: authority.Authority) -> None:
+def test_both_ends_reject_unauthenticated_peers(run: Run, ours: authority.Authority) -> None:
     async def main() -> None:
         other = authority.create_authority(CLUSTER, WALL)
         async with listening(ours) as (server, parent):

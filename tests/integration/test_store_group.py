@@ -283,7 +283,9 @@ def frame(data: bytes, flags: int = 1) -> bytes:
     return struct.pack("<IB", len(data), flags) + data
 
 
-async def test_strangers_and_impostors_are_cut_off_and_the_group_goes_on(group: store_group.Group) -> None:
+async def test_unauthenticated_peers_and_impostors_are_disconnected_and_the_group_continues(
+    group: store_group.Group,
+) -> None:
     leader = await group.leader()
     _server, foreign = store_group.contexts(trustme.CA(), "m1")
     foreign.check_hostname, foreign.verify_mode = False, ssl.CERT_NONE

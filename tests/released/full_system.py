@@ -33,7 +33,7 @@ def fill(made: maker.Maker, *, large: bool) -> dict[str, Any]:
     made.converged(2)
     tokens = people(made)
     override = revisions(made)
-    strangers(made)
+    add_unlisted_servers(made)
     rotate(made)
     line = join_lines(made)
     keys(made)
@@ -128,7 +128,7 @@ def people(made: maker.Maker) -> dict[str, str]:
     return tokens
 
 
-def strangers(made: maker.Maker) -> None:
+def add_unlisted_servers(made: maker.Maker) -> None:
     """One server that no revision names, and an expelled one."""
     for name, address in {**WAITING, **EXPELLED}.items():
         made.join(name, address)

@@ -1,7 +1,7 @@
 """Floods of unauthenticated clients at every port are limited before authentication, and a legitimate client gets
 through.
 
-`test_http_strangers` has the same for WS, `test_join_endpoint_peers` for the join endpoint of a hop.
+`test_http_hostile_clients` has the same for WS, `test_join_endpoint_peers` for the join endpoint of a hop.
 """
 
 import asyncio  # noqa: TID251 links are asyncio's
@@ -18,7 +18,7 @@ from coordinator.host import clock
 from coordinator.propagation.protocol import messages
 from coordinator.store.backends.raft import listener, transport
 from coordinator.trust import authority, tls
-from tests.security import cluster, test_store_strangers
+from tests.security import cluster, test_store_hostile_peers
 from tests.support import conditions
 
 pytestmark = pytest.mark.usefixtures("patient_dials")
@@ -100,12 +100,12 @@ def test_a_member_gets_through_a_crowd_at_the_stores_port(monkeypatch: pytest.Mo
     async def main() -> None:
         held, received = (
             authority.create_authority(cluster.CLUSTER, WALL),
-            test_store_strangers.FrameRecorder(),
+            test_store_hostile_peers.FrameRecorder(),
         )
-        me, other = test_store_strangers.ME, test_store_strangers.OTHER
-        own, port = authority.enrolled(held, me, WALL), test_store_strangers.free_port()
+        me, other = test_store_hostile_peers.ME, test_store_hostile_peers.OTHER
+        own, port = authority.enrolled(held, me, WALL), test_store_hostile_peers.free_port()
         group = transport.Group(
-            {me: (ADDRESS, port), other: (ADDRESS, test_store_strangers.free_port())},
+            {me: (ADDRESS, port), other: (ADDRESS, test_store_hostile_peers.free_port())},
             lambda: tls.server_context(own),
             lambda: tls.client_context(own),
             lambda der: tls.identified(der, cluster.CLUSTER, WALL).server_id,
@@ -116,9 +116,9 @@ def test_a_member_gets_through_a_crowd_at_the_stores_port(monkeypatch: pytest.Mo
         assert accepts is not None
         with crowd(port, 40):
             await conditions.eventually(lambda: len(accepts._crowd) == listener.ROOM)
-            context = test_store_strangers.of(held, "c2")
+            context = test_store_hostile_peers.of(held, "c2")
             _, writer = await asyncio.open_connection(ADDRESS, port, ssl=context, server_hostname="")
-            writer.write(test_store_strangers.hello(other) + test_store_strangers.FRAME)
+            writer.write(test_store_hostile_peers.hello(other) + test_store_hostile_peers.FRAME)
             async with asyncio.timeout(WAIT_S):
                 await received.first.wait()
             await conditions.eventually(lambda: len(accepts._greeted) <= listener.ROOM)

@@ -468,7 +468,7 @@ def test_our_own_encoding_always_fits_the_decompression_window(size: int) -> Non
 # --- logs -----------------------------------------------------------------------------------------------------------
 
 
-def test_a_stranger_neither_fills_a_log_nor_steers_a_terminal() -> None:
+def test_an_unauthenticated_peer_neither_fills_a_log_nor_controls_a_terminal() -> None:
     lines = io.StringIO()
     try:
         logs.configure(lines, form="text")

@@ -279,7 +279,7 @@ async def test_an_expired_a_revoked_a_foreign_and_a_removed_ones_token_open_noth
         "\x00",
     ],
 )
-async def test_a_stranger_opens_nothing(text: str) -> None:
+async def test_an_unauthenticated_client_can_open_no_stream(text: str) -> None:
     world = people_world.World()
     served, _ = await world.begun()
     if text == "\ud800":

@@ -82,7 +82,7 @@ class Stage:
         """Inside: greeted."""
         made = self.connect(source)
         made.sendall(streams.JOIN.preface)
-        inside = tls.stranger_context().wrap_socket(made)
+        inside = tls.join_client_context().wrap_socket(made)
         size = int.from_bytes(exactly(inside, 4), "big")
         join_messages.greeting(exactly(inside, size))
         return inside
@@ -127,8 +127,8 @@ async def standing(**changes: Any) -> AsyncIterator[Stage]:
     stage.answer = changes.get("answer", stage.answer)
     own = credentials.Credentials(stage.identity, clock.SystemClock())
     shown = enrollment.Shown(stage.identity)
-    strangers = enrollment.JoinEndpoint(lambda: shown, stage.ask, changes.get("clock", clock.SystemClock()))
-    listening = await serve.serve(ADDRESS, 0, own, stage, strangers=strangers)
+    endpoint = enrollment.JoinEndpoint(lambda: shown, stage.ask, changes.get("clock", clock.SystemClock()))
+    listening = await serve.serve(ADDRESS, 0, own, stage, strangers=endpoint)
     stage.place = join_client.Place(ADDRESS, listening.port)
     try:
         yield stage
@@ -148,7 +148,7 @@ def played(act: Callable[[Stage], object], **changes: Any) -> Stage:
     return anyio.run(main)
 
 
-def test_a_stranger_is_greeted_asks_once_and_is_answered() -> None:
+def test_a_joining_machine_is_greeted_and_gets_one_response() -> None:
     stage = played(lambda stage: stage.request_join(), answer=("", b'{"grant":""}'))
     assert [(one.source, one.body) for one in stage.requests] == [(ADDRESS, join_messages.encode(GOOD))]
     assert stage.links == []
@@ -162,8 +162,8 @@ def test_the_mutual_tls_of_the_port_is_what_it_was() -> None:
         with stage.connect() as plain, tls.client_context(child).wrap_socket(plain) as known:
             assert known.version() == "TLSv1.3"
             foreign = authority.create_authority(CLUSTER, WALL)
-            stranger = authority.enrolled(foreign, names.ServerId("id-n1"), WALL)
-            for context in (tls.stranger_context(), _trusting_all(stranger)):
+            outsider = authority.enrolled(foreign, names.ServerId("id-n1"), WALL)
+            for context in (tls.join_client_context(), _trusting_all(outsider)):
                 with contextlib.suppress(OSError), context.wrap_socket(stage.connect()) as unknown:
                     unknown.sendall(wire.encode(_hello()))
                     assert ends(unknown)

@@ -25,7 +25,7 @@ from coordinator.store.backends.raft import messages as raft
 from coordinator.store.backends.raft import transport
 from coordinator.store.backends.raft.disk import journal
 from coordinator.trust import authority, certificates, signing
-from tests.security import test_store_strangers
+from tests.security import test_store_hostile_peers
 from tests.support import conditions, mic_world
 
 pytestmark = pytest.mark.usefixtures("patient_dials")
@@ -198,10 +198,10 @@ class Member:
         group = member_setup.group_of(
             journal.Identity(CLUSTER, self.members[0], self.members), here, clock.SystemClock()
         )
-        self.port, other = test_store_strangers.free_port(), test_store_strangers.free_port()
+        self.port, other = test_store_hostile_peers.free_port(), test_store_hostile_peers.free_port()
         addresses = {self.members[0]: (ADDRESS, self.port), self.members[1]: (ADDRESS, other)}
         placed = msgspec.structs.replace(group, addresses=addresses)
-        self.received = test_store_strangers.FrameRecorder()
+        self.received = test_store_hostile_peers.FrameRecorder()
         self.transport = transport.Transport(
             self.members[0], CLUSTER, placed, self.received, clock.SystemRandom()
         )
@@ -212,7 +212,7 @@ class Member:
         reader, writer = await asyncio.open_connection(ADDRESS, self.port, ssl=context, server_hostname="")
         reported = transport.Hello(transport.PROTOCOL, CLUSTER, self.members[1])
         for frame in (reported, raft.Ask(7)):
-            writer.write(test_store_strangers.framed(msgspec.msgpack.encode(frame)))
+            writer.write(test_store_hostile_peers.framed(msgspec.msgpack.encode(frame)))
         return reader, writer
 
 

@@ -22,7 +22,7 @@ from coordinator.trust import signing
 from tests.released import formats
 
 CLUSTER = names.ClusterId("acme")
-MIC, RETIRED, STRANGER = (signing.Signer(CLUSTER, bytes([number]) * 32) for number in (1, 2, 3))
+MIC, RETIRED, OUTSIDER = (signing.Signer(CLUSTER, bytes([number]) * 32) for number in (1, 2, 3))
 ABROAD = signing.Signer(names.ClusterId("other"), bytes([1]) * 32)
 TRUST = signing.TrustBody(1, 1, (RETIRED.unendorsed(), MIC.unendorsed()), (), retired=(RETIRED.key_id,))
 BODY = b"{}"
@@ -49,7 +49,7 @@ SIGNED: Mapping[str, bytes] = {
     "of another revision": sign(MIC, msgspec.structs.replace(RECORD, revision=1)),
     "of another body": sign(MIC, msgspec.structs.replace(RECORD, digest=names.Digest("f" * 64))),
     "by a retired key": sign(RETIRED, RECORD),
-    "by an unknown key": sign(STRANGER, RECORD),
+    "by an unknown key": sign(OUTSIDER, RECORD),
     "for another cluster": sign(ABROAD, RECORD),
     "as another kind": sign(MIC, RECORD, "admission"),
     "of an unknown kind": sign(MIC, RECORD, "poem"),
@@ -59,7 +59,7 @@ SIGNED: Mapping[str, bytes] = {
 FORGED: Mapping[str, bytes] = {
     "forged": modify_envelope(HONEST, payload=objects.encode(OTHER)),
     "forged signature": modify_envelope(HONEST, signature=bytes(64)),
-    "by the name of another key": modify_envelope(sign(STRANGER, RECORD), key=MIC.key_id),
+    "by the name of another key": modify_envelope(sign(OUTSIDER, RECORD), key=MIC.key_id),
     "no envelope": b"\xc1",
 }
 STORED = {"honest", "of other words"}
@@ -80,7 +80,7 @@ def targets(record: bytes) -> Mapping[str, bytes]:
     return honest | {
         "forged": modify_envelope(raw, payload=objects.encode(named)),
         "by a retired key": sign(RETIRED, named, "target"),
-        "by an unknown key": sign(STRANGER, named, "target"),
+        "by an unknown key": sign(OUTSIDER, named, "target"),
         "for another cluster": sign(ABROAD, named, "target"),
         "as another kind": sign(MIC, named, "fresh"),
         "no envelope": b"\xc1" + hashlib.sha256(record).digest(),

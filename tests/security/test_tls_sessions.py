@@ -78,7 +78,7 @@ def foreign_certificate():
 
 def no_certificate():
     with pytest.raises(ssl.SSLError, match="certificate"):
-        Pair(tls.stranger_context()).settled()
+        Pair(tls.join_client_context()).settled()
 
 
 def abandoned_handshake():

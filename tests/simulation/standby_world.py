@@ -378,7 +378,9 @@ class World:
     def _discover(self, server, name):
         """Poll the servers whose ids the record lacks."""
         own = server.participants[name]
-        for contact in () if server.drops_markers else list(site.strangers(own, server.site, self.now)):
+        for contact in (
+            () if server.drops_markers else list(site.unidentified_contacts(own, server.site, self.now))
+        ):
             other = self.servers[contact.server]
             if other.acts and self.connected(server.name, other.name):
                 other.invited(self, name)

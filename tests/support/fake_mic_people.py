@@ -61,10 +61,10 @@ REFUSED = audited(
     outcome="not_allowed",
     detail="cfg.apply is for the master domain alone (got branch, have need of acme)",
 )
-STRANGER = audited(
+FAILED_LOGIN = audited(
     7, who="", verb="people.login", outcome="unauthenticated", detail="wrong name or password (for 'x@acme')"
 )
-PAGE = people.AuditPage((audited(9), REFUSED, STRANGER), 3, 9, 7, True)
+PAGE = people.AuditPage((audited(9), REFUSED, FAILED_LOGIN), 3, 9, 7, True)
 SSO = sso.SettingsView(
     issuer="https://login.example.com",
     client_id="tiercast",

@@ -56,7 +56,9 @@ def tick(participant: voting.Participant, site: Site, intent: succession.Intent,
     participant.tick(now, intent)
 
 
-def strangers(participant: voting.Participant, site: Site, now: float) -> Iterator[records.Contact]:
+def unidentified_contacts(
+    participant: voting.Participant, site: Site, now: float
+) -> Iterator[records.Contact]:
     """Yield the servers that this server must poll at their addresses, because the record lacks their ids."""
     record = participant.record
     standby_group = site.contests.get(record.name)

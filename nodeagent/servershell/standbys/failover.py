@@ -259,7 +259,7 @@ class Failover:
             for contact in participant.record.settings.contacts if participant.local_instances() else ():
                 if contact.server != participant.me and contact.address:
                     self._shared.setdefault(contact, []).append(name)
-            for contact in site.strangers(participant, self.votes.own_site, active_state.now_s()):
+            for contact in site.unidentified_contacts(participant, self.votes.own_site, active_state.now_s()):
                 self._shared.setdefault(contact, []).append(name)
         for contact in self._shared.keys() - self._connected:
             self._connected.add(contact)

@@ -184,7 +184,10 @@ class Votes:
             participant = self.participants.get(report.vote.record.name)
             if participant is None or contact.server_id == self._stored.server_id:
                 continue
-            if any(one.server == contact.server for one in site.strangers(participant, self.own_site, now)):
+            if any(
+                one.server == contact.server
+                for one in site.unidentified_contacts(participant, self.own_site, now)
+            ):
                 before = participant.vote
                 participant.identities = {**participant.identities, contact.server: contact.server_id}
                 participant.receive(contact.server, report, now)

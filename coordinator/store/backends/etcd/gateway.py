@@ -242,7 +242,7 @@ class _Call:
         self.doubt = False
         """Whether a member may already have executed the request."""
         self.done: type[errors.TiercastError] | None = None
-        self._strangers: set[str] = set()
+        self._unusable_endpoints: set[str] = set()
 
     @property
     def turn_s(self) -> float:
@@ -275,8 +275,8 @@ class _Call:
             self.failed(error)
         else:
             self.last = error
-            self._strangers.add(member.endpoint)
-            if len(self._strangers) == len(self._gateway.members):
+            self._unusable_endpoints.add(member.endpoint)
+            if len(self._unusable_endpoints) == len(self._gateway.members):
                 raise self._final_error(error)
 
     def refused(self, refused: members.RefusedError) -> None:

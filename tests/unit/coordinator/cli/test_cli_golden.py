@@ -119,7 +119,7 @@ def streamed(cli: terminal.Terminal) -> None:
     ]
 
 
-def strangers(cli: terminal.Terminal) -> None:
+def reject_stream(cli: terminal.Terminal) -> None:
     problem = api_client.Problem(
         code="unauthenticated", detail="nobody knows this token", hint="log in again"
     )
@@ -304,7 +304,7 @@ CASES: dict[str, tuple[list[str], str, Callable[[terminal.Terminal], None]]] = {
     "events": (["events", "-f"], "", streamed),
     "events-json": (["events", "-f", "--after", "3.10", "-o", "json"], "", streamed),
     "events-once": (["events"], "", nothing),
-    "events-not-allowed": (["events", "-f"], "", strangers),
+    "events-not-allowed": (["events", "-f"], "", reject_stream),
     "describe-role": (
         ["describe", "web1"],
         "",

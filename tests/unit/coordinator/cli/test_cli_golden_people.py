@@ -31,7 +31,7 @@ NARROW = msgspec.structs.replace(
     expires=1_700_043_200.0,
 )
 KNOWN = msgspec.structs.replace(fake_mic.GOOD[Verb.WHOAMI], name="ada", domain="acme")
-STRANGER = base.Problem("unauthenticated", "this token has expired", "tiercast login")
+EXPIRED_TOKEN = base.Problem("unauthenticated", "this token has expired", "tiercast login")
 WRONG = base.Problem("unauthenticated", "wrong name or password (for 'ada@acme')", "forgotten: ask")
 LAST = base.Problem(
     "refused",
@@ -69,12 +69,12 @@ CASES: dict[str, tuple[list[str], str, Callable[[terminal.Terminal], None]]] = {
     "login-first": (["login"], f"ada\n{TWICE}", first),
     "login-first-default-name": (["login"], f"\n{TWICE}", first),
     "login-first-not-the-same": (["login"], f"ada\n{WORDS}\nother words here\n", first),
-    "login-expired": (["login", "ada"], f"{WORDS}\n", answer(Verb.WHOAMI, STRANGER)),
+    "login-expired": (["login", "ada"], f"{WORDS}\n", answer(Verb.WHOAMI, EXPIRED_TOKEN)),
     "login-wrong": (["login", "ada"], f"{WORDS}\n", both(known, answer(Verb.LOGIN, WRONG))),
     "login-nobody-to-ask": (["login", "ada"], "", known),
     "login-json": (["login", "bea@branch", "-o", "json"], f"{WORDS}\n", known),
     "logout": (["logout"], "", nothing),
-    "logout-over": (["logout"], "", answer(Verb.LOGOUT, STRANGER)),
+    "logout-over": (["logout"], "", answer(Verb.LOGOUT, EXPIRED_TOKEN)),
     "whoami-first": (["whoami"], "", first),
     "whoami-narrow": (["whoami"], "", answer(Verb.WHOAMI, NARROW)),
     "admin-help": (["admin", "--help"], "", nothing),
@@ -219,7 +219,7 @@ def test_a_system_that_was_named_by_its_address_becomes_a_context(
 ) -> None:
     (tmp_path / "ca.pem").write_text("PEM")
     cli.environment |= {"TIERCAST_CA": str(tmp_path / "ca.pem")}
-    cli.system.answers[Verb.WHOAMI] = STRANGER
+    cli.system.answers[Verb.WHOAMI] = EXPIRED_TOKEN
     done = cli.run(
         "login", "ada", "--password-stdin", "--server", "https://10.1.0.11:8443", stdin=WORDS.encode()
     )
@@ -234,7 +234,7 @@ def test_a_system_that_was_named_by_its_address_becomes_a_context(
 
 
 def test_logout_forgets_the_token_even_where_it_was_over(cli: terminal.Terminal) -> None:
-    cli.system.answers[Verb.LOGOUT] = STRANGER
+    cli.system.answers[Verb.LOGOUT] = EXPIRED_TOKEN
     assert cli.run("logout").exit == 0
     assert token_of(cli) == ""
 

@@ -411,9 +411,9 @@ def test_a_server_leaves_by_its_own_word_alone() -> None:
         served, tree = await world.open()
         machine, grant = await joined(world, served, "n1")
         tree.connect(grant.server_id)
-        stranger = Machine(machine.line.text)
+        outsider = Machine(machine.line.text)
         over = messages.ChildKind.SHELL
-        code, _ = await served.answered(join_messages.LEAVE, over, stranger.leave(grant.server_id))
+        code, _ = await served.answered(join_messages.LEAVE, over, outsider.leave(grant.server_id))
         assert code == "unauthenticated"
         code, data = await served.answered(
             join_messages.LEAVE, over, machine.leave(grant.server_id, rehearse=True)

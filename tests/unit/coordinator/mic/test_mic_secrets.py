@@ -43,8 +43,8 @@ async def test_only_a_server_whose_role_names_a_secret_receives_it():
         assert await system.fetch("n1") == b"one"
         with pytest.raises(errors.NotFoundError):
             await system.fetch("n3")
-        stranger = msgspec.structs.replace(system.identities["n3"], server_id=system.ids["n1"])
-        request = secret_transfer.Download(*system.active).request(stranger)
+        outsider = msgspec.structs.replace(system.identities["n3"], server_id=system.ids["n1"])
+        request = secret_transfer.Download(*system.active).request(outsider)
         assert (await system.respond(request))[0] == "unauthenticated"
         assert (await system.respond(b"junk"))[0] == "unauthenticated"
 

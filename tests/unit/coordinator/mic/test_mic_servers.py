@@ -433,7 +433,7 @@ def test_nothing_is_answered_over_a_link_that_the_table_does_not_name(
     anyio.run(main)
 
 
-def test_a_stranger_is_told_nothing() -> None:
+def test_an_unauthenticated_caller_learns_nothing() -> None:
     async def main() -> None:
         world = mic_world.World()
         served, _ = await world.open()

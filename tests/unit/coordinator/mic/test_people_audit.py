@@ -86,7 +86,7 @@ async def test_every_change_and_every_refusal_says_who_from_where_what_and_how_i
         assert secret not in str(found)
 
 
-async def test_refusals_of_strangers_are_counted_where_they_are_too_many_to_keep() -> None:
+async def test_excess_rejections_of_unauthenticated_clients_are_counted() -> None:
     world, served = await begun()
     for _ in range(20):
         await world.ask(served, Verb.STATUS, token="nonsense")

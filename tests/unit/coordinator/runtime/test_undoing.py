@@ -156,10 +156,10 @@ async def test_an_overlong_request_ends_only_its_own_connection(tmp_path):
 
 
 async def test_another_user_is_not_answered(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    def stranger(_connected: object) -> link.UnixPeer:
+    def outsider(_connected: object) -> link.UnixPeer:
         raise errors.IdentityError("the process at the socket is another user's")
 
-    monkeypatch.setattr(link, "unix_peer", stranger)
+    monkeypatch.setattr(link, "unix_peer", outsider)
     path = str(tmp_path / "s.sock")
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(control_socket.serve, path, served_by(UNDONE))

@@ -119,7 +119,7 @@ def test_the_same_vote_twice_counts_once() -> None:
     assert candidate.lead is not None
 
 
-def test_votes_of_another_term_or_of_a_stranger_count_for_nothing() -> None:
+def test_votes_of_another_term_or_of_a_non_member_are_ignored() -> None:
     candidate = member()
     candidate.handle(messages.Tick(), 9.0)
     assert got(candidate, "stranger", messages.Voted(1, granted=True, pre=True), 9.0) == ()

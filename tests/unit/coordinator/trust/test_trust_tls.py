@@ -66,14 +66,14 @@ def test_an_expired_identity_is_let_in_and_shows(ours: authority.Authority) -> N
 
 def test_a_certificate_of_another_root_ends_the_handshake(ours: authority.Authority) -> None:
     other = authority.create_authority(CLUSTER, NOW)
-    stranger = authority.enrolled(other, names.ServerId("s"), NOW)
+    outsider = authority.enrolled(other, names.ServerId("s"), NOW)
     known = authority.enrolled(ours, names.ServerId("k"), NOW)
     with pytest.raises(ssl.SSLError):
-        shake(tls.server_context(known), tls.client_context(stranger))
+        shake(tls.server_context(known), tls.client_context(outsider))
     with pytest.raises(ssl.SSLError):
-        shake(tls.server_context(stranger), tls.client_context(known))
+        shake(tls.server_context(outsider), tls.client_context(known))
     both = [ours.ca_pem, other.ca_pem]
-    client, _server = shake(tls.server_context(known, both), tls.client_context(stranger, both))
+    client, _server = shake(tls.server_context(known, both), tls.client_context(outsider, both))
     assert tls.peer_identity(client, CLUSTER, NOW).server_id == "k"
 
 

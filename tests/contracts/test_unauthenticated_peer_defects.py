@@ -40,12 +40,12 @@ def asking_for(member: str) -> bytes:
     return b"(lS'add'\naS'" + member.encode() + b"'\na."
 
 
-async def test_no_stranger_has_code_run(side: str, tmp_path: pathlib.Path) -> None:
+async def test_an_unauthenticated_peer_cannot_run_code(side: str, tmp_path: pathlib.Path) -> None:
     made = tmp_path / "made by a stranger"
     code = b"cposix\nmkdir\n(S'" + str(made).encode() + b"'\ntR."
     async with ports.PORTS[side](tmp_path / "store") as port:
-        for stranger in port.strangers:
-            await stranger.say(stranger.frame(code))
+        for outsider in port.hostile_peers:
+            await outsider.say(outsider.frame(code))
         with holes.decisive():
             assert not made.exists()
 
@@ -58,32 +58,32 @@ def test_a_store_works_where_nothing_can_be_pickled(side: str, tmp_path: pathlib
     assert result == f"{(store_without_pickle.KEYS + 1) + 3 * (store_without_pickle.KEYS + 3)} keys\n"
 
 
-async def test_a_small_frame_of_a_stranger_takes_little_memory(
+async def test_a_small_frame_of_an_unauthenticated_peer_uses_little_memory(
     side: str, tmp_path: pathlib.Path, memory: None
 ) -> None:
     async with ports.PORTS[side](tmp_path / "store") as port:
-        for stranger in port.strangers:
-            bomb = stranger.frame(bytes(BOMB_BYTES))
+        for outsider in port.hostile_peers:
+            bomb = outsider.frame(bytes(BOMB_BYTES))
             peak_bytes()
-            await stranger.say(bomb)
+            await outsider.say(bomb)
             with holes.decisive():
                 assert peak_bytes() < CHEAP_BYTES
 
 
 async def test_a_length_of_two_gib_is_not_waited_for(side: str, tmp_path: pathlib.Path, memory: None) -> None:
     async with ports.PORTS[side](tmp_path / "store") as port:
-        for stranger in port.strangers:
+        for outsider in port.hostile_peers:
             peak_bytes()
             piece = bytes(ports.PIECE_BYTES)
-            await stranger.say(stranger.head(TWO_GIB), *[piece] * (2 * CHEAP_BYTES // len(piece)))
+            await outsider.say(outsider.head(TWO_GIB), *[piece] * (2 * CHEAP_BYTES // len(piece)))
             with holes.decisive():
                 assert peak_bytes() < CHEAP_BYTES
 
 
-async def test_no_stranger_makes_a_member(side: str, tmp_path: pathlib.Path) -> None:
+async def test_an_unauthenticated_peer_cannot_add_a_member(side: str, tmp_path: pathlib.Path) -> None:
     async with ports.PORTS[side](tmp_path / "store") as port:
-        for stranger in port.strangers:
-            await stranger.say(stranger.frame(asking_for("127.0.0.1:9")))
+        for outsider in port.hostile_peers:
+            await outsider.say(outsider.frame(asking_for("127.0.0.1:9")))
         await port.join()
         with holes.decisive():
             assert await stores.SIDES[side].acknowledges(port.store, b"/k")
@@ -92,7 +92,7 @@ async def test_no_stranger_makes_a_member(side: str, tmp_path: pathlib.Path) -> 
 async def test_members_are_not_added_three_at_a_time(side: str, tmp_path: pathlib.Path) -> None:
     async with ports.PORTS[side](tmp_path / "store") as port:
         before = len((await port.store.status()).members)
-        for stranger in port.strangers:
-            await stranger.say(*[stranger.frame(asking_for(f"127.0.0.1:{at}")) for at in (9, 10, 11)])
+        for outsider in port.hostile_peers:
+            await outsider.say(*[outsider.frame(asking_for(f"127.0.0.1:{at}")) for at in (9, 10, 11)])
         with holes.decisive():
             assert len((await port.store.status()).members) <= before + 1
