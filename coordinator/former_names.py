@@ -129,6 +129,7 @@ BY_MODULE: dict[str, str] = {
     "coordinator.store.backends.raft.transport": "LOOK_S=CERT_CHECK_INTERVAL_S",
     "coordinator.store.membership": "Seat=MemberId seat=parse_member seats=parse_members",
     "coordinator.support.rate_limit": "Buckets.look=peek",
+    "coordinator.trust.connection_limit": "Crowd=PendingConnections",
     "coordinator.trust.tls": "door_context=join_server_context stranger_context=join_client_context",
     "nodeagent.basedrole.host": "LOOK_EVERY_S=HEALTH_POLL_S",
     "nodeagent.basedrole.role_runner": "Lane.look=poll_health",

@@ -28,6 +28,7 @@ MODULES = {
     "bench.demo.show": "bench.demo.output",
     "bench.demo.sweeping": "bench.demo.cleanup",
     "bench.demo.world": "bench.demo.cluster",
+    "bench.peers.crowd": "bench.peers.client_group",
     "bench.propagation.curves": "bench.propagation.report.growth_series",
     "bench.propagation.ground": "bench.propagation.drivers",
     "bench.propagation.lag": "bench.propagation.loop_delay",

@@ -13,7 +13,7 @@ import msgspec
 
 from bench import footprint
 from bench.chain import counters, document, servers
-from bench.peers import crowd, etcd_clients
+from bench.peers import client_group, etcd_clients
 from bench.store import etcd, ours
 from coordinator.config import expansion, model
 
@@ -43,7 +43,7 @@ def _values(body: bytes) -> dict[str, bytes]:
 
 async def measure(body: bytes, changes: int, directory: pathlib.Path) -> list[dict[str, float]]:
     """Store the flat document `body` in a new etcd, and return the figures of each change by name."""
-    values, acks, cluster = _values(body), crowd.Acks(1), etcd.Etcd(directory, 1)
+    values, acks, cluster = _values(body), client_group.Acks(1), etcd.Etcd(directory, 1)
     async with contextlib.AsyncExitStack() as stack:
         stack.push_async_callback(cluster.close)
         await cluster.start()
@@ -72,7 +72,7 @@ async def measure(body: bytes, changes: int, directory: pathlib.Path) -> list[di
         return [await _change(cluster, acks, number, value) for number in range(1, changes + 1)]
 
 
-async def _change(cluster: etcd.Etcd, acks: crowd.Acks, number: int, value: bytes) -> dict[str, float]:
+async def _change(cluster: etcd.Etcd, acks: client_group.Acks, number: int, value: bytes) -> dict[str, float]:
     cpu_before, bytes_before, began = counters.cpu_s(cluster.pids), servers.site_bytes(), time.monotonic()
     acks.expect(number)
     await cluster.put(_key(document.CHANGED_SERVER.name), number.to_bytes(_CHANGE_BYTES, "big") + value)

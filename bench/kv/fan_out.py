@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 
 from bench import measures
 from bench.kv import load
-from bench.peers import crowd, etcd_clients, nats_clients
+from bench.peers import client_group, etcd_clients, nats_clients
 from bench.store import etcd
 from coordinator.hop import tls_transport
 
@@ -123,8 +123,8 @@ class _EtcdWithTls(etcd.Etcd):
 
     def __init__(self, directory: pathlib.Path) -> None:
         super().__init__(directory, 1)
-        self.tls_port = crowd.free_port()
-        urls = f"http://{crowd.HOST}:{self.port},https://{crowd.HOST}:{self.tls_port}"
+        self.tls_port = client_group.free_port()
+        urls = f"http://{client_group.HOST}:{self.port},https://{client_group.HOST}:{self.tls_port}"
         self._argv = [(*argv, "--listen-client-urls", urls, "--auto-tls") for argv in self._argv]
 
 
@@ -137,7 +137,7 @@ async def _connect_with_tls(watchers: Sequence[_EtcdWatcher], port: int) -> None
     )  # etcd has just made up its certificate
     context.set_alpn_protocols(["h2"])
     for watcher in watchers:
-        plain = socket.create_connection((crowd.HOST, port))
+        plain = socket.create_connection((client_group.HOST, port))
         plain.setblocking(False)
         await tls_transport.start(plain, context, watcher, server_side=False)
 
@@ -152,7 +152,7 @@ async def of_etcd(
         if with_tls:
             await _connect_with_tls(watchers, member.tls_port)
         else:
-            await crowd.connect_all(list(watchers), [member.port] * servers)
+            await client_group.connect_all(list(watchers), [member.port] * servers)
         for watcher in watchers:
             await watcher.watching.wait()
         case = f"etcd{' with TLS' if with_tls else ''}, one key to {servers} servers"
@@ -164,14 +164,23 @@ async def of_etcd(
 
 
 async def of_nats(directory: pathlib.Path, servers: int, changes: int) -> list[measures.Measure]:
-    port, arrivals = crowd.free_port(), Arrivals(servers)
-    argv = ("nats-server", "-a", crowd.HOST, "-p", str(port), "-js", "-sd", str(directory / "jetstream"))
+    port, arrivals = client_group.free_port(), Arrivals(servers)
+    argv = (
+        "nats-server",
+        "-a",
+        client_group.HOST,
+        "-p",
+        str(port),
+        "-js",
+        "-sd",
+        str(directory / "jetstream"),
+    )
     server = await asyncio.create_subprocess_exec(*argv, stderr=asyncio.subprocess.DEVNULL)
     try:
-        writer = await crowd.reached(nats_clients.Connection, port)
+        writer = await client_group.reached(nats_clients.Connection, port)
         await writer.create_bucket()
         watchers = [_NatsWatcher(arrivals) for _ in range(servers)]
-        await crowd.connect_all(list(watchers), [port] * servers)
+        await client_group.connect_all(list(watchers), [port] * servers)
         for watcher in watchers:
             await watcher.watch(nats_clients.CONFIG)
 

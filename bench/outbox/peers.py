@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 
 from bench.outbox import workload
-from bench.peers import crowd, nats_clients
+from bench.peers import client_group, nats_clients
 from bench.propagation import programs
 from bench.store import etcd as store_etcd
 
@@ -88,7 +88,7 @@ class _Client(nats_clients.Connection):
 async def _start_nats(
     stack: contextlib.AsyncExitStack, folder: pathlib.Path, name: str, leaf_nodes: str
 ) -> _Client:
-    port, settings = crowd.free_port(), folder / f"{name}.conf"
+    port, settings = client_group.free_port(), folder / f"{name}.conf"
     settings.write_text(
         f'listen: "127.0.0.1:{port}"\nserver_name: {name}\nleafnodes {{ {leaf_nodes} }}\n'
         f'jetstream {{ store_dir: "{folder / name}", domain: {name} }}\n'
@@ -96,7 +96,7 @@ async def _start_nats(
     server = await programs.start(name, ("nats-server", "-c", str(settings)), folder)
     stack.push_async_callback(server.end)
     stack.callback(server.stop)
-    client = await crowd.reached(_Client, port)
+    client = await client_group.reached(_Client, port)
     stack.callback(client.transport.abort)
     return client
 
@@ -106,7 +106,7 @@ async def _start_leaves(
 ) -> tuple[_Client, list[_Client]]:
     """Start a hub, and for each branch a leaf node with a JetStream stream."""
     folder = pathlib.Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="tiercast-bench-")))
-    port, address = crowd.free_port(), workload.BEHIND_LINE if load.is_slow else "127.0.0.1"
+    port, address = client_group.free_port(), workload.BEHIND_LINE if load.is_slow else "127.0.0.1"
     hub = await _start_nats(stack, folder, "hub", f'listen: "127.0.0.1:{port}", no_advertise: true')
     remote, leaves = f'remotes: [{{url: "nats://{address}:{port}"}}]', []
     for branch in range(load.branches):

@@ -10,7 +10,7 @@ import asyncio
 import sys
 import time
 
-from bench.peers import crowd, http2
+from bench.peers import client_group, http2
 from bench.propagation import program
 
 CONFIG, ACKS, ACKS_END = b"config", b"acks/", b"acks0"
@@ -43,7 +43,7 @@ class Watching(http2.Connection):
     def ended(self, stream: int) -> None:
         refused = self._unconfirmed.pop(stream, None)
         if refused is not None:
-            asyncio.get_running_loop().call_later(crowd.RETRY_S, self.put, *refused)
+            asyncio.get_running_loop().call_later(client_group.RETRY_S, self.put, *refused)
 
     def message(self, stream: int, payload: bytes) -> None:
         if stream != self._watch:
@@ -71,7 +71,7 @@ class Watching(http2.Connection):
 
 
 class Agent(Watching):
-    def __init__(self, number: int, receipts: crowd.Receipts) -> None:
+    def __init__(self, number: int, receipts: client_group.Receipts) -> None:
         super().__init__(CONFIG)
         self._ack = ACKS + b"%d" % number
         self._receipts = receipts
@@ -82,7 +82,7 @@ class Agent(Watching):
 
 
 class Publisher(Watching):
-    def __init__(self, acks: crowd.Acks) -> None:
+    def __init__(self, acks: client_group.Acks) -> None:
         super().__init__(ACKS, ACKS_END)
         self._acks = acks
         self._done = asyncio.Event()
@@ -102,12 +102,12 @@ class Publisher(Watching):
 
 async def publisher(line: program.Line) -> None:
     """Run the publisher. The arguments are the port and the number of agents."""
-    acks = crowd.Acks(int(sys.argv[3]))
-    client = await crowd.reached(lambda: Publisher(acks), int(sys.argv[2]))
+    acks = client_group.Acks(int(sys.argv[3]))
+    client = await client_group.reached(lambda: Publisher(acks), int(sys.argv[2]))
     await client.watching.wait()
     await client.publish(0, b"")
     line.say(ready=True)
-    await crowd.publishing(line, acks, client.publish)
+    await client_group.publishing(line, acks, client.publish)
 
 
 async def agents(line: program.Line) -> None:
@@ -117,9 +117,9 @@ async def agents(line: program.Line) -> None:
     one.
     """
     port, first, last = (int(item) for item in sys.argv[2:5])
-    receipts = crowd.Receipts()
+    receipts = client_group.Receipts()
     clients = [Agent(number, receipts) for number in range(first, last)]
-    await crowd.connect_all(list(clients), [port] * len(clients))
+    await client_group.connect_all(list(clients), [port] * len(clients))
     for agent in clients:
         await agent.watching.wait()
     line.say(agents=len(clients))

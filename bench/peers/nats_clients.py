@@ -12,7 +12,7 @@ from typing import cast
 
 import msgspec
 
-from bench.peers import crowd
+from bench.peers import client_group
 from bench.propagation import program
 
 STREAM = "KV_bench"
@@ -92,7 +92,7 @@ class Connection(asyncio.Protocol):
         self.requests = asyncio.get_running_loop().create_future()
         body = msgspec.json.encode(question)
         self.transport.write(f"PUB {subject} {self._inbox}.api {len(body)}\r\n".encode() + body + b"\r\n")
-        async with asyncio.timeout(crowd.STARTED_S):
+        async with asyncio.timeout(client_group.STARTED_S):
             return await self.requests
 
     async def create_bucket(self) -> None:
@@ -112,7 +112,7 @@ class Connection(asyncio.Protocol):
 
 
 class Agent(Connection):
-    def __init__(self, number: int, receipts: crowd.Receipts) -> None:
+    def __init__(self, number: int, receipts: client_group.Receipts) -> None:
         super().__init__()
         self._ack = f"{ACK}.{number}"
         self._receipts = receipts
@@ -123,7 +123,7 @@ class Agent(Connection):
 
 
 class Publisher(Connection):
-    def __init__(self, acks: crowd.Acks) -> None:
+    def __init__(self, acks: client_group.Acks) -> None:
         super().__init__()
         self._acks = acks
         self._done = asyncio.Event()
@@ -143,12 +143,12 @@ class Publisher(Connection):
 
 async def publisher(line: program.Line) -> None:
     """Run the publisher. The arguments are the port and the number of agents."""
-    acks = crowd.Acks(int(sys.argv[3]))
-    client = await crowd.reached(lambda: Publisher(acks), int(sys.argv[2]))
+    acks = client_group.Acks(int(sys.argv[3]))
+    client = await client_group.reached(lambda: Publisher(acks), int(sys.argv[2]))
     await client.create_bucket()
     await client.watch(f"{ACK}.>")
     line.say(ready=True)
-    await crowd.publishing(line, acks, client.publish)
+    await client_group.publishing(line, acks, client.publish)
 
 
 async def agents(line: program.Line) -> None:
@@ -158,9 +158,9 @@ async def agents(line: program.Line) -> None:
     agent plus one.
     """
     port, first, last = (int(item) for item in sys.argv[2:5])
-    receipts = crowd.Receipts()
+    receipts = client_group.Receipts()
     clients = [Agent(number, receipts) for number in range(first, last)]
-    await crowd.connect_all(list(clients), [port] * len(clients))
+    await client_group.connect_all(list(clients), [port] * len(clients))
     for agent in clients:
         await agent.watch(CONFIG)
     line.say(agents=len(clients))

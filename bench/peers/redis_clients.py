@@ -10,7 +10,7 @@ import sys
 import time
 from typing import cast
 
-from bench.peers import crowd
+from bench.peers import client_group
 from bench.propagation import program
 
 CONFIG, DONE = b"config", b"done"
@@ -84,7 +84,7 @@ class Reader(asyncio.Protocol):
 
 
 class Agent(Reader):
-    def __init__(self, number: int, wanted: int, receipts: crowd.Receipts) -> None:
+    def __init__(self, number: int, wanted: int, receipts: client_group.Receipts) -> None:
         super().__init__()
         self._key = b"ack:%d" % number
         self._wanted = wanted
@@ -113,7 +113,7 @@ class Agent(Reader):
 
 
 class Publisher(Reader):
-    def __init__(self, acks: crowd.Acks) -> None:
+    def __init__(self, acks: client_group.Acks) -> None:
         super().__init__()
         self._acks = acks
         self.subscribed = asyncio.Event()
@@ -141,11 +141,11 @@ class Publisher(Reader):
 
 async def publisher(line: program.Line) -> None:
     """Run the publisher. The arguments are the port and the number of agents."""
-    acks = crowd.Acks(int(sys.argv[3]))
-    client = await crowd.reached(lambda: Publisher(acks), int(sys.argv[2]))
+    acks = client_group.Acks(int(sys.argv[3]))
+    client = await client_group.reached(lambda: Publisher(acks), int(sys.argv[2]))
     await client.subscribed.wait()
     line.say(ready=True)
-    await crowd.publishing(line, acks, client.put)
+    await client_group.publishing(line, acks, client.put)
 
 
 async def agents(line: program.Line) -> None:
@@ -155,9 +155,9 @@ async def agents(line: program.Line) -> None:
     one, and the total number of agents in all processes.
     """
     port, first, last, wanted = (int(item) for item in sys.argv[2:6])
-    receipts = crowd.Receipts()
+    receipts = client_group.Receipts()
     clients = [Agent(number, wanted, receipts) for number in range(first, last)]
-    await crowd.connect_all(list(clients), [port] * len(clients))
+    await client_group.connect_all(list(clients), [port] * len(clients))
     for agent in clients:
         await agent.subscribed.wait()
     line.say(agents=len(clients))

@@ -6,7 +6,7 @@ import subprocess
 import sys
 from collections.abc import Mapping, Sequence
 
-from bench.peers import crowd, jars
+from bench.peers import client_group, jars
 from bench.propagation import programs, running_system
 
 HERE = pathlib.Path(__file__).parent
@@ -25,8 +25,8 @@ class Etcd:
         return "" if shutil.which("etcd") else "not installed"
 
     async def start(self, order: running_system.Order, made: running_system.Stand) -> None:
-        client, peer = crowd.free_port(), crowd.free_port()
-        client_url, peer_url = f"http://{crowd.HOST}:{client}", f"http://{crowd.HOST}:{peer}"
+        client, peer = client_group.free_port(), client_group.free_port()
+        client_url, peer_url = f"http://{client_group.HOST}:{client}", f"http://{client_group.HOST}:{peer}"
         argv = (
             "etcd", "--name", "bench", "--data-dir", str(order.directory / "data"), "--log-level", "error",
             "--listen-client-urls", client_url, "--advertise-client-urls", client_url,
@@ -47,9 +47,9 @@ class Redis:
         return "" if shutil.which("redis-server") else "not installed"
 
     async def start(self, order: running_system.Order, made: running_system.Stand) -> None:
-        port = crowd.free_port()
+        port = client_group.free_port()
         argv = (
-            "redis-server", "--bind", crowd.HOST, "--port", str(port), "--save", "", "--appendonly", "no",
+            "redis-server", "--bind", client_group.HOST, "--port", str(port), "--save", "", "--appendonly", "no",
             "--dir", str(order.directory), "--loglevel", "warning", "--maxclients", str(order.agents + 64),
             "--client-output-buffer-limit", "pubsub 0 0 0", "--tcp-backlog", "1024", "--logfile", "redis-server.log",  # where its stderr goes
         )  # fmt: skip
@@ -74,9 +74,9 @@ class Nats:
         return "" if shutil.which("nats-server") else "not installed"
 
     async def start(self, order: running_system.Order, made: running_system.Stand) -> None:
-        port, settings = crowd.free_port(), order.directory / "nats.conf"
+        port, settings = client_group.free_port(), order.directory / "nats.conf"
         settings.write_text(
-            f'host: "{crowd.HOST}"\nport: {port}\nmax_payload: 8MB\nmax_pending: 256MB\nmax_connections: 65536\n'
+            f'host: "{client_group.HOST}"\nport: {port}\nmax_payload: 8MB\nmax_pending: 256MB\nmax_connections: 65536\n'
             f'jetstream {{ store_dir: "{order.directory / "jetstream"}" }}\n'
         )
         argv = ("nats-server", "-c", str(settings))
@@ -102,9 +102,9 @@ class ZooKeeper:
         return "" if shutil.which("java") else "no java"
 
     async def start(self, order: running_system.Order, made: running_system.Stand) -> None:
-        port, settings = crowd.free_port(), order.directory / "zoo.cfg"
+        port, settings = client_group.free_port(), order.directory / "zoo.cfg"
         settings.write_text(
-            f"dataDir={order.directory / 'data'}\nclientPortAddress={crowd.HOST}\nclientPort={port}\n"
+            f"dataDir={order.directory / 'data'}\nclientPortAddress={client_group.HOST}\nclientPort={port}\n"
             "tickTime=2000\nmaxClientCnxns=0\nmaxSessionTimeout=120000\nadmin.enableServer=false\n"
         )
         log_config = order.directory / "logback.xml"
@@ -129,7 +129,7 @@ async def _start_clients(
             running_system.PUBLISHER, running_system.PUBLISHER, str(port), str(order.agents)
         )
         await publisher.hear()
-        crowds = [
+        agent_groups = [
             await run(
                 running_system.AGENTS,
                 running_system.AGENTS,
@@ -141,7 +141,7 @@ async def _start_clients(
             )
             for first, last in order.shares()
         ]
-        for program in crowds:
+        for program in agent_groups:
             await program.hear()
 
     await testbed.served(join())
@@ -226,11 +226,11 @@ async def _start_tree(order: running_system.Order, begin: _Launcher, wanted: str
         for site, count in enumerate(agents_per_site)
     ]
     ports = ",".join([str((await item.hear())["port"]) for item in relays])
-    crowds = [
+    agent_groups = [
         await begin(running_system.AGENTS, "agents", str(first), str(last), ports)
         for first, last in order.shares()
     ]
-    for program in crowds:
+    for program in agent_groups:
         await program.hear()
 
 

@@ -15,7 +15,7 @@ import time
 from collections.abc import Callable
 from typing import cast
 
-from bench.peers import crowd
+from bench.peers import client_group
 from bench.propagation import program
 
 _PAIR = struct.Struct("=II")
@@ -92,7 +92,7 @@ def durable(path: str, body: bytes) -> None:
 
 async def listening(count: Callable[[int, int], None], linked: list[Parent]) -> int:
     server = await asyncio.get_running_loop().create_server(
-        lambda: Parent(count, linked), crowd.HOST, 0, backlog=1024
+        lambda: Parent(count, linked), client_group.HOST, 0, backlog=1024
     )
     return int(server.sockets[0].getsockname()[1])
 
@@ -101,7 +101,7 @@ async def root(line: program.Line) -> None:
     """Run the root of the minimal relay tree, which publishes the documents. The command-line arguments are the
     number of agents, and the file in which to store each document.
     """
-    acks, linked, file = crowd.Acks(int(sys.argv[2])), list[Parent](), sys.argv[3]
+    acks, linked, file = client_group.Acks(int(sys.argv[2])), list[Parent](), sys.argv[3]
     port = await listening(acks.add, linked)
     line.say(port=port)
 
@@ -111,7 +111,7 @@ async def root(line: program.Line) -> None:
         passed_on(linked, revision, body)
         return published
 
-    await crowd.publishing(line, acks, put)
+    await client_group.publishing(line, acks, put)
 
 
 async def relay(line: program.Line) -> None:
@@ -135,7 +135,7 @@ async def relay(line: program.Line) -> None:
 
     up = Child(taken)
     port = await listening(counted, linked)
-    await crowd.connect(up, int(sys.argv[2]))
+    await client_group.connect(up, int(sys.argv[2]))
     line.say(port=port)
     await line.next()
 
@@ -147,14 +147,14 @@ async def agents(line: program.Line) -> None:
     ports of the relays.
     """
     first, last, ports = int(sys.argv[2]), int(sys.argv[3]), [int(port) for port in sys.argv[4].split(",")]
-    receipts = crowd.Receipts()
+    receipts = client_group.Receipts()
 
     def taken(child: Child, revision: int, body: bytes) -> None:
         receipts.note(body)
         child.answer(revision, 1)
 
     children: list[asyncio.Protocol] = [Child(taken) for _ in range(first, last)]
-    await crowd.connect_all(children, [ports[n % len(ports)] for n in range(first, last)])
+    await client_group.connect_all(children, [ports[n % len(ports)] for n in range(first, last)])
     line.say(agents=len(children))
     await receipts.answer(line)
 

@@ -17,7 +17,7 @@ import time
 from collections.abc import Sequence
 from typing import cast
 
-from bench.peers import crowd
+from bench.peers import client_group
 from bench.propagation import program
 
 CONFIG, ACKS = b"/config", b"/acks"
@@ -137,7 +137,7 @@ class Session(asyncio.Protocol):
 
 
 class Agent(Session):
-    def __init__(self, number: int, receipts: crowd.Receipts) -> None:
+    def __init__(self, number: int, receipts: client_group.Receipts) -> None:
         super().__init__()
         self._name = b"/%d" % number
         self._receipts = receipts
@@ -166,7 +166,7 @@ class Agent(Session):
 
 
 class Publisher(Session):
-    def __init__(self, acks: crowd.Acks) -> None:
+    def __init__(self, acks: client_group.Acks) -> None:
         super().__init__()
         self._acks = acks
         self._done: asyncio.Future[int]
@@ -197,20 +197,20 @@ class Publisher(Session):
         return time.monotonic()
 
 
-async def reached(acks: crowd.Acks, port: int) -> Publisher:
+async def reached(acks: client_group.Acks, port: int) -> Publisher:
     """Return a publisher with an open session. The attempt is repeated, because a starting server accepts
     connections but closes or ignores them. Raises `TimeoutError` if the server does not start in time.
     """
     async with asyncio.timeout(STARTED_S):
         while True:
-            client = await crowd.reached(lambda: Publisher(acks), port)
+            client = await client_group.reached(lambda: Publisher(acks), port)
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(GREETED_S):
                     await client.opened.wait()
             if client.opened.is_set() and not client.lost:
                 return client
             client.hang_up()
-            await asyncio.sleep(crowd.RETRY_S)
+            await asyncio.sleep(client_group.RETRY_S)
 
 
 async def pinging(sessions: Sequence[Session]) -> None:
@@ -223,13 +223,13 @@ async def pinging(sessions: Sequence[Session]) -> None:
 
 async def publisher(line: program.Line) -> None:
     """Run the publisher. The arguments are the port and the number of agents."""
-    acks = crowd.Acks(int(sys.argv[3]))
+    acks = client_group.Acks(int(sys.argv[3]))
     client = await reached(acks, int(sys.argv[2]))
     await client.prepare()
     line.say(ready=True)
     async with asyncio.TaskGroup() as tasks:
         alive = tasks.create_task(pinging((client,)))
-        await crowd.publishing(line, acks, client.publish)
+        await client_group.publishing(line, acks, client.publish)
         alive.cancel()
 
 
@@ -240,9 +240,9 @@ async def agents(line: program.Line) -> None:
     plus one.
     """
     port, first, last = (int(item) for item in sys.argv[2:5])
-    receipts = crowd.Receipts()
+    receipts = client_group.Receipts()
     clients = [Agent(number, receipts) for number in range(first, last)]
-    await crowd.connect_all(list(clients), [port] * len(clients))
+    await client_group.connect_all(list(clients), [port] * len(clients))
     for agent in clients:
         await agent.opened.wait()
         agent.read()

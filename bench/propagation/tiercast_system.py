@@ -48,15 +48,15 @@ class Tiercast:
         self.ports = [str((await item.hear())["port"]) for item in relays]
         ports = ",".join(self.ports)
         module = "lean_agents" if order.mode == roster.LEAN else "agents"
-        crowds = [
+        agent_groups = [
             made.add(
                 running_system.AGENTS,
                 await _start(f"agents{n}", module, order, str(first), str(last), ports, order.mode),
             )
             for n, (first, last) in enumerate(order.shares())
         ]
-        for crowd in crowds:
-            await crowd.hear()
+        for agent_group in agent_groups:
+            await agent_group.hear()
         await mic.ask({"converged": True}, LINKED_S)
         made.hops = {"mic-ic": (running_system.PUBLISHER, "out"), "ic-agent": (running_system.AGENTS, "in")}
 

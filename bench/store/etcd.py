@@ -7,7 +7,7 @@ import urllib.error
 import urllib.request
 from collections.abc import Mapping
 
-from bench.peers import crowd, http2
+from bench.peers import client_group, http2
 from bench.store import ours
 
 CONNECTIONS = 8
@@ -116,7 +116,7 @@ class Etcd:
                 await asyncio.create_subprocess_exec(*argv, stderr=asyncio.subprocess.DEVNULL)
             )
         first = self._ports["e0"][0]
-        self._clients = [await crowd.reached(Client, first) for _ in range(CONNECTIONS)]
+        self._clients = [await client_group.reached(Client, first) for _ in range(CONNECTIONS)]
         async with asyncio.timeout(30):
             for _ in (
                 self._clients

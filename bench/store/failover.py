@@ -18,7 +18,7 @@ from typing import Protocol
 
 import msgspec
 
-from bench.peers import crowd
+from bench.peers import client_group
 from bench.store import etcd, group, ours, service
 from coordinator import errors
 from coordinator.store import commands
@@ -133,7 +133,9 @@ class Etcd:
     async def put(self, writer: int, member: int, key: bytes) -> None:
         link = self._links.get((writer, member))
         if link is None:
-            link = self._links[writer, member] = await crowd.reached(etcd.Client, self._clients[member])
+            link = self._links[writer, member] = await client_group.reached(
+                etcd.Client, self._clients[member]
+            )
         try:
             async with asyncio.timeout(ATTEMPT_S):
                 await link.put(key, bytes(100))
@@ -158,7 +160,7 @@ class Etcd:
             await _until(lambda n=number: etcd.metric(self._clients[n], "etcd_server_has_leader") == 1)  # type: ignore[misc]
 
     async def missing(self, keys: Sequence[bytes]) -> int:
-        link = await crowd.reached(etcd.Client, self._clients[0])
+        link = await client_group.reached(etcd.Client, self._clients[0])
         missing_count = 0
         for key in keys:
             missing_count += not await link.has(key)

@@ -63,7 +63,7 @@ class JoinEndpoint:
         self._ask = ask
         self._clock = clock
         self._sources = rate_limit.Buckets(SOURCES)
-        self._quiet = connection_limit.Crowd(ROOM)
+        self._quiet = connection_limit.PendingConnections(ROOM)
         """The connections that have not sent their join request yet."""
         self._asking = 0
         self._full = False

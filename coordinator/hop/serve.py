@@ -88,7 +88,7 @@ class Server:
         self._links_max = links_max
         self._links: set[link.Link] = set()
         self._handlers: set[asyncio.Task[None]] = set()
-        self._unknown = connection_limit.Crowd(min(limits.UNKNOWN, links_max))
+        self._unknown = connection_limit.PendingConnections(min(limits.UNKNOWN, links_max))
         self._full = False
         self._crowded = False
         self._closing: str | None = None

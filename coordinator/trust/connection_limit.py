@@ -21,7 +21,7 @@ from collections.abc import Callable
 IPV6_PREFIX = 64  # the smallest network that providers assign to one customer
 
 
-class Crowd:
+class PendingConnections:
     """Tracks and limits the unauthenticated connections of one listener."""
 
     def __init__(self, room: int) -> None:

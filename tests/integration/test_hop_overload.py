@@ -12,7 +12,7 @@ from coordinator.hop import credentials, dial, handshake_queue, serve, tls_sessi
 from coordinator.host import clock
 from coordinator.support import tcp
 from coordinator.trust import authority
-from tests.security import cluster, test_crowds
+from tests.security import cluster, test_connection_floods
 
 ADDRESS = "127.0.0.1"
 WAITED_S = 0.2
@@ -20,15 +20,15 @@ MANY = serve.ACCEPT_BATCH
 
 
 def new_credentials():
-    held = authority.create_authority(cluster.CLUSTER, test_crowds.WALL)
-    identity = authority.enrolled(held, names.ServerId("one"), test_crowds.WALL)
+    held = authority.create_authority(cluster.CLUSTER, test_connection_floods.WALL)
+    identity = authority.enrolled(held, names.ServerId("one"), test_connection_floods.WALL)
     return credentials.Credentials(identity, clock.SystemClock())
 
 
 async def answered(children):
     """Return how many children get a response to their handshake, after all of them have waited for a busy listener."""
     own = new_credentials()
-    server = await serve.serve(ADDRESS, 0, own, test_crowds.Links())
+    server = await serve.serve(ADDRESS, 0, own, test_connection_floods.Links())
     session = tls_session.Session(own.client, server_side=False)
     session.receive(b"")
     count = 0
@@ -68,9 +68,9 @@ def test_a_rejected_child_learns_that_the_parent_is_busy(monkeypatch):
 
     async def main():
         own = new_credentials()
-        server = await serve.serve(ADDRESS, 0, own, test_crowds.Links())
+        server = await serve.serve(ADDRESS, 0, own, test_connection_floods.Links())
         with pytest.raises(dial.BusyError):
-            await dial.dial(ADDRESS, server.port, own, test_crowds.Links())
+            await dial.dial(ADDRESS, server.port, own, test_connection_floods.Links())
         await server.close("the test ends")
 
     monkeypatch.setattr(handshake_queue.HandshakeQueue, "take", reject_incoming)

@@ -28,7 +28,7 @@ pytestmark = pytest.mark.usefixtures("patient_dials")
 ADDRESS = "127.0.88.1"
 CLOSED_S = 10.0
 HANGS_S = 60.0
-CROWD = 2_000
+FLOOD_SIZE = 2_000
 LATENCY_S = 2.0  # with a thousand handshakes at once, and without the time spent waiting for a CPU
 WALL = clock.SystemClock().wall()
 KINDS = cluster.KINDS
@@ -52,7 +52,7 @@ def made() -> cluster.Cluster:
 def descriptors() -> Iterator[None]:
     """Both ends of every connection are in this process."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (min(hard, 3 * CROWD + 1000), hard))
+    resource.setrlimit(resource.RLIMIT_NOFILE, (min(hard, 3 * FLOOD_SIZE + 1000), hard))
     yield
     resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
 
@@ -491,10 +491,10 @@ def test_two_thousand_connections_do_not_disturb_a_good_client(made: cluster.Clu
     async def main() -> None:
         files = open_files()
         async with standing(made, "ic") as stage, undisturbed(stage):
-            crowd = [await stage.raw() for _ in range(CROWD)]
+            flood = [await stage.raw() for _ in range(FLOOD_SIZE)]
             async with soon(CLOSED_S + limits.HELLO_S):
-                await asyncio.gather(*(reader.read() for reader, _ in crowd), return_exceptions=True)
-            for _, writer in crowd:
+                await asyncio.gather(*(reader.read() for reader, _ in flood), return_exceptions=True)
+            for _, writer in flood:
                 writer.close()
             await conditions.eventually(lambda: served(stage) == 1)
         await conditions.eventually(lambda: open_files() <= files + 1)

@@ -298,7 +298,7 @@ async def test_silent_connections_are_evicted_for_clients_of_other_sources(
             await stream.aclose()
 
 
-async def test_who_is_being_answered_is_not_disturbed_by_a_crowd(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_flood_does_not_disturb_a_request_in_progress(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(connections, "CONNECTIONS", 3)
     slow = Slow()
     async with serving(mic=slow) as served:
@@ -306,12 +306,12 @@ async def test_who_is_being_answered_is_not_disturbed_by_a_crowd(monkeypatch: py
         working = await anyio.connect_tcp(ADDRESS, served.port)
         await working.send(asking)
         await slow.came.wait()
-        crowd = [await anyio.connect_tcp(ADDRESS, served.port) for _ in range(6)]
-        assert await closed(crowd[0])
+        flood = [await anyio.connect_tcp(ADDRESS, served.port) for _ in range(6)]
+        assert await closed(flood[0])
         slow.gate.set()
         with anyio.fail_after(ENDS_S):
             assert status(await working.receive()) == 200
-        for stream in (working, *crowd):
+        for stream in (working, *flood):
             await stream.aclose()
 
 
@@ -321,18 +321,18 @@ async def test_unfinished_handshakes_are_counted_and_evicted(monkeypatch: pytest
     held = authority.create_authority(cluster.CLUSTER, wall)
     pem = authority.issue_https(held, certificates.public_pem(key), [ADDRESS], [], wall)
     async with serving(tls.https_context(pem, key)) as served:
-        crowd = []
+        flood = []
         for _ in range(3):
-            crowd.append(await anyio.connect_tcp(ADDRESS, served.port))
-            await crowd[-1].send(b"\x16\x03\x01")
+            flood.append(await anyio.connect_tcp(ADDRESS, served.port))
+            await flood[-1].send(b"\x16\x03\x01")
         context = tls.pinned_client_context(held.ca_pem)
         async with (
             aiohttp.ClientSession(f"https://{ADDRESS}:{served.port}") as session,
             session.get("/livez", ssl=context) as response,
         ):
             assert response.status == 200
-        assert await closed(crowd[0])
-        for stream in crowd:
+        assert await closed(flood[0])
+        for stream in flood:
             await stream.aclose()
 
 

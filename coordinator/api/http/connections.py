@@ -116,7 +116,7 @@ class ClientConnections:
     def __init__(self, limit: int | None = None) -> None:
         self._limit = limit or CONNECTIONS
         self._all: dict[web.RequestHandler, ClientConnection] = {}
-        self._idle = connection_limit.Crowd(self._limit)
+        self._idle = connection_limit.PendingConnections(self._limit)
         self._reported = False
 
     def __len__(self) -> int:

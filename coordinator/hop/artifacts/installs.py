@@ -56,7 +56,7 @@ class Service:
         self._pace, self._lines = pace, lines
         self._cache, self._ask, self._is_relay = artifacts, ask, is_relay
         self._sources = rate_limit.Buckets(enrollment.SOURCES)
-        self._quiet = connection_limit.Crowd(enrollment.ROOM)
+        self._quiet = connection_limit.PendingConnections(enrollment.ROOM)
         self._serving = 0
         self._blocks: install_blocks.Blocks | None = None
 

@@ -13,7 +13,7 @@ import pytest
 from click import testing
 
 from bench import commands, measures, showing, signals
-from bench.peers import crowd, systems
+from bench.peers import client_group, systems
 from bench.propagation import checks, program, programs, run, running_system
 from bench.propagation.report import results
 from coordinator import errors
@@ -113,7 +113,7 @@ def test_ports_that_others_hold_are_not_free(tmp_path: pathlib.Path, monkeypatch
 
 
 def test_a_free_port_is_had_even_where_the_usual_ones_are_taken() -> None:
-    held = {crowd.free_port() for _ in range(50)}
+    held = {client_group.free_port() for _ in range(50)}
     assert all(0 < port < 65536 for port in held)
 
 

@@ -3,13 +3,13 @@
 import asyncio  # noqa: TID251 the client is asyncio's
 import types
 
-from bench.peers import crowd, etcd_clients, http2
+from bench.peers import client_group, etcd_clients, http2
 
 DATA, HEADERS, LAST = 0, 1, 0x5
 
 
 def test_a_refused_put_is_repeated_and_a_confirmed_one_is_not(monkeypatch):
-    monkeypatch.setattr(crowd, "RETRY_S", 0.0)
+    monkeypatch.setattr(client_group, "RETRY_S", 0.0)
     written = bytearray()
 
     async def main():

@@ -6,7 +6,7 @@ from typing import Any, cast
 
 import pytest
 
-from bench.peers import crowd, jars, systems
+from bench.peers import client_group, jars, systems
 from bench.peers import zookeeper_clients as clients
 
 STAT = bytes(68)
@@ -57,7 +57,7 @@ def event(kind: int, path: bytes) -> bytes:
 
 
 def test_a_notified_agent_reads_again_and_acks_by_name_what_it_read() -> None:
-    receipts = crowd.Receipts()
+    receipts = client_group.Receipts()
     agent = clients.Agent(12, receipts)
     wire = plugged(agent)
     agent.read()
@@ -75,7 +75,7 @@ def test_a_notified_agent_reads_again_and_acks_by_name_what_it_read() -> None:
 
 
 def test_a_publisher_counts_what_is_created_below_its_revision_alone() -> None:
-    acks = crowd.Acks(3)
+    acks = client_group.Acks(3)
     publisher = clients.Publisher(acks)
     plugged(publisher)
     acks.expect(2)

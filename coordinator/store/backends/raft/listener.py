@@ -42,7 +42,7 @@ class Accepting:
         self._listener = socket.create_server(place, family=family, backlog=limits.LISTEN_BACKLOG)
         self._context = context
         self._make = make
-        self._crowd = connection_limit.Crowd(ROOM)
+        self._pending_connections = connection_limit.PendingConnections(ROOM)
         self._loop = asyncio.get_running_loop()
         self._greeted: dict[asyncio.Task[None], socket.socket] = {}
         self._accepts = tcp.Accepting(self._listener, self._accept)
@@ -60,12 +60,12 @@ class Accepting:
             silence.bound(connected)
         task = self._loop.create_task(self._greet(connected))
         evict = functools.partial(connection_limit.hang_up, connected)
-        ticket = self._crowd.enter(connection_limit.of_one(address), evict)
+        ticket = self._pending_connections.enter(connection_limit.of_one(address), evict)
         self._greeted[task] = connected
         task.add_done_callback(functools.partial(self._ended, ticket))
 
     def _ended(self, ticket: int, task: asyncio.Task[None]) -> None:
-        self._crowd.leave(ticket)
+        self._pending_connections.leave(ticket)
         del self._greeted[task]
 
     async def _greet(self, connected: socket.socket) -> None:

@@ -49,7 +49,7 @@ def open_files() -> int:
 
 
 @contextlib.contextmanager
-def crowd(port: int, size: int) -> Iterator[list[socket.socket]]:
+def open_connections(port: int, size: int) -> Iterator[list[socket.socket]]:
     """From two addresses."""
     with contextlib.ExitStack() as held:
         made = []
@@ -61,7 +61,7 @@ def crowd(port: int, size: int) -> Iterator[list[socket.socket]]:
         yield made
 
 
-def test_a_child_gets_through_a_crowd_at_a_port_of_a_hop_and_links_that_stand_do_not_notice(
+def test_a_child_connects_during_a_flood_and_established_connections_are_unaffected(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(limits, "UNKNOWN", 20)
@@ -78,7 +78,7 @@ def test_a_child_gets_through_a_crowd_at_a_port_of_a_hop_and_links_that_stand_do
         server = await serve.serve(ADDRESS, 0, own("parent"), links)
         before = await dial.dial(ADDRESS, server.port, own("before"), Links())
         await conditions.eventually(lambda: links.here and not server.unknown)
-        with crowd(server.port, 50):
+        with open_connections(server.port, 50):
             await conditions.eventually(lambda: server.unknown == limits.UNKNOWN)
             late = await dial.dial(ADDRESS, server.port, own("late"), Links())
             await conditions.eventually(lambda: len(links.here) == 2)
@@ -92,7 +92,7 @@ def test_a_child_gets_through_a_crowd_at_a_port_of_a_hop_and_links_that_stand_do
     asyncio.run(main())
 
 
-def test_a_member_gets_through_a_crowd_at_the_stores_port(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_member_connects_during_a_flood_at_the_store_port(monkeypatch: pytest.MonkeyPatch) -> None:
     """Handshakes were not counted at all, and waited for five seconds each."""
     monkeypatch.setattr(listener, "ROOM", 8)
     monkeypatch.setattr(limits, "HELLO_S", 60.0)  # nobody goes by itself
@@ -114,8 +114,8 @@ def test_a_member_gets_through_a_crowd_at_the_stores_port(monkeypatch: pytest.Mo
         await one.start()
         accepts = one._accepting
         assert accepts is not None
-        with crowd(port, 40):
-            await conditions.eventually(lambda: len(accepts._crowd) == listener.ROOM)
+        with open_connections(port, 40):
+            await conditions.eventually(lambda: len(accepts._pending_connections) == listener.ROOM)
             context = test_store_hostile_peers.of(held, "c2")
             _, writer = await asyncio.open_connection(ADDRESS, port, ssl=context, server_hostname="")
             writer.write(test_store_hostile_peers.hello(other) + test_store_hostile_peers.FRAME)

@@ -15,7 +15,7 @@ ACTS = st.lists(st.tuples(st.sampled_from("abcde"), st.booleans(), st.integers(0
 def test_there_are_never_more_than_the_room_and_the_pushiest_goes(
     room: int, acts: list[tuple[str, bool, int]]
 ) -> None:
-    one = connection_limit.Crowd(room)
+    one = connection_limit.PendingConnections(room)
     inside: dict[int, str] = {}
     gone: list[str] = []
     for source, comes, which in acts:
@@ -61,7 +61,7 @@ def test_ipv4_peers_are_distinguished_on_a_dual_stack_socket() -> None:
 
 def test_one_that_comes_again_does_not_send_away_whoever_has_come_once() -> None:
     gone: list[str] = []
-    one = connection_limit.Crowd(2)
+    one = connection_limit.PendingConnections(2)
     for source in ("good", "pushy", "pushy", "pushy"):
         one.enter(source, functools.partial(gone.append, source))
     assert gone == ["pushy", "pushy"]
