@@ -138,5 +138,5 @@ def _next_start(folders: Sequence[job_folder.Folder]) -> float:
 def _is_starting(item: node.Node) -> bool:
     ack = item.ack
     if ack is None or item.dormancy.stand_in is not None:
-        return not item.trouble
+        return not item.exit_problem
     return ack.level is not messages.Level.READY and ack.outcome is messages.Outcome.OK

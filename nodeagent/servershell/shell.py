@@ -354,8 +354,8 @@ class ServerShell:
             stage = rehearsal.Stage(
                 own.name, self._layout, self._catalogue, self._place.launcher, self._prepares_second_schema()
             )
-            result += await rehearsal.troubles(
-                stage, body, now, frozenset(trouble.role for trouble in result)
+            result += await rehearsal.find_problems(
+                stage, body, now, frozenset(problem.role for problem in result)
             )
             content = msgspec.structs.replace(content, troubles=result)
         return content

@@ -118,8 +118,8 @@ def test_only_progress_waits_for_the_acks_of_many_others(
     if gone:
         table.unlinked(one, 2.01)
     back = after.version == before.version and after.level < ready and after.level <= before.level
-    trouble = gone or ((back or after.outcome is not messages.Outcome.OK) and after.epoch > before.epoch)
-    assert table.deadline == (2.01 + limits.ROLLUP_FLUSH_S if many and trouble else first)
+    problem = gone or ((back or after.outcome is not messages.Outcome.OK) and after.epoch > before.epoch)
+    assert table.deadline == (2.01 + limits.ROLLUP_FLUSH_S if many and problem else first)
 
 
 # --- the coordinator's counts -------------------------------------------------------------------------------------

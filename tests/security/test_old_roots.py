@@ -216,16 +216,16 @@ class Member:
         return reader, writer
 
 
-TROUBLES: dict[str, Callable[[Member], object]] = {
+FAULTS: dict[str, Callable[[Member], object]] = {
     "its CA has gone": lambda one: one.own.trust(one.rotation.roots[1:]),
     "it is revoked": lambda one: one.own.trust(one.rotation.roots, (CHILD,)),
     "its key has changed": lambda one: one.own.pins.update({CHILD: lambda _key: False}),
 }
 
 
-@pytest.mark.parametrize("trouble", TROUBLES)
+@pytest.mark.parametrize("problem", FAULTS)
 def test_the_port_of_the_store_gives_up_whoever_is_no_member_any_more(
-    trouble: str, tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
+    problem: str, tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(transport, "CERT_CHECK_INTERVAL_S", 0.05)
 
@@ -242,7 +242,7 @@ def test_the_port_of_the_store_gives_up_whoever_is_no_member_any_more(
             ends = await one.come()
             async with asyncio.timeout(WAIT_S):
                 await one.received.first.wait()
-            TROUBLES[trouble](one)
+            FAULTS[problem](one)
             await closed(*ends)
             with contextlib.suppress(OSError):
                 await closed(*await one.come())

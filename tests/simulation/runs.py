@@ -5,7 +5,7 @@ import random
 from tests.simulation import faults, world
 
 START_S = 60.0
-TROUBLE_S = 120.0
+FAULTS_S = 120.0
 FAULT_EVERY_S = 4.0
 REST_S = 8.0
 CONVERGE_S = 90.0
@@ -21,13 +21,13 @@ class Run:
         self.stage = world.World(seed, faults.design(self.rng))
 
 
-def run(seed: int, trouble_s: float = TROUBLE_S) -> tuple[world.World, float]:
+def run(seed: int, faults_s: float = FAULTS_S) -> tuple[world.World, float]:
     """The world after the run, and the seconds it took to converge. Raises `ViolationError`."""
     one = Run(seed)
-    return one.stage, live(one, trouble_s)
+    return one.stage, live(one, faults_s)
 
 
-def live(one: Run, trouble_s: float = TROUBLE_S, kind: type[faults.Faults] = faults.Faults) -> float:
+def live(one: Run, faults_s: float = FAULTS_S, kind: type[faults.Faults] = faults.Faults) -> float:
     """Start, inject faults and let the system settle. Return the seconds it took to converge. Raises
     `ViolationError`.
     """
@@ -39,12 +39,12 @@ def live(one: Run, trouble_s: float = TROUBLE_S, kind: type[faults.Faults] = fau
     stage.run(1.0)
     stage.apply()
     stage.network.weather = faults.weather(rng)
-    trouble = kind(stage)
-    until = stage.engine.now + trouble_s
+    injector = kind(stage)
+    until = stage.engine.now + faults_s
     while stage.engine.now < until:
         stage.run(min(rng.expovariate(1.0 / FAULT_EVERY_S), until - stage.engine.now + 0.001))
-        trouble.one()
-    trouble.end()
+        injector.one()
+    injector.end()
     stage.run(0.5)
     stage.engine.run(stage.engine.now + START_S, lambda: stage.mic is not None)
     stage.design.well()

@@ -107,7 +107,7 @@ def test_a_planted_bug_is_found(bug: str, monkeypatch: pytest.MonkeyPatch) -> No
 def put_back_the_disk_of_a_server_that_has_left() -> None:
     """An unassigned server gets a disk back whose document still names it."""
     one = runs.Run(0)
-    runs.live(one, trouble_s=0.0)
+    runs.live(one, faults_s=0.0)
     stage = one.stage
     server = stage.servers[stage.design.sites["north"][-1]]
     old_disk = dict(server.disk.files)

@@ -140,7 +140,7 @@ class World(raft_world.World):
         witnessed = [
             data
             for data, at in self.done.items()
-            if not any(at <= trouble <= at + WITNESSED_S for trouble in self.troubled)
+            if not any(at <= problem <= at + WITNESSED_S for problem in self.troubled)
         ]
         return [data for data in witnessed if raft_world.key_of(data) not in held]
 

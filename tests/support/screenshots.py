@@ -62,7 +62,7 @@ async def _history(chain):
     return text
 
 
-async def _trouble(chain):
+async def _inject_problems(chain):
     for site in ("b042", "b073"):
         chain.disconnect(site)
     chain.world.clock.now += 1500
@@ -103,7 +103,7 @@ async def main(folder, everything):
         await person.page.clock.set_system_time(chain.world.clock.wall())
         await person.login()
         await camera.take("overview-healthy", "overview")
-        await _trouble(chain)
+        await _inject_problems(chain)
         await person.page.clock.set_system_time(chain.world.clock.wall())
         await person.page.reload()
         for name, address in PAGES.items():

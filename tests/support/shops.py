@@ -57,12 +57,12 @@ class Shops:
         self.obey()
         self.checked()
 
-    def checked(self, *troubles: str) -> None:
+    def checked(self, *problems: str) -> None:
         """The servers' responses to a query about the prepared revision."""
         prepared = self.at.ctx.state.prepared
         digest = "" if prepared is None else prepared.record.digest
-        reported = [{"role": "web1", "code": "port", "message": message} for message in troubles]
-        stage = "refused" if troubles else "held"
+        reported = [{"role": "web1", "code": "port", "message": message} for message in problems]
+        stage = "refused" if problems else "held"
         answer = {"revision": 3, "digest": digest, "stage": stage, "troubles": reported}
         self.tree.answers[operations.CHECK.name] = ("", json.dumps(answer).encode())
 

@@ -24,7 +24,7 @@ KEYS = tuple(b"/r/%d" % number for number in range(5))
 MARKS = b"/n/"
 ANSWER_S = 1.5  # shorter than a member takes to report an unknown result, so that both kinds of unknown results occur
 PAUSE_S = 0.02
-_TROUBLE = (OSError, TimeoutError, errors.TiercastError)
+_FAILURES = (OSError, TimeoutError, errors.TiercastError)
 
 
 class Counts(msgspec.Struct):
@@ -98,7 +98,7 @@ class Client:
         try:
             async with asyncio.timeout(ANSWER_S):
                 item = await (await self._linked()).get(key)
-        except _TROUBLE:
+        except _FAILURES:
             await self._turn()
             return False
         seen = (None, 0) if item is None else (item.value, item.mod_revision)
@@ -150,7 +150,7 @@ class Client:
                 await self._turn()  # this attempt had no effect
                 if not doubtful:
                     return _NOTHING
-            except _TROUBLE:
+            except _FAILURES:
                 doubtful = True
                 counts.doubts += 1
                 await self._turn()
@@ -163,7 +163,7 @@ class Client:
             try:
                 async with asyncio.timeout(ANSWER_S):
                     return await (await self._linked()).open_session()
-            except _TROUBLE:
+            except _FAILURES:
                 await self._turn()
 
     async def _linked(self) -> service.Remote:

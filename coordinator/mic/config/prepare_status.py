@@ -134,7 +134,7 @@ def _relays(ctx: context.RequestContext, digest: str) -> list[prepare.Relayed]:
         answer = ctx.component(prepare_answers.PrepareResponses).relays.get(relay.link, "not asked yet")
         state, reason = _state(answer, digest), answer if isinstance(answer, str) else ""
         if isinstance(answer, prepared_body.PrepareStatus) and state == "refused":
-            reason = "; ".join(trouble.message for trouble in answer.troubles)
+            reason = "; ".join(problem.message for problem in answer.troubles)
         if state != "held":
             result.append(prepare.Relayed(relay.role, relay.server, relay.site, state, reason))
     states = prepare.STATES
@@ -159,7 +159,7 @@ def _server(
         reason = f"its site relay {relay.role} on {relay.server} cannot store the revision"
         return prepare.Checked(entry.name, entry.site, "blocked", reason=reason)
     reported = answer.troubles if state == "refused" else ()
-    troubles = tuple(prepare.Trouble(trouble.role, trouble.code, trouble.message) for trouble in reported)
+    problems = tuple(prepare.Trouble(problem.role, problem.code, problem.message) for problem in reported)
     return prepare.Checked(
-        entry.name, entry.site, state, troubles, reason=answer.progress if state == "coming" else ""
+        entry.name, entry.site, state, problems, reason=answer.progress if state == "coming" else ""
     )

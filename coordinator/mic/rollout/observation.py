@@ -360,7 +360,7 @@ def needs_checks(ctx: context.RequestContext, record: Record) -> bool:
     return is_untried and record.current is not None and not record.activated
 
 
-async def _own_troubles(
+async def _own_problems(
     ctx: context.RequestContext, record: Record, server: prepare.Checked
 ) -> Sequence[prepare.Trouble]:
     """Return why a server cannot run the prepared revision, without the faults of other applications' roles."""
@@ -381,8 +381,8 @@ async def _servers_can_run_it(
         return None
     every = sorted(prepare_status.servers(ctx, ctx.state.prepared), key=lambda server: server.server)
     for server in every:
-        if server.state == "refused" and (troubles := await _own_troubles(ctx, record, server)):
-            causes = "; ".join(trouble.message for trouble in troubles)
+        if server.state == "refused" and (problems := await _own_problems(ctx, record, server)):
+            causes = "; ".join(problem.message for problem in problems)
             return decide.Stop(f"{server.server} ({server.site}) cannot run the revision: {causes}")
     if rollout_record.Precondition.DOWNLOAD in record.steps[record.step].preconditions:
         affected: dict[str, names.ServerId] = {

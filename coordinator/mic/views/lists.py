@@ -168,12 +168,12 @@ def _lists_all_problems(place: _Place) -> bool:
     return ack is not None and role_states.lists_all_problems(ack)
 
 
-def _state(place: _Place, trouble: messages.RoleAck | None) -> tuple[str, str]:
+def _state(place: _Place, problem: messages.RoleAck | None) -> tuple[str, str]:
     """Return the state of a role and the reason for that state."""
-    if trouble is not None:
+    if problem is not None:
         return role_states.of(
-            trouble
-        ).value, f"{trouble.code}: {trouble.detail}" if trouble.detail else trouble.code
+            problem
+        ).value, f"{problem.code}: {problem.detail}" if problem.detail else problem.code
     if place.sync is convergence.Sync.CONVERGED or (place.speaks and _lists_all_problems(place)):
         return READY, ""
     if place.waits and place.sync is convergence.Sync.FAILED and _lists_all_problems(place):
@@ -188,14 +188,14 @@ def _condition(
     server = place.condition
     if scheduled is not None and role not in scheduled:  # the awaited revision adds the role
         return server._replace(health=conditions.UNKNOWN)
-    trouble, progress = _reported_problems(place).get(role), server.progress
+    problem, progress = _reported_problems(place).get(role), server.progress
     is_known = server.health == conditions.HEALTHY or _lists_all_problems(place)
     if scheduled is not None:
         progress = conditions.SCHEDULED if scheduled[role] else conditions.CURRENT
-    elif place.speaks and is_known and (trouble is None or role_states.has_arrived(trouble)):
+    elif place.speaks and is_known and (problem is None or role_states.has_arrived(problem)):
         progress = conditions.CURRENT
-    if trouble is not None:
-        return server._replace(health=role_states.health(trouble), progress=progress)
+    if problem is not None:
+        return server._replace(health=role_states.health(problem), progress=progress)
     return server._replace(health=conditions.HEALTHY if is_known else conditions.UNKNOWN, progress=progress)
 
 
@@ -264,14 +264,14 @@ def _count_roles(
     """Add a server's roles to `counts`, by type and state. Only the roles that the server's ack lists are
     examined individually.
     """
-    state, troubles = _state(place, None)[0], _reported_problems(place)
+    state, problems = _state(place, None)[0], _reported_problems(place)
     for kind, number in laid.types.items():
         if not wanted or name_lists.admits(wanted, kind):
             counts[kind][state] += number
-    for role, kind, _ in laid.roles if troubles else ():
-        if role in troubles and name_lists.admits(wanted, kind):
+    for role, kind, _ in laid.roles if problems else ():
+        if role in problems and name_lists.admits(wanted, kind):
             counts[kind][state] -= 1
-            counts[kind][_state(place, troubles[role])[0]] += 1
+            counts[kind][_state(place, problems[role])[0]] += 1
             if not counts[kind][state]:
                 del counts[kind][state]
 
@@ -281,13 +281,13 @@ def _role_key(row: views.RoleRow) -> _Key:
 
 
 def _roles(ctx: context.RequestContext, place: _Place, wanted: str) -> Iterator[views.RoleRow]:
-    troubles, documented = _reported_problems(place), ctx.state.expanded.document.roles
+    problems, documented = _reported_problems(place), ctx.state.expanded.document.roles
     ack = None if place.facts is None else place.facts.ack
     is_scheduled = place.condition.progress == conditions.SCHEDULED
     scheduled = health.scheduled_roles(ctx, place.server, ack) if ack and is_scheduled else None
     for role, kind, node in placement_index.on(ctx, place.server).roles:
         if name_lists.admits(wanted, kind) and (place.only is None or role in place.only):
-            state, reason = _state(place, troubles.get(role))
+            state, reason = _state(place, problems.get(role))
             template = documented[role].like or ""
             own = ack and by_application.ack_of(
                 ack, (applications.of_template(ctx.state.document, template),)
@@ -330,9 +330,9 @@ def _node_key(row: views.NodeRow) -> _Key:
 
 
 def _nodes(ctx: context.RequestContext, place: _Place) -> Iterator[views.NodeRow]:
-    troubles = _reported_problems(place)
+    problems = _reported_problems(place)
     for node in placement_index.on(ctx, place.server).nodes:
-        states = [_state(place, troubles.get(role.name))[0] for role in node.roles]
+        states = [_state(place, problems.get(role.name))[0] for role in node.roles]
         worst = next((state for state in states if state != READY), READY)
         placed = tuple(role.name for role in node.roles)
         if place.only is None or not place.only.isdisjoint(placed):
@@ -401,6 +401,6 @@ def _deviations(ctx: context.RequestContext, server: names.ServerId) -> Iterator
         reason = status.reason(ctx, server)
         yield views.Deviation(item.site, item.name, "", str(facts.sync), reason, ago)
     place = _Place(item.site, item.name, facts)
-    for name, trouble in sorted(_reported_problems(place).items()):
-        if _is_deviation(trouble):
-            yield views.Deviation(item.site, item.name, name, *_state(place, trouble), ago)
+    for name, problem in sorted(_reported_problems(place).items()):
+        if _is_deviation(problem):
+            yield views.Deviation(item.site, item.name, name, *_state(place, problem), ago)

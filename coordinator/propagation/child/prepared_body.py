@@ -40,7 +40,7 @@ def full(problem: str, lacks: str = DISK_FULL) -> Refusal:
     return Refusal(lacks, f"this server cannot store the revision ({problem})")
 
 
-class Trouble(msgspec.Struct, frozen=True):
+class Problem(msgspec.Struct, frozen=True):
     """A problem that a server has found with a prepared revision. It concerns one role or, if `role` is empty, the
     whole document.
     """
@@ -57,7 +57,7 @@ class PrepareStatus(msgspec.Struct, frozen=True):
     digest: str = ""
     stage: str = ""
     """How far the download of the prepared document has come, as a value of `Stage`."""
-    troubles: tuple[Trouble, ...] = ()
+    troubles: tuple[Problem, ...] = ()
     progress: str = ""
     """How far the download of the revision's artifacts has come."""
 
@@ -206,6 +206,6 @@ class Holding:
         local machine.
         """
         refusal = self.refusal
-        result = () if refusal is None else (Trouble("", refusal.code, refusal.detail),)
+        result = () if refusal is None else (Problem("", refusal.code, refusal.detail),)
         revision = 0 if self.pointer is None else self.pointer.revision
         return PrepareStatus(revision, self.digest, self.stage.value, result)

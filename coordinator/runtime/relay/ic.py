@@ -73,7 +73,7 @@ class IcRole:
         self._without: role.Report | None = None
         """The health report that names the exhausted resource, such as disk space, while the relay is suspended."""
         self._former = former_addresses.FormerAddresses(self._listen_at)
-        self._trouble = role.Report(
+        self._problem = role.Report(
             role.Health.PROGRESSING, "no_configuration", "waiting for the first configuration"
         )
 
@@ -277,7 +277,7 @@ class IcRole:
             try:
                 await self._listen()
             except role.RoleRefusedError as problem:
-                self._trouble = role.Report(role.Health.FAILED, problem.code, problem.detail)
+                self._problem = role.Report(role.Health.FAILED, problem.code, problem.detail)
                 self._context.changed()
                 await anyio.sleep(LISTEN_RETRY_S)
 
@@ -396,9 +396,9 @@ class IcRole:
             return self._without
         if self._driver is not None and self._driver.failed.done():
             return role.Report(role.Health.FAILED, "exception", str(self._driver.failed.result()))
-        if self._listening and self._etcd is not None and self._etcd.trouble is not None:
-            return self._etcd.trouble
-        return (self._keys.trouble or role.Report(role.Health.HEALTHY)) if self._listening else self._trouble
+        if self._listening and self._etcd is not None and self._etcd.problem is not None:
+            return self._etcd.problem
+        return (self._keys.problem or role.Report(role.Health.HEALTHY)) if self._listening else self._problem
 
 
 def _has_room(directory: str) -> bool:

@@ -45,7 +45,7 @@ class RelayEtcd:
         self._uplink = uplink
         self._context, self._local_state, self._content, self._params = context, home, content, params
         self._pair: ws_certificate.Pair | None = None
-        self.trouble: role.Report | None = role.Report(
+        self.problem: role.Report | None = role.Report(
             role.Health.PROGRESSING, "no_certificate", "waiting for a certificate for the etcd port"
         )
 
@@ -75,10 +75,10 @@ class RelayEtcd:
         )
         server = replica_port.Port(reads, surroundings, endpoints.Endpoint(self._context.address, port))
         try:
-            while self.trouble is not None:
+            while self.problem is not None:
                 try:
                     await server.listen()
-                    self.trouble = None
+                    self.problem = None
                     self._context.changed()
                 except errors.InUseError as error:
                     self._report("port_taken", error.message)
@@ -90,7 +90,7 @@ class RelayEtcd:
                 await server.close()
 
     def _report(self, code: str, detail: str) -> None:
-        self.trouble = role.Report(role.Health.DEGRADED, code, detail)
+        self.problem = role.Report(role.Health.DEGRADED, code, detail)
         self._context.changed()
 
     async def _renew(self, certificate: ws_certificate.Certificate, pause_s: float) -> None:

@@ -57,7 +57,7 @@ class RelayKeys:
         context.background(self._run)
 
     @property
-    def trouble(self) -> role.Report | None:
+    def problem(self) -> role.Report | None:
         """Return a degraded health report if the relay cannot store the published keys, and None otherwise."""
         if (problem := self.copy.problem) is None:
             return None

@@ -30,7 +30,7 @@ class ArtifactCopy:
         self._progress = ""
 
     @property
-    def trouble(self) -> str:
+    def problem(self) -> str:
         """Return a progress message if some artifacts have not been copied yet, and an empty string otherwise."""
         return (
             f"the server is still copying the artifacts ({len(self._missing)} left{self._progress})"

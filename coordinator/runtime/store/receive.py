@@ -70,7 +70,7 @@ class Receiving:
         self._whole = False
         self._taken_all = anyio.Event()
         """Set when the copy is complete."""
-        self._trouble = ""
+        self._problem = ""
         self._reported_problem = ""
         self._looked = False
         """Whether the checks of disk space and connectivity have run at least once."""
@@ -146,7 +146,7 @@ class Receiving:
         behind = self._taker.behind if self._looked else -1
         return msgspec.msgpack.encode(
             copies.CopyProgress(
-                self._taker.have, behind, whole=self._whole, trouble=self._trouble or self._artifacts.trouble
+                self._taker.have, behind, whole=self._whole, trouble=self._problem or self._artifacts.problem
             )
         )
 
@@ -172,19 +172,19 @@ class Receiving:
             state = self._taker.state
             item = None if state is None else state.keys.get(keys.MOVE)
             if state is not None and item is not None:
-                trouble = _space_problem(self._layout.root, NEEDED * state.size_bytes + SPARE_BYTES)
+                obstacle = _space_problem(self._layout.root, NEEDED * state.size_bytes + SPARE_BYTES)
                 member_ids = moves.MOVE.decode(item.value).new_members
-                if len(member_ids) > 1 and not trouble:
+                if len(member_ids) > 1 and not obstacle:
                     try:
                         listening = listening or await probe.listen(
                             self._order.address, limits.PORT_RAFT, self._here.own
                         )
                         await self._check_connectivity(member_ids)
                     except errors.TiercastError as problem:
-                        trouble = problem.message
-                self._trouble = trouble
+                        obstacle = problem.message
+                self._problem = obstacle
                 self._looked = True
-            was_ready = self._looked and not self._trouble
+            was_ready = self._looked and not self._problem
             # The new member starts listening on that port immediately.
             with anyio.move_on_after(POLL_INTERVAL_S if was_ready else SOON_S):
                 await self._taken_all.wait()
@@ -218,10 +218,10 @@ class Receiving:
                 "the coordinator on this server will switch to the new store itself", reason=problem.message
             )
         except (OSError, errors.TiercastError) as problem:
-            self._trouble = redaction.reason(problem)
-            _LOG.error("cannot save the copy of the store yet", reason=self._trouble)
+            self._problem = redaction.reason(problem)
+            _LOG.error("cannot save the copy of the store yet", reason=self._problem)
             return
-        self._whole, self._trouble = True, ""
+        self._whole, self._problem = True, ""
         _LOG.info("finished copying the store", revision=state.revision)
 
     def _begin_late(self, message: copies.Late) -> None:
@@ -236,7 +236,7 @@ class Receiving:
             self._take_authority(message.authority)
         identity = journal.Identity(own.cluster, member_id.member, message.members)
         next_group.begin_late(self._layout, identity, clock.SystemRandom())
-        self._whole, self._trouble = True, ""
+        self._whole, self._problem = True, ""
 
     def _take_access(self, message: copies.External) -> None:
         self._take_authority(message.authority)

@@ -22,27 +22,27 @@ FINDINGS = 50  # of one server; more would not be read
 SENTENCE = 400  # characters of a role type's message
 
 
-Trouble = prepared_body.Trouble
+RoleProblem = prepared_body.Problem
 """A problem with a role. Its code is `unknown_type`, `invalid_params`, `address`, `port` or `local`."""
 
 
 def check_body(
     server: names.ServerName, body: bytes, now: expansion.Expanded | None, catalogue: role.Catalogue
-) -> tuple[Trouble, ...]:
+) -> tuple[RoleProblem, ...]:
     """Decode the prepared document `body`, and return the problems that its roles would have on this server. `now`
     is the currently accepted document.
 
     The server has already parsed `body` once, so the document's limits are not checked again.
     """
-    return troubles(server, site_reader.read(body, server), now, catalogue)
+    return find_problems(server, site_reader.read(body, server), now, catalogue)
 
 
-def troubles(
+def find_problems(
     server: names.ServerName,
     new: expansion.Expanded,
     now: expansion.Expanded | None,
     catalogue: role.Catalogue,
-) -> tuple[Trouble, ...]:
+) -> tuple[RoleProblem, ...]:
     """Return the problems that the new and changed roles of the document `new` would have on this server. `now` is
     the currently accepted document.
     """
@@ -52,11 +52,11 @@ def troubles(
 
 def of_roles(
     new: Iterable[expansion.PlacedRole], now: Iterable[expansion.PlacedRole], catalogue: role.Catalogue
-) -> tuple[Trouble, ...]:
+) -> tuple[RoleProblem, ...]:
     """Return the problems that the `new` roles would have if they replaced the roles `now`."""
     before = {item.name: item for item in now if item.running}
     ports_in_use = {place for item in before.values() for place in _places(item, catalogue)}
-    result: list[Trouble] = []
+    result: list[RoleProblem] = []
     for placed in new:
         if placed.running and placed != before.get(placed.name):
             result += _of_role(placed, ports_in_use, catalogue)
@@ -65,20 +65,20 @@ def of_roles(
 
 def _of_role(
     placed: expansion.PlacedRole, ports_in_use: set[tuple[str, int]], catalogue: role.Catalogue
-) -> Iterator[Trouble]:
+) -> Iterator[RoleProblem]:
     role_type = catalogue.get(placed.type)
     if role_type is None:
-        yield Trouble(
+        yield RoleProblem(
             placed.name, "unknown_type", f"the role type {placed.type!r} is not installed on this server"
         )
         return
     try:
         params = role_type.read(placed.running_params)
     except msgspec.ValidationError as error:
-        yield Trouble(placed.name, "invalid_params", redaction.reason(error))
+        yield RoleProblem(placed.name, "invalid_params", redaction.reason(error))
         return
     if (reason := unbindable(placed.address, 0)) is not None:
-        yield Trouble(
+        yield RoleProblem(
             placed.name, "address", f"the address {placed.address} does not belong to this machine ({reason})"
         )
         return
@@ -86,15 +86,15 @@ def _of_role(
         ports, problems = role_type.ports(params), role_type.check(params)
     except Exception as error:  # noqa: BLE001 code of a role type, whose faults must not end the root process of a server
         detail = f"the check of the role type {placed.type!r} {role_errors.unexpected(error)}"
-        yield Trouble(placed.name, "local", detail[:SENTENCE])
+        yield RoleProblem(placed.name, "local", detail[:SENTENCE])
         return
     for port in ports:
         if (placed.address, port) not in ports_in_use and (
             reason := unbindable(placed.address, port, for_program=placed.type == "process")
         ) is not None:
-            yield Trouble(placed.name, "port", f"cannot listen on {placed.address}:{port} ({reason})")
+            yield RoleProblem(placed.name, "port", f"cannot listen on {placed.address}:{port} ({reason})")
     for sentence in problems:
-        yield Trouble(placed.name, "local", sentence[:SENTENCE])
+        yield RoleProblem(placed.name, "local", sentence[:SENTENCE])
 
 
 def _places(placed: expansion.PlacedRole, catalogue: role.Catalogue) -> list[tuple[str, int]]:

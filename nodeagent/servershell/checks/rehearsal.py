@@ -35,9 +35,9 @@ class Stage(msgspec.Struct, frozen=True):
     """Whether the prepared revision was written in `tiercast/2`."""
 
 
-async def troubles(
+async def find_problems(
     stage: Stage, body: bytes, now: expansion.Expanded | None, known: frozenset[str]
-) -> tuple[prepared_body.Trouble, ...]:
+) -> tuple[prepared_body.Problem, ...]:
     """Run the `check` command of each new or changed role in a prepared revision, and return the failures.
 
     `body` is the prepared document, and `now` is the currently accepted document. The roles in `known` are skipped,
@@ -45,20 +45,20 @@ async def troubles(
     """
     new = site_reader.read(body, stage.server)
     before = {} if now is None else {item.name: item for item in now.by_server.get(stage.server, ())}
-    result: list[prepared_body.Trouble] = []
+    result: list[prepared_body.Problem] = []
     semaphore = anyio.Semaphore(AT_ONCE)
 
     async def rehearse(item: expansion.PlacedRole) -> None:
         async with semaphore:
             text = await run_check(stage, item)
         if text:
-            result.append(prepared_body.Trouble(item.name, "check", text[: prepare_check.SENTENCE]))
+            result.append(prepared_body.Problem(item.name, "check", text[: prepare_check.SENTENCE]))
 
     async with anyio.create_task_group() as tasks:
         for placed in new.by_server.get(stage.server, ()):
             if placed.running and placed.name not in known and placed != before.get(placed.name):
                 tasks.start_soon(rehearse, placed)
-    return tuple(sorted(result, key=lambda trouble: trouble.role))
+    return tuple(sorted(result, key=lambda problem: problem.role))
 
 
 async def run_check(stage: Stage, placed: expansion.PlacedRole) -> str:

@@ -115,14 +115,14 @@ class Releases:
         pending = {} if items is None else self._pending(items.artifacts)
         if not pending:
             return None
-        troubles = tuple(
-            prepared_body.Trouble(role, download.failure, download.detail)
+        problems = tuple(
+            prepared_body.Problem(role, download.failure, download.detail)
             for role, download in pending.items()
             if download.failure
         )
         progress = next(iter(pending.values())).detail
         return msgspec.structs.replace(
-            status, stage=prepared_body.Stage.COMING.value, troubles=troubles, progress=progress
+            status, stage=prepared_body.Stage.COMING.value, troubles=problems, progress=progress
         )
 
     # --- fetching -----------------------------------------------------------------------------------------------------

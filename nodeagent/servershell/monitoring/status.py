@@ -49,10 +49,10 @@ def of_node(item: node.Node) -> server_status.NodeStatus:
         if ack is not None and (item.process.state is machine.State.RUNNING or item.dormancy.stand_in):
             state = role_states.of(ack)
             health, refused = state.health.value, state is role_states.State.REFUSED
-        elif item.silent or item.given_up or item.trouble:  # as the server's acknowledgement reports it
+        elif item.silent or item.given_up or item.exit_problem:  # as the server's acknowledgement reports it
             health = role_states.State.FAILED.value
         level = "none" if ack is None else ack.level.word
-        code, detail = ("", item.trouble) if ack is None else (ack.code, ack.detail)
+        code, detail = ("", item.exit_problem) if ack is None else (ack.code, ack.detail)
         roles.append(
             server_status.RoleStatus(
                 role.name,

@@ -144,7 +144,7 @@ def unready(trial: Trial, nodes: Mapping[names.NodeName, node.Node]) -> str:
     for worker in sorted(waiting, key=node_refresh.is_outdated):
         if node_refresh.is_outdated(worker) or not _is_ready(worker):
             details = [role.detail for role in (worker.ack.roles if worker.ack else ()) if role.detail]
-            cause = worker.given_up or worker.trouble or next(iter(details), "")
+            cause = worker.given_up or worker.exit_problem or next(iter(details), "")
             return f"the worker process {worker.name} is not ready{cause and f': {cause}'}"
     return ""
 

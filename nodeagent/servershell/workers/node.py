@@ -41,7 +41,7 @@ class Node:
         """Whether a new configuration has arrived that the state machine supervising this process has not been notified
         about yet.
         """
-        self.trouble = ""
+        self.exit_problem = ""
         """How the process last exited. Set only while the process is unexpectedly down."""
         self.silent = ""
         """Why the process was killed as unresponsive. Cleared when it responds again."""
@@ -236,13 +236,13 @@ class Node:
         for output in outputs:
             match output:
                 case machine.ReportUp():
-                    self.trouble = ""
+                    self.exit_problem = ""
                 case machine.ReportDown(wanted, detail):
                     self.adopted = False
                     self.replacement.reset()
                     self.ack, self.link = None, None
                     self.greeted(messages.PROTOCOL, ())
-                    self.trouble = "" if wanted else detail
+                    self.exit_problem = "" if wanted else detail
                     self.restarts += not wanted
                     self.is_recovering = not wanted
                     if not wanted:

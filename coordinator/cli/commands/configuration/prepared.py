@@ -187,8 +187,8 @@ def _relays(view: apitypes_prepare.PreparedView) -> Iterator[str]:
 
 def _servers(view: apitypes_prepare.PreparedView) -> Iterator[str]:
     for server in view.servers:
-        for trouble in server.troubles:
-            yield f"  {server.server} ({server.site}): {trouble.role + ': ' if trouble.role else ''}{trouble.message}"
+        for problem in server.troubles:
+            yield f"  {server.server} ({server.site}): {problem.role + ': ' if problem.role else ''}{problem.message}"
         if server.state == "silent":
             yield f"  {server.server} ({server.site}): no answer ({server.reason})"
 

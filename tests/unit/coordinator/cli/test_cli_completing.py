@@ -51,10 +51,10 @@ def test_names_of_the_system_complete_a_word(
 
 
 @pytest.mark.parametrize(
-    "trouble", [errors.UnreachableError("away"), OSError("no"), errors.UsageError("none")]
+    "problem", [errors.UnreachableError("away"), OSError("no"), errors.UsageError("none")]
 )
-def test_whoever_presses_the_key_sees_no_error(trouble: Exception, system: terminal.System) -> None:
-    system.answers |= {Verb.STATUS: trouble, Verb.SERVERS: trouble, Verb.HISTORY: trouble}
+def test_whoever_presses_the_key_sees_no_error(problem: Exception, system: terminal.System) -> None:
+    system.answers |= {Verb.STATUS: problem, Verb.SERVERS: problem, Verb.HISTORY: problem}
     for complete in (completion.sites, completion.servers, completion.revisions):
         assert completed(complete, system) == []
 

@@ -38,7 +38,7 @@ def new_events(log: kept_events.Log, now: event_log.Snapshot) -> list[tuple[str,
     return [(one.kind, one.server, one.now) for one in events]
 
 
-def test_a_change_is_two_lines_and_a_server_in_trouble_two_more() -> None:
+def test_a_change_is_two_events_and_a_failing_server_two_more() -> None:
     log = kept_events.Log(())
     assert new_events(log, snapshot(V2, "running", n1="applying", n2="held")) == [("revision", "", "")]
     assert new_events(log, snapshot(V2, "running", n1="converged", n2="applying")) == []
@@ -87,7 +87,7 @@ def test_of_converged_servers_the_log_needs_those_alone_that_it_mentions() -> No
     assert len(whole.batches) > 100
 
 
-def test_a_server_that_has_recovered_costs_no_more_than_one_without_trouble() -> None:
+def test_a_recovered_server_costs_no_more_than_a_healthy_one() -> None:
     log = kept_events.Log(())
     many = {f"n{number}": "pending" for number in range(1000)}
     new_events(log, snapshot(V2, "running", **many))

@@ -57,14 +57,14 @@ async def test_the_system_is_measured_without_a_label_for_servers() -> None:
     assert good['tiercast_certificate_end_timestamp_seconds{certificate="server"}'] == 1_800_000_000.0
     assert not any(name in line for line in good for name in (*ids, *ids.values(), "spare"))
 
-    trouble = messages.RoleAck(WEB1, messages.Level.ACCEPTED, messages.Outcome.FAILED, "exited", "with 1")
+    problem = messages.RoleAck(WEB1, messages.Level.ACCEPTED, messages.Outcome.FAILED, "exited", "with 1")
     counts["web1"] = {"crash": 5, "another reason": 10}
     tree.answers[operations.COUNTS.name] = (
         "",
         msgspec.json.encode(measurements.Counts(counts, 1_800_000_000.0)),
     )
     world.clock.now += 20
-    tree.ack(ids["n1"], messages.Level.ACCEPTED, messages.Outcome.FAILED, roles=(trouble,))
+    tree.ack(ids["n1"], messages.Level.ACCEPTED, messages.Outcome.FAILED, roles=(problem,))
     sick = await scraped(world, served)
     assert (
         sick['tiercast_servers{state="failed"}'] == sick['tiercast_roles{state="failed",type="process"}'] == 1

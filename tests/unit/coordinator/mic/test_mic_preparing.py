@@ -43,8 +43,8 @@ def shown(at: service.Mic) -> objects.Target:
     return target.content
 
 
-def checked(digest: str, stage: str, *troubles: tuple[str, str]) -> bytes:
-    reported = [{"role": role, "code": "port", "message": message} for role, message in troubles]
+def checked(digest: str, stage: str, *problems: tuple[str, str]) -> bytes:
+    reported = [{"role": role, "code": "port", "message": message} for role, message in problems]
     return json.dumps({"revision": 2, "digest": digest, "stage": stage, "troubles": reported}).encode()
 
 
@@ -237,7 +237,7 @@ async def seen(world: mic_world.World, at: service.Mic) -> list[tuple[str, str, 
     view = await good(world, at, V.PREPARED, prepare.Look())
     assert sum(view["counts"].values()) == len(view["servers"]) + view["left_out"]
     return [
-        (one["server"], one["state"], [trouble["message"] for trouble in one["troubles"]])
+        (one["server"], one["state"], [problem["message"] for problem in one["troubles"]])
         for one in view["servers"]
     ]
 

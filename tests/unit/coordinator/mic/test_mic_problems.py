@@ -302,7 +302,7 @@ async def test_the_expiring_certificate_of_a_healthy_web_role_reaches_the_list()
     web = messages.RoleAck(
         "ws1", messages.Level.READY, messages.Outcome.OK, "certificate_expires", detail, "healthy"
     )
-    assert acks._is_trouble(web)
+    assert acks._has_problem(web)
     report(chain, "c1", code=web.code, detail=f"ws1: {detail}", roles=(web,))
     assert await listed(chain) == {"certificate/c1/ws1": "warning"}
 

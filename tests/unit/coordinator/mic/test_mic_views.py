@@ -125,7 +125,7 @@ async def test_servers_come_by_site_and_the_parked_ones_last() -> None:
     assert [one["server"] for one in north["servers"]] == ["n1"]
 
 
-async def test_a_role_is_ready_with_its_server_and_says_itself_what_troubles_it() -> None:
+async def test_a_role_is_ready_with_its_server_and_reports_its_own_problem() -> None:
     world = mic_world.World()
     served, tree = await world.open()
     ids = await placed(world, served, tree)
@@ -136,10 +136,10 @@ async def test_a_role_is_ready_with_its_server_and_says_itself_what_troubles_it(
         == len(roles["roles"])
         == sum(number for some in roles["counts"].values() for number in some.values())
     )
-    trouble = messages.RoleAck(
+    problem = messages.RoleAck(
         names.RoleName("web1"), messages.Level.ACCEPTED, messages.Outcome.FAILED, "exited", "with 1"
     )
-    tree.ack(ids["n1"], messages.Level.ACCEPTED, messages.Outcome.FAILED, roles=(trouble,))
+    tree.ack(ids["n1"], messages.Level.ACCEPTED, messages.Outcome.FAILED, roles=(problem,))
     (web,) = (await call(world, served, Verb.ROLES, VIEWS.Roles(type="process")))["roles"]
     assert (web["state"], web["reason"]) == ("failed", "exited: with 1")
     nodes = await call(world, served, Verb.NODES, VIEWS.Nodes(server="n1"))

@@ -135,7 +135,7 @@ def test_a_chunk_that_never_fits_is_requested_by_the_heartbeat_and_not_at_once()
 
 def holding_status(tier: Tier) -> tuple[str, list[str]]:
     status = tier.intake.holding.status()
-    return status.stage, [trouble.code for trouble in status.troubles]
+    return status.stage, [problem.code for problem in status.troubles]
 
 
 def beats(tier: Tier, count: int) -> None:

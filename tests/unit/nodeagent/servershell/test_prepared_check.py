@@ -48,14 +48,14 @@ def taken() -> Iterator[int]:
 
 
 def found(new: expansion.Expanded, now: expansion.Expanded | None = None) -> list[tuple[str, str]]:
-    return [(one.role, one.code) for one in prepare_check.troubles(SERVER, new, now, CATALOGUE)]
+    return [(one.role, one.code) for one in prepare_check.find_problems(SERVER, new, now, CATALOGUE)]
 
 
 def test_what_can_run_here_is_not_complained_about(tmp_path: pathlib.Path) -> None:
     assert found(document(web=process(sys.executable, "-V", directory=str(tmp_path)))) == []
 
 
-def test_every_trouble_is_named_by_role_all_at_once(taken: int) -> None:
+def test_every_problem_is_listed_by_role_in_one_report(taken: int) -> None:
     new = document(
         absent=process("/no/such/program"),
         homeless=process(sys.executable, directory="/no/such/directory"),
@@ -104,11 +104,11 @@ def test_a_role_type_that_breaks_is_a_finding_and_ends_nobody() -> None:
         names.RoleTypeName("talks"): msgspec.structs.replace(plain, check=lambda _params: ("x" * 100_000,)),
     }
     roles = {str(kind): {**process(sys.executable), "type": kind} for kind in types}
-    reported = prepare_check.troubles(
+    reported = prepare_check.find_problems(
         SERVER, document("127.0.0.1", **roles), document("127.0.0.1", **roles), types
     )
     assert reported == ()
-    reported = prepare_check.troubles(SERVER, document("127.0.0.1", **roles), None, types)
+    reported = prepare_check.find_problems(SERVER, document("127.0.0.1", **roles), None, types)
     assert [(one.role, one.code) for one in reported] == [
         ("checks", "local"), ("counts", "local"), ("ports", "port"), ("talks", "local"),
     ]  # fmt: skip

@@ -13,10 +13,10 @@ VERSION, DIGEST = names.Version(1, 1), names.Digest("d")
 READY = (messages.Level.READY, messages.Outcome.OK, "", "", "healthy")
 
 
-def verdict_after_acks(workers: node_set.WorkerSet, **troubles: tuple[object, ...]) -> acks.Verdict:
+def verdict_after_acks(workers: node_set.WorkerSet, **problems: tuple[object, ...]) -> acks.Verdict:
     """Every node has reported its roles as ready, except for these."""
     for one in workers.nodes.values():
-        reported = tuple(messages.RoleAck(name, *troubles.get(name, READY)) for name in one.roles)  # type: ignore[arg-type]
+        reported = tuple(messages.RoleAck(name, *problems.get(name, READY)) for name in one.roles)  # type: ignore[arg-type]
         level = min(ack.level for ack in reported)
         one.update_ack(
             messages.AckState(VERSION, DIGEST, level, messages.Outcome.OK, names.Epoch(1, 1), roles=reported)

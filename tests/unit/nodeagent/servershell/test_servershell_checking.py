@@ -15,7 +15,7 @@ from nodeagent.servershell.checks import prepare_check, rehearsal
 pytestmark = pytest.mark.anyio
 FIRST = objects.Pointer(1, names.Digest("1" * 64), 5)
 SECOND = objects.Pointer(2, names.Digest("2" * 64), 5)
-TROUBLE = prepared_body.Trouble("db", "port", "taken")
+PROBLEM = prepared_body.Problem("db", "port", "taken")
 
 
 class Machine:
@@ -34,18 +34,18 @@ async def test_a_problem_of_one_revision_is_not_reported_for_the_next_prepared_o
 ) -> None:
     machine = Machine()
 
-    def check(*_given: object) -> tuple[prepared_body.Trouble, ...]:
+    def check(*_given: object) -> tuple[prepared_body.Problem, ...]:
         machine.intake.holding.want(SECOND, held=False)
-        return (TROUBLE,)
+        return (PROBLEM,)
 
-    async def rehearsed(*_given: object) -> tuple[prepared_body.Trouble, ...]:
+    async def rehearsed(*_given: object) -> tuple[prepared_body.Problem, ...]:
         return ()
 
     async def downloaded(_content: object) -> None:
         return None
 
     monkeypatch.setattr(prepare_check, "check_body", check)
-    monkeypatch.setattr(rehearsal, "troubles", rehearsed)
+    monkeypatch.setattr(rehearsal, "find_problems", rehearsed)
     one = SimpleNamespace(
         machine=machine,
         _catalogue={},
@@ -55,4 +55,4 @@ async def test_a_problem_of_one_revision_is_not_reported_for_the_next_prepared_o
         _place=SimpleNamespace(ground=SimpleNamespace(clock=clock.SystemClock()), launcher=None),
     )
     reported = await shell.ServerShell._check(cast("shell.ServerShell", one), None)
-    assert reported == prepared_body.PrepareStatus(1, FIRST.digest, "held", (TROUBLE,))
+    assert reported == prepared_body.PrepareStatus(1, FIRST.digest, "held", (PROBLEM,))
