@@ -264,7 +264,7 @@ def patient_store(monkeypatch: pytest.MonkeyPatch) -> None:
         "etcd.gateway.CALL_S",
         "etcd.gateway.TURN_S",
         "raft.client_calls.QUORUM_S",
-        "raft.client_calls.DOUBT_S",
+        "raft.client_calls.UNKNOWN_OUTCOME_S",
     ):
         monkeypatch.setattr(f"coordinator.store.backends.{patience}", 60.0)
 

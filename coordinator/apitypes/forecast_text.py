@@ -125,7 +125,7 @@ def _where(group: forecast.Restarts, *, by_site: bool, full: bool) -> str:
 
 def _programs(group: forecast.Restarts, *, full: bool) -> str:
     listed = [(program, server.server) for server in group.servers for program in server.programs]
-    doubt = "" if any(program.certain for program, _ in listed) else "possibly "
+    qualifier = "" if any(program.certain for program, _ in listed) else "possibly "
     if full or group.program_count <= PROGRAMS:
         by_action: dict[str, list[str]] = {}
         for program, server in listed:
@@ -134,7 +134,7 @@ def _programs(group: forecast.Restarts, *, full: bool) -> str:
         return "; ".join(f"{action} {', '.join(items)}" for action, items in by_action.items())
     servers = wording.listing((one.server for one in group.servers), PROGRAMS, total=group.server_count)
     is_upgrade = all(program.action == forecast.UPGRADE for program, _ in listed)
-    return f"{doubt}{'upgrade tiercast' if is_upgrade else wording.count(group.program_count, 'program')} on {servers}"
+    return f"{qualifier}{'upgrade tiercast' if is_upgrade else wording.count(group.program_count, 'program')} on {servers}"
 
 
 def _how(group: forecast.Restarts) -> str:

@@ -5,7 +5,7 @@ group has an identity too. An identity is the first name of the role or group, a
 once the name differs. Every revision therefore says which data each role uses, and a server needs no history.
 
 A role inherits an identity only if the document states it, if the role's name had that identity before, if its site is
-renamed, or if nothing but its name changes. Whatever else could be a rename is returned as a `Doubt`.
+renamed, or if nothing but its name changes. Whatever else could be a rename is returned as a `Ambiguity`.
 """
 
 import collections
@@ -46,7 +46,7 @@ class Rename(msgspec.Struct, frozen=True):
     """The line of the document that would state the rename."""
 
 
-class Doubt(msgspec.Struct, frozen=True):
+class Ambiguity(msgspec.Struct, frozen=True):
     """A change that can be read in several ways."""
 
     message: str
@@ -70,7 +70,7 @@ class Resolved(msgspec.Struct, frozen=True):
 
     document: model.Document
     renames: tuple[Rename, ...] = ()
-    doubts: tuple[Doubt, ...] = ()
+    ambiguities: tuple[Ambiguity, ...] = ()
 
 
 def is_stateful(placed: _Role) -> bool:
@@ -112,7 +112,7 @@ def resolve(
         for name, added in params.items()
     }
     document = msgspec.structs.replace(new.document, roles={**roles, **changed}) if changed else new.document
-    return Resolved(document, matching.renames(), tuple(matching.doubts))
+    return Resolved(document, matching.renames(), tuple(matching.ambiguities))
 
 
 def renamed_sites(old: expansion.Expanded, new: expansion.Expanded) -> _Sites:
@@ -172,7 +172,7 @@ class _Matching:
         older: Container[names.ServerName],
         history: History,
     ) -> None:
-        self.doubts: list[Doubt] = []
+        self.ambiguities: list[Ambiguity] = []
         self._old, self._new, self._older, self._history = old, new, older, history
         self._chosen: dict[names.RoleName, names.RoleName] = {}
         self._inferred: list[tuple[_Role, _Role]] = []
@@ -225,7 +225,7 @@ class _Matching:
         for identity in sorted({placed.name, *self._history.earlier.get(placed.name, ())}):
             other = gone.get(identity)
             if other is not None and other.name != placed.name and other.server == placed.server:
-                self._doubt(placed, [other], self._chosen[placed.name], "once had the name")
+                self._record_ambiguity(placed, [other], self._chosen[placed.name], "once had the name")
 
     def _match_names(self, gone: dict[names.RoleName, _Role], added: dict[names.RoleName, _Role]) -> None:
         """Pair the roles whose names show that they belong together, and remove them from both arguments."""
@@ -264,9 +264,9 @@ class _Matching:
             taken = {self._chosen.get(new.name) for new in new_roles}
             for new, own in unpaired:
                 if others := [old for old in olds if old.identity not in taken]:
-                    self._doubt(new, others, own, "may have been renamed to")
+                    self._record_ambiguity(new, others, own, "may have been renamed to")
 
-    def _doubt(self, placed: _Role, others: list[_Role], own: str, relation: str) -> None:
+    def _record_ambiguity(self, placed: _Role, others: list[_Role], own: str, relation: str) -> None:
         removed = " or ".join(one.name for one in others)
         readings = (
             *(
@@ -276,7 +276,7 @@ class _Matching:
             f"to let {placed.name} use state/{own}/, add `{_line(own)}`",
         )
         message = f"the removed role {removed} on {placed.server} {relation} {placed.name}"
-        self.doubts.append(Doubt(message, readings, forbids=any(map(is_stateful, others))))
+        self.ambiguities.append(Ambiguity(message, readings, forbids=any(map(is_stateful, others))))
 
 
 def _line(identity: str) -> str:

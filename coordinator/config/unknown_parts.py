@@ -19,7 +19,7 @@ _KINDS = frozenset(("type", "like", "enabled"))
 """The fields of a role that determine its type and whether it is enabled."""
 
 
-class Doubt(msgspec.Struct, frozen=True):
+class UnknownParts(msgspec.Struct, frozen=True):
     """The parts of one document whose content is unknown because of an earlier error."""
 
     lost: tuple[findings.Path, ...]
@@ -44,7 +44,9 @@ class Doubt(msgspec.Struct, frozen=True):
         return any(path[0] == section and (len(path) < 3 or path[2] == field) for path in self.lost if path)
 
 
-def of(expanded: expansion.Expanded, catalogue: role.Catalogue, lost: Sequence[findings.Path]) -> Doubt:
+def of(
+    expanded: expansion.Expanded, catalogue: role.Catalogue, lost: Sequence[findings.Path]
+) -> UnknownParts:
     """Determine which parts of a document are uncertain because of earlier errors. `lost` holds the paths that
     could not be read.
     """
@@ -58,7 +60,7 @@ def of(expanded: expansion.Expanded, catalogue: role.Catalogue, lost: Sequence[f
         sites = frozenset[str]((*document.sites, *document.structure))
     else:
         sites = frozenset[str]((*unresolved, *_by_role(expanded), *_by_loss(expanded, lost)))
-    return Doubt(tuple(lost), sites, frozenset(misnamed), _misspelt(expanded, catalogue))
+    return UnknownParts(tuple(lost), sites, frozenset(misnamed), _misspelt(expanded, catalogue))
 
 
 def _misspelt(

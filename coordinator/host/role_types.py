@@ -70,9 +70,9 @@ def for_servers(catalogue: role.Catalogue) -> role.Catalogue:
 
 
 def _with_warning(own: role.RoleType, module: str) -> role.RoleType:
-    doubt = role.Doubt(
+    warning = role.Doubt(
         (),
         f"the role type job comes from {module}",
         f"for the built-in type, write `type: {references.BUILTIN_JOB}`",
     )
-    return msgspec.structs.replace(own, doubts=lambda params: (*own.doubts(params), doubt))
+    return msgspec.structs.replace(own, doubts=lambda params: (*own.doubts(params), warning))

@@ -25,5 +25,5 @@ TYPE = msgspec.structs.replace(
     load=_load,
     reads_document=False,
     hot=params.hot,
-    doubts=params.doubts,
+    doubts=params.find_warnings,
 )

@@ -98,7 +98,7 @@ def _ip_address(text: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | No
         return None
 
 
-def doubts(name: str, probe: Ready | None) -> tuple[role.Doubt, ...]:
+def find_warnings(name: str, probe: Ready | None) -> tuple[role.Doubt, ...]:
     """Return a warning if the `Host` header of a probe was probably meant as the address to connect to."""
     if probe is None or probe.http is None or probe.address is not None:
         return ()

@@ -12,7 +12,7 @@ import msgspec
 from coordinator import features, limits, role
 from coordinator.config import artifact_references, long_stops
 from coordinator.support import units
-from nodeagent.roles import command_doubts, durations, placeholders, probe_params, secret_params
+from nodeagent.roles import command_warnings, durations, placeholders, probe_params, secret_params
 
 FILE_NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._-]{0,99}")
 _DATA_DIRECTORY = re.compile(r"(\{state\}(?=/|$)|/)([^{}\0]|\{(role|server|site)\})*")
@@ -469,17 +469,17 @@ _UNCHECKED = role.Doubt(
 )
 
 
-def doubts(params: role.Params) -> tuple[role.Doubt, ...]:
+def find_warnings(params: role.Params) -> tuple[role.Doubt, ...]:
     """Return warnings about probable mistakes in a program's commands, environment variables and placeholders."""
     assert isinstance(params, ProcessParams)
     directory = (
         params.directory or (params.pre_start and "{state}") or ""
     )  # what `pre_start` makes is found there
     return (
-        *command_doubts.found(params.command, params.environment, directory),
+        *command_warnings.found(params.command, params.environment, directory),
         *_misspelled_placeholders(params),
-        *probe_params.doubts("ready", params.ready),
-        *probe_params.doubts("health", params.health),
+        *probe_params.find_warnings("ready", params.ready),
+        *probe_params.find_warnings("health", params.health),
         *((_UNCHECKED,) if params.standby is not None and params.synced is None else ()),
     )
 

@@ -74,7 +74,7 @@ async def test_a_leader_that_was_cut_off_does_not_answer_with_what_is_over(
 async def test_an_error_that_says_that_nothing_was_done_is_true(
     side: str, tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(client_calls, "DOUBT_S", 0.5)
+    monkeypatch.setattr(client_calls, "UNKNOWN_OUTCOME_S", 0.5)
     async with groups.TRIOS[side](tmp_path) as trio:
         leader = await trio.leader()
         request = next(name for name in trio.stores if name != leader)

@@ -160,7 +160,7 @@ async def test_a_write_that_was_certainly_not_done_is_sent_again() -> None:
 
 
 @PATIENT
-async def test_after_a_doubt_no_refusal_says_that_nothing_was_done() -> None:
+async def test_after_an_unknown_outcome_no_error_claims_that_nothing_was_done() -> None:
     full = refusal(8, "etcdserver: mvcc: database space exceeded")
     first, second = Member(broken), Member(full)
     async with cluster(first, second) as through:

@@ -17,7 +17,7 @@ def play(seed: int, base: pathlib.Path) -> rounds.Round:
     counted = {
         "faults": FAULTS,
         "acknowledged writes": len(counts.acknowledged),
-        "attempts without an outcome": counts.doubts,
+        "attempts without an outcome": counts.unknown_outcomes,
         "of these resolved by the request id": counts.resolved,
     }
     return rounds.Round(seed, round(time.monotonic() - begun, 1), counted, tuple(wrong))

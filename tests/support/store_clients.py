@@ -35,7 +35,7 @@ class Counts(msgspec.Struct):
     refused: set[bytes]
     """The marker keys of writes that were rejected without effect. None may exist."""
     attempts: int = 0
-    doubts: int = 0
+    unknown_outcomes: int = 0
     """Attempts without a result."""
     resolved: int = 0
     """Writes whose unknown result was clarified by their request id."""
@@ -152,7 +152,7 @@ class Client:
                     return _NOTHING
             except _FAILURES:
                 doubtful = True
-                counts.doubts += 1
+                counts.unknown_outcomes += 1
                 await self._turn()
             else:
                 counts.resolved += doubtful

@@ -37,7 +37,7 @@ class Result(msgspec.Struct):
     """Checked operations."""
     acknowledged: int = 0
     """Acknowledged writes."""
-    doubts: int = 0
+    unknown_outcomes: int = 0
     resolved: int = 0
     elections: int = 0
     gap_s: float = 0.0
@@ -367,7 +367,7 @@ def _check_history(
 ) -> None:
     result.operations = len(operations)
     result.acknowledged = len(counts.acknowledged)
-    result.doubts, result.resolved = counts.doubts, counts.resolved
+    result.unknown_outcomes, result.resolved = counts.unknown_outcomes, counts.resolved
     result.lost = len(counts.acknowledged - marks)
     result.risen = len(counts.refused & marks)
     ends = sorted(end for _start, end in counts.acks)

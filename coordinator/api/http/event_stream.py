@@ -109,7 +109,7 @@ class Hub:
         self._clock = clock
         self._feeds = {hidden: _Feed(output_hidden=hidden) for hidden in (False, True)}
         self._viewers = 0
-        self.doubts = 0
+        self.recheck_count = 0
         """The number of requests so far that may have revoked a token. When it increases, every client's token is
         checked again.
         """
@@ -141,9 +141,9 @@ class Hub:
             self._viewers -= 1
             self._gauge.set(self._viewers)
 
-    def doubt(self) -> None:
+    def recheck_tokens(self) -> None:
         """Recheck every client's token immediately, because a token may have been revoked."""
-        self.doubts += 1
+        self.recheck_count += 1
         for feed in self._feeds.values():
             feed.pending.cancel()  # its response is requested again
 
@@ -244,7 +244,7 @@ class _Viewer:
         self._last = ""
         self._away = False
         self._checked = hub.now
-        self._doubts = hub.doubts
+        self._recheck_count = hub.recheck_count
         self._wrote = self._checked
 
     async def follow(self, first: views.EventsView) -> None:
@@ -274,8 +274,10 @@ class _Viewer:
 
     async def _check(self) -> None:
         due = self._hub.now - self._checked >= RECHECK_S
-        while due or self._hub.doubts != self._doubts:  # another token may end during the question
-            due, self._doubts = False, self._hub.doubts
+        while (
+            due or self._hub.recheck_count != self._recheck_count
+        ):  # another token may end during the question
+            due, self._recheck_count = False, self._hub.recheck_count
             await self._ask_again()
 
     async def _ask_again(self) -> None:

@@ -185,7 +185,7 @@ class _Front:
         self._clients = clients
         self._budget = bodies.Budget()
         self._hub = event_stream.Hub(upward.clock, observed.meters)
-        upward.on_ending = self._hub.doubt
+        upward.on_ending = self._hub.recheck_tokens
 
     @web.middleware
     async def guard(self, request: web.Request, handler: _Respond) -> web.StreamResponse:

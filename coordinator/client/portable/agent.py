@@ -280,7 +280,7 @@ class Sending:
 
     async def _append(self, request: dict[str, object], origin: dict[str, object]) -> bytes:
         """Repeat the request until the agent responds. The agent recognises a repetition by its `origin`."""
-        started, doubt = time.monotonic(), None
+        started, unknown_outcome = time.monotonic(), None
         while True:
             self._wait_until = time.monotonic() + self._wait_s
             try:
@@ -291,12 +291,14 @@ class Sending:
                     self._wait_s,
                 )
             except (exceptions.UnreachableError, exceptions.UnknownOutcomeError) as error:
-                doubt = error if isinstance(error, exceptions.UnknownOutcomeError) else doubt
-                if not self._may_retry(time.monotonic() - started) or (doubt and not origin):
-                    raise (doubt or error) from error.__cause__
+                unknown_outcome = (
+                    error if isinstance(error, exceptions.UnknownOutcomeError) else unknown_outcome
+                )
+                if not self._may_retry(time.monotonic() - started) or (unknown_outcome and not origin):
+                    raise (unknown_outcome or error) from error.__cause__
             except exceptions.TiercastError as error:
-                if doubt is not None:
-                    raise doubt from error
+                if unknown_outcome is not None:
+                    raise unknown_outcome from error
                 if "request" not in origin or not isinstance(error, exceptions.UsageError):
                     raise
                 origin = {}  # an agent of release 0.5.0 rejects the new fields

@@ -36,8 +36,8 @@ class Found(msgspec.Struct, frozen=True):
     renames: tuple[identities.Rename, ...] = ()
     guessed: tuple[identities.Rename, ...] = ()
     """The part of `renames` that rests on equal addresses."""
-    doubts: tuple[identities.Doubt, ...] = ()
-    replacements: tuple[identities.Doubt, ...] = ()
+    ambiguities: tuple[identities.Ambiguity, ...] = ()
+    replacements: tuple[identities.Ambiguity, ...] = ()
     """The new sites that have the addresses of a removed site. Confirming the removal resolves these ambiguities."""
 
 
@@ -53,7 +53,7 @@ def find(
     """
     sites, renamed = new.document.sites, identities.renamed_sites(old, new)
     written = {name: site.former for name, site in sites.items()} if former is None else former
-    renames, guessed, doubts = [], [], []
+    renames, guessed, ambiguities = [], [], []
     for before, after in renamed.items():
         if written.get(after):
             continue
@@ -65,12 +65,12 @@ def find(
         ):
             guessed.append(rename)
             if evidence := _evidence_against(rename, (old, new), earlier, secrets):
-                doubts.append(doubt(rename, evidence))
+                ambiguities.append(ambiguity(rename, evidence))
     if former is None:
         return Found(tuple(renames))
     added = sorted(sites.keys() - old.document.sites.keys() - set(renamed.values()))
     unstated = [name for name in added if former.get(name) != ()]
-    doubts += (
+    ambiguities += (
         one
         for name in unstated
         if name in earlier
@@ -78,12 +78,12 @@ def find(
     )
     closed = sorted(old.document.sites.keys() - sites.keys() - renamed.keys())
     replacements = _replacements(old.document, new.document, closed, unstated)
-    return Found(tuple(renames), tuple(guessed), tuple(doubts), tuple(replacements))
+    return Found(tuple(renames), tuple(guessed), tuple(ambiguities), tuple(replacements))
 
 
-def doubt(rename: identities.Rename, evidence: str) -> identities.Doubt:
+def ambiguity(rename: identities.Rename, evidence: str) -> identities.Ambiguity:
     """Return the ambiguity of a guessed rename that some evidence contradicts."""
-    return identities.Doubt(
+    return identities.Ambiguity(
         f"the site {rename.new} has the addresses of the removed site {rename.old}, but {evidence}",
         (
             f"if {rename.old} is renamed, add `{rename.line}` to {rename.new}",
@@ -117,13 +117,13 @@ def _secrets(expanded: expansion.Expanded, site: names.SiteName) -> set[str]:
 
 def _lost_servers(
     name: names.SiteName, new: model.Document, earlier: EarlierSite
-) -> Iterator[identities.Doubt]:
+) -> Iterator[identities.Ambiguity]:
     """A site that was renamed and then removed no longer generates the names under which its machines have joined."""
     servers, last = new.structure.get(name, ()), set(earlier.servers)
     for former in earlier.former if last.isdisjoint(servers) else ():
         kept = sorted(last.intersection(one.replace(name, former, 1) for one in servers))
         if kept:
-            yield identities.Doubt(
+            yield identities.Ambiguity(
                 f"the site {name} last had the servers {wording.listing(kept)}, and would get new ones",
                 (
                     f'to use the same machines, add `names: {{server: "{former}-{{server}}"}}` to {name}',
@@ -134,13 +134,13 @@ def _lost_servers(
 
 def _replacements(
     old: model.Document, new: model.Document, closed: list[names.SiteName], added: list[names.SiteName]
-) -> Iterator[identities.Doubt]:
+) -> Iterator[identities.Ambiguity]:
     owners = collections.defaultdict(list)
     for name in closed:
         owners[renamed_sites.addresses_of(old, name)].append(name)
     for name in added if closed else ():
         if (addresses := renamed_sites.addresses_of(new, name)) and (found := owners[addresses]):
-            yield identities.Doubt(
+            yield identities.Ambiguity(
                 f"the new site {name} has the addresses of the removed site {wording.listing(found)}",
                 tuple(
                     f"if {one} is renamed, add `former: [{one}]` to {name}"

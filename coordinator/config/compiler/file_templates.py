@@ -26,9 +26,9 @@ from coordinator.config.compiler import (
     sandbox,
     source,
     template_dialect,
-    template_doubts,
     template_samples,
     template_values,
+    template_warnings,
     values,
 )
 
@@ -262,10 +262,10 @@ def _checked(context: values.Context, leaf: parameters.Leaf, meter: sandbox.Mete
     them.
     """
     text, system = str(leaf.value), context.shared.system
-    rendering = template_doubts.Rendering(
+    rendering = template_warnings.Rendering(
         system.is_mode_0_3, system.note_dependence, is_mode_0_5=system.is_mode_0_5
     )
-    template_doubts.CURRENT.set(rendering)
+    template_warnings.CURRENT.set(rendering)
     try:
         compiled = _compiled(text, is_mode_0_3=system.is_mode_0_3)
         result = _render(context, leaf, compiled, meter)
@@ -281,8 +281,8 @@ def _checked(context: values.Context, leaf: parameters.Leaf, meter: sandbox.Mete
         else:
             _report(context, text, error)
         return ""
-    doubts = list(rendering.doubts)
-    late = next((doubt for doubt in doubts if doubt.rejection), None)
+    warnings = list(rendering.doubts)
+    late = next((warning for warning in warnings if warning.rejection), None)
     if late and not any(_may_be_right(context, leaf, compiled, result, n) for n in template_samples.SETS):
         _reject(context, text, late)
         return ""
@@ -290,9 +290,9 @@ def _checked(context: values.Context, leaf: parameters.Leaf, meter: sandbox.Mete
         message = f"the `{{#` on line {number} of the file template starts a comment, which removes all text up to the next `#}}`"
         hint = "to keep the text, put it between {% raw %} and {% endraw %}"
         context.error(_line(text, number), message, hint, severity="warning")
-    for doubt in doubts:
-        message = f"line {doubt.line} of the file template {doubt.message}"
-        context.error(_line(text, doubt.line), message, doubt.hint, severity="warning")
+    for warning in warnings:
+        message = f"line {warning.line} of the file template {warning.message}"
+        context.error(_line(text, warning.line), message, warning.hint, severity="warning")
     return result
 
 
@@ -317,7 +317,7 @@ def _render(
     direct = {
         name: variables[name]
         for name in sorted(compiled.names)
-        if name in variables and not (name in provided and template_doubts.follows_0_3())
+        if name in variables and not (name in provided and template_warnings.follows_0_3())
     }
     hidden = {name: own[name] for name in own.keys() & direct.keys()}
     return sandbox.rendered(compiled.template, {**own, **direct, template_dialect.HIDDEN: hidden}, meter)
@@ -344,9 +344,9 @@ def _may_be_right(
     )  # the value of a variable may have placeholders too
 
 
-def _reject(context: values.Context, text: str, doubt: template_doubts.Doubt) -> None:
-    message = f"line {doubt.line} of the file template cannot be evaluated: {doubt.rejection}"
-    context.error(_line(text, doubt.line), message, doubt.hint)
+def _reject(context: values.Context, text: str, warning: template_warnings.TemplateWarning) -> None:
+    message = f"line {warning.line} of the file template cannot be evaluated: {warning.rejection}"
+    context.error(_line(text, warning.line), message, warning.hint)
 
 
 def _failed_line(error: Exception) -> int:

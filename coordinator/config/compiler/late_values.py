@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 import msgspec
 
 from coordinator.config import secret_references
-from coordinator.config.compiler import placeholders, template_doubts, template_values
+from coordinator.config.compiler import placeholders, template_values, template_warnings
 
 _NETWORK = frozenset({"address", "active", "port"})
 _ADDRESS_CHARACTERS = frozenset("0123456789abcdefABCDEF.:")
@@ -83,9 +83,9 @@ def rejection(operation: str, match: re.Match[str]) -> template_values.HintedErr
     )
 
 
-def _doubt(operation: str, match: re.Match[str]) -> None:
+def _warn(operation: str, match: re.Match[str]) -> None:
     error = rejection(operation, match)
-    template_doubts.record(
+    template_warnings.record(
         f"applies {operation} to the placeholder {match[0]} instead of its value, which is filled in later",
         error.hint,
         error.message or "",
@@ -98,14 +98,14 @@ def require_known(operation: str, *values: object) -> None:
         if isinstance(value, list | tuple):
             require_known(operation, *value)
         for match in found(value):
-            _doubt(operation, match)
+            _warn(operation, match)
 
 
 def require_no_secret(operation: str, value: object) -> None:
     """Record a warning if a text contains the unencoded value of a secret."""
     for match in found(value):
         if match["kind"] == _SECRET:
-            _doubt(operation, match)
+            _warn(operation, match)
 
 
 def is_port(value: object) -> bool:
@@ -122,12 +122,12 @@ def check_equality(operation: str, left: object, right: object) -> None:
             require_known(operation, value)
         for match in found(value):
             if isinstance(other, int | float) and not isinstance(other, bool):
-                _doubt(operation, match)
+                _warn(operation, match)
             if not isinstance(other, str) or not other or _differ_anyway(str(value), other):
                 continue
             lacks_digits = not found(other) and not any(map(str.isdigit, other))
             if not (match["kind"] in _NETWORK and lacks_digits):  # every address and port has a digit
-                _doubt(operation, match)
+                _warn(operation, match)
 
 
 def _differ_anyway(text: str, other: str) -> bool:
@@ -149,7 +149,7 @@ def check_search(operation: str, text: object, sought: object) -> None:
             and not {"{", "}"} & set(sought)
         )
         if match["kind"] not in _NETWORK or not is_foreign:
-            _doubt(operation, match)
+            _warn(operation, match)
 
 
 def check_affix(operation: str, text: str, affixes: object, *, at_end: bool) -> None:
@@ -160,14 +160,14 @@ def check_affix(operation: str, text: str, affixes: object, *, at_end: bool) -> 
         known = text[matches[-1].end() :][::-1] if at_end else text[: matches[0].start()]
         sought = str(affix)[::-1] if at_end else str(affix)
         if len(sought) > len(known) and sought.startswith(known):
-            _doubt(operation, matches[-1 if at_end else 0])
+            _warn(operation, matches[-1 if at_end else 0])
 
 
 def lowered(text: str) -> str:
     """Convert a text to lower case. Addresses and ports need no conversion."""
     for match in found(text):
         if match["kind"] not in _NETWORK:
-            _doubt("`lower`", match)
+            _warn("`lower`", match)
     return _replaced(text, lambda match: match[0], str.lower)
 
 
@@ -189,7 +189,7 @@ def for_json(text: str) -> str:
         if match["kind"] == _SECRET:
             return f"{{{secret_references.IN_JSON}:{match['argument']}}}"
         if match["kind"] == placeholders.VARIABLE:
-            _doubt("`tojson`", match)
+            _warn("`tojson`", match)
         return _kept("`tojson`", match, match["kind"] != secret_references.IN_JSON)
 
     return _replaced(text, placeholder)

@@ -14,7 +14,7 @@ from typing import Any
 import jinja2
 from jinja2 import filters, utils
 
-from coordinator.config.compiler import late_values, template_doubts, template_values
+from coordinator.config.compiler import late_values, template_values, template_warnings
 
 _OF_TEXT = frozenset(
     {"capitalize", "format", "indent", "lower", "replace", "string", "title", "trim", "upper"}
@@ -46,12 +46,12 @@ _FIELD = re.compile(r"%(?:\((?P<name>[^()%]*)\))?(?P<form>[-+ #0-9.]*[a-zA-Z%])"
 def tested(value: Any, line: int = 0) -> Any:  # noqa: ARG001, PT028 a released parameter
     """Return a value that is used as a condition, and record a warning if the value only looks false."""
     if template_values.reads_as_false(value):
-        _doubt_boolean(value)
+        _warn_boolean(value)
     return value
 
 
-def _doubt_boolean(text: str) -> None:
-    template_doubts.record(
+def _warn_boolean(text: str) -> None:
+    template_warnings.record(
         f"uses the text {text!r} as a boolean, but any text counts as true in a condition and equals neither true nor false",
         "write true or false in the variable, or convert the text with the filter `bool`",
     )
@@ -66,7 +66,7 @@ def compared(operator: str, left: Any, right: Any, line: int = 0) -> tuple[Any, 
         late_values.check_equality("a comparison", left, right)
         for text, other in ((left, right), (right, left)):
             if isinstance(other, bool) and template_values.reads_as_boolean(text):
-                _doubt_boolean(text)
+                _warn_boolean(text)
     elif operator not in {"in", "notin"}:
         late_values.require_known("a comparison", left, right)
         if isinstance(left, str) or isinstance(right, str):

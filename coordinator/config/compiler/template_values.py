@@ -9,7 +9,7 @@ from typing import Any
 import jinja2
 
 from coordinator.config import findings
-from coordinator.config.compiler import template_doubts
+from coordinator.config.compiler import template_warnings
 
 _TRUE = frozenset({"true", "yes", "y", "on", "1"})
 _FALSE = frozenset({"false", "no", "n", "off", "0"})
@@ -86,13 +86,13 @@ class _Decimal(float):
         are_versions = any(spelling.endswith(".10") for spelling in spellings)
         hint = "to compare versions, write them in quotes; to compare numbers, convert one with the filter `float`"
         if self.is_variable and other.is_variable and not are_versions:
-            are_versions = template_doubts.follows_0_5()
+            are_versions = template_warnings.follows_0_5()
             pair = sorted((self, other), key=lambda one: one.spelling)
             versions = " and ".join(_assignment(one.path, f'"{one.spelling}"') for one in pair)
             plain = float.__repr__(self)
             numbers = " and ".join(_assignment(one.path, plain) for one in pair if one.spelling != plain)
             hint = f"releases differ here: to compare versions as 0.5.0 did, write {versions}; to compare numbers, write {numbers}"
-        template_doubts.record(
+        template_warnings.record(
             f"treats {' and '.join(sorted(spellings))} as {'different versions' if are_versions else 'the same number'}",
             hint,
         )
@@ -129,7 +129,7 @@ def spelled(number: float, spelling: str) -> Spelled:
 
 def of_variable(value: object, number: float | None, path: findings.Path = ()) -> object:
     """Return a scalar of a variable as a template sees it. `number` is given if `value` is that number's spelling."""
-    if number is not None and not template_doubts.follows_0_3():
+    if number is not None and not template_warnings.follows_0_3():
         value = spelled(number, str(value))
     elif isinstance(value, float):
         value = _Decimal(value)
@@ -143,7 +143,7 @@ def of_variable(value: object, number: float | None, path: findings.Path = ()) -
 
 def literal(number: float, spelling: str) -> object:
     """Return a decimal number that is written in a template."""
-    rendering = template_doubts.CURRENT.get()
+    rendering = template_warnings.CURRENT.get()
     if spelling != str(number):
         rendering.note_dependence()
     return number if rendering.is_mode_0_3 else spelled(number, spelling)
@@ -170,7 +170,7 @@ def printed(value: object) -> str:
             "use a loop, or one of the filters `join` and `tojson`",
         )
     if not isinstance(value, list) or not all(type(item) in {int, float, _Decimal} for item in value):
-        template_doubts.record(
+        template_warnings.record(
             f"prints {'a map' if isinstance(value, dict) else 'a list'} in Python's notation",
             "use a loop, or one of the filters `join` and `tojson`",
         )
@@ -193,11 +193,11 @@ def _in_python(value: Any) -> object:  # noqa: ANN401 any value of a template
 def converted(value: object) -> str:
     """Return the text that a filter or an operator makes of a value."""
     if value is None:
-        template_doubts.record(
+        template_warnings.record(
             'converts a missing value to the text "None"', "give the value a default, as in `get(NAME, '')`"
         )
         return str(value)
-    return str(value) if isinstance(value, bool) and template_doubts.follows_0_3() else printed(value)
+    return str(value) if isinstance(value, bool) and template_warnings.follows_0_3() else printed(value)
 
 
 def reads_as_false(value: object) -> bool:
@@ -239,8 +239,8 @@ def _is_json_text(number: Spelled) -> bool:
         return True
     if not _SIGNED_DIGITS.fullmatch(number.spelling):
         return False
-    is_text, text, digits = template_doubts.follows_0_5(), f'"{number}"', number.spelling[1:]
-    template_doubts.record(
+    is_text, text, digits = template_warnings.follows_0_5(), f'"{number}"', number.spelling[1:]
+    template_warnings.record(
         f"writes {number} as {f'the text {text}' if is_text else f'the number {digits}'}",
         f"releases differ here: for text as in 0.5.0, write {_assignment(number.path, text)}; "
         f"for a number, write {_assignment(number.path, digits)}",

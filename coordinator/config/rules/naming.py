@@ -89,22 +89,22 @@ def structure(judged: rule_input.Scope, collector: findings.Findings) -> None:
     """Check that the names in `structure` exist, that each server is on one site, and that each role is on one
     server (rule S05).
     """
-    document, doubt = judged.document, judged.doubt
+    document, unknown = judged.document, judged.doubt
     listed = [
         name for servers in document.structure.values() for placed in servers.values() for name in placed
     ]
     servers_once = sum(map(len, document.structure.values())) == len(judged.places)
-    if not doubt.misnamed and servers_once and len(set(listed)) == len(listed):
+    if not unknown.misnamed and servers_once and len(set(listed)) == len(listed):
         return  # the usual case, which takes a fraction of the time of the search below
     site_of: dict[str, str] = {}
     server_of: dict[str, str] = {}
     for site, servers in document.structure.items():
-        if site not in document.sites and not doubt.names_of("sites"):
+        if site not in document.sites and not unknown.names_of("sites"):
             hint = collector.near(site, document.sites, "define the site under `sites`")
             collector.error("S05", ("structure", site), f"there is no site named {site!r}", hint)
         for server, placed in servers.items():
             path = ("structure", site, server)
-            if server not in document.servers and not doubt.names_of("servers"):
+            if server not in document.servers and not unknown.names_of("servers"):
                 hint = collector.near(server, document.servers, "define the server under `servers`")
                 collector.error("S05", path, f"there is no server named {server!r}", hint)
             if site_of.setdefault(server, site) != site:

@@ -187,9 +187,9 @@ def params(judged: rule_input.Scope, collector: findings.Findings) -> None:
                 f"{placed.type} {findings.dotted(fault.path) or placed.name}: {fault.message}",
                 fault.hint,
             )
-        for doubt in check.doubts:
-            path = rule_input.written_at(judged, placed, "params", doubt.path)
-            collector.warn("S18", path, f"{placed.type} {placed.name}: {doubt.message}", doubt.hint)
+        for warning in check.warnings:
+            path = rule_input.written_at(judged, placed, "params", warning.path)
+            collector.warn("S18", path, f"{placed.type} {placed.name}: {warning.message}", warning.hint)
         if placed.server is not None:
             _ports(placed, check.ports, port_owners, collector)
 
@@ -198,7 +198,7 @@ class _Check(msgspec.Struct, frozen=True, gc=False):
     """The result of validating one set of parameters against its role type."""
 
     faults: Sequence[shape.Fault] = ()
-    doubts: Sequence[role.Doubt] = ()
+    warnings: Sequence[role.Doubt] = ()
     ports: tuple[int, ...] = ()
 
 

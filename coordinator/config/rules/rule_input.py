@@ -20,7 +20,7 @@ class Scope(msgspec.Struct, frozen=True):
     catalogue: role.Catalogue
     body: bytes
     """The canonical bytes of the document."""
-    doubt: unknown_parts.Doubt
+    doubt: unknown_parts.UnknownParts
     """The parts that are unknown because of other errors. Document-wide rules do not report errors that result
     from these parts.
     """

@@ -27,7 +27,7 @@ class Found(msgspec.Struct, frozen=True):
     """The renames that an uploaded document does not state, and their ambiguities."""
 
     roles: tuple[identities.Rename, ...] = ()
-    doubts: tuple[identities.Doubt, ...] = ()
+    ambiguities: tuple[identities.Ambiguity, ...] = ()
     sites: site_renames.Found = site_renames.Found()
 
 
@@ -61,7 +61,7 @@ async def resolve(
         new = expansion.expand(document, earlier=active.document)
         roles = identities.resolve(active, new, outdated, history)
         sites = site_renames.find(active, new, former, earlier, secrets) if added else site_renames.Found()
-        return roles.document, Found(roles.renames, (*sites.doubts, *roles.doubts), sites)
+        return roles.document, Found(roles.renames, (*sites.ambiguities, *roles.ambiguities), sites)
 
     return await anyio.to_thread.run_sync(compute) if is_large else compute()
 
@@ -73,7 +73,7 @@ def announce(
     inferred = (*found.sites.renames, *found.roles)
     warnings = tuple(
         transition.Warned(RULE, "; ".join((one.message, *one.readings)))
-        for one in found.doubts
+        for one in found.ambiguities
         if not one.forbids
     )
     if not (inferred or warnings) or plan.verdict == "unchanged":
@@ -92,9 +92,9 @@ def announce(
     return extended(plan), migration_plan
 
 
-def check_doubts(found: Found) -> None:
+def check_ambiguities(found: Found) -> None:
     """Raise `RefusedError` if a change can be read in several ways, and data or secrets depend on the reading."""
-    _reject([one for one in found.doubts if one.forbids])
+    _reject([one for one in found.ambiguities if one.forbids])
 
 
 def check_removals(found: Found, removals: removal_guard.Removals, allowed: int) -> None:
@@ -106,7 +106,7 @@ def check_removals(found: Found, removals: removal_guard.Removals, allowed: int)
     if allowed > removals.count:
         evidence = f"--allow-removals {allowed} may confirm its removal"
         of_roles = (
-            identities.Doubt(
+            identities.Ambiguity(
                 f"the role {one.new} has the settings of the removed role {one.old}, but {evidence}",
                 (
                     f"if {one.old} is renamed, add `{one.line}` to the params of {one.new}",
@@ -115,17 +115,17 @@ def check_removals(found: Found, removals: removal_guard.Removals, allowed: int)
             )
             for one in found.roles
         )
-        of_sites = (site_renames.doubt(one, evidence) for one in found.sites.guessed)
+        of_sites = (site_renames.ambiguity(one, evidence) for one in found.sites.guessed)
         _reject(
             [*of_sites, *of_roles],
             f"to confirm only the other removals, use --allow-removals {removals.count}",
         )
 
 
-def _reject(doubts: Sequence[identities.Doubt], *other_readings: str) -> None:
-    if doubts:
-        messages = wording.listing((one.message for one in doubts), LISTED, separator="; ")
-        readings = (reading for one in doubts[:LISTED] for reading in one.readings)
+def _reject(ambiguities: Sequence[identities.Ambiguity], *other_readings: str) -> None:
+    if ambiguities:
+        messages = wording.listing((one.message for one in ambiguities), LISTED, separator="; ")
+        readings = (reading for one in ambiguities[:LISTED] for reading in one.readings)
         raise errors.RefusedError(
             f"the change is ambiguous: {messages}", hint="; ".join((*readings, *other_readings))
         )

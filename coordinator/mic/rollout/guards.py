@@ -260,7 +260,7 @@ def _no_freeze(ctx: context.RequestContext, proposal: request.Proposal) -> None:
 
 
 def _renames_are_clear(_ctx: context.RequestContext, proposal: request.Proposal) -> None:
-    renames.check_doubts(proposal.requested.inferred)
+    renames.check_ambiguities(proposal.requested.inferred)
 
 
 def _removals_are_not_renames(_ctx: context.RequestContext, proposal: request.Proposal) -> None:

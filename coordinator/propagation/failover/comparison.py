@@ -46,11 +46,11 @@ def checked_standby(
     elif holder is None or holder.mode != activity.ACTIVE:
         problem = "" if is_listed else "the active instance has not reported"
     else:
-        problem = size_doubt(own, holder)
+        problem = size_warning(own, holder)
     return replace(own, synced_ago_s=-1.0, detail=f"it has shown no data: {problem}") if problem else own
 
 
-def size_doubt(own: activity.InstanceReport, holder: activity.InstanceReport) -> str:
+def size_warning(own: activity.InstanceReport, holder: activity.InstanceReport) -> str:
     """Return why the files of a standby suggest that it lacks the active instance's data, or an empty string."""
     # Many programs create a few files when they start, whether or not they have received anything.
     has_files = 2 * own.size_bytes >= holder.size_bytes

@@ -96,8 +96,8 @@ def _standby_problem(record: records.Record, view: succession.View, instance: st
     if seen.told.unchecked:
         problem = f"{instance} has no `synced` command, so it is not known to be replicating"
         holder = None if record.holder is None else view.seen.get(record.holder)
-        doubt = "" if holder is None else comparison.size_doubt(seen.told, holder.told)
-        return f"{problem}, and {doubt}" if doubt else problem
+        warning = "" if holder is None else comparison.size_warning(seen.told, holder.told)
+        return f"{problem}, and {warning}" if warning else problem
     if seen.cut_off:
         return f"{instance.server} cannot reach the server of the active instance"
     if instance not in record.synced and seen.told.is_synced and seen.has_data and not seen.electable:

@@ -97,11 +97,14 @@ class JobParams(process_params.ProcessParams, frozen=True, forbid_unknown_fields
         job_parameters.check(self.parameters, variables, is_scheduled=self.schedule is not None)
 
 
-def doubts(params: role.Params) -> tuple[role.Doubt, ...]:
+def find_warnings(params: role.Params) -> tuple[role.Doubt, ...]:
     """Return warnings about probable mistakes in a job's program and schedule."""
     assert isinstance(params, JobParams)
-    of_schedule = () if params.schedule is None else schedules.doubts(params.schedule)
-    return (*process_params.doubts(params), *(role.Doubt(("schedule",), *doubt) for doubt in of_schedule))
+    of_schedule = () if params.schedule is None else schedules.find_warnings(params.schedule)
+    return (
+        *process_params.find_warnings(params),
+        *(role.Doubt(("schedule",), *warning) for warning in of_schedule),
+    )
 
 
 def hot(_old: role.Params, _new: role.Params) -> bool:

@@ -129,7 +129,7 @@ def _wrapping_range(position: int, field: str) -> str:
     return ""
 
 
-def doubts(expression: str) -> Iterator[tuple[str, str]]:
+def find_warnings(expression: str) -> Iterator[tuple[str, str]]:
     """Yield a message and a hint for each part of a valid cron expression that does not mean what it seems to say."""
     fields = _SHORTHANDS.get(expression, expression).split()
     minute, hour, day, _month, weekday = fields

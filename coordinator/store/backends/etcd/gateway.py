@@ -94,7 +94,7 @@ class Gateway:
             except members.NotSentError as error:
                 call.turned_away(member, error.error)
             except members.UnansweredError as error:
-                call.doubt = call.doubt or call.sent
+                call.may_have_executed = call.may_have_executed or call.sent
                 call.failed(error.error)
             except members.RefusedError as refused:
                 call.refused(refused)
@@ -239,7 +239,7 @@ class _Call:
         self._until = gateway.clock.monotonic() + CALL_S + more_s + gateway.patience_s
         self.last: errors.TiercastError = _NOT_SENT
         self.sent = False
-        self.doubt = False
+        self.may_have_executed = False
         """Whether a member may already have executed the request."""
         self.done: type[errors.TiercastError] | None = None
         self._unusable_endpoints: set[str] = set()
@@ -254,7 +254,7 @@ class _Call:
         """Return whether this call is a write that etcd has certainly not executed so far. Cancelling an attempt in
         flight would lose this certainty, and the write's outcome would be unknown.
         """
-        return self._sending is not Sending.READ and not self.doubt
+        return self._sending is not Sending.READ and not self.may_have_executed
 
     @property
     def left_s(self) -> float:
@@ -284,11 +284,11 @@ class _Call:
         self.last = refused.error
         match refused.fate:
             case refusals.Fate.REFUSED:
-                if self.doubt and self.done is not None and isinstance(refused.error, self.done):
+                if self.may_have_executed and self.done is not None and isinstance(refused.error, self.done):
                     raise DoneBeforeError
                 raise self._final_error(refused.error)
             case refusals.Fate.UNKNOWN:
-                self.doubt = self.doubt or self.sent
+                self.may_have_executed = self.may_have_executed or self.sent
             case refusals.Fate.LOGIN:
                 self._gateway.forget_token()
                 if not self._gateway.access.user:
@@ -298,7 +298,7 @@ class _Call:
 
     async def pause(self) -> None:
         """Wait before the next attempt, or raise the last error if no further attempt is allowed."""
-        if self.doubt and self._sending is Sending.ONCE:
+        if self.may_have_executed and self._sending is Sending.ONCE:
             raise self._final_error(self.last)
         if self.left_s <= PAUSE_S + (WRITE_S / 2 if self._is_unexecuted_write else 0.0):
             self._gateway.doubtful = True
@@ -309,6 +309,6 @@ class _Call:
         """Return the error with which the whole call fails. If a write may have been executed, the result is always
         an `UnknownOutcomeError`.
         """
-        if not self.doubt or self._sending is Sending.READ:
+        if not self.may_have_executed or self._sending is Sending.READ:
             return last
         return errors.UnknownOutcomeError(f"it is unknown whether etcd executed the request: {last.message}")

@@ -19,7 +19,7 @@ from coordinator.store.backends.raft import forwarding, member, pending
 
 QUORUM_S: Final = 2.0  # how long a caller waits for a leader before it gets NoQuorumError
 # How long to retry for an unknown outcome: enough for a leader failure and two elections.
-DOUBT_S: Final = 6.0
+UNKNOWN_OUTCOME_S: Final = 6.0
 RETRY_S: Final = 0.05
 
 
@@ -52,7 +52,7 @@ class AloneCalls:
             raise errors.NoQuorumError(
                 "the command was not applied, because another entry replaced it in the store's log"
             ) from error
-        except pending.InDoubtError as error:
+        except pending.OutcomeUnknownError as error:
             raise errors.UnknownOutcomeError(
                 "the store's leader stepped down before the command was confirmed"
             ) from error
@@ -135,9 +135,9 @@ class GroupCalls:
                 return await self._route.carry(data), doubtful
             except (errors.NoQuorumError, pending.OvertakenError):
                 pass
-            except pending.InDoubtError:
+            except pending.OutcomeUnknownError:
                 doubtful = True
-            if self._clock.monotonic() - started > (DOUBT_S if doubtful else QUORUM_S):
+            if self._clock.monotonic() - started > (UNKNOWN_OUTCOME_S if doubtful else QUORUM_S):
                 if doubtful:
                     raise errors.UnknownOutcomeError(
                         "the store lost its leader before the change was confirmed, and no new leader "

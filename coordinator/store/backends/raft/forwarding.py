@@ -63,7 +63,7 @@ class Forwarding:
         """Apply a command. If this member is not the leader, the command is forwarded to the leader.
 
         Raises `NoQuorumError`, `NoSpaceError` or `OvertakenError` if the command was not applied, and
-        `InDoubtError` if it may have been applied.
+        `OutcomeUnknownError` if it may have been applied.
         """
         if self._member.core.lead is not None:
             self._origin.came("")
@@ -102,7 +102,7 @@ class Forwarding:
         links.send(leader, messages.Ask(ticket))
         try:
             answer = await future
-        except pending.InDoubtError as error:
+        except pending.OutcomeUnknownError as error:
             raise errors.NoQuorumError("lost contact with the store's leader") from error
         finally:
             self._requests.pop(ticket, None)
@@ -135,13 +135,13 @@ class Forwarding:
         self._member.give(messages.Reconnected(other))
 
     def unlinked(self, other: str) -> None:
-        self.doubt(other)
+        self.fail_in_flight(other)
 
     def understands(self, other: str, level: int | None) -> None:
         self._member.understands(other, level)
         # Responses arrive on the connection that the other member opened. Any that were sent before that connection
         # opened or closed may be lost.
-        self.doubt(other)
+        self.fail_in_flight(other)
 
     def claim(self) -> messages.Claim:
         return self._member.core.claim()
@@ -169,20 +169,20 @@ class Forwarding:
         Each of those changes would restart all lease timers.
         """
         self._origin = _Origin()
-        self.doubt()
+        self.fail_in_flight()
 
-    def doubt(self, other: str | None = None) -> None:
-        """Fail the requests that were forwarded to the member `other` with `InDoubtError`, because their outcome is
+    def fail_in_flight(self, other: str | None = None) -> None:
+        """Fail the requests that were forwarded to the member `other` with `OutcomeUnknownError`, because their outcome is
         unknown. If `other` is None, fail all forwarded requests.
         """
         waiting: list[tuple[str, asyncio.Future[Any]]] = [*self._proposed.values(), *self._requests.values()]
         for leader, future in waiting:
             if other in (None, leader) and not future.done():
-                future.set_exception(pending.InDoubtError())
+                future.set_exception(pending.OutcomeUnknownError())
                 future.exception()
 
     async def close(self) -> None:
-        self.doubt()
+        self.fail_in_flight()
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
@@ -222,7 +222,9 @@ class Forwarding:
             reason = "declined"
         self._reply(sender, messages.Forwarded(request.ticket, position, reason, detail))
         if position is not None and self._origin.came(sender):
-            with contextlib.suppress(errors.TiercastError, pending.InDoubtError, pending.OvertakenError):
+            with contextlib.suppress(
+                errors.TiercastError, pending.OutcomeUnknownError, pending.OvertakenError
+            ):
                 await self._member.applied_to(position.index)
                 self._member.hand_to(sender)
 

@@ -66,7 +66,7 @@ class Machine:
         """
         leading = output.leading
         self._leases = leases.LeaseClock(self.replica.state, self._clock.monotonic()) if leading else None
-        self.pending.doubt()
+        self.pending.fail_in_flight()
 
     def restart_lease_timers(self) -> None:
         """Give every lease its full time to live again, if this member is the leader."""

@@ -107,7 +107,7 @@ class Member:
         self._to_send: deque[messages.SendPiece] = deque()
         self._to_keep: deque[tuple[str, messages.Install]] = deque()
         self._links: Links | None = None
-        self._doubt: Callable[[], None] = _nothing
+        self._fail_in_flight: Callable[[], None] = _nothing
         self._catch_up: Callable[[], None] = _nothing
         self._writing = False
         self._closing = False
@@ -129,7 +129,7 @@ class Member:
         called when the leader changes. The callback `catch_up` is called when this member turns out to have lost
         entries.
         """
-        self._links, self._doubt, self._catch_up = links, doubt, catch_up
+        self._links, self._fail_in_flight, self._catch_up = links, doubt, catch_up
 
     async def propose(self, data: bytes) -> pending.Proposal:
         """Queue a command. If the queue is full, wait for space."""
@@ -142,7 +142,7 @@ class Member:
     async def result_at(self, position: log.Position) -> mvcc.Result:
         """Wait until a command that was forwarded to the leader is applied locally, and return its result.
         `position` is where the leader put the command in the log. Raises `OvertakenError` if another entry has
-        taken that position, and `InDoubtError` if the result is unknown.
+        taken that position, and `OutcomeUnknownError` if the result is unknown.
         """
         self.check()
         return await self.machine.pending.result_at(position, self.applied)
@@ -423,7 +423,7 @@ class Member:
     def _on_leader_change(self, output: messages.LeaderChanged) -> None:
         self.machine.on_leader_changed(output)
         self._liveness.leader_changed(output.leader, self._clock.monotonic(), leading=output.leading)
-        self._doubt()
+        self._fail_in_flight()
         self.levels.changed()
         self._consider_level()
 

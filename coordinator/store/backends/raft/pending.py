@@ -28,7 +28,7 @@ class Proposal(msgspec.Struct, frozen=True, eq=False):
     result: "asyncio.Future[mvcc.Result]"
 
 
-class InDoubtError(Exception):
+class OutcomeUnknownError(Exception):
     """The outcome of a command is unknown, because the leader has changed or cannot be reached. The command may
     have been applied, or may still be applied later.
     """
@@ -126,7 +126,7 @@ class Pending:
         if term == position.term:
             future.set_result(result)
         else:
-            refuse(future, InDoubtError())
+            refuse(future, OutcomeUnknownError())
         return future
 
     def skipped(self, index: int) -> None:
@@ -134,14 +134,14 @@ class Pending:
         their results are unknown.
         """
         for position in [offset for offset in self._waiting if offset <= index]:
-            refuse(self._waiting.pop(position).result, InDoubtError())
+            refuse(self._waiting.pop(position).result, OutcomeUnknownError())
 
-    def doubt(self) -> None:
+    def fail_in_flight(self) -> None:
         """Fail every caller that is waiting for a log entry to be applied. Call this method after a leader change,
         which makes the outcome of those entries unknown.
         """
         for waiting in self._waiting.values():
-            refuse(waiting.result, InDoubtError())
+            refuse(waiting.result, OutcomeUnknownError())
         self._waiting.clear()
 
     def end(self, error: errors.TiercastError) -> None:
@@ -159,7 +159,7 @@ class Pending:
     def _wait_at(self, position: log.Position, future: "asyncio.Future[mvcc.Result]") -> None:
         before = self._waiting.get(position.index)
         if before is not None:
-            refuse(before.result, InDoubtError())
+            refuse(before.result, OutcomeUnknownError())
         self._waiting[position.index] = _Waiting(position.term, future)
 
 

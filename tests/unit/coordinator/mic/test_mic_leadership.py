@@ -143,7 +143,7 @@ async def test_another_ones_term_stops_a_commit_whose_lease_still_counts_here(wo
 @pytest.mark.parametrize(
     "later", [errors.NoSpaceError("full"), errors.DamagedError("torn"), errors.NoQuorumError("alone")]
 )
-def test_after_a_first_doubt_no_error_says_that_nothing_was_done(
+def test_after_an_unknown_outcome_no_error_claims_that_nothing_was_done(
     later: errors.TiercastError, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(leadership, "RETRY_S", 0.0)
@@ -169,7 +169,7 @@ def test_after_a_first_doubt_no_error_says_that_nothing_was_done(
 
 
 @world_of
-async def test_an_error_before_any_doubt_is_told_as_it_is(world: World) -> None:
+async def test_an_error_before_any_unknown_outcome_is_reported_unchanged(world: World) -> None:
     held = await world.take(world.alone)
 
     def full(_txn: commands.Txn) -> None:

@@ -45,8 +45,8 @@ def test_a_standby_without_the_synced_command_must_show_data(own, holder, is_syn
 
 def test_a_missing_synced_command_causes_a_warning():
     params = process_params.ProcessParams(command=("/bin/run",), standby=("/bin/follow",))
-    assert [doubt.path for doubt in process_params.doubts(params)] == [("standby",)]
-    assert not process_params.doubts(replace(params, synced=("true",)))
+    assert [warning.path for warning in process_params.find_warnings(params)] == [("standby",)]
+    assert not process_params.find_warnings(replace(params, synced=("true",)))
 
 
 @pytest.mark.parametrize(

@@ -74,13 +74,13 @@ class Following:
                     return found[0]
                 await asyncio.sleep(0.005)
 
-    async def doubts(self, waiting: "asyncio.Future[mvcc.Result]") -> None:
+    async def expect_unknown_outcome(self, waiting: "asyncio.Future[mvcc.Result]") -> None:
         """Wait until the caller gets an unknown outcome, while heartbeats keep the leader unchanged."""
         async with asyncio.timeout(50):
             while not waiting.done():
                 self.heartbeat()
                 await asyncio.sleep(0.005)
-        with pytest.raises(pending.InDoubtError):
+        with pytest.raises(pending.OutcomeUnknownError):
             waiting.result()
         assert self.member.core.leader == "a"
 
@@ -100,7 +100,7 @@ async def test_response_lost_with_its_connection_leaves_no_caller_waiting() -> N
     waiting = asyncio.ensure_future(following.route.carry(commands.encode(PUT)))
     await following.next_sent(messages.Forward)
     following.route.understands("a", None)
-    await following.doubts(waiting)
+    await following.expect_unknown_outcome(waiting)
     await following.close()
 
 
@@ -111,7 +111,7 @@ async def test_a_response_that_is_lost_while_disconnected_leaves_nobody_waiting(
     await following.next_sent(messages.Forward)
     following.route.understands("b", 1)
     following.route.understands("a", 1)
-    await following.doubts(waiting)
+    await following.expect_unknown_outcome(waiting)
     await following.close()
 
 
@@ -123,7 +123,7 @@ async def test_a_proposal_that_a_snapshot_covers_gets_an_unknown_outcome() -> No
     assert isinstance(request, messages.Forward)
     following.receive(messages.Forwarded(request.ticket, log.Position(5, 1)))
     following.receive(messages.Install(1, log.Position(9, 1), 0, a_snapshot(9), last=True))
-    await following.doubts(waiting)
+    await following.expect_unknown_outcome(waiting)
     async with asyncio.timeout(50):
         while following.member.applied < 9:  # noqa: ASYNC110 as below
             await asyncio.sleep(0.005)
@@ -216,12 +216,12 @@ async def test_a_pending_request_is_not_settled_by_one_of_an_older_session() -> 
     await asyncio.gather(*others)
 
 
-async def test_a_seal_in_doubt_is_made_good_with_the_revision_that_it_has() -> None:
+async def test_a_seal_with_an_unknown_outcome_is_resolved_to_its_revision() -> None:
     class Doubting(Route):
         async def carry(self, data: bytes) -> mvcc.Result:
             if not self.request_ids:
                 self.request_ids.append(commands.RequestId(0, 0))
-                raise pending.InDoubtError
+                raise pending.OutcomeUnknownError
             return mvcc.Rejected("sealed")
 
     through = client_calls.GroupCalls(cast("forwarding.Forwarding", Doubting()), store_writer.RealClock())

@@ -154,14 +154,16 @@ def test_parameters_that_an_older_program_refuses_are_found_in_what_a_document_g
     ],
 )
 def test_a_command_that_was_written_for_a_shell_is_warned_of(command: list[str], places: list[int]) -> None:
-    assert [one.path for one in process_params.doubts(params(command=command))] == [
+    assert [one.path for one in process_params.find_warnings(params(command=command))] == [
         ("command", place) for place in places
     ]
 
 
 def test_a_relative_program_is_found_where_the_role_says() -> None:
-    assert not process_params.doubts(params(command=["./run"], directory="/srv/web"))
-    assert not process_params.doubts(params(command=["./run"], pre_start=["cp", "/srv/run", "{state}"]))
+    assert not process_params.find_warnings(params(command=["./run"], directory="/srv/web"))
+    assert not process_params.find_warnings(
+        params(command=["./run"], pre_start=["cp", "/srv/run", "{state}"])
+    )
 
 
 def test_a_secret_in_the_document_is_warned_of_and_not_repeated() -> None:
@@ -169,17 +171,17 @@ def test_a_secret_in_the_document_is_warned_of_and_not_repeated() -> None:
         "DB_PASSWORD": "hunter2", "apiKey": "x", "api_key": "hunter2", "TOKEN": "/etc/web.token", "SECRET": "",
         "TOKENS": "5", "PASSWORD_FILE": "web",
     }  # fmt: skip
-    doubts = process_params.doubts(params(environment=environment))
-    assert [one.path[1] for one in doubts] == ["DB_PASSWORD", "apiKey", "api_key"]
-    assert "hunter2" not in str(doubts)
+    warnings = process_params.find_warnings(params(environment=environment))
+    assert [one.path[1] for one in warnings] == ["DB_PASSWORD", "apiKey", "api_key"]
+    assert "hunter2" not in str(warnings)
 
 
 def test_a_word_in_braces_that_may_be_meant_as_a_placeholder_is_warned_of() -> None:
-    (doubt,) = process_params.doubts(
+    (warning,) = process_params.find_warnings(
         params(command=["nginx", "-c", "{flies}/nginx.conf", "{as it is}", "{print}"])
     )
-    assert (doubt.path, doubt.hint) == (("command", 2), "did you mean {files}?")
-    doubts = process_params.doubts(
+    assert (warning.path, warning.hint) == (("command", 2), "did you mean {files}?")
+    warnings = process_params.find_warnings(
         params(
             command=["web", "--at", "{ip}:80"],
             environment={"HERE": "{sites}", "FORM": "{level}"},
@@ -192,7 +194,7 @@ def test_a_word_in_braces_that_may_be_meant_as_a_placeholder_is_warned_of() -> N
             },
         )
     )
-    assert {one.path: one.hint.partition("?")[0] for one in doubts} == {
+    assert {one.path: one.hint.partition("?")[0] for one in warnings} == {
         ("command", 2): "did you mean {address}",
         ("environment", "HERE"): "did you mean {site}",
         ("ready", "exec", 1): "did you mean {address}",
@@ -227,8 +229,8 @@ def test_a_crash_loop_quotes_the_program_before_it_suggests_a_cause(daemonized):
 )  # fmt: skip
 def test_a_host_header_that_resembles_an_address_gets_a_warning(host, address, warns):
     probe = {"http": {"port": 80, "host": host}, "address": address}
-    doubts = process_params.doubts(process_type.TYPE.read({"command": ["run"], "health": probe}))
-    assert [doubt.path for doubt in doubts] == [("health", "http", "host")] * warns
+    warnings = process_params.find_warnings(process_type.TYPE.read({"command": ["run"], "health": probe}))
+    assert [warning.path for warning in warnings] == [("health", "http", "host")] * warns
 
 
 @pytest.mark.parametrize(

@@ -48,7 +48,7 @@ def test_a_range_that_wraps_around_is_explained(expression, replacement):
 )
 def test_a_misleading_schedule_causes_a_warning(expression):
     schedule.check(expression)
-    assert len(list(schedule.doubts(expression))) == 1
+    assert len(list(schedule.find_warnings(expression))) == 1
 
 
 @pytest.mark.parametrize(
@@ -64,4 +64,4 @@ def test_a_misleading_schedule_causes_a_warning(expression):
     ],
 )
 def test_a_plain_schedule_causes_no_warning(expression):
-    assert not list(schedule.doubts(expression))
+    assert not list(schedule.find_warnings(expression))

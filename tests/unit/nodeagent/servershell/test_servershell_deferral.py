@@ -61,7 +61,7 @@ def test_an_unknown_time_zone_is_reported_and_never_guessed():
 
 
 @pytest.mark.parametrize("has_window", [True, False])
-def test_no_window_opens_while_the_clock_is_in_doubt(has_window):
+def test_no_window_opens_while_the_clock_is_untrusted(has_window):
     machine, night = deferral.Deferral(), utc("2026-01-10 03:00")
     machine.follow(NIGHTLY if has_window else replace(NIGHTLY, period=""), 0.0)
     machine.read(night, 0.0, is_doubtful=True)

@@ -2,7 +2,7 @@
 
 import random
 
-from nodeagent.roles import command_doubts
+from nodeagent.roles import command_warnings
 
 PARTS = [
     "~",
@@ -25,12 +25,12 @@ PARTS = [
 ]
 
 
-def test_no_command_with_a_doubt_is_passed_over() -> None:
-    rng, doubts = random.Random(1), 0
+def test_the_quick_check_misses_no_command_with_a_warning() -> None:
+    rng, warnings = random.Random(1), 0
     for _ in range(30_000):
         words = ["".join(rng.choices(PARTS, k=rng.randint(1, 3))) for _ in range(rng.randint(1, 3))]
         command = [rng.choice(["/bin/run", "{files}/run", *PARTS[8:9]]), *words]
-        wanted = list(command_doubts.of_command(("command",), command, ""))
-        assert list(command_doubts.found(command, {}, "")) == wanted, command
-        doubts += bool(wanted)
-    assert doubts > 5_000
+        wanted = list(command_warnings.of_command(("command",), command, ""))
+        assert list(command_warnings.found(command, {}, "")) == wanted, command
+        warnings += bool(wanted)
+    assert warnings > 5_000

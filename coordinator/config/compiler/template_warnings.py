@@ -9,7 +9,7 @@ from collections.abc import Callable
 import msgspec
 
 
-class Doubt(msgspec.Struct, frozen=True):
+class TemplateWarning(msgspec.Struct, frozen=True):
     """The cause of a warning about one line of a template."""
 
     line: int
@@ -26,7 +26,7 @@ class Rendering(msgspec.Struct):
     is_mode_0_3: bool
     note_dependence: Callable[[], None]
     """Records that the file depends on the compatibility mode."""
-    doubts: dict[Doubt, None] = {}
+    doubts: dict[TemplateWarning, None] = {}
     is_mode_0_5: bool = False
 
 
@@ -53,4 +53,4 @@ def record(message: str, hint: str, rejection: str = "") -> None:
     while frame is not None and "__jinja_template__" not in frame.f_globals:
         frame = frame.f_back
     line = frame.f_globals["__jinja_template__"].get_corresponding_lineno(frame.f_lineno) if frame else 1
-    CURRENT.get().doubts[Doubt(line, message, hint, rejection)] = None
+    CURRENT.get().doubts[TemplateWarning(line, message, hint, rejection)] = None
