@@ -182,7 +182,7 @@ def _figures(case: str, samples: Sequence[Mapping[str, float]], foreign: float) 
 def _show(result: saved.Saved) -> None:
     is_day = any(measure.figure in table.DAY_TITLES for measure in result.figures)
     head, *rows = (table.of_day if is_day else table.arranged)(result.figures)
-    remarks = [*(f"{one.system}: {one.missing}" for one in result.missing), *result.partial]
+    notes = [*(f"{one.system}: {one.missing}" for one in result.missing), *result.partial]
     if any(measure.loaded for measure in result.figures):
-        remarks.append(results.LOADED_WORDS)
-    print("\n".join([*printing.table(head, rows), *remarks]))
+        notes.append(results.LOADED_WORDS)
+    print("\n".join([*printing.table(head, rows), *notes]))

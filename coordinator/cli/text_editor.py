@@ -19,7 +19,7 @@ from coordinator.cli.sources import File
 from coordinator.config import findings as faults
 from coordinator.support import decoding, redaction
 
-REMARK = "# tiercast edit: "
+COMMENT_PREFIX = "# tiercast edit: "
 FALLBACK = "vi"
 
 
@@ -102,7 +102,7 @@ class Texts:
             raise errors.UsageError(
                 f"cannot read {self._paths[name]}: {redaction.reason(error)}", hint="nothing was applied"
             ) from None
-        return "".join(line for line in text.splitlines(keepends=True) if not line.startswith(REMARK))
+        return "".join(line for line in text.splitlines(keepends=True) if not line.startswith(COMMENT_PREFIX))
 
 
 @contextlib.contextmanager
@@ -144,6 +144,6 @@ def _insert_comments(file: File, findings: Sequence[faults.Finding]) -> str:
     lines = file.text.split("\n")
     for one in sorted(findings, key=lambda one: one.line, reverse=True):
         hint = f"; {one.hint}" if one.hint else ""
-        comment = " ".join(f"{REMARK}{one.severity} {one.rule}: {one.message}{hint}".split())
+        comment = " ".join(f"{COMMENT_PREFIX}{one.severity} {one.rule}: {one.message}{hint}".split())
         lines.insert(max(0, one.line - 1), session.clean(comment))
     return "\n".join(lines)

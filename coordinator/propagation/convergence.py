@@ -574,23 +574,23 @@ class Convergence:
                 f"keeps revision {awaited or facts.ack.version.revision}, which is newer than the recovered one"
                 + (f"; {facts.ack.detail}" if awaited else "")
             )
-        parts = (self.remark(server), state_reason, refused)
+        parts = (self.warning(server), state_reason, refused)
         return "; ".join(part for part in parts if part)
 
-    def remark(self, server: names.ServerId) -> str:
+    def warning(self, server: names.ServerId) -> str:
         """Return the server's identity and trust warnings, or an empty string if it has none or is disconnected."""
         facts = self.facts[server]
         if not facts.links:
             return ""
         text = facts.ack.detail if facts.ack is not None and _is_warning(facts.ack) else ""
-        return "; ".join(dict.fromkeys(filter(None, (self.identity_remark(server), text))))
+        return "; ".join(dict.fromkeys(filter(None, (self.identity_warning(server), text))))
 
-    def identity_remark(self, server: names.ServerId) -> str:
+    def identity_warning(self, server: names.ServerId) -> str:
         """Return the warnings of the parent and of the coordinator about a server's connection."""
-        remark = self.facts[server].remark
-        is_duplicate = server in self._duplicates and children.TWINS not in remark
+        warning = self.facts[server].remark
+        is_duplicate = server in self._duplicates and children.TWINS not in warning
         copy = self._copies.get(server, "")
-        parts = (remark, "" if copy in remark else copy, children.TWINS if is_duplicate else "")
+        parts = (warning, "" if copy in warning else copy, children.TWINS if is_duplicate else "")
         return "; ".join(filter(None, parts))
 
     def is_good(self, server: names.ServerId) -> bool:
@@ -601,7 +601,7 @@ class Convergence:
         if facts.sync is not _CONVERGED:
             return False
         no_warning = not (facts.remark or server in self._duplicates or facts.ack is None or facts.ack.detail)
-        return (no_warning and server not in self._copies) or not self.remark(server)
+        return (no_warning and server not in self._copies) or not self.warning(server)
 
     def remarked(self) -> list[names.ServerId]:
         """Return the servers in the current rollout that have a warning. The scan is fast, because three cheap
@@ -616,7 +616,7 @@ class Convergence:
                 or server in self._copies
                 or (facts.ack and facts.ack.detail)
             )
-            and self.remark(server)
+            and self.warning(server)
         ]
 
     def _state_reason(self, server: names.ServerId) -> str:

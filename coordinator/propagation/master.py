@@ -434,7 +434,7 @@ class Master:
             self._note_machine(child.link, child.peer, child.hello.claim, now)
         if (child.link, child.peer) in self.machines.ignored:
             return ()
-        row = messages.Row(child.peer, True, child.ack, child.remark)
+        row = messages.Row(child.peer, True, child.ack, child.warning)
         outputs = self._report_row(child.link, row, now)
         return (*outputs, *self._check_admission(child)) if is_new else outputs
 
@@ -458,7 +458,7 @@ class Master:
             self._rejecting[self._raises] = server, copy
             owner, verb = requests.Owner(None, self._raises), operations.REJECT_COPY.name
             outputs += self._process(self.asks.ask(owner, link, verb, server, copy.boot.encode(), now), now)
-        self.convergence.note_copies(self.machines.remarks(now))
+        self.convergence.note_copies(self.machines.warnings(now))
         return outputs
 
     def _note_connected(self, child: publisher.Child, now: float) -> None:

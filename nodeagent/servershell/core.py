@@ -566,7 +566,7 @@ class Shell:
         server = server_ack.Server(
             is_placed=self.placed,
             refused=self._refused,
-            remark=acks.remark(self.intake.distrust, self._papers, stale=is_stale),
+            warning=acks.server_warning(self.intake.distrust, self._papers, stale=is_stale),
             issuer=self._papers.issuer,
             downloads=self._downloads.roles,
             progress=self.upgrade,

@@ -28,8 +28,8 @@ class Server(msgspec.Struct, frozen=True, kw_only=True):
 
     is_placed: bool
     refused: tuple[names.Version, names.Digest, intake.Refusal] | None
-    remark: tuple[str, str]
-    """See `acks.remark`."""
+    warning: tuple[str, str]
+    """See `acks.server_warning`."""
     issuer: str
     downloads: Mapping[names.RoleName, events.Download]
     progress: upgrade.Progress | None
@@ -73,9 +73,9 @@ def _of_applications(
 def _verdict(revision: running.Running, nodes: _Nodes, server: Server) -> acks.Verdict:
     content, refused = revision.content, server.refused or revision.refused
     if refused is not None:
-        return _with_remarks(acks.refused(*refused), revision, server)
+        return _with_notes(acks.refused(*refused), revision, server)
     if content.target is None:
-        return _with_remarks(acks.without_document(revision.lost), revision, server)
+        return _with_notes(acks.without_document(revision.lost), revision, server)
     verdict = acks.roll_up(content.version, content.digest, nodes, placed=server.is_placed)
     roles = {role for item in nodes.values() for role in item.roles} if server.downloads else ()
     verdict = acks.with_downloads(
@@ -84,12 +84,12 @@ def _verdict(revision: running.Running, nodes: _Nodes, server: Server) -> acks.V
     if server.progress is not None and server.is_placed and revision.application == applications.DEFAULT:
         reported = (ack for item in nodes.values() if item.ack is not None for ack in item.ack.roles)
         verdict = upgrade.reported(verdict, server.progress, server.wanted_release, reported)
-    return _with_remarks(verdict, revision, server)
+    return _with_notes(verdict, revision, server)
 
 
-def _with_remarks(verdict: acks.Verdict, revision: running.Running, server: Server) -> acks.Verdict:
+def _with_notes(verdict: acks.Verdict, revision: running.Running, server: Server) -> acks.Verdict:
     """Add the server's warning, and the reason why the application has reverted or waits."""
-    code, detail = (verdict.code, verdict.detail) if verdict.code else server.remark
+    code, detail = (verdict.code, verdict.detail) if verdict.code else server.warning
     if not code and revision.is_guess and verdict.outcome is messages.Outcome.OK:
         code, detail = (
             messages.SITE_REVISION_UNKNOWN,
@@ -100,7 +100,7 @@ def _with_remarks(verdict: acks.Verdict, revision: running.Running, server: Serv
         if code in {messages.ARTIFACT_PENDING, role_contract.SECRET_MISSING}:
             revert_reason += f"; the unconfirmed version still runs: {detail}"
         code, detail = messages.REVERTED, revert_reason[: limits.DETAIL_CHARACTERS]
-    elif not (server.refused or revision.refused) and (wait := revision.remark)[0]:
+    elif not (server.refused or revision.refused) and (wait := revision.status_note)[0]:
         code, detail = wait[0], "; ".join(filter(None, (detail, wait[1])))[: limits.DETAIL_CHARACTERS]
     if code not in messages.DEFERRING:
         return msgspec.structs.replace(verdict, code=code, detail=detail)

@@ -150,7 +150,7 @@ def test_an_expired_peer_may_only_receive_ack_and_renew(
     outputs = cluster.come(served, 1, cluster.sid(server), made.hello(kind, name, server), shown=shown)
     child = below(served)[names.LinkId(1)]
     assert child.admit.expired
-    assert child.remark == children.EXPIRED
+    assert child.warning == children.EXPIRED
     offered = {
         signing.opened(raw).kind
         for offer in cluster.sent_frames(outputs, messages.Offer)

@@ -308,7 +308,7 @@ class Chain:
         roles = [messages.RoleAck(role, messages.Level.APPLIED, self.role_outcome) for role in failing]
         if failing and level is not messages.Level.READY:
             roles.append(messages.RoleAck(shop, level, messages.Outcome.OK))
-        code, detail = agent.deferral.remark
+        code, detail = agent.deferral.status_note
         return messages.AckState(
             effective.version(agent.target, agent.pointer),
             agent.pointer.digest,

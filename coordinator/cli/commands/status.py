@@ -230,7 +230,7 @@ def _print_status(
     else:
         every = form == "wide"
         server_lines = _servers(console, view) if details else _delayed_servers_table(console, view)
-        notes = [session.clean(line) for line in status_summary.remarks(view, every=every)]
+        notes = [session.clean(line) for line in status_summary.notes(view, every=every)]
         problems = problem_text.table(console, view, every=every or details)
         console.say_coloured(
             [*problems, _headline(console, view), *_sites(console, view, every=every), *server_lines, *notes]

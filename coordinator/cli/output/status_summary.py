@@ -154,7 +154,7 @@ def _span(server: base.ServerView) -> str:
     return "" if server.since_s is None else durations.written(server.since_s)
 
 
-def remarks(view: base.StatusView, *, every: bool) -> Iterator[str]:
+def notes(view: base.StatusView, *, every: bool) -> Iterator[str]:
     """Yield the notes that `tiercast status` prints below its tables, for example about offline sites, failed jobs
     and freezes.
     """

@@ -22,12 +22,12 @@ def contexts(old: model.Document, new: model.Document) -> Iterator[str]:
         if endpoint.url in known or not after:
             continue
         replacement = next((one for one in after if one.role == endpoint.role), after[0])
-        remark = (
+        note = (
             " (contexts that are used before the last step are updated automatically)"
             if replacement.server == endpoint.server
             else ""
         )
-        yield f"contexts with {endpoint.url}{remark}: tiercast context servers {replacement.url}"
+        yield f"contexts with {endpoint.url}{note}: tiercast context servers {replacement.url}"
 
 
 def join_address(old: model.Document, new: model.Document) -> str:

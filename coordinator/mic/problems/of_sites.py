@@ -177,7 +177,7 @@ class Survey:
             is_explained = any(one.kind == problems.ROLE and one.severity != problems.INFO for one in found)
             if fault := self._fault(server, ack, code, is_explained=is_explained):
                 yield _on_machine(problems.SERVER, name, *fault)
-            if copy := self._remarks(server, of_copies=True):
+            if copy := self._notes(server, of_copies=True):
                 summary = f"a clone of {name} is running"
                 yield _on_machine(problems.SERVER, name, problems.WARNING, summary, copy, "/clone")
         reading = self._ctx.component(machine_table.Table).readings.get(server)
@@ -201,9 +201,9 @@ class Survey:
                 f"{cause} the server has not renewed it",
             )
 
-    def _remarks(self, server: names.ServerId, *, of_copies: bool) -> str:
-        remarks = self._observed.identity_remark(server).split("; ")
-        return "; ".join(one for one in remarks if one.startswith(seniority.REMARK) == of_copies)
+    def _notes(self, server: names.ServerId, *, of_copies: bool) -> str:
+        notes = self._observed.identity_warning(server).split("; ")
+        return "; ".join(one for one in notes if one.startswith(seniority.WARNING_PREFIX) == of_copies)
 
     def _fault(
         self, server: names.ServerId, ack: messages.AckState, code: str, *, is_explained: bool
@@ -222,7 +222,7 @@ class Survey:
             return problems.WARNING, f"{name} does not run the active revision", observed.reason(server)
         if code == messages.SITE_REVISION_UNKNOWN:
             return problems.WARNING, f"{name} may have started a release before its site", ack.detail
-        if cause := self._remarks(server, of_copies=False) or (ack.detail if code in _OF_SERVERS else ""):
+        if cause := self._notes(server, of_copies=False) or (ack.detail if code in _OF_SERVERS else ""):
             return problems.WARNING, f"{name} needs attention", cause
         if (
             restarts.wait_reason(ack) is restarts.Reason.KEEP

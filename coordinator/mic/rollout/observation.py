@@ -119,7 +119,9 @@ class Observer:
             if is_exposed and health is _Health.OFFLINE and _never_ready(facts, record):
                 health = _Health.LOST  # the previous coordinator saw it disconnect
             is_healthy = health is _Health.HEALTHY
-            reasons = () if is_healthy else (actual.reason or view.reason(server), turns.remark(ctx, server))
+            reasons = (
+                () if is_healthy else (actual.reason or view.reason(server), turns.replica_note(ctx, server))
+            )
             servers[server] = decide.Server(
                 server,
                 entry.name,

@@ -38,9 +38,9 @@ class _YieldedTurns(dict[names.ServerId, int]):
     is_per_track = True
 
 
-def remark(ctx: context.RequestContext, server: names.ServerId) -> str:
+def replica_note(ctx: context.RequestContext, server: names.ServerId) -> str:
     """Return which replicas a connected server's pending restart waits for or does without, or an empty string."""
-    text = ctx.rollout_progress.replica_remarks.get(server, "")
+    text = ctx.rollout_progress.replica_notes.get(server, "")
     return text if text and ctx.master.convergence.defers(server) else ""
 
 
@@ -60,7 +60,7 @@ async def updated(
     await gate.prepare()
     queued = gate.queue()
     cleared = gate.clear(queued)
-    ctx.rollout_progress.replica_remarks = dict(gate.remarks)
+    ctx.rollout_progress.replica_notes = dict(gate.notes)
     return msgspec.structs.replace(window, queued=_listed(queued), cleared=_listed(cleared))
 
 
@@ -106,7 +106,7 @@ class _Round:
         self._guarded: dict[names.ServerId, set[str]] = {}
         """For each server, the replica sets of which its relay keeps enough replicas up for the whole system."""
         self._budget = restart_gate.Budget()
-        self.remarks: dict[names.ServerId, str] = {}
+        self.notes: dict[names.ServerId, str] = {}
 
     def _is_open(self, server: names.ServerId, wall: float | None = None) -> bool:
         """Return whether no freeze, halted rollout, shared secret or, at the time `wall`, window delays a server."""
@@ -181,11 +181,11 @@ class _Round:
     def _must_wait(self, server: names.ServerId) -> bool:
         match self._verdict(server):
             case restart_gate.Wait(subject=subject):
-                self.remarks[server] = f"its restart waits for {subject}"
+                self.notes[server] = f"its restart waits for {subject}"
                 return True
             case restart_gate.Go(shortfalls):
                 if shortfalls:
-                    self.remarks[server] = f"its restart {shortfalls[0]}"
+                    self.notes[server] = f"its restart {shortfalls[0]}"
                 return False
 
     def queue(self) -> set[names.ServerId]:

@@ -27,7 +27,7 @@ class Progress:
         self.activated_at: dict[names.RolloutId, float] = {}
         """When this coordinator activated each revision."""
         self.waiting = Waiting()
-        self.replica_remarks: dict[names.ServerId, str] = {}
+        self.replica_notes: dict[names.ServerId, str] = {}
         """What the latest pass has found out about the replicas on which each server's restart depends."""
         self.since = 0.0
         """When the rollout entered its current step and state."""

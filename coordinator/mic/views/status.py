@@ -203,8 +203,8 @@ def reason(ctx: context.RequestContext, server: names.ServerId) -> str:
             tracks.progress(ctx, name)
             for name in ctx.applications or tracks.listed(ctx.state) or (tracks.JOINT,)
         )
-        remarks = (one.replica_remarks.get(server, "") for one in timers) if observed.defers(server) else ()
-        owes = "; ".join(filter(None, remarks))
+        notes = (one.replica_notes.get(server, "") for one in timers) if observed.defers(server) else ()
+        owes = "; ".join(filter(None, notes))
     else:
         owes = restart_status.of_server(ctx, server)
     return "; ".join(filter(None, (observed.reason(server), owes)))

@@ -38,7 +38,7 @@ class Table:
 
     def __init__(self) -> None:
         self._entries: dict[names.ServerId, _Entry] = {}
-        self._with_remark: set[names.ServerId] = set()
+        self._with_warning: set[names.ServerId] = set()
         self._claims: dict[names.ServerId, messages.Claim] = {}
         self._new_claims: dict[names.ServerId, messages.Claim] = {}
         self.seq = 0
@@ -46,7 +46,7 @@ class Table:
         self.deadline: float | None = None
         """The latest time by which `flush` must be called."""
         self._full = True
-        self._remark = ""
+        self._warning = ""
         """A problem of the relay itself, reported with each of its servers."""
 
     @property
@@ -63,8 +63,8 @@ class Table:
         """Set a warning about the site relay itself. The relay reports this warning for each of its connected
         servers. An empty string clears the warning.
         """
-        if remark != self._remark:
-            self._remark = remark
+        if remark != self._warning:
+            self._warning = remark
             self.tell_all(now)
 
     def refused(self, server: names.ServerId, reason: str, now: float) -> None:
@@ -139,7 +139,7 @@ class Table:
         progress_only = awaited >= limits.ROLLUP_MANY and (
             shared.level >= _READY or all(_is_progress(self._entries.get(server), shared) for server in acks)
         )
-        if remarked := sorted(acks.keys() & self._with_remark):
+        if remarked := sorted(acks.keys() & self._with_warning):
             acks = dict(acks)
             self.take_acks(
                 [(server, split_acks.joined(acks.pop(server))) for server in remarked], since, awaited
@@ -155,9 +155,9 @@ class Table:
     def _replace(self, row: messages.Row, now: float) -> None:
         self._entries[row.server] = self._changed[row.server] = row
         if row.remark:
-            self._with_remark.add(row.server)
+            self._with_warning.add(row.server)
         else:
-            self._with_remark.discard(row.server)
+            self._with_warning.discard(row.server)
         self._flush_by(now + limits.ROLLUP_FLUSH_S)
 
     def _flush_by(self, due: float) -> None:
@@ -190,7 +190,7 @@ class Table:
         if not self.is_due(now, answered=answered):
             return ()
         entries = self._entries if self._full else self._changed
-        if self._remark:
+        if self._warning:
             entries = {
                 server: self._with_relay_warning(_whole(server, entry)) for server, entry in entries.items()
             }
@@ -209,8 +209,8 @@ class Table:
     def _with_relay_warning(self, row: messages.Row) -> messages.Row:
         if not row.linked:
             return row
-        remark = "; ".join(part for part in (row.remark, self._remark) if part)
-        return messages.Row(row.server, True, row.ack, remark[: limits.DETAIL_CHARACTERS])
+        warning = "; ".join(part for part in (row.remark, self._warning) if part)
+        return messages.Row(row.server, True, row.ack, warning[: limits.DETAIL_CHARACTERS])
 
 
 def _servers(piece: _Piece) -> list[names.ServerId]:

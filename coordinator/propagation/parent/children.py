@@ -114,12 +114,12 @@ class Child:
         return None if latest is None else latest.epoch
 
     @property
-    def remark(self) -> str:
+    def warning(self) -> str:
         """Return the warning about this connection for the coordinator: an expired certificate, a rejected
         copy or a duplicate identity. Return an empty string if there is no warning.
         """
         result = [EXPIRED] if self.admit.expired else []
-        result += [] if self.copy is None else [seniority.remark(self.copy)]
+        result += [] if self.copy is None else [seniority.copy_warning(self.copy)]
         return "; ".join([*result, TWINS] if self.doubled else result)
 
 

@@ -95,9 +95,9 @@ class Machines:
 
     def rejected(self, server: names.ServerId, copy: messages.Claim, now: float) -> None:
         """Record that a running copy of the server has been rejected."""
-        self._rejected[server] = seniority.remark(copy), now + seniority.REPORTED_S
+        self._rejected[server] = seniority.copy_warning(copy), now + seniority.REPORTED_S
 
-    def remarks(self, now: float) -> dict[names.ServerId, str]:
+    def warnings(self, now: float) -> dict[names.ServerId, str]:
         """Return a warning for each server of which a copy was rejected recently."""
         self._rejected = {server: item for server, item in self._rejected.items() if item[1] > now}
         return {server: text for server, (text, _until) in self._rejected.items()}

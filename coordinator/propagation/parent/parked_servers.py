@@ -52,7 +52,7 @@ class Sightings:
         """Return the last ack that an unassigned server sent to any site relay."""
         return self._acks.get(server)
 
-    def remark(self, server: names.ServerId) -> str:
+    def warning(self, server: names.ServerId) -> str:
         """Return the relay's warning about the server's connection, or an empty string if the server is
         disconnected.
         """

@@ -17,15 +17,15 @@ REPORTED_S = 2.5 * RETRY_S
 """How long a rejected copy is reported after its last attempt."""
 REJECTED = "another machine with this server's identity is connected, so this machine counts as a copy"
 """The reason that a copy is given."""
-REMARK = "rejected a copy of this server's disk that runs on "
+WARNING_PREFIX = "rejected a copy of this server's disk that runs on "
 """The beginning of the warning about the original's connection."""
 _BOOTS = 4
 
 
-def remark(copy: messages.Claim) -> str:
+def copy_warning(copy: messages.Claim) -> str:
     """Return the warning that names the machine of a rejected copy."""
     label = "".join(one if one.isprintable() and one != ";" else "?" for one in copy.label)
-    return REMARK + (label or "another machine")
+    return WARNING_PREFIX + (label or "another machine")
 
 
 class Seniority:

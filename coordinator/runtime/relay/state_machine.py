@@ -338,7 +338,7 @@ class Relay:
                 self._child(output, now)
             case publisher.ChildRemarked(link):
                 child = self.publisher.children[link]
-                self.table.remarked(child.peer, child.remark, now)
+                self.table.remarked(child.peer, child.warning, now)
             case publisher.UpwardOffer(link, offer):
                 return self.intake.offered(link, offer, below=True)
             case publisher.UpwardChunk(link, chunk):
@@ -407,7 +407,7 @@ class Relay:
                 self.table.unlinked(child.peer, now)
 
     def _child_up(self, child: publisher.Child, now: float) -> None:
-        self.table.linked(child.peer, child.ack, now, child.remark)
+        self.table.linked(child.peer, child.ack, now, child.warning)
         if child.hello.claim is not None:
             self.table.claimed(child.peer, child.hello.claim)
         if child.ack is None or not self._is_finished(child.peer, child.ack):

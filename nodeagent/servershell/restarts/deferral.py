@@ -223,7 +223,7 @@ class Deferral:
             is_halted=waiting.is_held and not waiting.is_queued,
             is_queued=waiting.is_queued and not (partners.is_impaired or self._are_down(waiting.repairs)),
             ahead="" if self._has_turn(waiting, now) else "the replicas that restart earlier",
-            busy=self._postponement.remark,
+            busy=self._postponement.status_note,
             partner=partners.awaited(now) if have_agreed else "",
             is_following=partners.has_switched,
             is_past_deadline=now >= self._due_by,
@@ -393,7 +393,7 @@ class Deferral:
     # --- the report ----------------------------------------------------------------------------------------------------
 
     @property
-    def remark(self) -> tuple[str, str]:
+    def status_note(self) -> tuple[str, str]:
         """The status code and message with which the server tells the coordinator why a revision is waiting. Both
         are empty if no revision is waiting.
         """

@@ -28,7 +28,7 @@ class Postponement:
     """Tracks the programs that postpone one restart."""
 
     def __init__(self) -> None:
-        self.remark = ""
+        self.status_note = ""
         """Which program postpones the restart, or an empty string."""
         self._agreed: set[names.RoleName] = set()
         self._used_s: dict[names.RoleName, float] = {}
@@ -41,7 +41,7 @@ class Postponement:
     def start_again(self) -> None:
         """Forget the responses, because the restart has not followed them. The used time stays."""
         self._agreed.clear()
-        self._outstanding, self._postponed_at, self.remark = None, None, ""
+        self._outstanding, self._postponed_at, self.status_note = None, None, ""
 
     def _remaining(self, wanted: Checks) -> Checks:
         return tuple(
@@ -55,7 +55,7 @@ class Postponement:
         self._agreed.update(role for role, _ in wanted if role in failed)
         if self._remaining(wanted):
             return False
-        self.remark, self._has_agreed = "", True
+        self.status_note, self._has_agreed = "", True
         return True
 
     def has_agreed(self, wanted: Checks, failed: Container[names.RoleName]) -> bool:
@@ -82,8 +82,10 @@ class Postponement:
             self._used_s[role] = self._used_s.get(role, 0.0) + now - self._postponed_at
         self._agreed.clear()
         self._postponed_at, self._ask_at, self._has_agreed = now, now + AGAIN_S, False
-        if not self.remark.startswith(f"{role} "):  # every new text is an ack that crosses the site's line
+        if not self.status_note.startswith(
+            f"{role} "
+        ):  # every new text is an ack that crosses the site's line
             cause = reason[: limits.DETAIL_CHARACTERS // 3]
-            self.remark = (
+            self.status_note = (
                 f"{role} {restarts.POSTPONES} for up to {durations.written(limit_s)} (restart_when: {cause})"
             )

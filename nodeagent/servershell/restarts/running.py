@@ -388,7 +388,7 @@ class Running:
         return frozenset(() if release is None else (release.digest,)).union(*self.stock.values())
 
     @property
-    def remark(self) -> tuple[str, str]:
+    def status_note(self) -> tuple[str, str]:
         """The ack code and the message that explain why a newer revision has not started, or two empty strings."""
         if reason := self.data_guard.reason:
             return (
@@ -398,7 +398,7 @@ class Running:
         if conflict := self._conflict:
             return messages.TURN_PENDING, f"revision {conflict.revision} cannot start yet: {conflict.reason}"
         if not self.lacks_to_revert:
-            return self.deferral.remark
+            return self.deferral.status_note
         return messages.ARTIFACT_PENDING, (
             f"waiting for {self.lacks_to_revert}, which the server needs to revert the unconfirmed revision"
         )

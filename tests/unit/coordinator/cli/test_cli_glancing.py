@@ -40,12 +40,12 @@ def test_a_hundred_sites_fit_on_a_screen_and_the_bad_ones_come_first() -> None:
     counts = [{"converged": 10}] * 97 + [{"converged": 9, "applying": 1}, {"failed": 2, "converged": 8}]
     view = status_view([*counts, {"pending": 10}], blocking=(late("a", "s98", "failed"), late("b", "s97")))
     assert [row[0] for row in status_summary.site_rows(view, every=False)] == ["s98", "s97"]
-    assert list(status_summary.remarks(view, every=False)) == [
+    assert list(status_summary.notes(view, every=False)) == [
         "converged: 97 sites, 970 servers",
         "offline: s99 (10 servers)",
     ]
     assert len(status_summary.site_rows(view, every=True)) == 99
-    assert list(status_summary.remarks(view, every=True)) == ["offline: s99 (10 servers)"]
+    assert list(status_summary.notes(view, every=True)) == ["offline: s99 (10 servers)"]
 
 
 def test_whoever_is_behind_is_named_with_how_long_and_why() -> None:
@@ -58,7 +58,7 @@ def test_whoever_is_behind_is_named_with_how_long_and_why() -> None:
         ("a", "applying", "s0", "30.0 s", "role web1 is not ready yet"),
         ("b", "offline", "s0", "30.0 s", "no link"),
     ]
-    assert list(status_summary.remarks(view, every=False)) == [
+    assert list(status_summary.notes(view, every=False)) == [
         "offline: s1 (1 server, for 30.0 s, not enrolled)"
     ]
     assert status_summary.unnamed(view) == ""
@@ -66,7 +66,7 @@ def test_whoever_is_behind_is_named_with_how_long_and_why() -> None:
 
 def test_sites_that_are_away_stay_one_line_however_many_they_are() -> None:
     view = status_view([{"pending": 1}] * 40)
-    assert list(status_summary.remarks(view, every=False)) == [
+    assert list(status_summary.notes(view, every=False)) == [
         "offline: s0 (1 server), s1 (1 server), s2 (1 server), s3 (1 server), s4 (1 server) and 35 more"
     ]
     assert status_summary.site_rows(view, every=False) == []
@@ -76,7 +76,7 @@ def test_sites_that_are_away_stay_one_line_however_many_they_are() -> None:
 def test_an_offline_site_is_named_before_the_sites_that_have_not_joined() -> None:
     absent = (late("a", "s9", "pending", "not connected"), late("b", "s0", "unknown", "not enrolled"))
     view = status_view([{"unknown": 1}] * 9 + [{"pending": 1}], absent=absent)
-    assert next(status_summary.remarks(view, every=False)).startswith("offline: s9 (1 server, for 30.0 s")
+    assert next(status_summary.notes(view, every=False)).startswith("offline: s9 (1 server, for 30.0 s")
 
 
 @hypothesis.given(
@@ -119,7 +119,7 @@ def test_a_rollout_that_has_reached_no_server_says_what_it_waits_for() -> None:
     following = base.NextRevision(names.Version(1, 43), "running", "converged", 0, 0, 0, reason)
     view = msgspec.structs.replace(status_view([{"converged": 2}]), staged=43, next_revision=following)
     line = f"staged rollout of revision 43: running, {reason}; see `tiercast rollout`"
-    assert line in status_summary.remarks(view, every=False)
+    assert line in status_summary.notes(view, every=False)
 
 
 def test_the_headline_counts_canaries_and_is_not_converged_while_two_revisions_run() -> None:

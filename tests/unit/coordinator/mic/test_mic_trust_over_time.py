@@ -323,18 +323,18 @@ async def test_duplicate_machines_at_two_relays_are_reported_and_cleared_when_on
     observed.row(one, messages.Row(server, True, ready), 1.0)
     observed.row(other, messages.Row(server, True, ready), 2.0)
     observed.tick(10.0)
-    assert observed.remark(server) == ""
+    assert observed.warning(server) == ""
     index = observed.index
     observed.tick(2.0 + convergence.TWOFOLD_S + 1.0)
-    assert observed.remark(server) == children.TWINS
+    assert observed.warning(server) == children.TWINS
     assert observed.remarked() == [server]
     assert observed.index > index, "viewers are told"
     observed.row(other, messages.Row(server, True, ready, children.TWINS), 30.0)
-    assert observed.remark(server) == children.TWINS
+    assert observed.warning(server) == children.TWINS
     observed.link_down(one, 31.0)
     observed.row(other, messages.Row(server, True, ready), 32.0)
     observed.tick(60.0)
-    assert observed.remark(server) == ""
+    assert observed.warning(server) == ""
 
 
 async def test_what_a_server_says_of_its_trust_stands_in_status_whatever_it_runs() -> None:

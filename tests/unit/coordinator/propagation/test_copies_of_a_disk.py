@@ -63,7 +63,7 @@ def test_a_parent_rejects_a_copy_once_the_original_has_responded():
         events.FrameReceived(names.LinkId(1), messages.Heartbeat(b"", objects.Numbers(), 0)), 1.5
     )
     assert greet(parent, COPY, 2.0) == [seniority.REJECTED]
-    assert [child.remark for child in parent.publisher.children.values()] == [seniority.remark(COPY)]
+    assert [child.warning for child in parent.publisher.children.values()] == [seniority.copy_warning(COPY)]
     assert parent.linked() == [1]
 
 

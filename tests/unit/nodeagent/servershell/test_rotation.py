@@ -93,7 +93,9 @@ def test_a_client_does_not_wait_long_for_a_database_that_waits_for_the_client():
 def test_the_database_waits_until_its_clients_can_follow(obstacle):
     client = rotation.Progress({"shopa2": (OLD,)}, (NEW,), reason="turn")
     assert waiting("a1", client, NIGHT).is_due
-    assert "a2, which shares the secret db/a" in waiting("a1", replace(client, **obstacle), NIGHT).remark[1]
+    assert (
+        "a2, which shares the secret db/a" in waiting("a1", replace(client, **obstacle), NIGHT).status_note[1]
+    )
 
 
 def test_a_client_that_may_start_opens_the_window_of_its_database():

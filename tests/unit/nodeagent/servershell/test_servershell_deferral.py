@@ -26,7 +26,7 @@ def start_time(schedule, arrival, step_s=60):
         machine.read(utc(arrival) + now, now)
         if machine.is_due:
             return f"{dt.datetime.fromtimestamp(utc(arrival) + now, dt.UTC):%m-%d %H:%M}"
-    return machine.remark[1]
+    return machine.status_note[1]
 
 
 @pytest.mark.parametrize(
@@ -135,7 +135,7 @@ def answers(*responses, reported=None):
             )
         if machine.is_due:
             return now
-    return machine.remark[0]
+    return machine.status_note[0]
 
 
 @pytest.mark.parametrize(
@@ -202,7 +202,7 @@ def test_a_revision_starts_only_if_its_download_ends_within_the_window(arrives_s
     machine, last_minute = deferral.Deferral(), utc("2026-01-10 03:59")
     machine.follow(replace(NIGHTLY, lacks="the artifact shop/2"), 0.0)
     machine.read(last_minute, 0.0)
-    assert (machine.is_due, "download of the artifact shop/2" in machine.remark[1]) == (False, True)
+    assert (machine.is_due, "download of the artifact shop/2" in machine.status_note[1]) == (False, True)
     machine.follow(NIGHTLY, arrives_s)
     machine.read(last_minute + arrives_s, arrives_s)
     assert machine.is_due is is_due
@@ -240,8 +240,8 @@ def test_a_busy_program_postpones_the_restart(busy_s, give_up_s, result):
             machine.program_answered(question[0], "a sale is open" if now < busy_s else "", now)
         if machine.is_due:
             break
-        assert now > 10 or "till postpones its restart" in machine.remark[1]
-    assert (now if machine.is_due else machine.remark[0]) == result
+        assert now > 10 or "till postpones its restart" in machine.status_note[1]
+    assert (now if machine.is_due else machine.status_note[0]) == result
 
 
 @pytest.mark.parametrize("is_cut_off", [True, False])
@@ -260,7 +260,7 @@ def test_a_denied_permit_names_the_replica_that_is_down():
     machine.follow(replace(NIGHTLY, permit=restart_permits.Request(5, "digest", 1, ())), 0.0)
     machine.read(utc("2026-01-10 01:00"), 0.0)
     machine.answered(machine.next_request(0.0)[0], "shopa2 on a2", 0.0)
-    assert "cannot start until shopa2 on a2 is ready" in machine.remark[1]
+    assert "cannot start until shopa2 on a2 is ready" in machine.status_note[1]
 
 
 def test_a_closed_window_is_checked_with_the_heartbeats_and_still_opens_on_time():
