@@ -163,7 +163,11 @@ BY_MODULE: dict[str, str] = {
     "nodeagent.roles.jobs.params": "doubts=find_warnings",
     "nodeagent.roles.jobs.schedule": "doubts=find_warnings",
     "nodeagent.roles.process_params": "doubts=find_warnings",
-    "nodeagent.roles.programs.activity": "Hands=ProgramControl LOOK_S=POLL_INTERVAL_S REST_LOOKS=SETTLED_POLL_FACTOR",
+    "nodeagent.roles.programs.activity": (
+        "Hands=ProgramControl LOOK_S=POLL_INTERVAL_S REST_LOOKS=SETTLED_POLL_FACTOR "
+        "STANDBY_SETBACK_S=STANDBY_REGRESSION_S"
+    ),
+    "nodeagent.roles.programs.data_watch": "DataWatch.setback_s=regression_s",
     "nodeagent.roles.programs.file_check": "judge=validate_files",
     "nodeagent.roles.programs.run_record": "SAID_LINES=OUTPUT_LINES",
     "nodeagent.servershell.acks": "remark=server_warning",

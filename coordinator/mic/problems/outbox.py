@@ -89,7 +89,7 @@ class Result(msgspec.Struct, frozen=True):
 DELIVERED = Result()
 
 
-class _Setback(msgspec.Struct, frozen=True):
+class _DeliveryFailure(msgspec.Struct, frozen=True):
     """The failed deliveries of one group."""
 
     cause: str = ""
@@ -98,7 +98,7 @@ class _Setback(msgspec.Struct, frozen=True):
     retry_at: float = 0.0
 
 
-_NO_SETBACK = _Setback()
+_NO_FAILURE = _DeliveryFailure()
 
 
 class Outbox:
@@ -109,7 +109,7 @@ class Outbox:
         self.notices: dict[str, Notice] = {}
         self.failure = ""
         """Why the last delivery failed."""
-        self._setbacks: dict[str, _Setback] = {}
+        self._failures: dict[str, _DeliveryFailure] = {}
         self._paused_until = 0.0
         self._sending: Message | None = None
         self._expects_more = False
@@ -123,7 +123,7 @@ class Outbox:
             self.forget_failures()
 
     def forget_failures(self) -> None:
-        self.failure, self._setbacks, self._paused_until = "", {}, 0.0
+        self.failure, self._failures, self._paused_until = "", {}, 0.0
 
     def _wants(self, entry: register.Entry) -> bool:
         problem, receiver = entry.problem, self.receiver
@@ -164,9 +164,9 @@ class Outbox:
                 kept[key] = Notice(entry.problem, wall if known is None else known.changed)
             elif entry.problem.severity == problems.CRITICAL != known.problem.severity:
                 kept[key] = Notice(entry.problem, wall, known.group, was_warning=True)
-                self._setbacks.pop(known.group, None)
+                self._failures.pop(known.group, None)
         pending = {*self._due, *(one.group for one in kept.values() if one.is_update)}
-        self._setbacks = {group: one for group, one in self._setbacks.items() if group in pending}
+        self._failures = {group: one for group, one in self._failures.items() if group in pending}
         return given_up
 
     def resolve_all(self, inherited: Collection[str], wall: float) -> int:
@@ -183,7 +183,7 @@ class Outbox:
         else:
             message = self._next_regular(wall, now) or self._next_update(wall, now)
         if message is not None:
-            is_brief = bool(self._setbacks.get(message.group, _NO_SETBACK).rejections)
+            is_brief = bool(self._failures.get(message.group, _NO_FAILURE).rejections)
             self._sending, self._last_group = (
                 msgspec.structs.replace(message, is_brief=is_brief),
                 message.group,
@@ -194,10 +194,10 @@ class Outbox:
         groups: dict[str, list[Notice]] = {}
         for notice in self.notices.values():
             groups.setdefault(notice.group, []).append(notice)
-        setbacks = {group: self._setbacks.get(group, _NO_SETBACK) for group in groups}
-        for group in sorted(groups, key=lambda name: (setbacks[name].attempts, not name, name)):
+        failures = {group: self._failures.get(group, _NO_FAILURE) for group in groups}
+        for group in sorted(groups, key=lambda name: (failures[name].attempts, not name, name)):
             notices = groups[group]
-            if now >= setbacks[group].retry_at and self._is_ready(notices, wall):
+            if now >= failures[group].retry_at and self._is_ready(notices, wall):
                 name = group or f"{wall:.3f}"
                 notices = [msgspec.structs.replace(one, group=name) for one in notices]
                 self.notices |= {one.problem.id: one for one in notices}
@@ -210,7 +210,7 @@ class Outbox:
             self._due[_REPEAT] = now + REPEAT_S
             if known := tuple(one for one in self.notices.values() if not one.is_update):
                 return Message(_REPEAT, known)
-            self._setbacks.pop(_REPEAT, None)
+            self._failures.pop(_REPEAT, None)
         if self.receiver.heartbeat_s and now >= self._due[HEARTBEAT]:
             self._due[HEARTBEAT] = now + self.receiver.heartbeat_s
             cause = f"it sends this heartbeat every {self.receiver.heartbeat}"
@@ -242,12 +242,12 @@ class Outbox:
     def delivered(self, message: Message) -> None:
         """Record that the receiver has accepted a message. The problems may have changed while it was on its way."""
         self._sending = None
-        self._setbacks = {  # the receiver works again, so only the rejected messages keep waiting
+        self._failures = {  # the receiver works again, so only the rejected messages keep waiting
             group: one if one.rejections else msgspec.structs.replace(one, retry_at=0.0)
-            for group, one in self._setbacks.items()
+            for group, one in self._failures.items()
             if group != message.group and group not in self._due
         }
-        self.failure = next((one.cause for one in self._setbacks.values()), "")
+        self.failure = next((one.cause for one in self._failures.values()), "")
         for sent in message.notices:
             key = sent.problem.id
             if (known := self.notices.get(key)) is None or known.problem != sent.problem:
@@ -266,7 +266,7 @@ class Outbox:
         message, self._sending, self.failure = self._sending, None, cause
         if message is None:
             return
-        before = self._setbacks.get(message.group, _NO_SETBACK)
+        before = self._failures.get(message.group, _NO_FAILURE)
         if not is_rejected:
             delay_s = backoff.delay_s(before.attempts, FIRST_RETRY_S, LAST_RETRY_S)
         elif before.rejections:
@@ -274,7 +274,9 @@ class Outbox:
         else:
             delay_s = FIRST_RETRY_S
         rejections = before.rejections + is_rejected
-        self._setbacks[message.group] = _Setback(cause, before.attempts + 1, rejections, now + delay_s)
+        self._failures[message.group] = _DeliveryFailure(
+            cause, before.attempts + 1, rejections, now + delay_s
+        )
         if message.group in self._due:  # one lost heartbeat should not trip the switch
             self._due[message.group] = min(self._due[message.group], now + delay_s)
 

@@ -138,7 +138,7 @@ class Participant:
         """
         self._handover_at = now
         self._stopped_at = math.inf
-        self._setback_since = math.inf
+        self._regression_since = math.inf
         self._is_cleared = False
 
     @property
@@ -468,7 +468,7 @@ class Participant:
         if new.fence != old.fence:
             self._earlier_s, self._active_since = max(self._earlier_s, self._bound_s), math.inf
         if (new.holder, new.fence) != (old.holder, old.fence):
-            self._until_s, self._setback_since, self._is_cleared = 0.0, math.inf, False
+            self._until_s, self._regression_since, self._is_cleared = 0.0, math.inf, False
         self._until_s = min(self._until_s, now + new.settings.lease_s)
         self._held_lease_s = min(self._held_lease_s, new.settings.lease_s)
         self._bound_s = self._longest_end(now)
@@ -576,14 +576,14 @@ class Participant:
                 instance_state, self._holder_state(), is_listed=instance in record.synced
             )
         if not instance_state.setback_s:
-            self._setback_since, self._is_cleared = math.inf, False
+            self._regression_since, self._is_cleared = math.inf, False
             return instance_state
-        self._setback_since = min(self._setback_since, now)
+        self._regression_since = min(self._regression_since, now)
         silent_s = min(
             (self.silent_s(one.server, now) for one in record.instances if one.server != self.me), default=0.0
         )
         verdict = comparison.evaluate_holder(
-            record, instance_state, self.states(now), max(now - self._setback_since, silent_s)
+            record, instance_state, self.states(now), max(now - self._regression_since, silent_s)
         )
         self._is_cleared = verdict is not comparison.Verdict.PENDING  # an outdated holder is ordered to stop
         return (

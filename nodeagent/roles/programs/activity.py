@@ -47,7 +47,7 @@ OUT_OF_SYNC_S = 20.0
 """How long a standby that has been synced may stay out of sync before it is reported as degraded."""
 PROMOTE_TRIES = 5
 """The number of failed `promote` attempts after which the standby is stopped and started again with `command`."""
-STANDBY_SETBACK_S = 5.0
+STANDBY_REGRESSION_S = 5.0
 """If the files of a standby have gone back in time by more than this, the standby must sync before it takes over."""
 _LOG = logs.Log("process.activity")
 
@@ -98,7 +98,7 @@ class Activity:
         """The role's last planned stop, until the program has been ready again."""
         context = hands.now().context
         self._files = data_watch.DataWatch(self._node, context.role)
-        self._setback_s = 0.0
+        self._regression_s = 0.0
         """How far the files of the stopped program have gone back in time; infinite if the data is certainly outdated."""
         self._blocked_s = 0.0
         """Since when the program cannot be started as the active instance, or 0."""
@@ -189,35 +189,35 @@ class Activity:
     def _is_doubted(self) -> bool:
         """Return whether the data of the chosen instance has regressed, and has not been found current since."""
         grant = self._duty.grant
-        if not self._setback_s or grant is None or grant.marker is None:
+        if not self._regression_s or grant is None or grant.marker is None:
             return False
-        return math.isinf(self._setback_s) or grant.cleared is False
+        return math.isinf(self._regression_s) or grant.cleared is False
 
-    def _measure_setback(self) -> float:
+    def _measure_regression(self) -> float:
         """Return how far the files have regressed. Without `position` and `data_directory`, only the loss of all files
         can be detected.
         """
         data, params = self._data(), self._control.now().params
         if params.position is None and params.data_directory is None and data.size_bytes(is_exact=False):
             return 0.0
-        return self._files.setback_s(data, is_data_only=params.data_directory is not None)
+        return self._files.regression_s(data, is_data_only=params.data_directory is not None)
 
     # --- calls from the role ----------------------------------------------------------------------------------------
 
     async def inspect(self) -> None:
         """Find out whether the data of the stopped program is older than it was when the program last ran."""
-        setback_s, words = self._measure_setback(), self._control.now().params.position
+        regression_s, words = self._measure_regression(), self._control.now().params.position
         stopped_at = None if self._planned is None else self._planned.position
         is_comparable = stopped_at is not None and stopped_at > 0
-        if words is not None and (setback_s or is_comparable):
+        if words is not None and (regression_s or is_comparable):
             await self._measure(words)
             if stopped_at is not None and is_comparable:
-                if self._position < stopped_at and (self._position >= 0 or setback_s):
-                    setback_s = math.inf
-                elif not self._files.is_emptied and math.isfinite(setback_s):
-                    setback_s = 0.0
+                if self._position < stopped_at and (self._position >= 0 or regression_s):
+                    regression_s = math.inf
+                elif not self._files.is_emptied and math.isfinite(regression_s):
+                    regression_s = 0.0
                     self._files.accept(self._data())
-        self._setback_s = setback_s
+        self._regression_s = regression_s
 
     def first(self) -> bool:
         """Enter the role's initial mode (active, standby or stopped), and return whether the program should run."""
@@ -236,12 +236,12 @@ class Activity:
 
     def check_data(self) -> None:
         """Inspect the data before each start of the program. Raises `OSError` if the program must not start."""
-        self._setback_s, self._is_starting = self._setback_s or self._measure_setback(), True
+        self._regression_s, self._is_starting = self._regression_s or self._measure_regression(), True
         self._data().restore_marker_copy()
         if self.present == ACTIVE:
             if self._lacks_data() or self._is_doubted():
                 raise OSError("the data of the program is missing or outdated")
-        elif self._setback_s > STANDBY_SETBACK_S:
+        elif self._regression_s > STANDBY_REGRESSION_S:
             self._data().unmark()
         else:
             self._data().unmark_if_emptied()
@@ -250,7 +250,7 @@ class Activity:
         """Record the program's process, which is the leader of its process group."""
         self._group, self._spawned_s, self._ready_s = process.pid, active_state.now_s(), 0.0
         self._set_timer()
-        self._setback_s, self._blocked_s, self._is_starting = 0.0, 0.0, False
+        self._regression_s, self._blocked_s, self._is_starting = 0.0, 0.0, False
         self._files.accept(self._data())
         self._wake.set()
 
@@ -308,7 +308,7 @@ class Activity:
         was_active = safe_files.exists(self._directory / active_state.FENCE, self._directory)
         was_active = was_active and not self._is_interrupted
         self._mark_stopped()
-        if was_active and self._planned is None and not self._setback_s:
+        if was_active and self._planned is None and not self._regression_s:
             words = self._control.now().params.position
             self._record_planned_stop(None if words is None else duty.UNKNOWN_POSITION)
             if words is not None:
@@ -522,10 +522,10 @@ class Activity:
         self._replication, self._position = duty.Replication(active_state.now_s()), duty.UNKNOWN_POSITION
         if part != STOPPED:
             self._stop_problem, self._is_interrupted = "", False
-        if part.mode is Mode.STANDBY or (part == ACTIVE and math.isinf(self._setback_s)):
+        if part.mode is Mode.STANDBY or (part == ACTIVE and math.isinf(self._regression_s)):
             self._forget_planned_stop()
-        if part == ACTIVE and self._setback_s:  # the instance was found current, or has been forced
-            self._setback_s = 0.0
+        if part == ACTIVE and self._regression_s:  # the instance was found current, or has been forced
+            self._regression_s = 0.0
             self._files.accept(self._data())
 
     # --- the fencing number -----------------------------------------------------------------------------------------
@@ -644,8 +644,8 @@ class Activity:
             starting=self.present == ACTIVE and (not self._ready_s or self._is_hanging),
             failing=self._duty.keeps_crashing and not self._ready_s,
             data_directory=current.data_directory, is_idle=not self._group,
-            setback_s=0.0 if math.isinf(self._setback_s) else self._setback_s,
-            is_outdated=math.isinf(self._setback_s), blocked_s=self._blocked_s,
+            setback_s=0.0 if math.isinf(self._regression_s) else self._regression_s,
+            is_outdated=math.isinf(self._regression_s), blocked_s=self._blocked_s,
         )  # fmt: skip
         try:
             self._channel.write_state(self._identity, state)

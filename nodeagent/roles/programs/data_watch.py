@@ -74,7 +74,7 @@ class DataWatch:
         settled_ns = min(settled_ns, new.modified_ns)
         self._store(msgspec.structs.replace(new, settled_ns=settled_ns, is_emptied=is_emptied))
 
-    def setback_s(self, data: instance_data.Data, *, is_data_only: bool = False) -> float:
+    def regression_s(self, data: instance_data.Data, *, is_data_only: bool = False) -> float:
         """Return by how many seconds the newest file is older than the one in the note, or 0. If the folders hold
         nothing but data, and an older version has been copied over the noted file, the result is infinite.
         """

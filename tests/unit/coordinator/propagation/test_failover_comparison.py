@@ -66,7 +66,9 @@ def test_a_missing_synced_command_causes_a_warning():
         ((None, 0.1), None, True, Verdict.OUTDATED, Verdict.OUTDATED),
     ],
 )
-def test_a_holder_with_a_setback_is_compared_with_its_standby(own, other, is_listed, at_first, in_the_end):
+def test_a_holder_whose_data_has_regressed_is_compared_with_its_standby(
+    own, other, is_listed, at_first, in_the_end
+):
     report = activity.InstanceReport("r1", activity.STOPPED, position=own[0], setback_s=own[1])
     others = (
         {}

@@ -454,7 +454,7 @@ def test_a_power_cut_may_undo_the_latest_write_but_copies_no_file(
     watch.accept(data)
     os.utime(file, (noted_s - 9, noted_s - 9))
     monkeypatch.setattr(procfs, "boot_id", lambda: "the next boot")
-    assert watch.setback_s(data, is_data_only=is_data_only) == expected_s
+    assert watch.regression_s(data, is_data_only=is_data_only) == expected_s
 
 
 @pytest.mark.parametrize(
@@ -475,7 +475,7 @@ def test_a_copy_that_cuts_the_times_of_files_is_not_an_old_image(apart, copied_n
     watch = data_watch.DataWatch(apart.node, "redis1")
     watch.accept(data)
     os.utime(file, ns=(0, copied_ns))
-    assert watch.setback_s(data, is_data_only=True) == expected_s
+    assert watch.regression_s(data, is_data_only=True) == expected_s
 
 
 async def test_a_standby_with_older_files_loses_its_marker(apart: World) -> None:
